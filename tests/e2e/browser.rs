@@ -53,7 +53,7 @@ async fn the_page_names_each_fault_until_it_is_over() -> Result<()> {
 
     cluster.kill(3)?;
     let banner = names(&mut page, "Server 3 is down").await?;
-    ensure!(banner.contains("Clients are served and nothing is lost"), "{banner}");
+    ensure!(banner.contains("The cluster is available and no data is lost"), "{banner}");
     cluster.freeze(2)?;
     names(&mut page, "✕ Shards 0, 1 and 2 have no leader").await?;
     cluster.thaw(2)?;
@@ -69,7 +69,7 @@ async fn the_page_names_each_fault_until_it_is_over() -> Result<()> {
     cluster.inflict(&Fault::split(cluster.map(), &[3]))?;
     names(&mut page, "Server 3 is down").await?;
     page.visit(&address(&cluster, 3))?;
-    names(&mut page, "server 3 is cut off from them").await?;
+    names(&mut page, "server 3 is partitioned from them").await?;
     cluster.heal()?;
     is_well(&mut page).await?;
 
@@ -90,11 +90,11 @@ async fn the_page_names_each_fault_until_it_is_over() -> Result<()> {
         connection.call(&["PING"]).await?;
         leaked.push(connection);
     }
-    names(&mut page, "A client leaks connections to server 1").await?;
+    names(&mut page, "A client is leaking connections to server 1").await?;
     drop(leaked);
     is_well(&mut page).await?;
     let events = page.text("document.getElementById('events').textContent")?;
-    ensure!(events.contains("Server 3 was not heard for"), "{events}");
+    ensure!(events.contains("Server 3 was unreachable for"), "{events}");
     Ok(())
 }
 

@@ -97,7 +97,7 @@ async fn hot_keys_outlive_a_failover_and_the_console_has_the_figures() -> Result
         ensure!(
             last("limit_bytes") == Some(614_400.0) && (Some(6e5)..Some(6.3e5)).contains(&last("data_bytes"))
         );
-        ensure!(!overview["problems"].to_string().contains("memory is left"), "{}", overview["problems"]);
+        ensure!(!overview["problems"].to_string().contains("memory on shard"), "{}", overview["problems"]);
         Ok(())
     };
     cluster.wait("the console has the figures of a cache", shows).await?;
@@ -124,7 +124,7 @@ async fn a_shard_that_runs_out_of_memory_is_a_problem_before_and_when_it_happens
     );
     client.call(&words("CONFIG SET maxmemory 11000 maxmemory-policy volatile-lru")).await?;
     for (bytes, title, is_full) in
-        [(9_500, "Little memory is left for shard 0", 0.0), (1_000, "No memory is left for shard 0", 1.0)]
+        [(9_500, "Low memory on shard 0", 0.0), (1_000, "Out of memory on shard 0", 1.0)]
     {
         client.call(&["APPEND", "k", &"x".repeat(bytes)]).await?;
         let is_named = async |cluster: &mut Cluster| {

@@ -115,11 +115,11 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
             event["kind"] == "transfer"
                 && event["title"].as_str().is_some_and(|title| title.contains("Shard 0: "))
         });
-        let event = event.filter(|event| event.to_string().contains("asked for it"));
+        let event = event.filter(|event| event.to_string().contains("at the request of"));
         event.cloned().with_context(|| shown["events"].to_string())
     })
     .await?;
-    ensure!(event["title"].to_string().contains(&format!("instead of server {old}")), "{event}");
+    ensure!(event["title"].to_string().contains(&format!("took over from server {old}")), "{event}");
     Ok(())
 }
 
@@ -167,7 +167,7 @@ async fn problems_are_named_and_dropped_when_they_are_over() -> Result<()> {
             stories.insert(events.collect::<Vec<_>>());
         }
         let all: String = stories.iter().flatten().cloned().collect();
-        ensure!(stories.len() == 1 && all.contains("Server 3 was not heard for"), "{stories:#?}");
+        ensure!(stories.len() == 1 && all.contains("Server 3 was unreachable for"), "{stories:#?}");
         Ok(())
     })
     .await
@@ -222,7 +222,7 @@ async fn slow_commands_and_leaks_are_named() -> Result<()> {
         leaked.push(connection);
     }
     // Connections that have just been made may still be used.
-    let leaks = |titles: &str| titles.contains("A client leaks connections to server 1");
+    let leaks = |titles: &str| titles.contains("A client is leaking connections to server 1");
     until(&cluster, 1, "200 connections are not used", leaks).await?;
     drop(leaked);
     until(&cluster, 1, "it is over", str::is_empty).await?;

@@ -217,7 +217,7 @@ async fn with_the_default_settings_a_web_app_connects_beside_leaks() -> Result<(
         let (console, mut cluster) = (cluster.http_addr(1), cluster);
         let is_named = async |_: &mut Cluster| {
             let overview = kvorum_testkit::client::http::get(&console, "/console/overview").await?.body;
-            ensure!(overview.contains("A client leaks connections"), "{overview}");
+            ensure!(overview.contains("A client is leaking connections"), "{overview}");
             Ok(())
         };
         cluster.wait(scene, is_named).await?;

@@ -274,7 +274,7 @@ async fn console_top_and_status_name_servers_that_cannot_be_reached() -> Result<
     cluster.stop(1).await?;
     rewrite(&cluster, 1, "peer-bind = \"127.0.0.2\"", "announce-port = 1\nhttp-announce-port = 2")?;
     cluster.spawn(1)?;
-    await_status(&mut cluster, &peer, 4, "The announced address of server 1 does not answer").await?;
+    await_status(&mut cluster, &peer, 4, "The announced address of server 1 is unreachable").await?;
     await_status(&mut cluster, &peer, 4, "127.0.0.1:3 ").await?;
     ensure!(
         http::get(&cluster.http_addr(2), "/console/overview")
@@ -284,7 +284,7 @@ async fn console_top_and_status_name_servers_that_cannot_be_reached() -> Result<
     );
 
     cluster.kill_together(&[1, 3])?;
-    await_status(&mut cluster, &peer, 3, "A majority of its replicas is missing").await?;
+    await_status(&mut cluster, &peer, 3, "Too few replicas are up").await?;
     let said = cluster.status_of(2)?;
     let command = said["problems"][0]["remedies"][0]["command"].as_str().unwrap_or_default();
     ensure!(said["health"] == "bad" && !command.is_empty(), "{said}");

@@ -102,7 +102,7 @@ async fn series_and_rules_outlive_a_move_a_restart_and_a_restore() -> Result<()>
 
     say(&mut source, "TS.CREATE {b}sum LABELS per hour; TS.CREATERULE b {b}sum AGGREGATION sum 10; DEBUG POPULATE 4000 {b} 100").await?;
     operate(&cluster, "move-slots --slots 0-5000 --to 1 --bandwidth 150k --no-wait")?;
-    is_shown(&mut cluster, "Moving ").await?;
+    is_shown(&mut cluster, "Migrating ").await?;
     assert_eq!(say(&mut source, "TS.MADD b 11 5 b 25 1 b 12 2; TS.GET {b}sum").await?, "10 7");
     let expected = say(&mut source, ALL).await?;
     ensure!(expected.contains("{b}sum per hour 10 7 20 1 "));

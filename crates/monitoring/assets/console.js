@@ -88,7 +88,7 @@ function showShards() {
     const replica = shard.replicas.find(replica => replica.server === server.id)
     if (!replica) return h("td.soft", null, "–")
     if (replica.failed) return h("td.risk", null, "▲ stopped")
-    if (replica.role === "leader") return h("td", null, h("span.leads", null, "leads"))
+    if (replica.role === "leader") return h("td", null, h("span.leads", null, "leader"))
     if (replica.role === "unreachable") return h("td.bad", null, "✕ unreachable")
     if (replica.role !== "follower") return h("td.risk", null, "▲ " + replica.role)
     if (replica.lag_entries > LEVEL_ENTRIES) return h("td.risk", null, `▲ ${count(replica.lag_entries)} entries behind`)
@@ -102,7 +102,7 @@ function showShards() {
     h("b", null, server.console ? h("a", { href: `${location.protocol}//${server.console}/` }, `Server ${server.id}`) : `Server ${server.id}`), " ",
     server.up ? h("span.well", null, "✓ up") : h("span.bad", null, "✕ down"),
     h("div.wide", null, server.address, server.zone && ` · zone ${server.zone}`, server.version && ` · ${server.version}`, server.commit && ` (${server.commit})`),
-    h("div.wide", null, server.memory_bytes === null ? "does not answer"
+    h("div.wide", null, server.memory_bytes === null ? "not responding"
       : `${bytes(server.memory_bytes)} · ${few(server.cpu_cores * 100)} % CPU · ${count(server.connections)} ${server.connections === 1 ? "client" : "clients"}`),
     server.memory && h("div.wide.soft.uses", null, memoryUses(server.memory)))
   const line = shard => h("tr", null,
@@ -111,7 +111,7 @@ function showShards() {
     servers.map(server => cell(shard, server)))
   const first = [...shards].sort((one, other) => (one.leader !== null) - (other.leader !== null))
   show("shards", shards.length > 0 && h("table", null,
-    h("thead", null, h("tr", null, h("th", null, h("b", null, "Leaders")), servers.map(head))), h("tbody", null, first.map(line))))
+    h("thead", null, h("tr", null, h("th", null, h("b", null, "Shards")), servers.map(head))), h("tbody", null, first.map(line))))
 }
 
 /** Events of the time that the charts show have numbers, from the oldest on. Snapshots are too frequent for the charts. */
@@ -125,26 +125,26 @@ function showEvents() {
   const numbers = numbered()
   const line = event => h("li", null, h("i", null, numbers.get(event)), h("time", { datetime: new Date(event.at_ms).toISOString() }, clock(event.at_ms)),
     h("div", null, event.title, event.until_ms === null && h("span.risk", null, " ▲ ongoing"), event.details.map(text => h("div.soft", null, text))))
-  show("events", h("h2", null, "Events ", h("small", null, "UTC; the numbers are in the charts")),
-    events().length ? h("ol", null, events().slice(0, 100).map(line)) : h("p.soft", null, "Nothing yet."))
+  show("events", h("h2", null, "Events ", h("small", null, "UTC; numbers match the chart markers")),
+    events().length ? h("ol", null, events().slice(0, 100).map(line)) : h("p.soft", null, "No events."))
 }
 
 const percent = part => `${few(part * 100)} %`
 /** A chart with `names` has a legend. Its first column is filled, unless it has a logarithmic scale. */
 const CHARTS = [
-  { title: "Commands a second", columns: ["commands_per_second", "gets_per_second", "sets_per_second"], names: ["all", "gets", "sets"], format: few },
-  { title: "Time of a command", columns: ["p99_ms", "p50_ms"], names: ["p99", "p50"], format: millis, log: true },
-  { title: "Errors a second", columns: ["errors_per_second", "full_errors_per_second", "unavailable_errors_per_second", "unknown_errors_per_second",
-    "refused_connections_per_second", "command_errors_per_second"], names: ["all", "full", "unavailable", "unknown outcome", "refused", "of commands"], format: few },
+  { title: "Commands per second", columns: ["commands_per_second", "gets_per_second", "sets_per_second"], names: ["all", "gets", "sets"], format: few },
+  { title: "Command latency", columns: ["p99_ms", "p50_ms"], names: ["p99", "p50"], format: millis, log: true },
+  { title: "Errors per second", columns: ["errors_per_second", "full_errors_per_second", "unavailable_errors_per_second", "unknown_errors_per_second",
+    "refused_connections_per_second", "command_errors_per_second"], names: ["all", "OOM or disk full", "unavailable", "unknown outcome", "refused", "command errors"], format: few },
   { title: "Hit ratio", columns: ["hit_ratio"], format: percent },
-  { title: "Hits and misses a second", columns: ["hits_per_second", "misses_per_second"], names: ["hits", "misses"], format: few },
-  { title: "Keys removed a second", columns: ["evicted_per_second", "expired_per_second"], names: ["evicted", "expired"], format: few },
-  { title: "Data", columns: ["data_bytes", "limit_bytes"], names: ["stored", "limit"], format: bytes },
+  { title: "Hits and misses per second", columns: ["hits_per_second", "misses_per_second"], names: ["hits", "misses"], format: few },
+  { title: "Keys removed per second", columns: ["evicted_per_second", "expired_per_second"], names: ["evicted", "expired"], format: few },
+  { title: "Data size", columns: ["data_bytes", "limit_bytes"], names: ["stored", "limit"], format: bytes },
   { title: "Keys", columns: ["keys"], format: count },
-  { title: "Memory of all servers", columns: ["memory_bytes"], format: bytes },
+  { title: "Total memory usage", columns: ["memory_bytes"], format: bytes },
   { title: "Connections", columns: ["connections"], format: count },
-  { title: "Time of a disk sync", columns: ["sync_p99_ms"], names: ["p99"], format: millis, log: true },
-  { title: "Free on the fullest disk", columns: ["disk_free_bytes"], format: bytes },
+  { title: "Disk sync latency", columns: ["sync_p99_ms"], names: ["p99"], format: millis, log: true },
+  { title: "Lowest free disk space", columns: ["disk_free_bytes"], format: bytes },
 ]
 const HEIGHT = 100, LEFT = 58, LOWEST_MS = 0.01
 
@@ -212,7 +212,7 @@ function showFigures() {
   // A row without figures breaks the lines where no server ran.
   rows = all.flatMap((row, index) => index && row[0] - all[index - 1][0] > 3 * step ? [row.map((_, column) => column ? null : row[0] - step), row] : [row])
   if (cursor !== null) cursor = Math.min(cursor, rows.length - 1)
-  const none = chosen_span === "minutes" ? "The first figures come in a few seconds." : "This server has too little history for this span."
+  const none = chosen_span === "minutes" ? "Collecting metrics…" : "Not enough history for this time range."
   if (rows.length < 2) return show("figures", now.cluster && h("p.soft", null, none))
   const width = chartWidth()
   show("figures", CHARTS.map(kind => chart(kind, width)))
@@ -256,26 +256,26 @@ async function askDetails() {
   const named = ({ key, db }) => [key || "(empty name)", db > 0 && h("span.soft", null, ` database ${db}`)]
   const who = (name, address) => [name || "(no name)", " ", h("span.soft", null, address)]
   show("details",
-    h("h2", null, "Slow commands ", h("small", null, "of the chosen time; keys that differ only in numbers are one line")),
-    slow.length ? table([["command"], ["client"], ["times", "number"], ["worst", "number"]], slow.slice(0, 10).map(entry => [
+    h("h2", null, "Slow commands ", h("small", null, "in the selected range, grouped by key pattern")),
+    slow.length ? table([["command"], ["client"], ["count", "number"], ["max", "number"]], slow.slice(0, 10).map(entry => [
       h("td", null, `${entry.command} ${entry.key}`), h("td", null, who(entry.client, entry.address)),
       h("td.number", null, count(entry.count)), h("td.number", null, millis(entry.worst_ms))])) : h("p.soft", null, "None."),
     h("h2", null, "Clients ", h("small", null, "by name and address")),
     clients.length ? table([["client"], ["connections", "number"], ["unused", "number"], ["commands/s", "number"]], clients.slice(0, 10).map(group => [
-      h("td", null, who(group.name, group.address), group.leaks && h("div.risk", null, "▲ leaks connections")),
+      h("td", null, who(group.name, group.address), group.leaks && h("div.risk", null, "▲ connection leak")),
       h("td.number", null, count(group.connections)), h("td.number", null, count(group.unused)), h("td.number", null, few(group.commands_per_second))])) : h("p.soft", null, "None."),
-    h("h2", null, "Hot keys ", h("small", null, "estimated from a sample of the last seconds")),
-    keys.hot.length ? table([["key"], ["uses/s", "number"]], keys.hot.slice(0, 10).map(hot => [
+    h("h2", null, "Hot keys ", h("small", null, "estimated from recent samples")),
+    keys.hot.length ? table([["key"], ["accesses/s", "number"]], keys.hot.slice(0, 10).map(hot => [
       h("td", null, named(hot)), h("td.number", null, count(hot.per_second))])) : h("p.soft", null, "None."),
-    h("h2", null, "Big keys ", h("small", null, "from 16 KiB on")),
+    h("h2", null, "Big keys ", h("small", null, "16 KiB or larger")),
     keys.big.length ? table([["key"], ["type"], ["memory", "number"]], keys.big.slice(0, 10).map(big => [
       h("td", null, named(big)), h("td", null, big.kind), h("td.number", null, bytes(big.bytes))])) : h("p.soft", null, "None."))
 }
 
 function askPassword(lacks_rights = false) {
   const name = h("input", { type: "text", placeholder: "user: default", "aria-label": "User", autocomplete: "username" })
-  const input = h("input", { type: "password", "aria-label": "Password of the database", autocomplete: "current-password" })
-  const form = h("form", null, name, input, h("button", null, "Show"))
+  const input = h("input", { type: "password", "aria-label": "Password", autocomplete: "current-password" })
+  const form = h("form", null, name, input, h("button", null, "Log in"))
   form.addEventListener("submit", event => {
     event.preventDefault()
     user = name.value
@@ -284,18 +284,18 @@ function askPassword(lacks_rights = false) {
     askDetails().catch(() => askPassword())
   })
   $("details").replaceChildren(h("h2", null, "Slow commands, clients and keys"),
-    h("p.soft", null, lacks_rights ? "This user needs the rights +client|list +slowlog|get %R~*." : password === null ? "Names of clients and keys are only for those who know the password of the database." : "This is not the password."), form)
+    h("p.soft", null, lacks_rights ? "Permission denied: requires +client|list +slowlog|get %R~*." : password === null ? "Log in with a database user to see client and key names." : "Invalid user name or password."), form)
 }
 
 /** The server of this page does not answer. The others have the page, too. */
 function showSilence() {
   document.body.className = "is-old"
-  document.title = "✕ no answer"
+  document.title = "✕ Not responding"
   $("health").className = "is-bad"
   const others = now?.servers.filter(server => server.id !== now.server && server.console) ?? []
-  show("health", h("div", null, h("h2", null, sign("bad"), "The server of this page does not answer"),
-    h("p", null, now ? `Everything below is from ${clock(now.now_ms)} UTC. ` : "Is it running? ",
-      others.length > 0 && "The other servers have this page, too: ", others.map(server => [h("a", { href: `${location.protocol}//${server.console}/` }, `server ${server.id}`), " "]))))
+  show("health", h("div", null, h("h2", null, sign("bad"), "This server is not responding"),
+    h("p", null, now ? `Last updated at ${clock(now.now_ms)} UTC. ` : "Check that it is running. ",
+      others.length > 0 && "Open the console on another server: ", others.map(server => [h("a", { href: `${location.protocol}//${server.console}/` }, `server ${server.id}`), " "]))))
 }
 
 async function askOverview() {
@@ -306,7 +306,7 @@ async function askOverview() {
   offsets_ms = [...offsets_ms.slice(-9), now.now_ms - Date.now()]
   recent = [...recent, ...now.rows].filter(row => row[0] > now.now_ms - MINUTES * 60000)
   $("cluster").textContent = now.cluster ? `${now.cluster.mode} mode · ${now.cluster.durability} · ${now.cluster.id.slice(0, 8)}` : ""
-  $("clock").textContent = `${clock(now.now_ms)} UTC` + (now.server ? `, as server ${now.server} sees it` : "")
+  $("clock").textContent = `${clock(now.now_ms)} UTC` + (now.server ? ` · server ${now.server}` : "")
   showHealth()
   showShards()
   showFigures()

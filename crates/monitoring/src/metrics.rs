@@ -177,25 +177,25 @@ fn port(shard: &str, port: &PortStatus, out: &mut Exposition) {
     let counts = keyspace.counts;
     clients(str::to_owned, &labels, port, stats, out);
     let gauges: [(&'static str, &'static str, f64); 2] = [
-        ("kvorum_slowlog_entries", "Entries of the slow log.", stats.slowlog_entries as f64),
-        ("kvorum_memory_used_bytes", "Bytes that the data count for.", keyspace.used_bytes as f64),
+        ("kvorum_slowlog_entries", "Number of entries in the slow log.", stats.slowlog_entries as f64),
+        ("kvorum_memory_used_bytes", "Accounted size of the data in bytes.", keyspace.used_bytes as f64),
     ];
     gauges.into_iter().for_each(|(name, help, value)| out.gauge(name, help, &labels, value));
     let counters: [(&'static str, &'static str, f64); 6] = [
         (
             "kvorum_unknown_outcomes_total",
-            "Commands answered UNKNOWN: nobody knows whether they ran.",
+            "Commands that returned UNKNOWN and may or may not have been executed.",
             stats.unknown_outcomes as f64,
         ),
         (
             "kvorum_failover_holds_total",
-            "Times that a client was held for want of a leader.",
+            "Number of times a client had to wait for a leader.",
             stats.holds as f64,
         ),
-        ("kvorum_keyspace_hits_total", "Reads that found their key.", counts.hits as f64),
-        ("kvorum_keyspace_misses_total", "Reads that did not find their key.", counts.misses as f64),
-        ("kvorum_expired_keys_total", "Keys removed because their time had come.", counts.expired as f64),
-        ("kvorum_evicted_keys_total", "Keys removed for want of memory.", counts.evicted as f64),
+        ("kvorum_keyspace_hits_total", "Successful key lookups.", counts.hits as f64),
+        ("kvorum_keyspace_misses_total", "Lookups of missing keys.", counts.misses as f64),
+        ("kvorum_expired_keys_total", "Keys deleted because their TTL expired.", counts.expired as f64),
+        ("kvorum_evicted_keys_total", "Keys evicted to free memory.", counts.evicted as f64),
     ];
     counters.into_iter().for_each(|(name, help, value)| out.counter(name, help, &labels, value));
     commands(shard, stats, out);
@@ -205,10 +205,10 @@ fn port(shard: &str, port: &PortStatus, out: &mut Exposition) {
         }
         let db = db.to_string();
         let labels = [("shard", shard), ("db", db.as_str())];
-        out.gauge("kvorum_db_keys", "Keys of a database.", &labels, facts.keys as f64);
+        out.gauge("kvorum_db_keys", "Number of keys, by database.", &labels, facts.keys as f64);
         out.gauge(
             "kvorum_db_expiring_keys",
-            "Keys of a database that have a deadline.",
+            "Number of keys with a TTL, by database.",
             &labels,
             facts.expiring as f64,
         );
@@ -230,16 +230,16 @@ pub(crate) fn gets_and_sets(stats: &PortSnapshot) -> [u64; 2] {
 fn commands(shard: &str, stats: &PortSnapshot, out: &mut dyn Metrics) {
     for command in &stats.commands {
         let labels = [("shard", shard), ("command", command.name)];
-        out.counter("kvorum_commands_total", "Calls of commands.", &labels, command.calls as f64);
+        out.counter("kvorum_commands_total", "Calls, by command.", &labels, command.calls as f64);
         out.counter(
             "kvorum_commands_failed_total",
-            "Calls of commands that ended with an error.",
+            "Calls that failed during execution, by command.",
             &labels,
             command.failed as f64,
         );
         out.counter(
             "kvorum_commands_rejected_total",
-            "Calls of commands that were refused before they ran.",
+            "Calls rejected before execution, by command.",
             &labels,
             command.rejected as f64,
         );
@@ -248,8 +248,8 @@ fn commands(shard: &str, stats: &PortSnapshot, out: &mut dyn Metrics) {
         let counts = latency.cumulative(COMMAND_BOUNDS_S.map(|seconds| (seconds * 1e9) as u64));
         out.histogram(
             "kvorum_command_duration_seconds",
-            "What calls took their clients, from when the bytes arrived to when the reply was ready: waiting behind others, running, and for \
-             writes a majority.",
+            "Command latency from receiving the request until the reply is ready, including queueing and \
+             replication.",
             &[("shard", shard), ("command", name)],
             &Buckets {
                 bounds: &COMMAND_BOUNDS_S,
@@ -261,8 +261,8 @@ fn commands(shard: &str, stats: &PortSnapshot, out: &mut dyn Metrics) {
     }
     let labels = [("shard", shard)];
     let [gets, sets] = gets_and_sets(stats);
-    out.counter("kvorum_gets_total", "Calls of GET and its kind.", &labels, gets as f64);
-    out.counter("kvorum_sets_total", "Calls of SET and its kind.", &labels, sets as f64);
+    out.counter("kvorum_gets_total", "Calls of GET and related commands.", &labels, gets as f64);
+    out.counter("kvorum_sets_total", "Calls of SET and related commands.", &labels, sets as f64);
 }
 
 /// The metrics of the Sentinel port, with the number of events sent there.
@@ -271,16 +271,11 @@ fn sentinel(port: &PortStatus, events: u64, out: &mut Exposition) {
     let subscribers = port.clients().iter().filter(|client| client.is_subscriber).count();
     out.gauge(
         "kvorum_sentinel_subscribers",
-        "Clients of the Sentinel port that are told of events.",
+        "Clients subscribed to Sentinel events.",
         &[],
         subscribers as f64,
     );
-    out.counter(
-        "kvorum_sentinel_events_total",
-        "Events of which subscribers of the Sentinel port were told, if there were any.",
-        &[],
-        events as f64,
-    );
+    out.counter("kvorum_sentinel_events_total", "Events published on the Sentinel port.", &[], events as f64);
 }
 
 /// The client metrics that every port has. `named` derives the metric's name from the name on a data port.
@@ -292,9 +287,9 @@ fn clients(
     out: &mut Exposition,
 ) {
     for (name, help, value) in [
-        ("kvorum_connected_clients", "Client connections.", port.connections() as f64),
-        ("kvorum_max_clients", "Most client connections at a time.", stats.maxclients as f64),
-        ("kvorum_port", "Number of the client port.", f64::from(port.number())),
+        ("kvorum_connected_clients", "Open client connections.", port.connections() as f64),
+        ("kvorum_max_clients", "Maximum number of client connections.", stats.maxclients as f64),
+        ("kvorum_port", "Client port number.", f64::from(port.number())),
     ] {
         out.add((&named(name), help, MetricType::GAUGE), labels, |metric| set_gauge(metric, value));
     }
@@ -307,25 +302,25 @@ fn clients(
             "Client connections accepted.",
             stats.connections_received,
         ),
-        ("kvorum_client_connections_closed_total", "Client connections ended.", stats.connections_closed),
-        ("kvorum_commands_processed_total", "Commands run.", stats.commands_processed),
+        ("kvorum_client_connections_closed_total", "Client connections closed.", stats.connections_closed),
+        ("kvorum_commands_processed_total", "Commands processed.", stats.commands_processed),
         ("kvorum_net_input_bytes_total", "Bytes read from clients.", stats.input_bytes),
         ("kvorum_net_output_bytes_total", "Bytes written to clients.", stats.output_bytes),
-        ("kvorum_net_reads_total", "Reads from sockets of clients.", stats.reads),
-        ("kvorum_net_writes_total", "Writes to sockets of clients.", stats.writes),
+        ("kvorum_net_reads_total", "Reads from client sockets.", stats.reads),
+        ("kvorum_net_writes_total", "Writes to client sockets.", stats.writes),
         (
             "kvorum_query_buffer_limit_disconnections_total",
-            "Clients disconnected because they sent more than a request may be.",
+            "Clients disconnected for exceeding the query buffer limit.",
             stats.query_limit_disconnections,
         ),
         (
             "kvorum_evicted_clients_total",
-            "Clients disconnected because the buffers of all of them took too much.",
+            "Clients evicted because total client memory exceeded its limit.",
             stats.evicted_clients,
         ),
         (
             "kvorum_output_buffer_limit_disconnections_total",
-            "Clients disconnected because too much waited for them.",
+            "Clients disconnected for exceeding the output buffer limit.",
             stats.output_limit_disconnections,
         ),
         ("kvorum_error_replies_total", "Error replies.", stats.error_replies),
@@ -335,7 +330,7 @@ fn clients(
     for &(reason, refused) in &stats.refused_connections {
         let labels = [labels, &[("reason", reason)]].concat();
         let name = "kvorum_client_connections_refused_total";
-        count(name, "Client connections turned away.", &labels, refused as f64);
+        count(name, "Client connections refused.", &labels, refused as f64);
     }
     // A counter that begins with the first error would hide that one from `rate`.
     let mut errors: BTreeMap<&str, u64> =
@@ -346,7 +341,7 @@ fn clients(
     }
     for (code, replies) in errors {
         let labels = [labels, &[("code", code)]].concat();
-        count("kvorum_errors_total", "Error replies by their codes.", &labels, replies as f64);
+        count("kvorum_errors_total", "Error replies, by error code.", &labels, replies as f64);
     }
 }
 
@@ -355,13 +350,13 @@ fn access(server: &ServerSnapshot, out: &mut dyn Metrics) {
     for &(reason, count) in &server.denials {
         out.counter(
             "kvorum_acl_denied_total",
-            "Failed logins, and commands that their user may not run.",
+            "Authentication failures and commands denied by ACLs.",
             &[("reason", reason)],
             count as f64,
         );
     }
     for (outcome, count) in [("accepted", server.tls_handshakes), ("refused", server.tls_refusals)] {
-        let help = "Connections of clients whose handshake succeeded, and those refused for a failed or missing one.";
+        let help = "Client connections, by TLS handshake result.";
         out.counter("kvorum_tls_connections_total", help, &[("outcome", outcome)], count as f64);
     }
 }
@@ -369,12 +364,12 @@ fn access(server: &ServerSnapshot, out: &mut dyn Metrics) {
 /// The metrics of backups.
 fn backups(node: &Node, config: &Config, out: &mut dyn Metrics) {
     let last_ms = node.view().map_or(0, |view| view.topology.backups.last_ms);
-    let help = "The cut of the cluster's last whole backup, in seconds since the Unix epoch; 0 for none.";
+    let help = "Unix time of the data in the last complete backup; 0 if there is none.";
     out.gauge("kvorum_backup_timestamp_seconds", help, &[], last_ms as f64 / 1000.0);
     let interval = if config.backup_to.is_empty() { 0.0 } else { config.backup_interval as f64 };
     out.gauge(
         "kvorum_backup_interval_seconds",
-        "The interval of this server's schedule of backups; 0 for none.",
+        "Interval between scheduled backups on this server; 0 if disabled.",
         &[],
         interval,
     );
@@ -385,36 +380,27 @@ fn process(out: &mut dyn Metrics) {
     let memory = kvorum_platform::memory::usage();
     out.counter(
         "process_cpu_seconds_total",
-        "CPU time of the process, user and system.",
+        "User and system CPU time of the process.",
         &[],
         kvorum_platform::cpu::process_usage().total().as_secs_f64(),
     );
     let gauges: [(&'static str, &'static str, f64); 5] = [
-        ("process_resident_memory_bytes", "Memory that the process has.", memory.resident_bytes as f64),
-        (
-            "process_virtual_memory_bytes",
-            "Memory that the process has reserved.",
-            memory.virtual_bytes as f64,
-        ),
-        ("process_open_fds", "Open files.", kvorum_platform::process::open_files() as f64),
+        ("process_resident_memory_bytes", "Resident memory of the process.", memory.resident_bytes as f64),
+        ("process_virtual_memory_bytes", "Virtual memory of the process.", memory.virtual_bytes as f64),
+        ("process_open_fds", "Open file descriptors.", kvorum_platform::process::open_files() as f64),
         ("process_threads", "Threads.", kvorum_platform::process::threads() as f64),
         (
             "process_start_time_seconds",
-            "When the process started, since the Unix epoch.",
+            "Unix time at which the process started.",
             process_start().as_secs_f64(),
         ),
     ];
     gauges.into_iter().for_each(|(name, help, value)| out.gauge(name, help, &[], value));
     if let Some(most) = kvorum_platform::process::open_file_limit() {
-        out.gauge("process_max_fds", "How many files may be open.", &[], most as f64);
+        out.gauge("process_max_fds", "Limit on open file descriptors.", &[], most as f64);
     }
     let build = [("version", env!("CARGO_PKG_VERSION")), ("redis_version", REDIS_VERSION)];
-    out.gauge(
-        "kvorum_build_info",
-        "Versions: of Kvorum, and of the Redis whose commands it follows.",
-        &build,
-        1.0,
-    );
+    out.gauge("kvorum_build_info", "Kvorum version and compatible Redis version.", &build, 1.0);
 }
 
 /// The metrics about the rejections of one port.
@@ -442,17 +428,18 @@ fn memory(report: &MemoryReport, out: &mut dyn Metrics) {
     for (name, bytes) in report.uses() {
         out.gauge(
             "kvorum_server_memory_bytes",
-            "Memory of the server, by use.",
+            "Server memory usage, by purpose.",
             &[("use", name)],
             bytes as f64,
         );
     }
     for (name, bytes) in [("data", report.data_limit), ("shared", report.shared_limit)] {
         out.gauge(
-                "kvorum_server_memory_limit_bytes",
-                "Limit for the data of all replicas, and the one that clients, tracking, scripts and migrations share; 0 for none.",
-                &[("use", name)],
-                bytes as f64,
-            );
+            "kvorum_server_memory_limit_bytes",
+            "Memory limits for replica data and for the pool shared by clients, tracking, scripts and \
+             migrations; 0 if unlimited.",
+            &[("use", name)],
+            bytes as f64,
+        );
     }
 }

@@ -120,7 +120,7 @@ impl Console {
         match answer.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())) {
             Ok(answer) => Some(answer),
             Err(error) => {
-                debug!(server = server.0, error, "the console of a server does not answer");
+                debug!(server = server.0, error, "console request to a peer failed");
                 None
             }
         }

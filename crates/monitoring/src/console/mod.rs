@@ -91,7 +91,7 @@ impl Console {
     async fn in_background(self: &Arc<Console>, work: impl FnOnce(&Console) + Send + 'static) {
         let console = Arc::clone(self);
         if let Err(error) = tokio::task::spawn_blocking(move || work(&console)).await {
-            debug!(%error, "the journal of the console was not read or written");
+            debug!(%error, "cannot read or write the event journal");
         }
     }
 

@@ -115,7 +115,8 @@ impl Console {
         let topology = &view.topology;
         let moves = topology.all_replicas().filter(|(_, replica)| !replica.stage.is_settled()).map(
             |(shard, replica)| {
-                let how = if replica.stage.has_arrived() { "leaves" } else { "comes to" };
+                let how =
+                    if replica.stage.has_arrived() { "is being removed from" } else { "is being added to" };
                 format!("A replica of shard {} {how} server {}", shard.id, replica.server)
             },
         );
@@ -183,25 +184,37 @@ impl Console {
         let (title, means, remedy) = match (&was, self.node.server().cluster_id) {
             _ if self.node.is_removed() => (
                 "This server was removed from its cluster".to_owned(),
-                "It serves no data. The cluster goes on without it.".to_owned(),
-                problems::Remedy { text: "Stop it. To add it again, empty its data directory and use `kvorum cluster join`.".to_owned(), command: None },
+                "It serves no data. The cluster continues without it.".to_owned(),
+                problems::Remedy {
+                    text: "Stop it. To add it again, empty its data directory and use `kvorum cluster join`."
+                        .to_owned(),
+                    command: None,
+                },
             ),
             (Some(was), _) => (
-                "This server waits to be taken in again".to_owned(),
-                format!("Its data directory cannot be trusted ({}). The cluster gives it a new place by itself when a majority is up.", was.why),
-                problems::Remedy { text: "See the cluster on another server.".to_owned(), command: None },
+                "This server is waiting to rejoin its cluster".to_owned(),
+                format!(
+                    "Its data directory cannot be trusted ({}). It rejoins automatically when a majority of \
+                     the servers is up.",
+                    was.why
+                ),
+                problems::Remedy { text: "Open the console on another server.".to_owned(), command: None },
             ),
             (None, Some(_)) => (
-                "This server waits for its cluster".to_owned(),
-                "It knows nothing of its cluster yet, because it has not heard a majority of the servers.".to_owned(),
+                "This server is waiting for its cluster".to_owned(),
+                "It has no topology yet, because it has not reached a majority of the servers.".to_owned(),
                 problems::Remedy { text: "Start the other servers.".to_owned(), command: None },
             ),
             (None, None) => (
-                "This server belongs to no cluster yet".to_owned(),
+                "This server has no cluster yet".to_owned(),
                 "It serves no data.".to_owned(),
                 problems::Remedy {
-                    text: "Make a cluster of running servers, or add this one to a cluster with `kvorum cluster join`:".to_owned(),
-                    command: Some(format!("kvorum cluster create --servers {peer},…")),
+                    text: "Add it to an existing cluster with `kvorum cluster join`, or create one, listing \
+                           the peer addresses of all its servers:"
+                        .to_owned(),
+                    command: Some(format!(
+                        "kvorum cluster create --servers {peer},HOST2:PEERPORT,HOST3:PEERPORT"
+                    )),
                 },
             ),
         };

@@ -229,16 +229,16 @@ fn outage(
         (None, true) => format!("Server {server} was stopped"),
         (None, false) => format!("Server {server} is unreachable"),
         (Some(until), true) => {
-            format!("Server {server} was stopped, and was back after {}", span(until.saturating_sub(at_ms)))
+            format!("Server {server} was stopped, and returned after {}", span(until.saturating_sub(at_ms)))
         }
         (Some(until), false) => {
-            format!("Server {server} was not heard for {}", span(until.saturating_sub(at_ms)))
+            format!("Server {server} was unreachable for {}", span(until.saturating_sub(at_ms)))
         }
     };
     let cause = match start {
         Some((_, Ending::Stopped)) if stopped => None,
         Some((_, after)) => cause_of_start(after),
-        None if until_ms.is_some() => Some("Its process went on: it had stood still, or its network was cut"),
+        None if until_ms.is_some() => Some("The process did not restart: it was stalled or partitioned"),
         None => None,
     };
     Incident {
@@ -254,11 +254,9 @@ fn outage(
 fn cause_of_start(after: Ending) -> Option<&'static str> {
     match after {
         Ending::None => None,
-        Ending::Stopped => Some("It had been stopped in order"),
-        Ending::Died => {
-            Some("Its process had ended without being stopped: it was killed, or it crashed (see its log)")
-        }
-        Ending::Rebooted => Some("Its machine had been started again"),
+        Ending::Stopped => Some("It was shut down cleanly"),
+        Ending::Died => Some("Unclean shutdown: the process was killed or crashed (see its log)"),
+        Ending::Rebooted => Some("Its machine rebooted"),
     }
 }
 
@@ -312,20 +310,20 @@ fn new_leader(change: &NewLeader, shards: &BTreeSet<u64>) -> Incident {
     let is_planned = why.map_or(from != to && gap_ms < TRANSFER_MS, |why| why != Why::Lost);
     let gap = if gap_ms < 100 { String::new() } else { format!(", after {} without a leader", span(gap_ms)) };
     let title = if from == to {
-        format!("{names}: server {to} leads again{gap}")
+        format!("{names}: server {to} was re-elected{gap}")
     } else {
-        format!("{names}: server {to} leads instead of server {from}{gap}")
+        format!("{names}: server {to} took over from server {from}{gap}")
     };
     let cause = match why {
-        Some(Why::Balance) => "Transferred, so that leaders are spread evenly".to_owned(),
-        Some(Why::Request) => "Transferred because an operator or a client asked for it".to_owned(),
+        Some(Why::Balance) => "Transferred to balance the leaders".to_owned(),
+        Some(Why::Request) => "Transferred at the request of an operator or client".to_owned(),
         Some(Why::Shutdown) => format!("Transferred because server {from} stopped"),
         Some(Why::DiskFull) => format!("Transferred because the disk of server {from} was full"),
-        Some(Why::Leaves) => format!("Transferred because the replica on server {from} left"),
-        Some(Why::Lost) => format!("Server {from} was not heard any more"),
+        Some(Why::Leaves) => format!("Transferred because the replica on server {from} was being removed"),
+        Some(Why::Lost) => format!("Server {from} stopped responding"),
         None if is_planned => "Transferred".to_owned(),
-        None if from == to => "No majority had followed it".to_owned(),
-        None => format!("Server {from} was heard, but a majority elected another leader"),
+        None if from == to => "The leader had lost its majority".to_owned(),
+        None => format!("Server {from} was reachable, but a majority elected another leader"),
     };
     Incident {
         at_ms: at_ms.saturating_sub(gap_ms),
@@ -387,16 +385,16 @@ fn others(notes: &Notes) -> Vec<Incident> {
             Fact::Joined { server } => (Kind::Members, format!("Server {server} joined the cluster")),
             Fact::Left { server } => (Kind::Members, format!("Server {server} left the cluster")),
             Fact::Placed { shard, server, replica } => {
-                (Kind::Members, format!("Shard {shard} gets a replica on server {server} (number {replica})"))
+                (Kind::Members, format!("Shard {shard}: replica {replica} added on server {server}"))
             }
-            Fact::Dropped { shard, server, replica } => (
-                Kind::Members,
-                format!("Shard {shard} has no replica on server {server} any more (number {replica})"),
-            ),
+            Fact::Dropped { shard, server, replica } => {
+                (Kind::Members, format!("Shard {shard}: replica {replica} removed from server {server}"))
+            }
             Fact::Received { shard, .. } => (
                 Kind::Snapshot,
                 format!(
-                    "Server {by} got a snapshot of shard {shard}, because the leader's log did not reach back far enough"
+                    "Server {by} received a snapshot of shard {shard}, because the leader had compacted the \
+                     entries it needed"
                 ),
             ),
             _ => continue,
@@ -495,11 +493,11 @@ mod tests {
             (found[0].at_ms, found[0].until_ms, found[0].kind),
             (100_000, Some(130_000), Kind::Server)
         );
-        assert_eq!(found[0].title, "Server 1 was not heard for 29 s");
-        assert!(found[0].details[0].starts_with("Its process had ended without being stopped"), "{found:#?}");
+        assert_eq!(found[0].title, "Server 1 was unreachable for 29 s");
+        assert!(found[0].details[0].starts_with("Unclean shutdown"), "{found:#?}");
         assert_eq!(
             found[0].details[1],
-            "Shards 0 and 2: server 2 leads instead of server 1, after 0.6 s without a leader"
+            "Shards 0 and 2: server 2 took over from server 1, after 0.6 s without a leader"
         );
         // Every server that has the notes shows the same, in whatever order it got them.
         let mut turned = all.clone();
@@ -513,8 +511,8 @@ mod tests {
             (2, 10_000, Fact::Down { server: 3, version: 4 }),
             (2, 25_000, Fact::Up { server: 3, version: 5 }),
         ]));
-        assert_eq!(found[0].title, "Server 3 was not heard for 15 s");
-        assert_eq!(found[0].details, ["Its process went on: it had stood still, or its network was cut"]);
+        assert_eq!(found[0].title, "Server 3 was unreachable for 15 s");
+        assert_eq!(found[0].details, ["The process did not restart: it was stalled or partitioned"]);
     }
 
     #[test]
@@ -529,7 +527,7 @@ mod tests {
             (found.len(), found[0].title.as_str(), found[0].until_ms),
             (1, "Server 1 was stopped", None)
         );
-        assert_eq!(found[0].details[0], "Shard 0: server 2 leads instead of server 1");
+        assert_eq!(found[0].details[0], "Shard 0: server 2 took over from server 1");
         let found = incidents(&notes(&[(1, 50_000, Fact::Stopping), (1, 50_900, started(Ending::Stopped))]));
         assert_eq!((found[0].title.as_str(), found[0].until_ms), ("Server 1 was restarted", Some(50_900)));
     }
@@ -547,8 +545,8 @@ mod tests {
         ]));
         assert_eq!(found.len(), 1, "{found:#?}");
         let texts: Vec<&str> = found[0].details.iter().map(String::as_str).collect();
-        assert_eq!(found[0].title, "Server 3 was not heard for 20 s");
-        assert!(texts.contains(&"Server 2 was not heard for 20 s"), "{texts:?}");
+        assert_eq!(found[0].title, "Server 3 was unreachable for 20 s");
+        assert!(texts.contains(&"Server 2 was unreachable for 20 s"), "{texts:?}");
         assert!(texts.contains(&"Shard 0 had no majority for 20 s"), "{texts:?}");
     }
 
@@ -562,9 +560,9 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert_eq!(
             (found[0].kind, found[0].title.as_str()),
-            (Kind::Transfer, "Shard 1: server 3 leads instead of server 1")
+            (Kind::Transfer, "Shard 1: server 3 took over from server 1")
         );
-        assert_eq!(found[0].details, ["Transferred, so that leaders are spread evenly"]);
+        assert_eq!(found[0].details, ["Transferred to balance the leaders"]);
         assert!(!found[0].kind.is_trouble());
     }
 

@@ -148,7 +148,7 @@ impl Journal {
     pub(crate) fn load(&self, cluster_id: &str) {
         let file = match std::fs::read(&self.path) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                warn!(%error, file = %self.path.display(), "the journal cannot be read; a new one begins");
+                warn!(%error, file = %self.path.display(), "cannot read the event journal; starting a new one");
                 File::default()
             }),
             Err(_) => File::default(),
@@ -214,7 +214,7 @@ impl Journal {
         let written = std::fs::write(&file, text).and_then(|()| std::fs::rename(&file, &self.path));
         if let Err(error) = written {
             // For example because the disk is full. The next turn tries again.
-            tracing::debug!(%error, "the journal cannot be written");
+            tracing::debug!(%error, "cannot write the event journal");
             self.state.lock().changed = true;
         }
     }

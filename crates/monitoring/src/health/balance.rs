@@ -81,13 +81,15 @@ pub(crate) fn moves(topology: &Topology, reports: &BTreeMap<u64, Report>) -> Vec
             .filter(|replica| replica.status.shard == it.transfer.target.0)
             .map(|replica| replica.staged_bytes)
             .max();
-        format!("Moving {}: {} have arrived.", named(&it.transfer), megabytes(arrived.unwrap_or(0)))
+        format!("Migrating {}: {} transferred.", named(&it.transfer), megabytes(arrived.unwrap_or(0)))
     });
     let mut lines: Vec<String> = running.collect();
     let waiting = moves.queue.len() - lines.len();
-    lines.extend((waiting > 0).then(|| format!("Moves that wait: {waiting}.")));
+    lines.extend((waiting > 0).then(|| format!("Queued slot migrations: {waiting}.")));
     lines.extend(moves.ended.last().and_then(|it| match &it.end {
-        MoveEnd::Failed(why) => Some(format!("The move of {} was undone: {why}.", named(&it.transfer))),
+        MoveEnd::Failed(why) => {
+            Some(format!("The migration of {} was rolled back: {why}.", named(&it.transfer)))
+        }
         _ => None,
     }));
     lines
@@ -101,17 +103,17 @@ pub(crate) fn uneven(topology: &Topology, shares: &BTreeMap<u16, Shares>, peer: 
     let rebalance = |flag: &str| Some(format!("kvorum cluster rebalance --slots{flag} --server {peer}"));
     let empty =
         topology.shards.iter().filter(|shard| shard.slots.is_empty() && !shard.leaving).map(|shard| {
-            let remedies = vec![remedy("Give it its share:", rebalance(""))];
+            let remedies = vec![remedy("Rebalance the slots:", rebalance(""))];
             found(
                 Level::Advice,
                 format!("Shard {} has no slots", shard.id),
                 None,
-                "It takes no load from the other shards.",
+                "It serves no keys.",
                 remedies,
             )
         });
     let mut all: Vec<Found> = empty.collect();
-    let per_second = |rate: u64| format!("{rate} commands a second");
+    let per_second = |rate: u64| format!("{rate} commands per second");
     type Kind<'a> = (fn(&Shares) -> Share, u64, &'a str, &'a str, &'a dyn Fn(u64) -> String);
     let kinds: [Kind<'_>; 2] = [
         (|shares| shares.bytes, LEAST_BYTES, "larger", "", &megabytes),
@@ -128,20 +130,16 @@ pub(crate) fn uneven(topology: &Topology, shares: &BTreeMap<u16, Shares>, peer: 
         if shares.len() < topology.shards.len() || most.all < least || most.all < 2 * others {
             continue;
         }
-        let means =
-            format!("Shard {id} has {}, and each other shard about {}.", show(most.all), show(others));
+        let means = format!("Shard {id} has {}; the other shards average {}.", show(most.all), show(others));
         all.push(if 2 * most.of_slot > most.all {
             let means = format!(
-                "{means} Slot {} alone has {}, and a slot cannot be divided.",
+                "{means} Slot {} alone has {}, and a slot cannot be split.",
                 most.slot,
                 show(most.of_slot)
             );
             let remedies = vec![
-                remedy(
-                    "Spread its keys over more hash tags; the keys that stand out are listed below.",
-                    None,
-                ),
-                remedy("Or move the other slots away from it:", rebalance(flag)),
+                remedy("Spread its keys over more hash tags. The console lists hot and big keys.", None),
+                remedy("Or migrate the shard's other slots:", rebalance(flag)),
             ];
             found(
                 Level::Advice,
@@ -156,7 +154,7 @@ pub(crate) fn uneven(topology: &Topology, shares: &BTreeMap<u16, Shares>, peer: 
                 format!("Shard {id} is far {word} than the others"),
                 None,
                 means,
-                vec![remedy("Even them out:", rebalance(flag))],
+                vec![remedy("Rebalance the slots:", rebalance(flag))],
             )
         });
     }

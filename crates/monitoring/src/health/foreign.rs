@@ -18,7 +18,7 @@ pub(crate) fn problems(servers: &[ServerRow]) -> Vec<Found> {
         if server.standalone && servers.len() > 1 {
             all.push(found(
                 Level::Advice,
-                format!("Server {id} still runs with standalone"),
+                format!("Server {id} still has standalone enabled"),
                 None,
                 "If it loses its disk while the other servers cannot reach it, it creates a second cluster.",
                 vec![remedy("Set standalone = false, keep its dir and leader-port, and restart it.", None)],

@@ -24,7 +24,7 @@ pub(crate) fn problems(servers: &[ServerRow], shards: &[ShardRow]) -> Vec<Found>
         }
     }
     for server in servers.iter().filter(|server| server.memory_short) {
-        let title = format!("Server {} has hardly any memory left", server.id);
+        let title = format!("Server {} is almost out of memory", server.id);
         let means = "The kernel may kill it. A cache evicts keys; other shards reject writes when half of their servers are in this state.";
         all.push(found(Level::Risk, title, None, means, vec![more_memory(server)]));
     }
@@ -42,16 +42,17 @@ fn full_shards(level: Level, servers: &[ServerRow], shards: &[ShardRow]) -> Opti
     ids.first()?;
     let (title, means) = match level {
         Level::Bad => {
-            ("No memory is left for", "Writes that may grow the data get OOM. Reads and deletions work.")
+            ("Out of memory on", "Writes that can add data fail with OOM. Reads and deletes still work.")
         }
         _ => (
-            "Little memory is left for",
-            "Nine tenths of the limit are taken, and few keys or none may be evicted. At the limit, writes get OOM.",
+            "Low memory on",
+            "At least 90% of the limit is used, and few or no keys can be evicted. At the limit, writes \
+             fail with OOM.",
         ),
     };
     let mut remedies = higher_limits(shards, servers);
     remedies.push(remedy(
-        "Or delete keys. Only if all data are a cache that may lose keys:",
+        "Or delete keys. Enable eviction only if all data is a cache:",
         servers
             .iter()
             .find(|server| server.up)
@@ -69,11 +70,12 @@ fn rejections(cause: OomCause, servers: &[ServerRow], shards: &[ShardRow]) -> Op
     let ids = rejecting.clone().map(|server| server.id).collect();
     let (what, means) = match cause {
         OomCause::Data => ("commands", "They needed more memory than their shard had left."),
-        OomCause::Script => ("scripts", "They needed more memory than the data and other scripts left."),
-        OomCause::Request => {
-            ("large requests", "A request or transaction may take an eighth of the container or machine.")
-        }
-        OomCause::Clients => ("clients", "Client buffers took all the memory that the data left."),
+        OomCause::Script => ("scripts", "They needed more memory than was available for scripts."),
+        OomCause::Request => (
+            "large requests",
+            "A request or transaction is limited to an eighth of the container's or machine's memory.",
+        ),
+        OomCause::Clients => ("clients", "Client buffers used all available memory."),
     };
     let mut remedies = vec![remedy(cause.remedy(), None)];
     match cause {
@@ -136,7 +138,7 @@ fn more_memory(server: &ServerRow) -> Remedy {
         let mib = needed(raised(memory.data + memory.other));
         return remedy(
             format!(
-                "Stop other processes beside server {id}, or give it more memory: at least {mib} MiB for itself."
+                "Stop other processes on the machine of server {id}, or give the server at least {mib} MiB."
             ),
             None,
         );
@@ -147,12 +149,16 @@ fn more_memory(server: &ServerRow) -> Remedy {
     if memory.limited_by_setting {
         let setting = format!("server-memory {}mb", setting_for(wanted).div_ceil(MIB));
         remedy(
-            format!("{state} If it can have {} MiB, raise server-memory:", needed(wanted)),
+            format!("{state} If {} MiB is available to it, raise server-memory:", needed(wanted)),
             Some(config_set(server, &setting)),
         )
     } else {
         remedy(
-            format!("{state} Give it more memory: {} MiB hold {} MiB of data.", needed(wanted), wanted / MIB),
+            format!(
+                "{state} Give it more memory: {} MiB is enough for {} MiB of data.",
+                needed(wanted),
+                wanted / MIB
+            ),
             None,
         )
     }
@@ -196,8 +202,7 @@ mod tests {
         let (mut servers, mut shards) = cluster();
         let first =
             |servers: &[ServerRow], shards: &[ShardRow]| problems(servers, shards)[0].0.remedies[0].clone();
-        let text =
-            "Server 2 holds 352 of 352 MiB of data. Give it more memory: 747 MiB hold 528 MiB of data.";
+        let text = "Server 2 holds 352 of 352 MiB of data. Give it more memory: 747 MiB is enough for 528 MiB of data.";
         assert_eq!(first(&servers, &shards), remedy(text, None));
         servers[1].memory.as_mut().unwrap().limited_by_setting = true;
         assert_eq!(
@@ -207,7 +212,7 @@ mod tests {
         shards[0].data.as_mut().unwrap().limited_by_maxmemory = true;
         assert!(first(&servers, &shards).command.unwrap().ends_with("maxmemory 528mb"));
         servers[1].memory_short = true;
-        assert!(first(&servers, &shards).text.starts_with("Stop other processes beside server 2"));
+        assert!(first(&servers, &shards).text.starts_with("Stop other processes on the machine of server 2"));
     }
 
     #[test]

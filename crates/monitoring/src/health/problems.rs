@@ -91,7 +91,7 @@ pub(crate) fn crowded_zones(
     let mut zones: BTreeMap<_, _> =
         shards.iter().map(|(zone, ids)| ((*zone).to_owned(), vec![several("shard", ids)])).collect();
     if let Some(zone) = topology.crowded_zone(meta_voters.into_iter()) {
-        zones.entry(zone.to_owned()).or_default().push("changes of the topology".to_owned());
+        zones.entry(zone.to_owned()).or_default().push("topology changes".to_owned());
     }
     zones
 }
@@ -165,27 +165,44 @@ fn leaderless(scene: &Observations<'_>) -> Vec<Found> {
     if without.iter().flat_map(|shard| &shard.replicas).any(|replica| replica.failed.is_some())
         && missing.is_empty()
     {
-        remedies.push(remedy("Replicas have stopped. `kvorum cluster status` has their reasons, and docs/recovery.md the steps.", None));
+        remedies.push(remedy(
+            "Replicas have stopped. See `kvorum cluster status` for the cause, and docs/recovery.md for the \
+             recovery steps.",
+            None,
+        ));
     } else if missing.is_empty() {
-        remedies.push(remedy("The replicas elect a leader now. This takes about half a second.", None));
+        remedies
+            .push(remedy("A leader election is in progress. It usually takes about half a second.", None));
     } else {
         remedies.push(restart_remedy(
-            format!("A majority of its replicas is missing. Start {} again; it is enough when most replicas are back.", several("server", &missing)),
-            scene.servers.iter().find(|server| missing.contains(&server.id)).map(|server| server.start_command.clone()),
+            format!(
+                "Too few replicas are up. Start {} again; service resumes once a majority is back.",
+                several("server", &missing)
+            ),
+            scene
+                .servers
+                .iter()
+                .find(|server| missing.contains(&server.id))
+                .map(|server| server.start_command.clone()),
         ));
         if 2 * down.len() >= scene.servers.len() {
             remedies.push(remedy(
-                format!("If these servers run, server {} is cut off from them: look at this page on another server.", scene.me),
+                format!(
+                    "If those servers are running, server {} is partitioned from them: check the status on \
+                     another server.",
+                    scene.me
+                ),
                 None,
             ));
         }
         remedies.push(remedy(
-            "A server that restarted with an empty disk counts as down. Only if the missing data is gone for good, recover the cluster from what is left:",
+            "A server that restarted with an empty disk counts as down. Only if the missing data is \
+             permanently lost, recover the cluster from the remaining replicas:",
             Some("kvorum cluster recover --help".to_owned()),
         ));
     }
     let means = format!(
-        "Commands on its keys wait for up to {} s and then get an error. No acknowledged write is lost.",
+        "Commands on its keys wait for up to {} s and then fail. No acknowledged write is lost.",
         scene.hold_ms.div_ceil(1000)
     );
     let means = if ids.len() > 1 { means.replace("its keys", "their keys") } else { means };
@@ -211,19 +228,21 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
         let title = format!("Server {} {}", server.id, if was_stopped { "is stopped" } else { "is down" });
         let means = match (is_served, is_on_edge) {
             (false, _) => "Without it, shards lack a majority.",
-            (true, true) => "Clients are served and nothing is lost. If one more server fails, shards stop.",
-            (true, false) => "Clients are served and nothing is lost.",
+            (true, true) => {
+                "The cluster is available and no data is lost. One more server failure can cause an outage."
+            }
+            (true, false) => "The cluster is available and no data is lost.",
         };
         let host = server.address.rsplit_once(':').map_or(server.address.as_str(), |(host, _)| host);
         let text = if was_stopped {
-            format!("Start it again on {host}. It catches up by itself:")
+            format!("Start it again on {host}; it catches up automatically:")
         } else {
-            format!("If it runs, check the machine {host} and its network. If not, start it again. It catches up by itself:")
+            format!("If it is running, check the machine {host} and its network. Otherwise, start it again:")
         };
         let mut remedies = vec![restart_remedy(text, Some(server.start_command.clone()))];
         if is_served && !was_stopped {
             remedies.push(remedy(
-                "Only if its machine is gone for good, add a new server and remove this one:",
+                "Only if its machine is permanently lost, add a new server and remove this one:",
                 Some(format!("kvorum cluster remove --server {asked} --id {}", server.id)),
             ));
         }
@@ -239,12 +258,13 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
     if !full.is_empty() {
         let refuses = 2 * full.len() >= scene.servers.len();
         let (level, means) = if refuses {
-            (Level::Bad, "Writes that may grow the data are refused. Reads and deletions work.")
+            (Level::Bad, "Writes that can add data are rejected. Reads and deletes still work.")
         } else {
-            (Level::Risk, "Clients are served: the other servers have room. Its replicas cannot lead.")
+            (Level::Risk, "The cluster is available, but replicas on a full disk cannot be leaders.")
         };
         let title = format!("The disk of {} is full", several("server", &full));
-        let text = "Free space on the file system of the data directory, or make it larger. Writes continue by themselves.";
+        let text =
+            "Free up space on the data directory's file system, or enlarge it. Writes resume automatically.";
         all.push(found(level, title, None, means, vec![remedy(text, Some("df -h".to_owned()))]));
     }
     for server in scene.servers {
@@ -253,8 +273,12 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
                 Level::Risk,
                 format!("Servers {} and {} disagree about the topology", scene.me, server.id),
                 None,
-                "They may redirect clients differently, and use other settings.",
-                vec![remedy("Compare the status on each server. Empty the data directory of the one that differs from most:", Some(format!("kvorum cluster status --server {}", server.peer)))],
+                "They may send different redirects and use different settings.",
+                vec![remedy(
+                    "Compare the status on each server. Empty the data directory of the one that disagrees \
+                     with the majority:",
+                    Some(format!("kvorum cluster status --server {}", server.peer)),
+                )],
             ));
         }
         if let Some((port, count)) = server.slow.as_ref().filter(|(_, count)| *count >= MANY_SLOW) {
@@ -262,9 +286,12 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
                 Level::Advice,
                 format!("Commands on server {} are slow", server.id),
                 None,
-                format!("In ten seconds, {count} took 10 ms or longer. Other commands of the same shard wait for them."),
+                format!(
+                    "{count} commands took 10 ms or longer within ten seconds. They delay other commands on \
+                     the same shard."
+                ),
                 vec![remedy(
-                    "See which commands they are, and who sends them:",
+                    "List the slow commands and their clients:",
                     Some(redis_cli(port, "SLOWLOG GET 10")),
                 )],
             ));
@@ -279,25 +306,26 @@ fn connections(server: &ServerRow) -> Option<Found> {
     let is_full = most > 0 && connections * 100 >= most * 99;
     let (title, remedy_text) = match (&server.leak, server.sentinel_leak) {
         (Some(_), _) => {
-            (format!("A client leaks connections to server {id}"), "Find the client and restart it:")
+            (format!("A client is leaking connections to server {id}"), "Find the client and restart it:")
         }
         (None, true) => (
-            format!("A client leaks connections to the Sentinel port of server {id}"),
+            format!("A client is leaking connections to the Sentinel port of server {id}"),
             "Find the client and restart it:",
         ),
-        _ if is_full => (format!("Server {id} accepts no more connections"), "See which clients have them:"),
-        _ if most > 0 && connections * 10 >= most * 9 => (
-            format!("Server {id} has nearly all the connections that it accepts"),
-            "See which clients have them:",
-        ),
+        _ if is_full => {
+            (format!("Server {id} has reached its connection limit"), "List the connections by client:")
+        }
+        _ if most > 0 && connections * 10 >= most * 9 => {
+            (format!("Server {id} is close to its connection limit"), "List the connections by client:")
+        }
         _ => return None,
     };
     let (level, effect) = match is_full {
-        true => (Level::Bad, "New clients are turned away."),
-        false => (Level::Risk, "The last of them are kept for clients that have few."),
+        true => (Level::Bad, "New connections are refused."),
+        false => (Level::Risk, "The last connections are reserved for clients that have few."),
     };
     let command = format!("kvorum clients --connect {}", server.leak.as_ref().unwrap_or(&server.address));
-    let means = format!("Its fullest port has {connections} of {most} connections. {effect}");
+    let means = format!("Its busiest port uses {connections} of {most} connections. {effect}");
     Some(found(level, title, None, means, vec![remedy(remedy_text, Some(command))]))
 }
 
@@ -311,12 +339,25 @@ fn settings(scene: &Observations<'_>) -> Vec<Found> {
             }
         }
         let values = servers.iter().map(|(value, servers)| {
-            let value = value.map_or_else(|| "nothing".to_owned(), |value| format!("\"{}\"", show_cluster_value(setting, value)));
+            let value = value.map_or_else(
+                || "not set".to_owned(),
+                |value| format!("\"{}\"", show_cluster_value(setting, value)),
+            );
             format!("{}: {value}.", several("Server", servers))
         });
-        let means = format!("{} The cluster has one value: the one that was changed last.", Vec::from_iter(values).join(" "));
-        let remedies = vec![remedy("Give it the same value in the file, environment or flags of all servers, and restart those that change.", None)];
-        (servers.len() > 1).then(|| found(Level::Advice, format!("The servers' configurations differ in {}", setting.name), None, means, remedies))
+        let means =
+            format!("{} The cluster uses the most recently changed value.", Vec::from_iter(values).join(" "));
+        let remedies =
+            vec![remedy("Configure the same value on all servers, and restart those that you change.", None)];
+        (servers.len() > 1).then(|| {
+            found(
+                Level::Advice,
+                format!("The servers' configurations differ in {}", setting.name),
+                None,
+                means,
+                remedies,
+            )
+        })
     });
     differing.collect()
 }
@@ -331,10 +372,11 @@ fn access(scene: &Observations<'_>) -> Vec<Found> {
             .exposures
             .iter()
             .map(|exposure| remedy(format!("On server {}, {exposure}.", first.id), None));
-        let means = "Any machine on the network can read and change all data. docs/security.md has the steps that close this without an outage.";
+        let means = "Any machine on the network can read and change all data. See docs/security.md to \
+                     secure the cluster without downtime.";
         all.push(found(
             Level::Advice,
-            format!("Nothing protects {}", several("server", &ids)),
+            format!("Unauthenticated access to {}", several("server", &ids)),
             None,
             means,
             remedies.collect(),
@@ -349,7 +391,7 @@ fn access(scene: &Observations<'_>) -> Vec<Found> {
             format!("{}: {}.", several("Server", ids), if mark.is_empty() { "none" } else { "a password" })
         });
         let remedies = vec![remedy(
-            "Give all servers the same password in their file, environment or flags, and restart those that change.",
+            "Configure the same password on all servers, and restart those that you change.",
             None,
         )];
         all.push(found(
@@ -367,25 +409,31 @@ fn access(scene: &Observations<'_>) -> Vec<Found> {
 fn transfers(scene: &Observations<'_>) -> Vec<Found> {
     let failures = scene.servers.iter().filter_map(|server| {
         let means = format!(
-            "A restore would lack all writes since the last whole backup. The reason: {}",
+            "A restore would lose all writes since the last complete backup. Cause: {}",
             server.backup_failure.as_ref()?
         );
         let remedies = vec![remedy(
-            "Mend the cause, or the setting backup-to. The server tries again within a minute.",
+            "Fix the cause, or correct the backup-to setting. The server retries within a minute.",
             None,
         )];
-        Some(found(Level::Risk, format!("The backups of server {} fail", server.id), None, means, remedies))
+        Some(found(
+            Level::Risk,
+            format!("Backups are failing on server {}", server.id),
+            None,
+            means,
+            remedies,
+        ))
     });
     let import = scene.is_importing.then(|| {
-        let text = "Finish the cut-over with `kvorum import`. Only if the import is given up:";
+        let text = "Finish the cutover with `kvorum import`. Only if you have abandoned the import:";
         let local = scene.servers.iter().find(|server| server.id == scene.me);
         let command = local.map(|server| redis_cli(&server.address, "CONFIG SET import-mode no"));
         let remedies = vec![remedy(text, command)];
         found(
             Level::Advice,
-            "An import is under way".to_owned(),
+            "An import is in progress".to_owned(),
             None,
-            "No key expires, and none is evicted.",
+            "Expiration and eviction are suspended.",
             remedies,
         )
     });
@@ -420,14 +468,14 @@ fn replicas(scene: &Observations<'_>) -> Vec<Found> {
             let status =
                 scene.servers.iter().find(|one| one.id == server).map_or("", |one| one.peer.as_str());
             let others =
-                if shard.leaderless_since_ms.is_none() { "The others serve the shard. " } else { "" };
+                if shard.leaderless_since_ms.is_none() { "The other replicas serve the shard. " } else { "" };
             all.push(found(
                 Level::Risk,
                 format!("The replica of shard {id} on server {server} stopped"),
                 None,
-                format!("{others}The reason: {reason}"),
+                format!("{others}Cause: {reason}"),
                 vec![remedy(
-                    "The cluster replaces it by itself if it can. See what it does:",
+                    "The cluster replaces it automatically if possible. Check the progress:",
                     Some(format!("kvorum cluster status --server {status}")),
                 )],
             ));
@@ -436,11 +484,8 @@ fn replicas(scene: &Observations<'_>) -> Vec<Found> {
                 Level::Risk,
                 format!("The replica of shard {id} on server {server} is behind"),
                 None,
-                "Clients are served. It cannot take over until it has caught up.",
-                vec![remedy(
-                    "Wait. If it does not catch up, look at the disk and the network of its server.",
-                    None,
-                )],
+                "The shard is available, but this replica cannot take over until it catches up.",
+                vec![remedy("If it does not catch up, check the server's disk and network.", None)],
             ));
         }
     }
@@ -468,20 +513,26 @@ fn unproven(scene: &Observations<'_>, server: &ServerRow) -> Option<Found> {
     let (title, means, text) = if server.is_unreachable {
         (
             format!("Server {id} is unreachable on its peer port"),
-            "It reaches the other servers, but they cannot connect to it. Its replicas may get no writes, and then do not count for a majority.".to_owned(),
-            format!("Check that {} is open in the firewall, and the settings bind, peer-bind and peer-host.", server.peer),
+            "It can reach the other servers, but they cannot connect to it. Its replicas may miss writes, \
+             and then do not count towards a majority."
+                .to_owned(),
+            format!(
+                "Check that the firewall allows {}, and check the bind, peer-bind and peer-host settings.",
+                server.peer
+            ),
         )
     } else if !unconfirmed.is_empty() {
         (
-            format!("Server {id} confirms no writes of {}", several("shard", &unconfirmed)),
-            "Its replicas do not count for a majority.".to_owned(),
+            format!("Server {id} is not acknowledging writes for {}", several("shard", &unconfirmed)),
+            "Its replicas do not count towards a majority.".to_owned(),
             format!("Check its disk, and that the leaders can connect to {}.", server.peer),
         )
     } else if !server.unready.is_empty() && !is_explained {
         (
             format!("Server {id} is not ready"),
-            format!("/readyz says: {}.", server.unready.join("; ")),
-            "Wait, and stop no other server meanwhile. If it stays so, read its log.".to_owned(),
+            format!("/readyz reports: {}.", server.unready.join("; ")),
+            "Do not stop another server until it is ready. If the problem persists, check its log."
+                .to_owned(),
         )
     } else {
         return None;
@@ -493,22 +544,42 @@ fn unproven(scene: &Observations<'_>, server: &ServerRow) -> Option<Found> {
 fn location(server: &ServerRow) -> Vec<Found> {
     let id = server.id;
     let dead = server.announce_error.as_ref().map(|error| {
-        let means = format!("Clients are sent to that address, and the server itself cannot connect to it: {error}.");
-        let text = "Correct announce-host and announce-port, and restart it. If only clients can reach the address, turn announce-check off.";
-        found(Level::Risk, format!("The announced address of server {id} does not answer"), None, means, vec![remedy(text, None)])
+        let means = format!(
+            "Clients are redirected to that address, but the server itself cannot connect to it: {error}."
+        );
+        let text = "Correct announce-host and announce-port, and restart the server. If only clients can \
+                    reach the address, turn announce-check off.";
+        found(
+            Level::Risk,
+            format!("The announced address of server {id} is unreachable"),
+            None,
+            means,
+            vec![remedy(text, None)],
+        )
     });
     let unrecorded = server.is_unrecorded.then(|| {
-        let means = format!("Clients are still sent to {}, and replicas are placed as before.", server.address);
-        let text = "The topology follows within seconds, unless the new ports overlap with those of another server, the others cannot reach \
-                    the new peer address, or zones wait for the end of an upgrade.";
-        found(Level::Risk, format!("The topology lacks the new address or zone of server {id}"), None, means, vec![remedy(text, None)])
+        let means = format!(
+            "Clients are still redirected to {}, and replica placement is unchanged.",
+            server.address
+        );
+        let text = "The topology is updated within seconds, unless the new ports overlap with another \
+                    server's, the new peer address is unreachable, or zones require an upgrade that is not \
+                    finished.";
+        found(
+            Level::Risk,
+            format!("The topology lacks the new address or zone of server {id}"),
+            None,
+            means,
+            vec![remedy(text, None)],
+        )
     });
     dead.into_iter().chain(unrecorded).collect()
 }
 
 fn crowded(zone: &str, groups: &[String]) -> Found {
     let means = format!("The loss of this zone would stop {}.", groups.join(", and "));
-    let text = "Replicas move by themselves where that helps. It needs running servers in at least three zones, and three replicas or more.";
+    let text = "Replicas are spread automatically. This requires running servers in at least three zones, \
+                and at least three replicas.";
     found(Level::Advice, format!("Zone {zone} has too many voters"), None, means, vec![remedy(text, None)])
 }
 
@@ -568,7 +639,7 @@ mod tests {
             (found[0].level, found[0].title.as_str(), found[0].since_ms),
             (Level::Risk, "Server 2 is down", 5_000)
         );
-        assert!(found[0].means.ends_with("If one more server fails, shards stop."), "{found:?}");
+        assert!(found[0].means.ends_with("One more server failure can cause an outage."), "{found:?}");
         let remove = found[0].remedies[1].command.as_deref();
         assert_eq!(remove, Some("kvorum cluster remove --server 10.0.0.1:7198 --id 2"));
         let found = found_in(&cluster([true, false, true]), &[2]);
@@ -604,7 +675,7 @@ mod tests {
         let titles: Vec<String> = found_in(&cluster, &[]).into_iter().map(|problem| problem.title).collect();
         let wanted = [
             "Server 1 is not ready",
-            "Server 2 confirms no writes of shard 1",
+            "Server 2 is not acknowledging writes for shard 1",
             "Server 3 is unreachable on its peer port",
             "The topology lacks the new address or zone of server 3",
         ];

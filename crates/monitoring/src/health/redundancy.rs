@@ -24,15 +24,15 @@ pub(crate) fn problems(shortages: &[Shortage], servers: &[ServerRow], peer: &str
                 "Servers, shards, users and cluster-wide settings cannot change, and no replica is replaced.";
             ("The meta group has no majority".to_owned(), means)
         } else if is_meta {
-            let means =
-                "Changes of the topology and of cluster-wide settings tolerate fewer failures than wanted.";
+            let means = "Changes to the topology and to cluster-wide settings tolerate fewer failures than \
+                         configured.";
             (format!("The meta group has {available} of {wanted} voters"), means)
         } else {
             let verb = if shards.len() > 1 { "have" } else { "has" };
             let means = if available < 3 {
                 "The failure of one more server can cause an outage."
             } else {
-                "Fewer server failures are tolerated than wanted."
+                "Fewer server failures are tolerated than configured."
             };
             (format!("{} {verb} {available} of {wanted} replicas", several("Shard", &shards)), means)
         };
@@ -68,11 +68,11 @@ fn remedies(cause: ShortageCause, accept: String, peer: &str) -> Vec<Remedy> {
             vec![remedy("Start the servers that are down, or check the network between the servers.", None)]
         }
         ShortageCause::Restoring => {
-            vec![remedy("The cluster is restoring them. Stop no server meanwhile.", None)]
+            vec![remedy("The cluster is restoring them. Do not stop any server until it finishes.", None)]
         }
         ShortageCause::NoCapacity => vec![remedy(
-            "No server has the memory, disk space and port for another replica. Give one more memory (see \
-             server-memory), free disk space, or add a server:",
+            "No server has the memory, disk space and port for another replica. Add memory (see \
+             server-memory), free up disk space, or add a server:",
             join,
         )],
         ShortageCause::NoServer => {

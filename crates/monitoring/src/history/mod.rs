@@ -171,7 +171,7 @@ impl History {
         let Some(state) = worker.as_ref().map(|worker| worker.state.clone()) else { return };
         let mut state = state.lock();
         if state.busy_since.is_some_and(|since| now >= since + SLOW) {
-            warn!(dir = %self.place.dir.display(), "the console's history does not answer; it is moved aside");
+            warn!(dir = %self.place.dir.display(), "console history is not responding; moving it aside");
             *worker = Worker::start(&self.place, std::mem::replace(&mut state.failures, FAILURES) + 1);
         }
     }
@@ -194,7 +194,7 @@ impl Worker {
             }
             place.work(&waiting, &own);
         });
-        started.inspect_err(|error| warn!(%error, "the console keeps no history")).ok()?;
+        started.inspect_err(|error| warn!(%error, "console history is disabled")).ok()?;
         Some(Worker { jobs, state })
     }
 }
@@ -208,11 +208,11 @@ impl Location {
                 let mut store = open.take().map_or_else(|| self.open(), Ok)?;
                 job(&mut store)?;
                 if store.bytes()? > self.most_bytes {
-                    return Err("it has grown too large".into());
+                    return Err("size limit exceeded".into());
                 }
                 Ok::<_, store::Error>(open.insert(store).summary())
             }));
-            let done = done.unwrap_or_else(|_| Err("it is damaged".into()));
+            let done = done.unwrap_or_else(|_| Err("the database is corrupt".into()));
             let mut state_now = state.lock();
             if state_now.failures >= FAILURES {
                 // Another thread has the directory now.
@@ -230,7 +230,7 @@ impl Location {
             state_now.failures += 1;
             let is_last = state_now.failures >= FAILURES;
             drop(state_now);
-            warn!(%reason, dir = %self.dir.display(), is_last, "the console's history is moved aside");
+            warn!(%reason, dir = %self.dir.display(), is_last, "moving console history aside");
             self.move_aside();
             if is_last {
                 return;
@@ -242,7 +242,7 @@ impl Location {
     fn open(&self) -> store::Result<Store> {
         let attempt = self.dir.join("opening");
         if attempt.exists() {
-            return Err("the last attempt to open it did not end".into());
+            return Err("the previous attempt to open it did not finish".into());
         }
         std::fs::create_dir_all(&self.dir)?;
         std::fs::write(&attempt, "")?;

@@ -93,7 +93,9 @@ impl Store {
         let owner = (FORMAT, cluster_id.to_owned());
         match store.get::<(u32, String)>(&key(OWNER, 0, 0, 0))? {
             None => drop(store.db.insert(key(OWNER, 0, 0, 0), serde_json::to_vec(&owner)?)?),
-            Some(found) if found != owner => return Err("it is of another cluster or format".into()),
+            Some(found) if found != owner => {
+                return Err("it belongs to another cluster or has an unknown format".into());
+            }
             Some(_) => {}
         }
         let marks = store.get(&key(MARKS, 0, 0, 0))?.unwrap_or_default();

@@ -27,9 +27,9 @@ impl Refusal {
     pub(super) fn text(self) -> &'static str {
         match self {
             Refusal::Name => {
-                "This host name may belong to somebody else. Use the address of the server, or add the name to http-hosts.\n"
+                "Host name not allowed. Use the server's IP address, or add the name to http-hosts.\n"
             }
-            Refusal::Site => "Other sites may not ask this server.\n",
+            Refusal::Site => "Cross-site requests are not allowed.\n",
         }
     }
 }

@@ -101,7 +101,7 @@ pub fn serve_http(address: SocketAddr, console: Arc<Console>) -> io::Result<Http
     let (stop, stopped) = oneshot::channel();
     thread::Builder::new().name("kvorum-http".to_owned()).spawn(move || {
         if let Err(error) = kvorum_platform::cpu::lower_thread_priority(NICE) {
-            debug!(%error, "the thread for HTTP keeps its priority");
+            debug!(%error, "cannot lower the priority of the HTTP thread");
         }
         runtime.block_on(async {
             tokio::select! {
@@ -132,7 +132,7 @@ async fn serve(listener: TcpListener, console: Arc<Console>) {
                     let answering = answer(stream, Arc::clone(&console), Arc::clone(&pages), Arc::clone(&has_asked));
                     let task = connections.spawn(async move {
                         if tokio::time::timeout(LIFETIME, answering).await.is_err() {
-                            debug!("an HTTP connection took too long");
+                            debug!("HTTP connection timed out");
                         }
                     });
                     clients.push_back(HttpClient { task, has_asked });
@@ -163,7 +163,7 @@ async fn answer(stream: TcpStream, console: Arc<Console>, pages: Arc<Semaphore>,
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
-        debug!(%error, "an HTTP connection was lost");
+        debug!(%error, "HTTP connection lost");
     }
 }
 
@@ -181,7 +181,8 @@ async fn respond(
         return text(StatusCode::NOT_FOUND, PLAIN, "not found\n");
     }
     if ![Method::GET, Method::HEAD].contains(request.method()) {
-        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "GET and HEAD only\n");
+        let mut response =
+            text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed: use GET or HEAD\n");
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
@@ -195,7 +196,7 @@ async fn respond(
         _ => (!is_probe && console.status.settings().http_auth.get()).then_some(login::Part::Figures),
     };
     let Ok(_place) = (is_console || part.is_some()).then(|| pages.try_acquire()).transpose() else {
-        return text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, "too many pages\n");
+        return text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, "too many concurrent console requests\n");
     };
     if let Some(part) = part
         && let Err(refusal) = login::check(&console.status, headers, from, part).await
@@ -228,12 +229,18 @@ async fn respond_with_json(path: &str, query: Option<&str>, console: &Console) -
             Err(_) => text(
                 StatusCode::BAD_REQUEST,
                 PLAIN,
-                "`after` is a time in milliseconds since the Unix epoch\n",
+                "invalid `after`: expected milliseconds since the Unix epoch\n",
             ),
         };
     }
     let span = match query.and_then(|query| query.strip_prefix("span=")).map(Span::named) {
-        Some(None) => return text(StatusCode::BAD_REQUEST, PLAIN, "`span` is minutes, hour, day or week\n"),
+        Some(None) => {
+            return text(
+                StatusCode::BAD_REQUEST,
+                PLAIN,
+                "invalid `span`: expected minutes, hour, day or week\n",
+            );
+        }
         span => span.flatten(),
     };
     if path == "/console/history" {
@@ -242,7 +249,7 @@ async fn respond_with_json(path: &str, query: Option<&str>, console: &Console) -
             None => text(
                 StatusCode::SERVICE_UNAVAILABLE,
                 PLAIN,
-                "this server has no history now; see `history-days` and its log\n",
+                "history is unavailable; check `history-days` and the server log\n",
             ),
         };
     }
@@ -252,17 +259,14 @@ async fn respond_with_json(path: &str, query: Option<&str>, console: &Console) -
 fn refused(part: login::Part, refusal: login::Refusal) -> Response<Full<Bytes>> {
     use login::{Part, Refusal};
     let (status, why) = match (part, refusal) {
-        (Part::Names, Refusal::Password) => (
-            StatusCode::UNAUTHORIZED,
-            "the header X-Kvorum-Password must have the password of the database\n",
-        ),
+        (Part::Names, Refusal::Password) => {
+            (StatusCode::UNAUTHORIZED, "missing or invalid password in the X-Kvorum-Password header\n")
+        }
         (Part::Names, Refusal::Rights) => {
-            (StatusCode::FORBIDDEN, "this user needs the rights +client|list +slowlog|get %R~*\n")
+            (StatusCode::FORBIDDEN, "permission denied: requires +client|list +slowlog|get %R~*\n")
         }
-        (Part::Figures, Refusal::Password) => {
-            (StatusCode::UNAUTHORIZED, "this server needs a user and a password\n")
-        }
-        (Part::Figures, Refusal::Rights) => (StatusCode::FORBIDDEN, "this user needs the right +info\n"),
+        (Part::Figures, Refusal::Password) => (StatusCode::UNAUTHORIZED, "authentication required\n"),
+        (Part::Figures, Refusal::Rights) => (StatusCode::FORBIDDEN, "permission denied: requires +info\n"),
     };
     let mut response = text(status, PLAIN, why);
     // The page has a form of its own for the names.

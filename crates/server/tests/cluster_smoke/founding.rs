@@ -18,7 +18,7 @@ async fn grown_cluster() -> Result<Cluster> {
     let joined = cluster.kvorum(&join).output()?;
     let warning = String::from_utf8(joined.stderr)?;
     ensure!(joined.status.success() && warning.contains("server 1 runs with `standalone`"), "{warning}");
-    await_problem(&cluster, 2, "Server 1 still runs with standalone").await?;
+    await_problem(&cluster, 2, "Server 1 still has standalone enabled").await?;
     Ok(cluster)
 }
 
