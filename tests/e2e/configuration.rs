@@ -147,7 +147,7 @@ async fn a_redis_conf_serves_at_once_and_is_reloaded_under_a_service_manager() -
         is_told("READY=1")
     };
     reload("timeout 200\nmaxclients many\n")?;
-    machine.logs(0, "redis.conf:6: maxclients: expected a whole number").await?;
+    machine.logs(0, "redis.conf:6: maxclients: expected an integer").await?;
     assert_eq!(setting(&mut client, "timeout").await?, "100");
     reload("requirepass new\ntimeout 5min\nmaxmemory 1GiB\nthreads 2\n")?;
     machine.logs(0, "these settings require a restart to take effect settings=\"threads\"").await?;

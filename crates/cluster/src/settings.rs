@@ -110,8 +110,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: MAX_MEMORY,
         old_name: None,
-        about: "Maximum data size of one shard in bytes, as reported by `used_memory_dataset` in INFO; 0 \
-                for no limit. Above the limit, `maxmemory-policy` applies",
+        about: "Data limit per shard in bytes, measured as `used_memory_dataset`; 0 is unlimited. Above it, \
+                `maxmemory-policy` applies",
         unit: Unit::Bytes,
         default: 0,
         range: 0..=i64::MAX,
@@ -125,9 +125,9 @@ pub const SETTINGS: &[ClusterSetting] = &[
             MAX_MEMORY_POLICY,
             Unit::Word(POLICIES),
             7,
-            "Eviction policy above `maxmemory` or `server-memory`: `noeviction` returns `OOM`; \
-             `allkeys-lru`, `allkeys-lfu` and `allkeys-random` evict any key; `volatile-lru`, \
-             `volatile-lfu`, `volatile-random` and `volatile-ttl` evict only keys with a TTL",
+            "Eviction policy at `maxmemory` or `server-memory`. `noeviction` returns `OOM`; `allkeys-lru`, \
+             `allkeys-lfu` and `allkeys-random` evict any key; `volatile-lru`, `volatile-lfu`, \
+             `volatile-random` and `volatile-ttl` evict keys with a TTL",
         )
     },
     ClusterSetting {
@@ -141,7 +141,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
             LOG_FACTOR,
             Unit::Count,
             10,
-            "With LFU, higher values require more accesses to increment a key's counter",
+            "Higher values make LFU counters grow more slowly",
         )
     },
     ClusterSetting {
@@ -151,7 +151,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
             DECAY_TIME,
             Unit::Count,
             1,
-            "With LFU, the number of minutes after which a counter is decremented; 0 disables decay",
+            "Minutes per decrement of an LFU counter; 0 disables decay",
         )
     },
     ClusterSetting {
@@ -161,15 +161,14 @@ pub const SETTINGS: &[ClusterSetting] = &[
             IMPORT_MODE,
             Unit::Word(&["no", "yes"]),
             0,
-            "With `yes`, no key or field expires and nothing is evicted. `kvorum import` sets it during a \
-             live import, because the source sends these deletions",
+            "Suspend expiration and eviction. `kvorum import` sets this while it replicates from a source",
         )
     },
     ClusterSetting {
         name: NOTIFY_EVENTS,
         old_name: None,
-        about: "Event classes for keyspace notifications, as in Redis, such as `KEA`. At feature level 1, \
-                each server has its own value",
+        about: "Keyspace notification classes as in Redis, such as `KEA`. Per server until an upgrade from \
+                0.1 is finished",
         unit: Unit::Events,
         default: 0,
         range: 0..=0x3fff,
@@ -181,14 +180,14 @@ pub const SETTINGS: &[ClusterSetting] = &[
         Some("hash-max-ziplist-entries"),
         Unit::Count,
         512,
-        "Maximum number of fields in a listpack-encoded hash. Larger values save memory but cost CPU time",
+        "Maximum number of fields in a listpack-encoded hash. Higher values trade CPU time for memory",
     ),
     of_data(
         HASH_VALUE,
         Some("hash-max-ziplist-value"),
         Unit::Bytes,
         64,
-        "Maximum length of a field or value in a listpack-encoded hash",
+        "Maximum field or value length in a listpack-encoded hash",
     ),
     of_data(SET_ENTRIES, None, Unit::Count, 512, "Maximum number of members in an intset-encoded set"),
     of_feature(
@@ -196,15 +195,14 @@ pub const SETTINGS: &[ClusterSetting] = &[
         SET_TEXTS,
         Unit::Count,
         128,
-        "Maximum number of members in a compactly stored set of strings. OBJECT ENCODING does not report \
-         this encoding",
+        "Maximum number of members in a compact non-integer set. OBJECT ENCODING does not reflect it",
     ),
     of_feature(
         Feature::EncodingSettings,
         SET_VALUE,
         Unit::Count,
         64,
-        "Maximum length of a member in a compactly stored set",
+        "Maximum member length in a compact non-integer set",
     ),
     of_data(
         SORTED_SET_ENTRIES,
@@ -218,13 +216,13 @@ pub const SETTINGS: &[ClusterSetting] = &[
         Some("zset-max-ziplist-value"),
         Unit::Bytes,
         64,
-        "Maximum length of a member in a listpack-encoded sorted set",
+        "Maximum member length in a listpack-encoded sorted set",
     ),
     ClusterSetting {
         name: LIST_NODE,
         old_name: Some("list-max-ziplist-size"),
-        about: "Size of list nodes in DUMP payloads: a number of elements, or -1 to -5 for 4 to 64 KiB. It \
-                does not affect how lists are stored",
+        about: "List node size in DUMP payloads: an element count, or -1 to -5 for 4 to 64 KiB. It does not \
+                affect storage",
         unit: Unit::Count,
         default: -2,
         range: i32::MIN as i64..=i32::MAX as i64,
@@ -234,7 +232,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: "list-compress-depth",
         old_name: None,
-        about: "Accepted for compatibility with Redis. Has no effect, because lists are never compressed",
+        about: "Has no effect: lists are never compressed",
         unit: Unit::Count,
         default: 0,
         range: 0..=i32::MAX as i64,
@@ -246,28 +244,28 @@ pub const SETTINGS: &[ClusterSetting] = &[
         STREAM_ENTRIES,
         Unit::Count,
         100,
-        "Maximum number of entries in a stream node; 0 for no limit. Trimming with `~` removes whole nodes",
+        "Maximum number of entries per stream node; 0 is unlimited. Trimming with `~` removes whole nodes",
     ),
     of_feature(
         Feature::EncodingSettings,
         STREAM_BYTES,
         Unit::Bytes,
         4096,
-        "Maximum size of a stream node in bytes. 0 and values above 1 MiB are treated as 1 MiB",
+        "Maximum size of a stream node; 0 and values above 1 MiB mean 1 MiB",
     ),
     of_feature(
         Feature::EncodingSettings,
         SPARSE_BYTES,
         Unit::Bytes,
         3000,
-        "Maximum size in bytes of a HyperLogLog in the sparse encoding",
+        "Maximum size of a sparse HyperLogLog",
     ),
     ClusterSetting {
         name: SCRIPT_WORK,
         old_name: None,
-        about: "CPU time limit of a script, at 150,000,000 units per second: 30 s by default. A script that \
-                reaches a limit fails and has no effect. At feature level 1, a unit is one instruction and \
-                the default is 300000000",
+        about: "CPU time limit per script, at 150,000,000 units per second (30 s by default). A script that \
+                exceeds it is rolled back. Until an upgrade from 0.1 is finished, it counts instructions \
+                and defaults to 300000000",
         unit: Unit::Count,
         default: 4_500_000_000,
         range: 100_000..=100_000_000_000,
@@ -277,8 +275,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: SCRIPT_MEMORY,
         old_name: None,
-        about: "Memory limit of a script, capped at half of what `server-memory` leaves free for its shard. \
-                At feature level 1, the default is 64 MiB",
+        about: "Memory limit per script, capped at half of its shard's free `server-memory`. Until an \
+                upgrade from 0.1 is finished, it defaults to 64 MiB",
         unit: Unit::Bytes,
         default: 1 << 30,
         range: 1 << 20..=16 << 30,

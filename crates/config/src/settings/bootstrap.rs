@@ -32,29 +32,26 @@ impl Config {
     /// Returns the name of the setting that cannot work, with the reason.
     pub(crate) fn check_bootstrap(&self) -> Result<(), (&'static str, String)> {
         if let Some(wrong) = items(&self.seeds).find(|seed| self.seed(seed).is_none()) {
-            return Err((
-                "seeds",
-                format!("{wrong:?} is neither a host nor host:port, with the peer port of a server"),
-            ));
+            return Err(("seeds", format!("invalid seed {wrong:?}: expected HOST or HOST:PEERPORT")));
         }
         let seeds = self.seeds();
         if seeds.len() > MOST_SEEDS {
-            return Err(("seeds", format!("there are more than {MOST_SEEDS}")));
+            return Err(("seeds", format!("more than {MOST_SEEDS} addresses")));
         }
         if let Some((_, seed)) = seeds.iter().enumerate().find(|(place, seed)| seeds[..*place].contains(seed))
         {
-            return Err(("seeds", format!("{seed} stands there twice")));
+            return Err(("seeds", format!("duplicate address {seed}")));
         }
         let servers = seeds.len().max(1);
         let (name, why) = match (self.standalone, self.bootstrap) {
             (false, Bootstrap::Off) => return Ok(()),
             (true, _) if !seeds.is_empty() => (
                 "standalone",
-                "it is for one server without seeds; for several, set bootstrap to standalone".to_owned(),
+                "cannot be combined with seeds; for several servers, set bootstrap to standalone".to_owned(),
             ),
             (_, Bootstrap::Cluster | Bootstrap::Standalone) if seeds.is_empty() => (
                 "bootstrap",
-                "it needs seeds, the servers of the new cluster; for one server, set standalone instead"
+                "requires seeds, the servers of the new cluster; for one server, set standalone instead"
                     .to_owned(),
             ),
             (_, Bootstrap::Standalone | Bootstrap::Off) if self.bootstrap_shards > 1 => {
@@ -63,12 +60,12 @@ impl Config {
             _ if usize::from(self.bootstrap_replicas) > servers => (
                 "bootstrap-replicas",
                 format!(
-                    "{} needs as many seeds, but the cluster begins with {servers}",
+                    "{} replicas require as many seeds, but the cluster starts with {servers}",
                     self.bootstrap_replicas
                 ),
             ),
             _ if self.bootstrap_durability.0 == Durability::None && servers > 1 => {
-                ("bootstrap-durability", "none works with one server only".to_owned())
+                ("bootstrap-durability", "none requires a single server".to_owned())
             }
             _ => return Ok(()),
         };

@@ -15,13 +15,16 @@ impl Config {
             {
                 return refuse(
                     &row.name(),
-                    format!("{number} is not in {}..={}", range.start(), range.end()),
+                    format!("{number} is out of range: expected {} to {}", range.start(), range.end()),
                 );
             }
         }
         let announced_port = i128::from(self.announced_port());
         if announced_port > HIGHEST_BASE_PORT {
-            return refuse("announce-port", format!("{announced_port} is not in 0..={HIGHEST_BASE_PORT}"));
+            return refuse(
+                "announce-port",
+                format!("{announced_port} is out of range: expected 0 to {HIGHEST_BASE_PORT}"),
+            );
         }
         for (key, host) in [("announce-host", self.announce_host.as_str()), ("peer-host", self.peer_host())] {
             if let Err(why) = check_host(host) {
@@ -31,23 +34,20 @@ impl Config {
         if !self.zone.is_empty() && !is_zone(&self.zone) {
             return refuse(
                 "zone",
-                format!("{:?} is not up to 63 letters, digits, '-', '_' and '.'", self.zone),
+                format!("invalid name {:?}: expected up to 63 letters, digits, '-', '_' and '.'", self.zone),
             );
         }
         if let Some(http) = self.http()
             && (self.base_port..=self.peer_port()).contains(&http.port())
         {
-            let why = format!("{} is one of the ports for clients and peers", http.port());
+            let why = format!("{} conflicts with a client or peer port", http.port());
             return refuse("http-port", why);
         }
         if let Some(port) = self.sentinel_port.0.filter(|port| *port > 0) {
             let taken = (self.base_port..=self.peer_port()).contains(&port)
                 || self.http().is_some_and(|http| http.port() == port);
             if taken {
-                return refuse(
-                    "sentinel-port",
-                    format!("{port} is one of the ports for clients, peers and HTTP"),
-                );
+                return refuse("sentinel-port", format!("{port} conflicts with a client, peer or HTTP port"));
             }
         }
         let own = [self.http(), self.sentinel()].map(|address| address.map(|address| address.port()));
@@ -56,7 +56,7 @@ impl Config {
         if is_taken && !self.leader_port_optional {
             return refuse(
                 "leader-port",
-                format!("{} is one of the other ports of this server", self.leader_port),
+                format!("{} conflicts with another port of this server", self.leader_port),
             );
         }
         if self.backup_to.contains("://") && !self.backup_to.starts_with("s3://") {
@@ -68,7 +68,7 @@ impl Config {
         if self.unix_socket_mode().is_none() {
             return refuse(
                 "unixsocketperm",
-                format!("{:?} is no octal number up to 777", self.unixsocketperm),
+                format!("invalid mode {:?}: expected an octal number up to 777", self.unixsocketperm),
             );
         }
         if self.sentinel().is_none() && self.sentinel_announce_port > 0 {
@@ -80,18 +80,20 @@ impl Config {
         let name = &self.sentinel_master_name;
         let plain = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
         if name.is_empty() || name.len() > 64 || !name.chars().all(plain) || name.starts_with("shard-") {
-            let why =
-                format!("{name:?} is not up to 64 letters, digits, '.', '-' and '_', or begins with shard-");
+            let why = format!(
+                "invalid name {name:?}: expected up to 64 letters, digits, '.', '-' and '_', not starting \
+                 with shard-"
+            );
             return refuse("sentinel-master-name", why);
         }
         let least = self.heartbeat_ms * 3 / 2;
         if self.election_timeout_min_ms < least {
-            let why = format!("{} is below {least}: one and a half heartbeats", self.election_timeout_min_ms);
+            let why = format!("{} is below {least} (1.5 times heartbeat-ms)", self.election_timeout_min_ms);
             return refuse("election-timeout-min-ms", why);
         }
         if self.election_timeout_max_ms <= self.election_timeout_min_ms {
             let why = format!(
-                "{} is not above election-timeout-min-ms ({})",
+                "{} must be greater than election-timeout-min-ms ({})",
                 self.election_timeout_max_ms, self.election_timeout_min_ms
             );
             return refuse("election-timeout-max-ms", why);
@@ -104,7 +106,7 @@ impl Config {
             return refuse("stale-read-limit-ms", why);
         }
         if self.server_replace_after != 0 && !(5..=31_536_000).contains(&self.server_replace_after) {
-            let why = format!("{} is neither 0 nor in 5..=31536000", self.server_replace_after);
+            let why = format!("{} is out of range: expected 0, or 5 to 31536000", self.server_replace_after);
             return refuse("server-replace-after", why);
         }
         Ok(self)
@@ -113,11 +115,11 @@ impl Config {
 
 fn check_host(host: &str) -> Result<(), String> {
     if !is_host(host) {
-        let hint = if host.starts_with('[') { ": an IPv6 address has no brackets here" } else { "" };
-        return Err(format!("{host:?} is no host name and no address{hint}"));
+        let hint = if host.starts_with('[') { ": write IPv6 addresses without brackets" } else { "" };
+        return Err(format!("invalid host name or IP address {host:?}{hint}"));
     }
     if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
-        return Err(format!("{host} means \"any address\"; others cannot connect to it"));
+        return Err(format!("{host} is a wildcard address; other machines cannot connect to it"));
     }
     Ok(())
 }

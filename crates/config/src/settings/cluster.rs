@@ -89,5 +89,5 @@ impl clap::FromArgMatches for ClusterValues {
 /// Gives the flag of a setting its help.
 pub(crate) fn described(flag: Arg, setting: &ClusterSetting) -> Arg {
     flag.help(format!("{} [default: {}]", setting.about, show_cluster_value(setting, setting.default)))
-        .help_heading("Settings of the whole cluster")
+        .help_heading("Cluster-wide settings")
 }

@@ -201,227 +201,249 @@ macro_rules! settings {
 
 settings! {
     at_start {
-        /// Host name or address at which clients reach this server. Clients get it in `MOVED` and CLUSTER NODES, so they must be able to connect to it
-        /// [default: 127.0.0.1]
+        /// Host name or IP address that clients use to reach this server, as shown in `MOVED` and CLUSTER
+        /// NODES [default: 127.0.0.1]
         announce_host: String = "127.0.0.1".to_owned();
-        /// First client port at which clients reach this server, when a container engine or a firewall maps ports; 0 for `base-port` [default: 0]
+        /// First client port to announce when ports are mapped, as in a container; 0 uses `base-port`
+        /// [default: 0]
         announce_port: u16 = 0;
-        /// Whether this server checks that its announced address answers. Turn it off where only clients can reach that address [default: true]
+        /// Check that the announced address is reachable. Turn this off if only clients can reach it
+        /// [default: true]
         announce_check: bool = true;
-        /// Host name or address at which the other servers reach this server, when that is not `announce-host`. In a container network, for example,
-        /// servers inside and clients outside use different addresses [default: ]
-        peer_host: String = String::new();
-        /// Addresses to use for other servers instead of the announced ones: a table of "announced:port" = "used:port", or announced:port=used:port
-        /// joined by commas [default: ]
-        peer_addresses: PeerAddresses = PeerAddresses::default();
-        /// Peer addresses of servers of the cluster, joined by commas; a host alone has this server's peer port. A server without a cluster joins
-        /// theirs. They are also asked when the other servers do not answer at their known addresses [default: ]
-        seeds: String = String::new();
-        /// The mode of the cluster that the seeds create when all of them answer and none has one: `cluster`, `standalone`, or `off` for no such
-        /// cluster. Give all seeds the same [default: off]
-        bootstrap: Bootstrap = Bootstrap::Off;
-        /// Shards of that cluster; 0 for 3, and for 1 in standalone mode [default: 0]
-        bootstrap_shards: u16 = 0, 0..=kvorum_cluster::MAX_SHARDS as i128;
-        /// Replicas of each of its shards; 0 for 3, or for one per seed until there are three servers [default: 0]
-        bootstrap_replicas: u16 = 0;
-        /// Its durability, and that of `standalone`: `quorum-fsync`, `quorum-memory`, or `none` for one server [default: quorum-fsync]
-        bootstrap_durability: BootstrapDurability = BootstrapDurability(Durability::QuorumFsync);
-        /// Whether a server without a cluster serves alone, as one plain Redis [default: false]
-        standalone: bool = false;
-        /// The zone of this server, such as a rack or an availability zone. No zone gets a majority of a shard's replicas, if there are enough zones
+        /// Host name or IP address that other servers use to reach this server; empty uses `announce-host`
         /// [default: ]
+        peer_host: String = String::new();
+        /// Overrides for other servers' addresses: comma-separated `announced:port=used:port` pairs, or a
+        /// TOML table [default: ]
+        peer_addresses: PeerAddresses = PeerAddresses::default();
+        /// Comma-separated peer addresses through which to join a cluster, or to find it after addresses
+        /// change. The port defaults to this server's peer port [default: ]
+        seeds: String = String::new();
+        /// Mode of the cluster to create when all seeds respond and none has one: `cluster`, `standalone` or
+        /// `off`. Use the same value on all seeds [default: off]
+        bootstrap: Bootstrap = Bootstrap::Off;
+        /// Number of shards in a new cluster; 0 means 3, or 1 in standalone mode [default: 0]
+        bootstrap_shards: u16 = 0, 0..=kvorum_cluster::MAX_SHARDS as i128;
+        /// Replicas per shard in a new cluster; 0 means 3, or one per seed until there are three servers
+        /// [default: 0]
+        bootstrap_replicas: u16 = 0;
+        /// Durability for `bootstrap` and `standalone`: `quorum-fsync`, `quorum-memory`, or `none` for a
+        /// single server [default: quorum-fsync]
+        bootstrap_durability: BootstrapDurability = BootstrapDurability(Durability::QuorumFsync);
+        /// Run as a single Redis-compatible server, unless already in a cluster [default: false]
+        standalone: bool = false;
+        /// Rack or availability zone of this server. Given enough zones, none holds a majority of a shard's
+        /// replicas [default: ]
         zone: String = String::new();
-        /// Address to listen on, for all ports that have no address of their own [default: 127.0.0.1]
+        /// Default listen address for all ports [default: 127.0.0.1]
         bind: IpAddr = Ipv4Addr::LOCALHOST.into();
-        /// Address to listen on for other servers and `kvorum cluster` [default: bind]
+        /// Listen address for other servers and `kvorum cluster` [default: bind]
         peer_bind: OwnBind = OwnBind::default();
-        /// First client port: replicas have it and the 97 above it, shard n usually base-port + n; other servers connect to base-port + 98, HTTP has base-port + 99 [default: 7100]
+        /// First of 98 client ports. The peer port is base-port + 98 [default: 7100]
         base_port: u16 = 7100, 1..=HIGHEST_BASE_PORT;
-        /// Port for HTTP: the web console, /healthz, /readyz, /metrics and /events; 0 for none [default: base-port + 99]
+        /// Port for the web console, health checks and metrics; 0 disables it [default: base-port + 99]
         http_port: HttpPort = HttpPort::default();
-        /// Address to listen on for HTTP [default: bind]
+        /// Listen address for HTTP [default: bind]
         http_bind: OwnBind = OwnBind::default();
-        /// Port at which browsers reach this server, when a container engine or a firewall maps ports; 0 for `http-port` [default: 0]
+        /// HTTP port to announce when ports are mapped; 0 uses `http-port` [default: 0]
         http_announce_port: u16 = 0;
-        /// Further host names under which browsers may open the web console, joined by commas [default: ]
+        /// Additional host names allowed for the web console, comma-separated [default: ]
         http_hosts: String = String::new();
-        /// Port that always reaches the leader of a cluster in standalone mode, for clients that know one plain address; 0 for none [default: 0]
+        /// Port that always reaches the leader in standalone mode; 0 disables it [default: 0]
         leader_port: u16 = 0;
-        /// Whether the server runs without its `leader-port` when another program has that port [default: false]
+        /// Start without `leader-port` if that port is in use [default: false]
         leader_port_optional: bool = false;
-        /// Path of a unix socket that works like `leader-port`; empty for none [default: ]
+        /// Path of a Unix socket that works like `leader-port` [default: ]
         unixsocket: String = String::new();
-        /// Permissions of `unixsocket`, as an octal number in a text [default: 700]
+        /// Permissions of `unixsocket`, as an octal string [default: 700]
         unixsocketperm: String = "700".to_owned();
-        /// Port for clients of Redis Sentinel; 0 for none. If you did not set it and another program uses 26379, the server logs a warning and runs
-        /// without a Sentinel port [default: 26379, unless another program has it]
+        /// Port for Sentinel clients; 0 disables it. If the default port is in use, the server starts without
+        /// it and logs a warning [default: 26379]
         sentinel_port: SentinelPort = SentinelPort::default();
-        /// Port at which clients of Redis Sentinel reach this server, when a container engine or a firewall maps ports; 0 for `sentinel-port`. SENTINEL
-        /// SENTINELS and events show it with `announce-host` [default: 0]
+        /// Sentinel port to announce when ports are mapped; 0 uses `sentinel-port` [default: 0]
         sentinel_announce_port: u16 = 0;
-        /// The name of the shard for clients of Redis Sentinel, in a cluster of one shard; give all servers the same name [default: mymaster]
+        /// Sentinel master name of a single-shard cluster. Use the same value on all servers
+        /// [default: mymaster]
         sentinel_master_name: String = "mymaster".to_owned();
-        /// Data directory; in the file, relative to the file's folder [default: the folder of the file]
+        /// Data directory. In a TOML file, it is relative to that file [default: the TOML file's directory]
         dir: PathBuf = PathBuf::new();
-        /// How a leader makes sure that a read is current: `lease` without a round trip, `quorum` with one round trip per batch of reads [default:
-        /// lease]
+        /// How a leader keeps reads linearizable: `lease` needs no round trip, `quorum` needs one per batch
+        /// of reads [default: lease]
         read_mode: ReadMode = ReadMode::Lease;
-        /// Milliseconds between two heartbeats of a leader [default: 100]
+        /// Interval between leader heartbeats [default: 100]
         heartbeat_ms: u64 = 100, 10..=10_000;
-        /// When the lease of a silent leader is over, its followers start elections one after the other, half of this time apart. A follower that knows
-        /// no leader waits for at least this long. At least one and a half heartbeats [default: 150]
+        /// Minimum election timeout; at least 1.5 times `heartbeat-ms`. When a leader's lease expires,
+        /// followers start elections half of this time apart [default: 150]
         election_timeout_min_ms: u64 = 150, 15..=60_000;
-        /// The length of a leader's lease; also the longest time that a follower without a known leader waits. A smaller value makes failovers shorter,
-        /// but causes needless elections on a loaded machine. Give all servers the same heartbeats and election time-outs [default: 500]
+        /// Maximum election timeout, and the duration of a leader's lease. Lower values shorten failovers but
+        /// cause spurious elections under load. Use the same heartbeat and timeouts on all servers
+        /// [default: 500]
         election_timeout_max_ms: u64 = 500, 16..=120_000;
-        /// A write that no majority has confirmed after this time is answered with `UNKNOWN`, or with `CLUSTERDOWN` if it was not proposed yet. A
-        /// leader whose entries have not arrived at a majority for this long transfers its leadership [default: 5000]
+        /// Time after which an uncommitted write returns `UNKNOWN`, or `CLUSTERDOWN` if it was not proposed.
+        /// A leader that cannot replicate to a majority for this long transfers leadership [default: 5000]
         write_timeout_ms: u64 = 5000, 100..=600_000;
-        /// Reads on a follower: `fresh` asks the leader for a read index, and serves stale data when no leader answers;
-        /// `linearizable` answers `MASTERDOWN` instead; `local` skips the round trip [default: fresh]
+        /// Consistency of follower reads: `fresh` gets a read index from the leader and falls back to stale
+        /// data; `linearizable` returns `MASTERDOWN` instead; `local` skips the round trip [default: fresh]
         follower_reads: FollowerReads = FollowerReads::Fresh;
-        /// How old the data may be that a follower returns without a read index. A follower with older data answers `MASTERDOWN` [default: 10000]
+        /// Maximum staleness of a follower read without a read index; beyond it, reads return `MASTERDOWN`
+        /// [default: 10000]
         stale_read_limit_ms: u64 = 10_000;
-        /// How many seconds a server must be down before its replicas are replaced by new ones on other servers, where there is room; 0 for never. The
-        /// value of the server that leads the meta group counts, so give all servers the same [default: 600]
+        /// Seconds of downtime after which a server's replicas are rebuilt on servers with spare capacity; 0
+        /// disables this. The meta group leader's value applies, so use the same on all servers
+        /// [default: 600]
         server_replace_after: u64 = 600;
-        /// Whether leaderships return to the preferred leaders when all has been well in the cluster for 15 seconds [default: true]
+        /// Transfer leadership back to the preferred leaders once the cluster has been healthy for 15 seconds
+        /// [default: true]
         leader_balance: bool = true;
-        /// When a shard's log has grown by this many bytes, a snapshot of the shard's state is written, and the log before the snapshot is deleted. If
-        /// half the size of the last snapshot is larger, that counts instead. Five seconds of applying make one due, too. Smaller: faster restarts, less disk space, more writing [default:
-        /// 67108864]
+        /// Log growth that triggers a snapshot and log compaction; at least half the last snapshot's size is
+        /// used. Five seconds of apply time also trigger one. Lower values speed up restarts and save disk
+        /// space, but write more [default: 67108864]
         snapshot_log_bytes: Bytes = Bytes(64 << 20), 1 << 20..=1 << 40;
-        /// How fast a snapshot is written at most, so that it does not slow down other writes; 0 for no limit. A snapshot that nobody waits for is
-        /// written as slowly as the growth of the log allows, down to 4 MiB a second. One that retains too much memory ignores the limit [default: 67108864]
+        /// Maximum snapshot write rate; 0 is unlimited. Routine snapshots slow down to as little as 4 MiB/s.
+        /// A snapshot that retains too much memory ignores the limit [default: 67108864]
         snapshot_bytes_per_second: Bytes = Bytes(64 << 20);
-        /// How much disk space is allocated at the first start, for the operations that continue when the disk is full; at least 128 MiB [default:
-        /// 268435456]
+        /// Disk space reserved at first start for operating with a full disk; at least 128 MiB
+        /// [default: 268435456]
         disk_reserve_bytes: Bytes = Bytes(256 << 20), 128 << 20..=1 << 40;
-        /// For how many days the web console keeps figures, events and slow commands; 0 for no history on the disk [default: 7]
+        /// Retention of the console's metrics, events and slow commands; 0 disables on-disk history
+        /// [default: 7]
         history_days: u64 = 7, 0..=31;
-        /// A directory, or `s3://BUCKET/PREFIX`, for regular backups of the cluster; empty for none. The server that leads the meta group makes
-        /// them, so give all servers the same [default: ]
+        /// Directory or `s3://BUCKET/PREFIX` for scheduled backups. The meta group leader takes them, so use
+        /// the same value on all servers [default: ]
         backup_to: String = String::new();
-        /// Seconds from one of these backups to the next [default: 3600]
+        /// Seconds between scheduled backups [default: 3600]
         backup_interval: u64 = 3600, 1..=31_536_000;
-        /// How many of these backups are kept [default: 48]
+        /// Number of scheduled backups to keep [default: 48]
         backup_keep: u64 = 48, 1..=100_000;
-        /// Which clients may use DEBUG: `no` for none, `local` for clients on this machine, `yes` for all [default: local]
+        /// Allow DEBUG: `no`, `yes`, or `local` for clients on this machine [default: local]
         enable_debug_command: DebugCommand = DebugCommand::Local;
-        /// Threads that serve clients and replicate; 0 for one per two CPUs. Each shard uses one of them, so a server with many CPUs needs several
-        /// shards [default: 0]
+        /// Threads for clients and replication; 0 means one per two CPUs. A shard uses one thread, so using
+        /// many CPUs requires several shards [default: 0]
         threads: u16 = 0, 0..=1024;
         /// Has no effect; see `threads` [default: 0]
         client_threads: u16 = 0, 0..=1024;
         /// Has no effect; see `threads` [default: 0]
         raft_threads: u16 = 0, 0..=1024;
-        /// Format of log lines: `human` or `json` [default: human]
+        /// Log format: `human` or `json` [default: human]
         log_format: LogFormat = LogFormat::Human;
-        /// File whose first line is `requirepass`, which must not be set beside it; in the file, relative to the file's folder [default: ]
+        /// File whose first line is the password, instead of `requirepass`. In a TOML file, it is relative to
+        /// that file [default: ]
         requirepass_file: String = String::new();
-        /// File with users, one line each as ACL LIST shows them. It counts like a setting of the whole cluster, and at ACL LOAD [default: ]
+        /// File of users in ACL LIST format. It is applied like a cluster-wide setting, and by ACL LOAD
+        /// [default: ]
         aclfile: String = String::new();
-        /// File with the cluster's secret, from `kvorum secret`. With it, servers and `kvorum cluster` prove themselves by mutual TLS [default: ]
+        /// File from `kvorum secret`, with which servers and `kvorum cluster` authenticate over mutual TLS
+        /// (mTLS) [default: ]
         cluster_secret_file: String = String::new();
-        /// In place of a secret: this server's certificate for the peer port, which names its `peer-host` [default: ]
+        /// Peer port certificate, instead of a cluster secret. It must be valid for `peer-host` [default: ]
         tls_peer_cert_file: String = String::new();
-        /// The key of `tls-peer-cert-file` [default: ]
+        /// Private key for `tls-peer-cert-file` [default: ]
         tls_peer_key_file: String = String::new();
-        /// The authorities of all servers and administrators. Each of their certificates controls the cluster [default: ]
+        /// CA certificates for servers and administrators. Any certificate that they issue grants full
+        /// control of the cluster [default: ]
         tls_peer_ca_cert_file: String = String::new();
     }
     live {
-        /// Password of the user `default`; empty for none. It counts like a setting of the whole cluster. Set it in the file or the environment,
-        /// because all users of the machine can see the command line [default: ]
+        /// Password of the `default` user, applied like a cluster-wide setting. Prefer the file or the
+        /// environment, because other local users can see flags [default: ]
         requirepass: Password = Password::default();
-        /// Whether clients of other machines are refused while there is no password [default: false]
+        /// Refuse remote clients while no password is set [default: false]
         protected_mode: bool = false;
-        /// Whether the console and `/metrics` need a user's password, too. `/healthz` and `/readyz` never do [default: false]
+        /// Require authentication for the console and `/metrics`. `/healthz` and `/readyz` stay open
+        /// [default: false]
         http_auth: bool = false;
-        /// Level of the log: `error`, `warn`, `info`, `debug`, `trace`, a level of Redis, or a filter such as `info,kvorum_raft=debug`. CONFIG also
-        /// knows it as `loglevel` [default: info]
+        /// Log level: `error`, `warn`, `info`, `debug`, `trace`, a Redis level, or a filter such as
+        /// `info,kvorum_raft=debug`. CONFIG alias: `loglevel` [default: info]
         log_level: LogLevel = LogLevel::default();
-        /// Entries of ACL LOG [default: 128]
+        /// Maximum number of ACL LOG entries [default: 128]
         acllog_max_len: u64 = 128, 0..=100_000;
-        /// TLS on the data, leader, Sentinel and HTTP ports: `off`, `optional` or `required`. A change concerns new connections [default: off]
+        /// TLS for new connections to the data, leader, Sentinel and HTTP ports: `off`, `optional` or
+        /// `required` [default: off]
         tls: TlsMode = TlsMode::Off;
-        /// The server's certificate for clients, in PEM format, followed by its intermediates. All files of TLS are read again when they change
+        /// PEM certificate chain presented to clients. All TLS files are reloaded when they change
         /// [default: ]
         tls_cert_file: String = String::new();
-        /// The key of `tls-cert-file`, without a passphrase [default: ]
+        /// Unencrypted private key for `tls-cert-file` [default: ]
         tls_key_file: String = String::new();
-        /// The authorities of clients' certificates [default: ]
+        /// CA certificates for verifying clients [default: ]
         tls_ca_cert_file: String = String::new();
-        /// A folder with further authorities, in files that end with `.pem`, `.crt` or `.0` [default: ]
+        /// Directory of additional CA certificates, in `.pem`, `.crt` or `.0` files [default: ]
         tls_ca_cert_dir: String = String::new();
-        /// Whether clients with TLS need a certificate: `yes`, `no`, `optional`, or `auto` for yes when an authority is set [default: auto]
+        /// Require client certificates (mTLS): `yes`, `no`, `optional`, or `auto` to require them if a CA is
+        /// set [default: auto]
         tls_auth_clients: AuthClients = AuthClients::Auto;
-        /// `TLSv1.2` and `TLSv1.3`, separated by blanks; empty for both [default: ]
+        /// Allowed versions, space-separated: `TLSv1.2`, `TLSv1.3`; empty allows both [default: ]
         tls_protocols: String = String::new();
-        /// The cipher suites of TLS 1.2 by their full names in OpenSSL, joined by colons; empty for all that are safe [default: ]
+        /// TLS 1.2 cipher suites, as colon-separated full OpenSSL names; empty allows all supported suites
+        /// [default: ]
         tls_ciphers: String = String::new();
-        /// The same for TLS 1.3 [default: ]
+        /// TLS 1.3 cipher suites, colon-separated; empty allows all supported suites [default: ]
         tls_ciphersuites: String = String::new();
-        /// Whether the server's order of cipher suites counts, not the client's [default: false]
+        /// Prefer the server's cipher suite order to the client's [default: false]
         tls_prefer_server_ciphers: bool = false;
-        /// Whether clients can resume sessions [default: true]
+        /// Allow TLS session resumption [default: true]
         tls_session_caching: bool = true;
-        /// Sessions that the server keeps for that [default: 20480]
+        /// Maximum number of cached TLS sessions [default: 20480]
         tls_session_cache_size: u64 = 20_480, 0..=1_000_000;
-        /// Most client connections of one port. The limit of open files bounds those of all ports together [default: 10000]
+        /// Maximum number of client connections per port. The open file limit caps the total [default: 10000]
         maxclients: u64 = 10_000, 1..=U32_MAX;
-        /// How many of `maxclients` one address may have: a number, a percentage such as `20%`, or 0 for no limit [default: 0]
+        /// Maximum connections per client address: a number or a percentage of `maxclients`; 0 is unlimited
+        /// [default: 0]
         maxclients_per_address: Quota = Quota::None;
-        /// How many of `maxclients` may have the same client name [default: 90%]
+        /// Maximum connections per client name: a number or a percentage of `maxclients` [default: 90%]
         maxclients_per_name: Quota = Quota::Percent(90);
-        /// The last part of `maxclients`, which only clients with few connections get: a number or a percentage, at most half; 0 for none [default: 10%]
+        /// Part of `maxclients` reserved for clients with few connections: a number or a percentage, at most
+        /// half [default: 10%]
         maxclients_fair_reserve: Quota = Quota::Percent(10);
-        /// How many of `maxclients` are reserved for trusted addresses; at most one in a hundred [default: 16]
+        /// Connections reserved for `trusted-addresses`; at most 1% of `maxclients` [default: 16]
         maxclients_reserve: u64 = 16, 0..=U32_MAX;
-        /// Addresses and networks (`10.1.0.0/16`) of operators: they may use the reserve, and limits by address do not apply to them [default: 127.0.0.1 ::1]
+        /// Addresses and CIDR networks that may use `maxclients-reserve` and are exempt from per-address
+        /// limits [default: 127.0.0.1 ::1]
         trusted_addresses: Networks = Networks::loopback();
-        /// New connections that one port accepts per second; 0 for no limit [default: 0]
+        /// Maximum new connections per second on a port; 0 is unlimited [default: 0]
         accept_rate: u64 = 0, 0..=U32_MAX;
-        /// New connections that one port accepts from one address per second; 0 for no limit [default: 0]
+        /// Maximum new connections per second on a port from one address; 0 is unlimited [default: 0]
         accept_rate_per_address: u64 = 0, 0..=U32_MAX;
-        /// The largest argument of a request, in bytes [default: 536870912]
+        /// Maximum argument size in bytes [default: 536870912]
         proto_max_bulk_len: Bytes = Bytes(512 << 20), 1 << 20..=I64_MAX;
-        /// The largest request, in bytes; a client that sends more is disconnected [default: 1073741824]
+        /// Maximum request size in bytes; a client that exceeds it is disconnected [default: 1073741824]
         client_query_buffer_limit: Bytes = Bytes(1 << 30), 1 << 20..=I64_MAX;
-        /// How many bytes of replies may wait for a client before it is disconnected; as in Redis. Without a limit, the requests of a client that does
-        /// not read its replies wait [default: normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60]
+        /// Limits on unread replies before a client is disconnected, as in Redis. Without a limit, a slow
+        /// reader's requests are paused
+        /// [default: normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60]
         client_output_buffer_limit: OutputLimits = OutputLimits::default();
-        /// How much memory all clients may use together: bytes, or a percentage of the server's memory; 0 for no limit. It is never more than the
-        /// data leave. Above the limit, the clients that hold most are disconnected, except those that sent CLIENT NO-EVICT [default: 50%]
+        /// Memory limit for all clients: bytes or a percentage of server memory, capped at what the data
+        /// leaves free; 0 is unlimited. Above it, the largest clients without CLIENT NO-EVICT are
+        /// disconnected [default: 50%]
         maxmemory_clients: MemoryLimit = MemoryLimit::Percent(50);
-        /// Sets the data limit of the server, and the size of its buffers: `auto` to follow the container or machine, bytes, or a percentage of
-        /// the machine, the cgroup or `ulimit -v`, whichever is least; 0 for no data limit [default: auto]
+        /// Memory budget that determines the data limit and buffer sizes: `auto`, bytes, or a percentage of
+        /// the lowest of RAM, the cgroup limit and `ulimit -v`; 0 disables the data limit [default: auto]
         server_memory: ServerMemory = ServerMemory::default();
-        /// Whether a replica that begins to lead closes the connections that know it as a follower, so that their clients look at its role again
-        /// [default: true]
+        /// When a replica becomes leader, close the connections that know it as a follower, so that clients
+        /// rediscover its role [default: true]
         close_on_promotion: bool = true;
-        /// Close a client connection that was idle for this many seconds; 0 for never [default: 0]
+        /// Idle timeout for client connections in seconds; 0 disables it [default: 0]
         timeout: u64 = 0, 0..=I32_MAX;
-        /// Seconds of silence after which TCP checks whether a client is still there; 0 for never [default: 300]
+        /// Idle seconds before TCP keepalive probes; 0 disables them [default: 300]
         tcp_keepalive: u64 = 300, 0..=I32_MAX;
-        /// How long a client is held while its shard has no leader, before it gets `CLUSTERDOWN`. A server that hears too few of the others to have a
-        /// leader among them holds clients for at most `election-timeout-max-ms`, because by then other servers may be able to serve them [default:
-        /// 5000]
+        /// How long a command waits for a leader before it returns `CLUSTERDOWN`. A server that cannot reach
+        /// a majority waits at most `election-timeout-max-ms` [default: 5000]
         failover_hold_ms: u64 = 5000, 0..=600_000;
-        /// When a script that writes has run for this many milliseconds, other commands on its shard's data, and PING, get BUSY; 0 for never. CONFIG
-        /// also knows it as `lua-time-limit` [default: 5000]
+        /// Milliseconds a write script can run before PING and data commands on its shard return `BUSY`; 0
+        /// disables this. CONFIG alias: `lua-time-limit` [default: 5000]
         busy_reply_threshold: u64 = 5000, 0..=I64_MAX;
-        /// SLOWLOG lists commands that run for at least this many microseconds; -1 for none [default: 10000]
+        /// Slow log threshold in microseconds; -1 disables the slow log [default: 10000]
         slowlog_log_slower_than: i64 = 10_000, -1..=I64_MAX;
-        /// Entries of a port's slow log [default: 128]
+        /// Maximum number of slow log entries per port [default: 128]
         slowlog_max_len: u64 = 128, 0..=I64_MAX;
-        /// LATENCY records events that take at least this many milliseconds; 0 for none [default: 0]
+        /// Threshold for LATENCY events in milliseconds; 0 disables them [default: 0]
         latency_monitor_threshold: u64 = 0, 0..=I64_MAX;
-        /// Whether the latencies of commands are counted, for LATENCY HISTOGRAM, INFO latencystats and `/metrics` [default: true]
+        /// Record command latency for LATENCY HISTOGRAM, INFO latencystats and `/metrics` [default: true]
         latency_tracking: bool = true;
         /// Percentiles in INFO latencystats [default: 50 99 99.9]
         latency_tracking_info_percentiles: Percentiles = Percentiles(vec![50.0, 99.0, 99.9]);
-        /// Most keys that CLIENT TRACKING remembers on a port; 0 for any number. Above it, clients are told to forget some [default: 1000000]
+        /// Maximum number of CLIENT TRACKING keys per port; 0 is unlimited. Excess keys are invalidated
+        /// [default: 1000000]
         tracking_table_max_keys: u64 = 1_000_000, 0..=I64_MAX;
     }
 }
@@ -627,14 +649,14 @@ mod tests {
 
     /// The settings of a server, those of the cluster, and those without an effect, in Markdown.
     fn documented() -> [String; 3] {
-        let mut own = "| setting | default | CONFIG SET | meaning |\n|---|---|---|---|\n".to_owned();
+        let mut own = "| Setting | Default | CONFIG SET | Description |\n|---|---|---|---|\n".to_owned();
         for row in ROWS {
             let (about, default) = row.help.trim().rsplit_once(" [default: ").unwrap();
             let default = default.trim_end_matches(']');
             let change = if row.live.is_some() { "yes" } else { "" };
             writeln!(own, "| `{}` | {default} | {change} | {about} |", row.name()).unwrap();
         }
-        let mut of_cluster = "| setting | default | meaning |\n|---|---|---|\n".to_owned();
+        let mut of_cluster = "| Setting | Default | Description |\n|---|---|---|\n".to_owned();
         for setting in SETTINGS {
             writeln!(
                 of_cluster,

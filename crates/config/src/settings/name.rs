@@ -106,8 +106,7 @@ pub(crate) fn unknown(name: &str) -> String {
     let advice = match Setting::similar_to(name) {
         Some(similar) => format!("did you mean `{}`?", similar.name()),
         None if ["mode", "shards", "replicas", "durability"].contains(&normal(name).as_str()) => {
-            "it is chosen when the cluster is created; see the settings that begin with `bootstrap`"
-                .to_owned()
+            "it is chosen when the cluster is created; see the `bootstrap` settings".to_owned()
         }
         None => "`kvorum server --help` lists the settings".to_owned(),
     };

@@ -87,8 +87,8 @@ const fn flag(name: &'static str, default: bool) -> RedisSetting {
 
 const DURABILITY: &str = "the durability is chosen when the cluster is created";
 const MAJORITY: &str = "a write needs a majority of the replicas";
-const PEERS: &str = "TLS between servers follows from cluster-secret-file";
-const STALE: &str = "stale-read-limit-ms says how old the data of a read may be";
+const PEERS: &str = "cluster-secret-file enables TLS between servers";
+const STALE: &str = "use stale-read-limit-ms to limit stale reads";
 
 static ROWS: &[RedisSetting] = &[
     fixed("port", |port| port.number.to_string()),
@@ -98,18 +98,18 @@ static ROWS: &[RedisSetting] = &[
     fixed("enable-module-command", |_| no()),
     fixed("durability", |port| port.durability.map_or_else(String::new, |durability| durability.to_string())),
     fixed("cluster-enabled", |port| if port.mode == Mode::Cluster { yes() } else { no() }),
-    kept("tls-port", COUNT, "TLS uses the same ports; see the setting tls", |port| {
+    kept("tls-port", COUNT, "TLS uses the same ports; see the tls setting", |port| {
         if port.settings.tls.get() == crate::values::TlsMode::Off { 0 } else { port.number }.to_string()
     }),
     kept("tls-cluster", Form::Flag, PEERS, has_peer_tls),
     kept("tls-replication", Form::Flag, PEERS, has_peer_tls),
     kept("tls-client-cert-file", Form::Text, PEERS, |_| String::new()),
     kept("tls-client-key-file", Form::Text, PEERS, |_| String::new()),
-    kept("tls-key-file-pass", Form::Text, "a key must have no passphrase", |_| String::new()),
+    kept("tls-key-file-pass", Form::Text, "encrypted private keys are not supported", |_| String::new()),
     kept(
         "acl-pubsub-default",
         Form::OneOf(&["allchannels", "resetchannels"]),
-        "give a user the rule allchannels",
+        "grant allchannels to each user instead",
         |_| "resetchannels".to_owned(),
     ),
     kept("appendonly", Form::Flag, DURABILITY, |_| yes()),
@@ -126,7 +126,7 @@ static ROWS: &[RedisSetting] = &[
     kept("min-replicas-to-write", COUNT, MAJORITY, |port| (port.replicas / 2).to_string()),
     kept("replica-serve-stale-data", Form::Flag, STALE, |_| no()),
     kept("cluster-allow-reads-when-down", Form::Flag, STALE, |_| no()),
-    kept("cluster-node-timeout", LARGE, "it is election-timeout-max-ms", |port| {
+    kept("cluster-node-timeout", LARGE, "use election-timeout-max-ms instead", |port| {
         port.settings.start.election_timeout_max_ms.to_string()
     }),
     RedisSetting { name: "loglevel", kind: Kind::LogLevel },

@@ -60,9 +60,8 @@ impl Settings {
             AuthClients::No => ClientProof::None,
             AuthClients::Auto if file.is_empty() && folder.is_empty() => ClientProof::None,
             _ if authorities.is_empty() => {
-                return Err(
-                    "tls-auth-clients needs an authority in tls-ca-cert-file or tls-ca-cert-dir".to_owned()
-                );
+                return Err("tls-auth-clients needs a CA certificate in tls-ca-cert-file or tls-ca-cert-dir"
+                    .to_owned());
             }
             AuthClients::Optional => ClientProof::Optional,
             AuthClients::Yes | AuthClients::Auto => ClientProof::Required,

@@ -59,22 +59,26 @@ const IGNORED_FAMILIES: [&str; 10] = [
 fn refusal(name: &str, value: &str) -> Option<&'static str> {
     Some(match name {
         "replicaof" | "slaveof" if !value.eq_ignore_ascii_case("no one") => {
-            "Kvorum does not replicate from a Redis, and this server would accept writes; servers form a cluster with `seeds`"
+            "Kvorum does not replicate from Redis, and this server would accept writes; use `seeds` to form \
+             a cluster"
         }
         "rename-command" => {
-            "commands cannot be renamed, and this one would stay open; forbid it with an ACL rule in `aclfile`"
+            "commands cannot be renamed, and this one would stay available; deny it with an ACL rule in \
+             `aclfile`"
         }
-        "user" => "users cannot stand here; move these lines to a file, and name that as `aclfile`",
+        "user" => "inline users are not supported; move these lines to a file, and set `aclfile` to its path",
         "sentinel" => {
-            "a sentinel.conf is not needed, because each server answers clients of Sentinel on its `sentinel-port`"
+            "a sentinel.conf is not needed, because each server serves Sentinel clients on its \
+             `sentinel-port`"
         }
-        "loadmodule" => "Kvorum has no modules, so their commands would be missing",
-        "tls-key-file-pass" if !value.is_empty() => "a key must have no passphrase",
+        "loadmodule" => "Kvorum cannot load modules, so their commands would be missing",
+        "tls-key-file-pass" if !value.is_empty() => "encrypted private keys are not supported",
         "tls-cluster" | "tls-replication" if flag(value) != Some(false) => {
-            "TLS between servers follows from `cluster-secret-file`; set that instead"
+            "set `cluster-secret-file` instead to enable TLS between servers"
         }
         "min-replicas-to-write" | "min-slaves-to-write" if value != "0" => {
-            "a write needs a majority of the replicas, however many there are; remove it, and form a cluster with `seeds`"
+            "a write always needs a majority of the replicas; remove this directive, and form a cluster \
+             with `seeds`"
         }
         _ => return None,
     })
@@ -85,9 +89,7 @@ fn consequence(name: &str, value: &str) -> Option<&'static str> {
     Some(match name {
         "daemonize" if flag(value) == Some(true) => "the server stays in the foreground",
         "logfile" if !value.is_empty() => "the log goes to standard error",
-        "appendonly" | "appendfsync" | "save" => {
-            "all writes go to a log on disk, as `bootstrap-durability` says"
-        }
+        "appendonly" | "appendfsync" | "save" => "persistence is controlled by `bootstrap-durability`",
         "databases" if value != "16" => "standalone mode has 16 databases, and cluster mode has one",
         _ => return None,
     })
@@ -154,7 +156,7 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
             _ if ignored.contains(&name) => {}
             _ => {
                 let warning =
-                    consequence(&name, &value).map(|what| directive.remark(format!("it is ignored: {what}")));
+                    consequence(&name, &value).map(|what| directive.remark(format!("ignored: {what}")));
                 done.warnings.extend(warning);
                 ignored.push(name);
             }
@@ -167,21 +169,20 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
             done.port = Some(tls_port);
         }
         (Some(port), None) => {
-            return Err(port.refused(
-                "a server always listens on TCP; name a port, and keep others out with `bind 127.0.0.1`",
-            ));
+            return Err(
+                port.refused("TCP cannot be disabled; set a port, and restrict access with `bind 127.0.0.1`")
+            );
         }
         (None, Some(tls_port)) => {
-            let why = "TLS has no port of its own; add `port 0` for TLS alone, or write `tls optional` instead for both on `port`";
+            let why = "a separate TLS port is not supported; add `port 0` for TLS only, or use `tls \
+                       optional` to accept both on `port`";
             return Err(tls_port.refused(why));
         }
         (None, None) => {}
     }
     if !ignored.is_empty() {
-        done.warnings.push(format!(
-            "these settings of Redis have no meaning here, and are ignored: {}",
-            ignored.join(", ")
-        ));
+        done.warnings
+            .push(format!("these Redis settings do not apply and are ignored: {}", ignored.join(", ")));
     }
     Ok(done)
 }

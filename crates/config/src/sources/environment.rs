@@ -40,7 +40,7 @@ pub fn unknown_variable(name: &str, value: &str) -> Option<String> {
     }
     let meant = Setting::named(suffix).or_else(|| Setting::similar_to(suffix));
     let advice = meant.map(|setting| format!("; did you mean {}?", variable_of(setting)));
-    Some(format!("{name}: this variable is no setting, and has no effect{}", advice.unwrap_or_default()))
+    Some(format!("{name}: unknown variable, ignored{}", advice.unwrap_or_default()))
 }
 
 fn variable_of(setting: Setting) -> String {

@@ -97,10 +97,10 @@ fn bytes_of(path: &Path) -> Result<Vec<u8>, String> {
         std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut text));
     let why = match read {
         Err(error) => error.to_string(),
-        Ok(bytes) if bytes > FILE_BYTES => format!("it is larger than {FILE_BYTES} bytes"),
-        Ok(_) if text.contains(&0) => "it is UTF-16, or no text; save it as UTF-8".to_owned(),
+        Ok(bytes) if bytes > FILE_BYTES => format!("file exceeds {FILE_BYTES} bytes"),
+        Ok(_) if text.contains(&0) => "the file is UTF-16 or binary; save it as UTF-8".to_owned(),
         Ok(_) if text.contains(&b'\r') && !text.contains(&b'\n') => {
-            "its lines end with CR alone; save it with LF".to_owned()
+            "the file has CR line endings; save it with LF".to_owned()
         }
         Ok(_) => return Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec()),
     };
@@ -110,13 +110,13 @@ fn bytes_of(path: &Path) -> Result<Vec<u8>, String> {
 /// Names the trace that a web page or a word processor has left in a line that cannot be read.
 pub(super) fn trace_of_copying(line: &str) -> Option<&'static str> {
     if line.trim_start().starts_with("```") {
-        Some("this is the fence of a Markdown block; remove the line")
+        Some("unexpected Markdown code fence; remove the line")
     } else if line.contains(['“', '”', '„', '‘', '’']) {
         Some("the line has typographic quotes; use \"")
     } else if line.contains(|letter: char| {
         !letter.is_ascii() && letter.is_whitespace() || "\u{200b}\u{feff}".contains(letter)
     }) {
-        Some("the line has a no-break space or another invisible character; type it again")
+        Some("the line has a no-break space or another invisible character; retype it")
     } else {
         None
     }

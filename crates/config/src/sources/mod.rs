@@ -62,14 +62,14 @@ impl Config {
     pub fn load(file: Option<&Path>, env: Env<'_>, flags: Source) -> Result<Config, ConfigError> {
         let mut config = Config::read(file, env, flags)?;
         if config.dir.as_os_str().is_empty() {
-            return Err(ConfigError("dir: without a TOML file the data directory must be named".to_owned()));
+            return Err(ConfigError("dir: a data directory is required without a TOML file".to_owned()));
         }
         config.check_bootstrap().map_err(|(name, why)| ConfigError(format!("{name}: {why}")))?;
         config.read_password()?;
         let has = |name: &str| config.dir.join(name).exists();
         if !has(paths::IDENTITY) && ["dump.rdb", "appendonlydir", "appendonly.aof"].into_iter().any(has) {
             config.warnings.push(format!(
-                "{} has data of a Redis, which are not loaded; `kvorum import` takes them",
+                "{} contains Redis data, which is not loaded; use `kvorum import` to load it",
                 config.dir.display()
             ));
         }
@@ -107,7 +107,7 @@ impl Config {
                     number if number == config.base_port => {}
                     _ if is_cluster || !is_unset(name) => {
                         return Err(port.refused(
-                            "base-port is set, too, so this port would not be opened; remove one of them",
+                            "base-port is also set, so this port would not be opened; remove one of them",
                         ));
                     }
                     number => config.leader_port = number,

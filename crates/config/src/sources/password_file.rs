@@ -27,10 +27,10 @@ impl Config {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
         if !(1..=PASSWORD_BYTES).contains(&line.len()) {
-            return Err(refuse(format!("its first line must have 1 to {PASSWORD_BYTES} bytes")));
+            return Err(refuse(format!("the first line must be 1 to {PASSWORD_BYTES} bytes long")));
         }
         if !self.requirepass.is_empty() && self.requirepass.reveal() != line {
-            return Err(refuse("requirepass is set to another password".to_owned()));
+            return Err(refuse("requirepass is set to a different password".to_owned()));
         }
         self.requirepass = Password::from(line);
         Ok(())

@@ -18,7 +18,7 @@ pub(super) fn resolve(
     let home = env("HOME").filter(|home| !home.is_empty()).map(PathBuf::from).or_else(std::env::home_dir);
     let in_home = |path: &Path, directive: &Directive| match (path.strip_prefix("~"), &home) {
         (Ok(rest), Some(home)) => Ok(Some(home.join(rest))),
-        (Ok(_), None) => Err(directive.refused("~ is the home folder, but HOME is not set")),
+        (Ok(_), None) => Err(directive.refused("cannot expand ~: HOME is not set")),
         (Err(_), _) => Ok(None),
     };
     if let Some(directive) = given.get("dir") {
@@ -26,7 +26,8 @@ pub(super) fn resolve(
         let dir = match in_home(&config.dir, directive)? {
             Some(meant) if literal.join(IDENTITY).exists() => {
                 config.warnings.push(directive.remark(format!(
-                    "the data are in {}, below a folder named ~, and are used there; to use the home folder, stop the server and move them to {}",
+                    "using existing data in {}, under a directory named ~; to use the home directory, stop \
+                     the server and move the data to {}",
                     literal.display(),
                     meant.display()
                 )));

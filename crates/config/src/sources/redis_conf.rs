@@ -15,7 +15,7 @@ pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Vec<Directive>, ConfigEr
             continue;
         }
         let words =
-            split_words(line).map_err(|_| refuse("a quote is not closed, or has text right behind it"))?;
+            split_words(line).map_err(|_| refuse("unclosed quote, or no space after a closing quote"))?;
         let Some((name, words)) = words.split_first() else { continue };
         let name = normal(&String::from_utf8_lossy(name));
         if let Some(trace) = trace_of_copying(&name) {
@@ -23,14 +23,15 @@ pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Vec<Directive>, ConfigEr
         }
         if name.contains('=') || words.len() > 1 && words[0] == b"=" {
             return Err(refuse(
-                "this line is TOML, but the file is a redis.conf, which has no `=` behind a name",
+                "this line is TOML, but the file is a redis.conf, which has no `=` after a name",
             ));
         }
         if let Some(setting) = Setting::named(&name)
             && (words.is_empty() || words.len() > 1 && !setting.form().has_several_words())
         {
             return Err(refuse(&format!(
-                "{name}: expected one value; in a redis.conf, blanks need quotes, and a comment needs its own line"
+                "{name}: expected one value; in a redis.conf, quote values with spaces, and put comments on \
+                 their own line"
             )));
         }
         let place = Place::Line { file: path.to_owned(), line: number, format: Format::Redis };

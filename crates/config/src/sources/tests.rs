@@ -107,7 +107,7 @@ fn paths_in_the_file_are_relative_to_its_folder() {
     assert!(in_file("dir = \"data\"").unwrap().dir.ends_with("data"));
     assert_eq!(in_file("dir = \"/srv/kvorum\"").unwrap().dir, Path::new("/srv/kvorum"));
     let none = Config::load(None, &no_env, Source::default()).unwrap_err();
-    assert_eq!(none.to_string(), "dir: without a TOML file the data directory must be named");
+    assert_eq!(none.to_string(), "dir: a data directory is required without a TOML file");
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn clients_and_servers_may_be_told_different_addresses() {
     let mapped = in_file("sentinel-announce-port = 36379").unwrap();
     assert_eq!((mapped.announced_sentinel_port(), mapped.sentinel().unwrap().port()), (Some(36_379), 26_379));
     for (wrong, why) in [
-        ("peer-host = \"0.0.0.0\"", "peer-host: 0.0.0.0 means"),
-        ("announce-port = 65500", "announce-port: 65500 is not in"),
+        ("peer-host = \"0.0.0.0\"", "peer-host: 0.0.0.0 is a wildcard address"),
+        ("announce-port = 65500", "announce-port: 65500 is out of range"),
         (
             "[peer-addresses]\n\"inner\" = \"a:1\"",
             "DIR/kvorum.toml:1: peer-addresses: invalid address \"inner\": expected host:port",
@@ -166,10 +166,7 @@ fn a_bad_environment_variable_is_named() {
     assert_eq!(error.to_string(), "KVORUM_READ_MODE=\"fast\": expected `lease` or `quorum`");
     let env = |name: &str| (name == "KVORUM_BASE_PORT").then(|| "x".to_owned());
     let error = Config::load(None, &env, Source::default()).unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "KVORUM_BASE_PORT=\"x\": expected a whole number, without points or commas"
-    );
+    assert_eq!(error.to_string(), "KVORUM_BASE_PORT=\"x\": expected an integer without periods or commas");
 }
 
 #[test]
@@ -177,40 +174,43 @@ fn values_that_cannot_work_are_refused_by_name() {
     for (text, start) in [
         ("announce-host = \"\"", "announce-host: "),
         ("announce-host = \"a b\"", "announce-host: "),
-        ("announce-host = \"0.0.0.0\"", "announce-host: 0.0.0.0 means"),
-        ("announce-host = \"::\"", "announce-host: :: means"),
-        ("base-port = 0", "base-port: 0 is not in 1..=65436"),
-        ("base-port = 65437", "base-port: 65437 is not in"),
-        ("sentinel-port = 7100", "sentinel-port: 7100 is one of the ports for clients, peers and HTTP"),
-        ("sentinel-port = 7199", "sentinel-port: 7199 is one of the ports"),
+        ("announce-host = \"0.0.0.0\"", "announce-host: 0.0.0.0 is a wildcard address"),
+        ("announce-host = \"::\"", "announce-host: :: is a wildcard address"),
+        ("base-port = 0", "base-port: 0 is out of range: expected 1 to 65436"),
+        ("base-port = 65437", "base-port: 65437 is out of range"),
+        ("sentinel-port = 7100", "sentinel-port: 7100 conflicts with a client, peer or HTTP port"),
+        ("sentinel-port = 7199", "sentinel-port: 7199 conflicts with"),
         ("sentinel-port = 0\nsentinel-announce-port = 1", "sentinel-announce-port: sentinel-port is 0"),
-        ("sentinel-master-name = \"shard-0\"", "sentinel-master-name: \"shard-0\" is not up to 64"),
-        ("sentinel-master-name = \"a b\"", "sentinel-master-name: \"a b\" is not up to 64"),
-        ("heartbeat-ms = 9", "heartbeat-ms: 9 is not in 10..=10000"),
+        (
+            "sentinel-master-name = \"shard-0\"",
+            "sentinel-master-name: invalid name \"shard-0\": expected up to 64",
+        ),
+        ("sentinel-master-name = \"a b\"", "sentinel-master-name: invalid name \"a b\": expected up to 64"),
+        ("heartbeat-ms = 9", "heartbeat-ms: 9 is out of range: expected 10 to 10000"),
         ("election-timeout-min-ms = 149", "election-timeout-min-ms: 149 is below 150"),
-        ("election-timeout-max-ms = 150", "election-timeout-max-ms: 150 is not above"),
-        ("write-timeout-ms = 99", "write-timeout-ms: 99 is not in"),
-        ("failover-hold-ms = 600001", "failover-hold-ms: 600001 is not in 0..=600000"),
+        ("election-timeout-max-ms = 150", "election-timeout-max-ms: 150 must be greater than"),
+        ("write-timeout-ms = 99", "write-timeout-ms: 99 is out of range"),
+        ("failover-hold-ms = 600001", "failover-hold-ms: 600001 is out of range: expected 0 to 600000"),
         ("stale-read-limit-ms = 499", "stale-read-limit-ms: 499 is below election-timeout-max-ms (500)"),
-        ("server-replace-after = 4", "server-replace-after: 4 is neither 0 nor in 5..=31536000"),
-        ("maxclients = 0", "maxclients: 0 is not in 1..=4294967295"),
-        ("seeds = 'a:x'", "seeds: \"a:x\" is neither"),
-        ("seeds = 'a,a:7198'", "seeds: a:7198 stands there twice"),
-        ("bootstrap = 'cluster'", "bootstrap: it needs seeds"),
-        ("standalone = true\nseeds = 'a'", "standalone: it is for one server"),
+        ("server-replace-after = 4", "server-replace-after: 4 is out of range: expected 0, or 5 to 31536000"),
+        ("maxclients = 0", "maxclients: 0 is out of range: expected 1 to 4294967295"),
+        ("seeds = 'a:x'", "seeds: invalid seed \"a:x\""),
+        ("seeds = 'a,a:7198'", "seeds: duplicate address a:7198"),
+        ("bootstrap = 'cluster'", "bootstrap: requires seeds"),
+        ("standalone = true\nseeds = 'a'", "standalone: cannot be combined with seeds"),
         (
             "bootstrap = 'standalone'\nseeds = 'a'\nbootstrap-shards = 2",
             "bootstrap-shards: standalone mode has",
         ),
         (
             "bootstrap = 'cluster'\nseeds = 'a'\nbootstrap-replicas = 2",
-            "bootstrap-replicas: 2 needs as many seeds",
+            "bootstrap-replicas: 2 replicas require as many seeds",
         ),
         (
             "bootstrap = 'cluster'\nseeds = 'a,b'\nbootstrap-durability = 'none'",
-            "bootstrap-durability: none works",
+            "bootstrap-durability: none requires",
         ),
-        ("threads = 2000", "threads: 2000 is not in 0..=1024"),
+        ("threads = 2000", "threads: 2000 is out of range: expected 0 to 1024"),
         ("log-level = \"\"", "DIR/kvorum.toml:1: log-level: expected one of error, warn"),
         ("log-level = \"kvorum=loud\"", "DIR/kvorum.toml:1: log-level: \"kvorum=loud\": "),
     ] {
@@ -302,38 +302,38 @@ fn each_refusal_names_its_cause() {
     for (name, text, cause) in [
         ("k.toml", "bind = 0.0.0.0", ":1: bind: this value needs quotes"),
         ("k.toml", "requirepass = hunter2", ":1: requirepass: this value needs quotes"),
-        ("k.toml", "requirepass = false", "expected a text in quotes"),
-        ("k.toml", "bind 127.0.0.1", "a redis.conf is read when"),
+        ("k.toml", "requirepass = false", "expected a quoted string"),
+        ("k.toml", "bind 127.0.0.1", "redis.conf must not end with .toml"),
         ("k.toml", "```toml\ntimeout = 1", "Markdown"),
         ("k.toml", "timeout\u{a0}= 1", "no-break space"),
         ("k.toml", "zone = “a”", "typographic quotes"),
         ("k.toml", "t\0i\0", "UTF-16"),
-        ("k.toml", &large, "larger than 1048576 bytes"),
-        ("k.toml", "[server]\ntimeout = 1", "is a section"),
-        ("k.toml", "[peer-addresses]\ndir = 'x'", "move it above the heading"),
-        ("k.toml", "base-port = 1\nbase_port = 2", ":2: base-port: it is set twice"),
+        ("k.toml", &large, "exceeds 1048576 bytes"),
+        ("k.toml", "[server]\ntimeout = 1", "unexpected section"),
+        ("k.toml", "[peer-addresses]\ndir = 'x'", "move it above the table header"),
+        ("k.toml", "base-port = 1\nbase_port = 2", ":2: base-port: duplicate setting"),
         ("k.toml", "port = 6379", "set `base-port` or `leader-port`"),
         ("k.toml", "durability = 'none'", "`bootstrap`"),
-        ("k.toml", "maxclients = 1.000", "without points or commas"),
+        ("k.toml", "maxclients = 1.000", "without periods or commas"),
         ("k.toml", "maxclients = [1]", "not a list"),
         ("k.toml", "maxmemory = '1,5gb'", "such as"),
-        ("k.toml", "timeout = '500ms'", "fractions of 1s"),
+        ("k.toml", "timeout = '500ms'", "a multiple of 1s"),
         ("k.toml", "bind = '0.0.0.0:7100'", "without a port"),
-        ("c", "replicaof a 1", "c:1: replicaof: Kvorum does not replicate from a Redis"),
-        ("c", "rename-command FLUSHALL hunter2", "would stay open"),
+        ("c", "replicaof a 1", "c:1: replicaof: Kvorum does not replicate from Redis"),
+        ("c", "rename-command FLUSHALL hunter2", "would stay available"),
         ("c", "user ann on >hunter2", "`aclfile`"),
         ("c", "sentinel monitor m a 1 2", "sentinel.conf"),
-        ("c", "loadmodule x.so", "no modules"),
+        ("c", "loadmodule x.so", "cannot load modules"),
         ("c", "tls-replication yes", "`cluster-secret-file`"),
         ("c", "min-replicas-to-write 1", "majority"),
         ("c", "cluster-secret-fiel x", "did you mean `cluster-secret-file`"),
-        ("c", "requirepass hunter2 # mine", "a comment needs its own line"),
-        ("c", "requirepass \"hunter2", "a quote is not closed"),
+        ("c", "requirepass hunter2 # mine", "put comments on their own line"),
+        ("c", "requirepass \"hunter2", "unclosed quote"),
         ("c", "port 1\nrequirepass = hunter2", "c:2: this line is TOML"),
-        ("c", "port 0", "always listens on TCP"),
+        ("c", "port 0", "TCP cannot be disabled"),
         ("c", "tls-port 6380", "add `port 0`"),
         ("c", "port 1\nbase-port 2\ncluster-enabled yes", "remove one of them"),
-        ("redis.conf", "# Mine\rrequirepass hunter2\r", "CR alone"),
+        ("redis.conf", "# Mine\rrequirepass hunter2\r", "CR line endings"),
         ("c", "include c", "does a file include itself?"),
         ("c", "include absent", "c:1: include: DIR/absent: No such file"),
     ] {
@@ -449,7 +449,7 @@ fn a_tilde_is_the_home_folder_unless_a_folder_of_that_name_has_data() {
     );
     let config = load(&[file, ("~/data/identity.json", "")], &home, "").unwrap();
     assert_eq!(config.dir, Path::new("DIR/~/data"));
-    assert!(config.warnings[0].ends_with("move them to /home/ann/data"), "{:?}", config.warnings);
+    assert!(config.warnings[0].ends_with("move the data to /home/ann/data"), "{:?}", config.warnings);
 }
 
 #[test]
@@ -458,6 +458,7 @@ fn the_data_of_a_redis_are_not_left_out_silently() {
     std::fs::write(dir.path().join("dump.rdb"), "").unwrap();
     let config = Config::load(None, &no_env, Source::default().with("dir", dir.path().to_str())).unwrap();
     assert!(
-        config.warnings[0].ends_with("has data of a Redis, which are not loaded; `kvorum import` takes them")
+        config.warnings[0]
+            .ends_with("contains Redis data, which is not loaded; use `kvorum import` to load it")
     );
 }

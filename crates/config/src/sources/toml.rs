@@ -26,13 +26,13 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<Vec<Directive>, ConfigE
         let Some(setting) = Setting::named(key) else {
             let why = match normal(key).as_str() {
                 _ if item.is_table() => {
-                    format!("`{key}` is a section, but the settings stand in none; remove its heading")
+                    format!("unexpected section `{key}`: settings belong at the top level; remove the header")
                 }
                 "port" => {
-                    "`port` is a setting of redis.conf; here, set `base-port` or `leader-port`".to_owned()
+                    "`port` is a redis.conf directive; in TOML, set `base-port` or `leader-port`".to_owned()
                 }
                 name if directives::is_of_redis(name) => {
-                    format!("`{key}` is a setting of redis.conf that Kvorum does not have; remove it")
+                    format!("`{key}` is an unsupported redis.conf directive; remove it")
                 }
                 _ => unknown(key),
             };
@@ -40,7 +40,7 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<Vec<Directive>, ConfigE
         };
         let name = setting.name();
         if found.iter().any(|other| other.name == name) {
-            return Err(refuse(line, &format!("{name}: it is set twice")));
+            return Err(refuse(line, &format!("{name}: duplicate setting")));
         }
         let value = text_of(item, setting, text).map_err(|why| refuse(line, &format!("{name}: {why}")))?;
         let place = Place::Line { file: path.to_owned(), line, format: Format::Toml };
@@ -54,7 +54,7 @@ fn text_of(item: &Item, setting: Setting, source: &str) -> Result<String, String
     let form = setting.form();
     let single = |value: &Value| match value {
         Value::String(text) => Ok(text.value().clone()),
-        Value::Boolean(_) if form == Form::Text => Err("expected a text in quotes".to_owned()),
+        Value::Boolean(_) if form == Form::Text => Err("expected a quoted string".to_owned()),
         Value::Integer(number) if form != Form::Text => Ok(number.value().to_string()),
         Value::Array(_) | Value::InlineTable(_) => {
             Err("expected one value, not a list or a table".to_owned())
@@ -64,7 +64,7 @@ fn text_of(item: &Item, setting: Setting, source: &str) -> Result<String, String
     if let Some(table) = item.as_table_like().filter(|_| setting.name() == "peer-addresses") {
         let pair = |(announced, used): (&str, &Item)| match (Setting::named(announced), used.as_str()) {
             (Some(_), _) => {
-                Err(format!("`{announced}` stands inside of this table; move it above the heading"))
+                Err(format!("`{announced}` is inside this table; move it above the table header"))
             }
             (None, Some(used)) => Ok(format!("{announced}={used}")),
             (None, None) => Err("expected \"host:port\" = \"host:port\"".to_owned()),
@@ -87,20 +87,19 @@ fn cause(line: &str, message: &str) -> String {
         line.split_once('=').map_or((line.trim(), None), |(key, value)| (key.trim(), Some(value.trim())));
     match (trace_of_copying(line), value) {
         (Some(trace), _) => trace.to_owned(),
-        _ if message.contains("duplicate") => format!("{key}: it is set twice"),
+        _ if message.contains("duplicate") => format!("{key}: duplicate setting"),
         _ if key.starts_with([';', '/']) => "a comment begins with # in TOML".to_owned(),
         (_, None) if key.starts_with(char::is_alphabetic) => {
-            "TOML has `name = value` in each line; a redis.conf is read when its name does not end with .toml"
-                .to_owned()
+            "expected `name = value` in TOML; the name of a redis.conf must not end with .toml".to_owned()
         }
         (_, Some(value)) if Setting::named(key).is_some() => match value.chars().next() {
             None | Some('#') => format!("{key}: the value is missing"),
             Some('"') if value.contains('\\') => {
-                format!("{key}: {message}; a text with \\ needs single quotes in TOML")
+                format!("{key}: {message}; a string with \\ needs single quotes in TOML")
             }
             Some('"' | '\'' | '[' | '{') => format!("{key}: {message}"),
             Some(_) => format!("{key}: this value needs quotes in TOML: {key} = \"…\""),
         },
-        _ => format!("this is no TOML: {message}"),
+        _ => format!("invalid TOML: {message}"),
     }
 }

@@ -36,7 +36,7 @@ impl LogLevel {
             true => known.join(",").parse()?,
             false => [&["info"], &known[..]].concat().join(",").parse()?,
         };
-        let warning = format!("{:?} is no level, so the log has {level}; {EXPECTED}", unknown.join(","));
+        let warning = format!("unknown level {:?}, using {level}; {EXPECTED}", unknown.join(","));
         Ok((level, Some(warning)))
     }
 

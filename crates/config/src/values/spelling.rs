@@ -145,17 +145,17 @@ impl Form {
     fn expected(self) -> Option<String> {
         Some(match self {
             Form::Flag => "yes or no".to_owned(),
-            Form::Number => "a whole number, without points or commas".to_owned(),
+            Form::Number => "an integer without periods or commas".to_owned(),
             Form::Time(unit) => {
                 format!(
-                    "a time such as 10s or 5min, or a number of {unit}; fractions of 1{unit} are not possible"
+                    "a duration such as 10s or 5min, or a number of {unit}; it must be a multiple of 1{unit}"
                 )
             }
             Form::Bytes => "a number of bytes, such as 1048576, 512mb or 1.5GiB".to_owned(),
-            Form::Share => "a whole number or a percentage".to_owned(),
+            Form::Share => "an integer or a percentage".to_owned(),
             Form::Memory => "a percentage, or a number of bytes such as 512mb or 1.5GiB".to_owned(),
             Form::Address => {
-                "an IP address without a port, or localhost; 0.0.0.0 stands for all addresses".to_owned()
+                "an IP address without a port, or localhost; use 0.0.0.0 for all interfaces".to_owned()
             }
             Form::List | Form::Word | Form::Text => return None,
         })

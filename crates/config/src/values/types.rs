@@ -45,7 +45,7 @@ impl fmt::Debug for SentinelPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(port) => write!(f, "{port}"),
-            None => write!(f, "{}, unless another program has it", SentinelPort::DEFAULT),
+            None => write!(f, "{} if available", SentinelPort::DEFAULT),
         }
     }
 }
