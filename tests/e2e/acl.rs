@@ -298,7 +298,9 @@ async fn the_console_asks_for_rights_and_guesses_are_slow() -> Result<()> {
         let replies = Connection::open(&addr).await?.pipeline(&vec![words("AUTH ops guess"); 5]).await?;
         ensure!(replies.iter().all(|reply| reply.to_string().contains("WRONGPASS")));
     }
-    ensure!(began.elapsed() >= Duration::from_millis(750) && cluster.log(1).contains("a login failed"));
+    ensure!(
+        began.elapsed() >= Duration::from_millis(750) && cluster.log(1).contains("authentication failed")
+    );
     expect(&mut admin, "ACL LOG", r#""count", (integer) 10, "reason", "auth""#).await?;
     let metrics = Exposition::parse(&http::get(&cluster.http_addr(1), "/metrics").await?.body)?;
     assert_eq!(metrics.value("kvorum_acl_denied_total", &[("reason", "auth")]), 10.0);

@@ -76,7 +76,7 @@ async fn redis_loads_what_redis_cli_gets_from_any_replica() -> Result<()> {
     succeed(Command::new("redis-cli").args(["-p", port(&cluster.leader(0).await?), "--rdb"]).arg(&file))?;
     assert!(rdb.starts_with(b"REDIS0010") && std::fs::read(&file)?.starts_with(b"REDIS0012"));
     say(&mut ours, "REPLCONF listening-port 6380").await?;
-    assert!(say(&mut ours, "SYNC").await?.contains("a replica of Redis cannot follow"));
+    assert!(say(&mut ours, "SYNC").await?.contains("Redis cannot replicate from Kvorum"));
     Ok(())
 }
 

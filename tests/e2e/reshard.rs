@@ -133,7 +133,7 @@ async fn a_move_outlives_its_command_and_a_backup_or_a_recovery_during_it_has_al
     };
     cluster.client().call(&words("SET {b}brief v PX 1500")).await.expect_ok();
     let mut command = slow_move(&cluster, "1")?;
-    is_shown(&mut cluster, "Moving slot 3300").await?;
+    is_shown(&mut cluster, "Migrating slot 3300").await?;
     command.kill()?;
     command.wait()?;
     let place = cluster.dir().join("backups");
@@ -149,7 +149,7 @@ async fn a_move_outlives_its_command_and_a_backup_or_a_recovery_during_it_has_al
     drop(restored);
 
     let mut command = slow_move(&cluster, "2")?;
-    is_shown(&mut cluster, "Moving slot 3300").await?;
+    is_shown(&mut cluster, "Migrating slot 3300").await?;
     cluster.kill_together(&[1, 2, 3])?;
     command.kill()?;
     command.wait()?;
@@ -180,10 +180,10 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
 
     // A slow move is shown, keeps an export away, and can be cancelled.
     operate(&cluster, "move-slots --slots 3300 --to 1 --bandwidth 10k --no-wait")?;
-    is_shown(&mut cluster, "Moving slot 3300 from shard 0 to shard 1").await?;
+    is_shown(&mut cluster, "Migrating slot 3300 from shard 0 to shard 1").await?;
     let export =
         succeed(cluster.kvorum(&["export", "--from", &source, "--to"]).arg(cluster.dir().join("dump.rdb")));
-    ensure!(export.is_err_and(|error| format!("{error:#}").contains("are moving")));
+    ensure!(export.is_err_and(|error| format!("{error:#}").contains("slot migration in progress")));
     ensure!(operate(&cluster, "moves --cancel")?.contains("1 slots were not migrated"));
     assert_populated(&cluster, 5000).await;
 
@@ -252,7 +252,7 @@ async fn keys_that_are_flushed_or_evicted_during_a_move_stay_away() -> Result<()
     let mut target = Connection::open(&cluster.leader(1).await?).await?;
     assert_eq!(target.call(&words("SET {c}own v")).await?, Value::ok());
     operate(&cluster, "move-slots --slots 3300 --to 1 --bandwidth 150k --no-wait")?;
-    is_shown(&mut cluster, "Moving slot 3300").await?;
+    is_shown(&mut cluster, "Migrating slot 3300").await?;
     for line in ["FLUSHALL", "SET {b}:late v"] {
         assert_eq!(source.call(&words(line)).await?, Value::ok());
     }
@@ -268,7 +268,7 @@ async fn keys_that_are_flushed_or_evicted_during_a_move_stay_away() -> Result<()
         ensure!(source.call(&words(line)).await?.error().is_none(), "{line}");
     }
     operate(&cluster, "move-slots --slots 3300 --to 0 --bandwidth 150k --no-wait")?;
-    is_shown(&mut cluster, "Moving slot 3300 from shard 1").await?;
+    is_shown(&mut cluster, "Migrating slot 3300 from shard 1").await?;
     assert_eq!(source.call(&words("DEBUG POPULATE 5000 {c} 100")).await?, Value::ok());
     operate(&cluster, "moves --wait")?;
     let evicted: i64 = info_fields(&source.call(&["INFO"]).await?)["evicted_keys"].parse()?;

@@ -547,7 +547,7 @@ async fn clients_of_data_ports_hand_the_lead_over() -> Result<()> {
     let mut done = 0;
     for asked in asked.collect::<Vec<_>>() {
         let reply = tokio::time::timeout(TIMEOUT, asked).await.context("no answer")???;
-        let refused = ["INPROG ", "NOGOODSLAVE ", "ERR the lead was not handed over"];
+        let refused = ["INPROG ", "NOGOODSLAVE ", "ERR leadership transfer failed"];
         let is_refused =
             reply.error().is_some_and(|text| refused.iter().any(|start| text.starts_with(start)));
         ensure!(reply == Value::ok() || is_refused, "{reply}");

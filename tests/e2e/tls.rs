@@ -97,11 +97,9 @@ async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_co
         succeed(cluster.kvorum(&["secret", "--rotate", step]).arg(&secret))?;
         let have_it = async |cluster: &mut Cluster| {
             ensure!(
-                cluster.numbers().all(|number| cluster
-                    .log(number)
-                    .matches("count for new connections")
-                    .count()
-                    == steps)
+                cluster
+                    .numbers()
+                    .all(|number| cluster.log(number).matches("reloaded the TLS files").count() == steps)
             );
             Ok(())
         };

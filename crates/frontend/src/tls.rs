@@ -78,7 +78,7 @@ pub(crate) async fn negotiate(mut tcp: TcpStream, state: &ClientTls, refusal: &[
                 return Some(stream);
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("the handshake is not over after {HANDSHAKE_TIMEOUT:?}"),
+            Err(_) => format!("handshake timed out after {HANDSHAKE_TIMEOUT:?}"),
         }
     } else if mode == TlsMode::Optional {
         return Some(Stream::plain(tcp));
@@ -94,13 +94,13 @@ pub(crate) async fn negotiate(mut tcp: TcpStream, state: &ClientTls, refusal: &[
             state.refusals.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        "it has no TLS".to_owned()
+        "the client did not use TLS".to_owned()
     };
     let since_start = state.refusals.fetch_add(1, Ordering::Relaxed) + 1;
     let mut warned = state.warned.lock();
     if warned.is_none_or(|at| at.elapsed() >= REFUSAL_INTERVAL) {
         *warned = Some(Instant::now());
-        warn!(%client, reason, since_start, "TLS: a client is refused");
+        warn!(%client, reason, since_start, "TLS: client connection refused");
     }
     None
 }

@@ -70,7 +70,8 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) {
     let (seeds, began, mut reported) = (config.seeds(), Instant::now(), String::new());
     if seeds.is_empty() && is_new(&node) && node.claimed_by().is_none() {
         info!(
-            "this server belongs to no cluster yet; `kvorum cluster create` makes one, and `--standalone` serves without others"
+            "this server belongs to no cluster yet; run `kvorum cluster create`, or use `--standalone` for \
+             a single server"
         );
     }
     while !seeds.is_empty() && is_new(&node) {
@@ -79,7 +80,9 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) {
                 async { connect(&node, seed).await?.describe().await.map_err(|error| error.to_string()) };
             (
                 seed.as_str(),
-                timeout(TIMEOUT, described).await.unwrap_or_else(|_| Err(format!("{seed} does not answer"))),
+                timeout(TIMEOUT, described)
+                    .await
+                    .unwrap_or_else(|_| Err(format!("{seed} is not responding"))),
             )
         });
         let answers = join_all(asking).await;
@@ -119,7 +122,7 @@ fn decide<'a>(answers: &[Answer<'a>], own: &str, bootstrap: Bootstrap, waited: D
         return Step::Wait(silent.clone());
     }
     if let Some((seed, _)) = described().find(|(_, it)| it.was.is_some()) {
-        return Step::Wait(format!("{seed} waits for its former cluster"));
+        return Step::Wait(format!("{seed} is waiting to rejoin its former cluster"));
     }
     if let Some((seed, cluster)) = described().find_map(|(seed, it)| Some((seed, it.claimed_by.as_ref()?))) {
         return Step::Wait(format!("cluster {cluster} has a member at {seed}"));
@@ -127,10 +130,10 @@ fn decide<'a>(answers: &[Answer<'a>], own: &str, bootstrap: Bootstrap, waited: D
     match described().min_by_key(|(_, it)| &it.server_hex).filter(|_| bootstrap != Bootstrap::Off) {
         None => Step::Wait("no seed has a cluster; set bootstrap, or run `kvorum cluster create`".to_owned()),
         Some((seed, it)) if it.server_hex != own => {
-            Step::Wait(format!("{seed} creates the cluster, if it has bootstrap, too"))
+            Step::Wait(format!("waiting for {seed} to create the cluster; it must also have bootstrap set"))
         }
         Some(_) if answers.len() == 1 && waited < ONLY_SEED_WAITS => Step::Wait(format!(
-            "the only seed waits {ONLY_SEED_WAITS:?} for a cluster that knows its address"
+            "single seed: waiting {ONLY_SEED_WAITS:?} in case an existing cluster knows this address"
         )),
         Some((seed, _)) => Step::Create(seed),
     }
@@ -142,7 +145,8 @@ async fn check_names(answers: &[Answer<'_>]) -> Result<(), String> {
         let announced = &answer.as_ref().map_err(String::clone)?.peer;
         if announced != seed && !is_among(&resolve(seed).await, &resolve(announced).await) {
             return Err(format!(
-                "the seed {seed} calls itself {announced}; each seed must be the peer-host or announce-host of one server"
+                "seed {seed} announces itself as {announced}; each seed must be the peer-host or \
+                 announce-host of one server"
             ));
         }
     }
@@ -166,12 +170,12 @@ async fn join(node: &Node, seed: &str) -> Result<(), String> {
     let status = client.status().await.map_err(|error| error.to_string())?;
     if let Some(known) = status.servers.iter().find(|server| server.peer == own) {
         return Err(format!(
-            "the cluster has server {} at {own}, and takes this one in when that one is silent",
+            "the cluster has server {} at {own}; this server replaces it once it is marked down",
             known.id
         ));
     }
     let server = client.join(&own, true).await.map_err(|error| error.to_string())?;
-    info!(seed, server = server.0, "joined the cluster of the seeds");
+    info!(seed, server = server.0, "joined the seeds' cluster");
     Ok(())
 }
 

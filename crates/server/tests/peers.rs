@@ -180,6 +180,6 @@ async fn slow_syncs_are_reported() {
         client.call(&["LATENCY", "LATEST"]).unwrap().render().contains("wal-sync")
     })
     .await;
-    assert!(client.call(&["LATENCY", "DOCTOR"]).unwrap().text().unwrap().contains("The disk takes long"));
+    assert!(client.call(&["LATENCY", "DOCTOR"]).unwrap().text().unwrap().contains("WAL fsync is slow"));
     server.stop().await;
 }

@@ -21,7 +21,7 @@ impl AclFile {
         let read = std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut text));
         if read.map_err(|error| format!("{path}: {error}"))? > FILE_BYTES {
-            return Err(format!("{path}: it is larger than {FILE_BYTES} bytes"));
+            return Err(format!("{path}: file exceeds {FILE_BYTES} bytes"));
         }
         let mut users = UserMap::new();
         let lines = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).split(|byte| *byte == b'\n');

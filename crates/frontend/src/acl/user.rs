@@ -115,7 +115,7 @@ impl User {
             return Err(Error::new("ERR Usernames can't contain spaces or null characters"));
         }
         if !(1..=NAME_BYTES).contains(&self.name.len()) {
-            return Err(Error::owned(format!("ERR Usernames must have 1 to {NAME_BYTES} bytes")));
+            return Err(Error::owned(format!("ERR Usernames must be 1 to {NAME_BYTES} bytes long")));
         }
         let too_long =
             || Error::owned(format!("ERR The rules of a user must not be longer than {RULES_BYTES} bytes"));

@@ -63,7 +63,7 @@ pub(crate) async fn change<T>(
                 continue;
             }
             Err(UsersError::Outdated) => {
-                Err(Error::new("TRYAGAIN The user is being changed on other servers"))
+                Err(Error::new("TRYAGAIN The user is being modified concurrently on another server"))
             }
             Err(UsersError::NoLeader) => Err(Error::new(CLUSTER_DOWN)),
             Err(UsersError::Refused(error)) => Err(Error::one_line(error)),

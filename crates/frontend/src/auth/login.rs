@@ -70,7 +70,7 @@ pub(crate) fn fail(
     if failures.is_power_of_two() {
         // A name that no user has may be a password in the wrong place.
         let user = users.get(name).map(|_| String::from_utf8_lossy(name));
-        warn!(%address, user = ?user.as_deref().unwrap_or("(no such user)"), failures, "a login failed");
+        warn!(%address, user = ?user.as_deref().unwrap_or("(no such user)"), failures, "authentication failed");
     }
     (PAUSE_STEP * failures.saturating_sub(FREE_FAILURES)).min(LONGEST_PAUSE)
 }

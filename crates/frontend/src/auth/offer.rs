@@ -38,7 +38,8 @@ fn read(settings: &Settings) -> Option<Record> {
 
 fn write(settings: &Settings, record: Record) {
     if let Err(error) = write_in(&settings.start.dir, record) {
-        warn!(%error, "{RECORD} cannot be written, so this server's password and users may count again at its next start");
+        warn!(%error, "cannot write {RECORD}; this server may apply its password and users to the cluster \
+                       again when it restarts");
     }
 }
 
@@ -112,7 +113,7 @@ pub(crate) fn offer(
         while (file.is_some() || !password.is_empty())
             && let Err(error) = change(&known, &store, None, &edit).await
         {
-            info!(error = %String::from_utf8_lossy(error.text()), "the cluster has not taken this server's password and users yet");
+            info!(error = %String::from_utf8_lossy(error.text()), "this server's password and users are not yet applied to the cluster");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         known.state.write().of_file.clear();

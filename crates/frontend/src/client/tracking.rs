@@ -137,7 +137,9 @@ const KEY_BYTES: usize = 208;
 pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Error> {
     let (count, bytes) = prefixes.fold((0, 0), |(count, bytes), prefix| (count + 1, bytes + prefix.len()));
     if count > PREFIXES || bytes > PREFIX_BYTES {
-        return Err(Error::new("ERR a connection may track 10000 prefixes of 1 MiB together at most"));
+        return Err(Error::new(
+            "ERR a connection can track at most 10000 prefixes, with a total size of 1 MiB",
+        ));
     }
     Ok(())
 }

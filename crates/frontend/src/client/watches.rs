@@ -37,7 +37,7 @@ impl Watches {
         for key in keys {
             if self.bytes + KEY_BYTES + key.len() > NAMES_BYTES {
                 self.is_overfull = true;
-                return Err(Error::new("ERR the watched keys of a connection may take 256 MiB at most"));
+                return Err(Error::new("ERR the watched keys of a connection are limited to 256 MiB"));
             }
             let watch = self.keys.entry((db, key.to_vec())).or_insert_with(|| {
                 self.bytes += KEY_BYTES + key.len();

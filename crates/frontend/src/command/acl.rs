@@ -19,7 +19,7 @@ const ADMIN: &str = "admin noscript loading stale";
 const PLAIN: &str = "noscript loading stale";
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Container)
-    .about("server", "6.0.0", "Users and their permissions")
+    .about("server", "6.0.0", "Manages users and their permissions")
     .subcommands(&[
         serve("acl|deluser", -3, &in_order(deluser))
             .flags("user_names")
@@ -30,7 +30,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
         serve("acl|load", 2, &in_order(load)).flags(ADMIN).about(
             "server",
             "6.0.0",
-            "Replaces the users of the cluster by those of aclfile",
+            "Replaces the cluster's users with those in aclfile",
         ),
         serve("acl|save", 2, &in_order(save)).flags(ADMIN).about(
             "server",
@@ -40,17 +40,17 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
         serve("acl|help", 2, &at_once(help)).flags("loading stale").about(
             "server",
             "6.0.0",
-            "The subcommands",
+            "Describes the subcommands",
         ),
         serve("acl|list", 2, &at_once(list)).flags("inspects").flags(ADMIN).about(
             "server",
             "6.0.0",
-            "The rules of the users",
+            "Lists all users with their rules",
         ),
         serve("acl|users", 2, &at_once(users)).flags("inspects").flags(ADMIN).about(
             "server",
             "6.0.0",
-            "The names of the users",
+            "Lists the user names",
         ),
         serve("acl|setuser", -3, &in_order(setuser))
             .flags("user_rules")
@@ -61,33 +61,33 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
         serve("acl|whoami", 2, &at_once(whoami)).flags(PLAIN).about(
             "server",
             "6.0.0",
-            "The user of the connection",
+            "Returns the connection's user name",
         ),
         serve("acl|getuser", 3, &at_once(getuser))
             .flags("inspects")
             .secret(|_, n| n >= 2)
             .flags(ADMIN)
             .usage("username")
-            .about("server", "6.0.0", "The permissions of a user"),
+            .about("server", "6.0.0", "Returns a user's permissions"),
         serve("acl|cat", -2, &at_once(cat)).flags(PLAIN).usage("[categoryname]").about(
             "server",
             "6.0.0",
-            "The categories of commands, or the commands of one",
+            "Lists ACL categories, or the commands in one",
         ),
         serve("acl|dryrun", -4, &at_once(dryrun))
             .flags("inspects")
             .flags(ADMIN)
             .usage("username command [arg [arg ...]]")
-            .about("server", "7.0.0", "Whether a user may run a command"),
+            .about("server", "7.0.0", "Checks whether a user may run a command"),
         serve("acl|genpass", -2, &at_once(genpass)).flags(PLAIN).usage("[bits:integer]").about(
             "server",
             "6.0.0",
-            "A random password",
+            "Generates a random password",
         ),
         serve("acl|log", -2, &in_order(log)).flags("inspects").flags(ADMIN).usage("[count | RESET]").about(
             "server",
             "6.0.0",
-            "Refused commands and logins",
+            "Lists denied commands and failed logins",
         ),
     ])];
 
@@ -293,11 +293,13 @@ fn genpass(Call { session, args, out, .. }: Call<'_>) -> Answer {
     let bits = usize::try_from(bits).ok().filter(|bits| (1..=4096).contains(bits)).ok_or(WRONG)?;
     if session.replies_are_logged {
         return Err(Error::new(
-            "ERR ACL GENPASS is not allowed in a transaction that writes, whose replies are stored",
+            "ERR ACL GENPASS is not allowed in a write transaction, because its reply would be stored",
         ));
     }
     let mut random = vec![0; bits.div_ceil(8)];
-    SystemRandom::new().fill(&mut random).map_err(|_| Error::new("ERR The system has no random numbers"))?;
+    SystemRandom::new()
+        .fill(&mut random)
+        .map_err(|_| Error::new("ERR The system's random number generator is unavailable"))?;
     let digits = hex::encode(random);
     out.bulk(&digits.as_bytes()[..bits.div_ceil(4)]);
     DONE

@@ -13,44 +13,44 @@ use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[
     Command::new("client", -2, Run::Container)
-        .about("connection", "2.4.0", "The client's own connection and the connections of others")
+        .about("connection", "2.4.0", "Inspects and controls client connections")
         .subcommands(&[
             serve("client|tracking", -3, &in_order(tracking))
                 .flags("noscript loading stale")
                 .usage("<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] \
                         [OPTOUT] [NOLOOP]")
-                .about("connection", "6.0.0", "Tells the connection of changes of the keys that it has read"),
+                .about("connection", "6.0.0", "Turns cache invalidation messages on or off"),
             serve("client|trackinginfo", 2, &at_once(trackinginfo))
                 .flags("noscript loading stale")
-                .about("connection", "6.2.0", "State of CLIENT TRACKING"),
+                .about("connection", "6.2.0", "Returns the connection's tracking options"),
             serve("client|id", 2, &at_once(id))
                 .flags("noscript loading stale")
-                .about("connection", "5.0.0", "Number of the connection"),
+                .about("connection", "5.0.0", "Returns the connection's ID"),
             serve("client|info", 2, &at_once(info))
                 .flags("noscript loading stale")
                 .tips("nondeterministic_output")
-                .about("connection", "6.2.0", "Information about the connection"),
+                .about("connection", "6.2.0", "Describes the connection"),
             serve("client|caching", 3, &at_once(caching))
                 .flags("noscript loading stale")
                 .usage("<YES | NO>")
-                .about("connection", "6.0.0", "Whether the keys of the next command are tracked"),
+                .about("connection", "6.0.0", "Sets whether the next command's keys are tracked"),
             serve("client|reply", 3, &at_once(reply))
                 .flags("noscript loading stale")
                 .usage("<ON | OFF | SKIP>")
-                .about("connection", "3.2.0", "Whether the connection gets replies"),
+                .about("connection", "3.2.0", "Turns replies on or off"),
             serve("client|getname", 2, &at_once(getname))
                 .flags("noscript loading stale")
-                .about("connection", "2.6.9", "Name of the connection"),
+                .about("connection", "2.6.9", "Returns the connection's name"),
             serve("client|unpause", 2, &at_once(unpause))
                 .flags("admin noscript loading stale")
-                .about("connection", "6.2.0", "Ends CLIENT PAUSE"),
+                .about("connection", "6.2.0", "Resumes paused clients"),
             serve("client|help", 2, &at_once(help))
                 .flags("loading stale")
                 .about("connection", "5.0.0", "Describes the subcommands"),
             serve("client|no-evict", 3, &at_once(no_evict))
                 .flags("admin noscript loading stale inspects")
                 .usage("<ON | OFF>")
-                .about("connection", "7.0.0", "Protects the connection when clients take too much memory"),
+                .about("connection", "7.0.0", "Exempts the connection from client eviction"),
             serve("client|kill", -3, &at_once(kill))
                 .flags("admin noscript loading stale")
                 .usage("<ip:port | <[ID client-id] | [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] | \
@@ -70,23 +70,23 @@ pub(super) static COMMANDS: &[Command] = &[
             serve("client|pause", -3, &at_once(pause))
                 .flags("admin noscript loading stale")
                 .usage("timeout [WRITE | ALL]")
-                .about("connection", "2.9.50", "Lets all clients wait for some time"),
+                .about("connection", "2.9.50", "Pauses all commands, or only writes"),
             serve("client|unblock", -3, &at_once(unblock))
                 .flags("admin noscript loading stale")
                 .usage("client-id [TIMEOUT | ERROR]")
-                .about("connection", "5.0.0", "Ends the wait of another client"),
+                .about("connection", "5.0.0", "Wakes a blocked client"),
             serve("client|getredir", 2, &at_once(getredir))
                 .flags("noscript loading stale")
-                .about("connection", "6.0.0", "Connection that gets the messages of CLIENT TRACKING"),
+                .about("connection", "6.0.0", "Returns the client ID that receives invalidations"),
             serve("client|setinfo", 4, &at_once(setinfo))
                 .flags("noscript loading stale")
                 .tips("request_policy:all_nodes response_policy:all_succeeded")
                 .usage("<LIB-NAME libname | LIB-VER libver>")
-                .about("connection", "7.2.0", "Tells name and version of the client library"),
+                .about("connection", "7.2.0", "Records the client library's name or version"),
             serve("client|no-touch", 3, &at_once(no_touch))
                 .flags("noscript loading stale")
                 .usage("<ON | OFF>")
-                .about("connection", "7.2.0", "Whether commands of this connection count as a use of their keys"),
+                .about("connection", "7.2.0", "Stops the connection from updating LRU and LFU data"),
         ]),
 ];
 

@@ -7,21 +7,21 @@ use kvorum_cluster::describe;
 use kvorum_keyspace::{Command, Error, Run, Sink, Slot, slot_of};
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Container)
-    .about("cluster", "3.0.0", "Information about the cluster")
+    .about("cluster", "3.0.0", "Inspects and controls the cluster")
     .subcommands(&[
         serve("cluster|countkeysinslot", 3, &in_order(countkeysinslot).in_cluster())
             .flags("stale")
             .usage("slot")
-            .about("cluster", "3.0.0", "Number of keys in a slot"),
+            .about("cluster", "3.0.0", "Counts a slot's keys"),
         serve("cluster|failover", -2, &in_order(failover::cluster_failover).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("[FORCE | TAKEOVER]")
-            .about("cluster", "3.0.0", "Makes this replica the master"),
+            .about("cluster", "3.0.0", "Promotes this replica to master"),
         serve("cluster|getkeysinslot", 4, &in_order(getkeysinslot).in_cluster())
             .flags("stale")
             .tips("nondeterministic_output")
             .usage("slot count")
-            .about("cluster", "3.0.0", "Lists keys of a slot"),
+            .about("cluster", "3.0.0", "Lists a slot's keys"),
         serve("cluster|help", 2, &in_order(help)).flags("loading stale").about(
             "cluster",
             "5.0.0",
@@ -30,11 +30,11 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
         serve("cluster|info", 2, &observing(info).in_cluster())
             .flags("stale")
             .tips("nondeterministic_output")
-            .about("cluster", "3.0.0", "State of the cluster"),
+            .about("cluster", "3.0.0", "Reports the cluster's state"),
         serve("cluster|keyslot", 3, &observing(keyslot).in_cluster())
             .flags("stale")
             .usage("key:string")
-            .about("cluster", "3.0.0", "Slot of a key"),
+            .about("cluster", "3.0.0", "Computes a key's hash slot"),
         serve("cluster|links", 2, &in_order(links).in_cluster())
             .flags("stale")
             .tips("nondeterministic_output")
@@ -42,12 +42,12 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
         serve("cluster|myid", 2, &observing(myid).in_cluster()).flags("stale").about(
             "cluster",
             "3.0.0",
-            "Id of the node",
+            "Returns this node's ID",
         ),
         serve("cluster|myshardid", 2, &observing(myshardid).in_cluster())
             .flags("stale")
             .tips("nondeterministic_output")
-            .about("cluster", "7.2.0", "Id of the node's shard"),
+            .about("cluster", "7.2.0", "Returns this node's shard ID"),
         serve("cluster|nodes", 2, &observing(nodes).in_cluster())
             .flags("stale shows_role")
             .tips("nondeterministic_output")
@@ -71,19 +71,19 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .flags("stale")
             .tips("nondeterministic_output")
             .deprecated("7.0.0", "CLUSTER SHARDS")
-            .about("cluster", "3.0.0", "Lists ranges of slots with their nodes"),
+            .about("cluster", "3.0.0", "Lists slot ranges with their nodes"),
         serve("cluster|addslots", -3, &in_order(|call| managed(call, OWNS_SLOTS)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("slot [slot ...]")
-            .about("cluster", "3.0.0", "Refused: the cluster assigns its slots"),
+            .about("cluster", "3.0.0", "Unsupported: slots are assigned automatically"),
         serve("cluster|addslotsrange", -4, &in_order(|call| managed(call, OWNS_SLOTS)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("start-slot end-slot [start-slot end-slot ...]")
-            .about("cluster", "7.0.0", "Refused: the cluster assigns its slots"),
+            .about("cluster", "7.0.0", "Unsupported: slots are assigned automatically"),
         serve("cluster|bumpepoch", 2, &in_order(|call| managed(call, TERMS)).in_cluster())
             .flags("admin stale no_async_loading")
             .tips("nondeterministic_output")
-            .about("cluster", "3.0.0", "Refused: epochs are the terms of Raft"),
+            .about("cluster", "3.0.0", "Unsupported: epochs are Raft terms"),
         serve(
             "cluster|count-failure-reports",
             3,
@@ -92,65 +92,65 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
         .flags("admin stale inspects")
         .tips("nondeterministic_output")
         .usage("node-id")
-        .about("cluster", "3.0.0", "Refused: Raft finds failures"),
+        .about("cluster", "3.0.0", "Unsupported: Raft detects failures"),
         serve("cluster|delslots", -3, &in_order(|call| managed(call, KEEPS_SLOTS)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("slot [slot ...]")
-            .about("cluster", "3.0.0", "Refused: the cluster assigns its slots"),
+            .about("cluster", "3.0.0", "Unsupported: slots are assigned automatically"),
         serve("cluster|delslotsrange", -4, &in_order(|call| managed(call, KEEPS_SLOTS)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("start-slot end-slot [start-slot end-slot ...]")
-            .about("cluster", "7.0.0", "Refused: the cluster assigns its slots"),
+            .about("cluster", "7.0.0", "Unsupported: slots are assigned automatically"),
         serve("cluster|flushslots", 2, &in_order(|call| managed(call, KEEPS_SLOTS)).in_cluster())
             .flags("admin stale no_async_loading")
-            .about("cluster", "3.0.0", "Refused: the cluster assigns its slots"),
+            .about("cluster", "3.0.0", "Unsupported: slots are assigned automatically"),
         serve("cluster|forget", 3, &in_order(|call| managed(call, NO_LEAVING)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("node-id")
-            .about("cluster", "3.0.0", "Refused: `kvorum cluster remove` removes servers"),
+            .about("cluster", "3.0.0", "Unsupported: use `kvorum cluster remove`"),
         serve("cluster|meet", -4, &in_order(|call| managed(call, MEETS)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("ip port [cluster_bus_port]")
-            .about("cluster", "3.0.0", "Refused: `kvorum cluster create` brings servers together"),
+            .about("cluster", "3.0.0", "Unsupported: use `kvorum cluster join`"),
         serve("cluster|replicate", 3, &in_order(|call| managed(call, PLACES)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("node-id")
-            .about("cluster", "3.0.0", "Refused: the cluster places its replicas"),
+            .about("cluster", "3.0.0", "Unsupported: replicas are placed automatically"),
         serve("cluster|reset", -2, &in_order(|call| managed(call, NO_LEAVING)).in_cluster())
             .flags("admin noscript stale")
             .usage("[HARD | SOFT]")
-            .about("cluster", "3.0.0", "Refused: a server does not leave its cluster this way"),
+            .about("cluster", "3.0.0", "Unsupported: use `kvorum cluster leave`"),
         serve("cluster|saveconfig", 2, &in_order(|call| managed(call, SAVES)).in_cluster())
             .flags("admin stale no_async_loading")
-            .about("cluster", "3.0.0", "Refused: the cluster saves every change"),
+            .about("cluster", "3.0.0", "Unsupported: changes are saved automatically"),
         serve("cluster|set-config-epoch", 3, &in_order(|call| managed(call, TERMS)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("config-epoch")
-            .about("cluster", "3.0.0", "Refused: epochs are the terms of Raft"),
+            .about("cluster", "3.0.0", "Unsupported: epochs are Raft terms"),
         serve("cluster|setslot", -4, &in_order(super::slots::setslot).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE>")
-            .about("cluster", "3.0.0", "With NODE: moves a slot and its keys, and waits for that"),
+            .about("cluster", "3.0.0", "Migrates a slot to NODE and waits for completion"),
         serve("cluster|migrateslots", -4, &in_order(super::slots::migrateslots).in_cluster())
             .flags("admin noscript stale no_async_loading")
             .usage("SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id [arg [arg ...]]")
-            .about("cluster", "9.0.0", "Begins to move slots of this node to others"),
+            .about("cluster", "9.0.0", "Starts migrating slots to other nodes"),
         serve("cluster|getslotmigrations", 2, &in_order(super::slots::getslotmigrations).in_cluster())
             .flags("admin stale inspects")
             .tips("nondeterministic_output")
-            .about("cluster", "9.0.0", "Lists the moves of slots from and to this node"),
+            .about("cluster", "9.0.0", "Lists this node's slot migrations"),
         serve("cluster|cancelslotmigrations", 2, &in_order(super::slots::cancelslotmigrations).in_cluster())
             .flags("admin noscript stale no_async_loading")
-            .about("cluster", "9.0.0", "Cancels the moves of slots from this node"),
+            .about("cluster", "9.0.0", "Cancels this node's outgoing slot migrations"),
         serve("cluster|migration", -4, &in_order(|call| managed(call, MOVES)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("action arg [arg ...]")
-            .about("cluster", "8.4.0", "Refused: CLUSTER MIGRATESLOTS moves slots"),
+            .about("cluster", "8.4.0", "Unsupported: use CLUSTER MIGRATESLOTS"),
         serve("cluster|slot-stats", -4, &in_order(super::slots::slot_stats).in_cluster())
             .flags("loading stale")
             .tips("nondeterministic_output request_policy:all_shards")
             .usage("<SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>")
-            .about("cluster", "8.2.0", "Keys, bytes and commands of the node's slots"),
+            .about("cluster", "8.2.0", "Reports keys, bytes and commands per slot"),
     ])];
 
 /// The reply to CLUSTER and related commands in standalone mode.
@@ -268,14 +268,17 @@ fn replicas(Call { args, context, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-const OWNS_SLOTS: &str = "the cluster owns its slots, use 'kvorum cluster create' to make one";
-const KEEPS_SLOTS: &str = "every slot has a shard, use 'kvorum cluster move-slots' to give it another one";
-const MOVES: &str = "slots are moved by CLUSTER MIGRATESLOTS or 'kvorum cluster move-slots'";
-const MEETS: &str = "servers are brought together by 'kvorum cluster create' and 'kvorum cluster join', and masters are added by 'kvorum cluster add-shard'";
-const NO_LEAVING: &str = "servers leave a cluster by 'kvorum cluster remove' or 'kvorum cluster leave', and masters by 'kvorum cluster remove-shard'";
+const OWNS_SLOTS: &str = "slots are assigned automatically by 'kvorum cluster create'";
+const KEEPS_SLOTS: &str = "a slot is always assigned, use 'kvorum cluster move-slots' to migrate it";
+const MOVES: &str = "use CLUSTER MIGRATESLOTS or 'kvorum cluster move-slots' to migrate slots";
+const MEETS: &str = "use 'kvorum cluster create' or 'kvorum cluster join' to add servers, and 'kvorum \
+                     cluster add-shard' to add masters";
+const NO_LEAVING: &str = "use 'kvorum cluster remove' or 'kvorum cluster leave' to remove servers, and \
+                          'kvorum cluster remove-shard' to remove masters";
 const PLACES: &str = "replicas are placed by 'kvorum cluster create' and 'kvorum cluster replicas'";
-const TERMS: &str = "epochs are Raft terms and grow by elections, use 'kvorum cluster status' to see them";
-const FINDS_FAILURES: &str = "failures are found by Raft, use 'kvorum cluster status' to see who is up";
+const TERMS: &str =
+    "epochs are Raft terms and increase with each election, use 'kvorum cluster status' to see them";
+const FINDS_FAILURES: &str = "Raft detects failures, use 'kvorum cluster status' to see which servers are up";
 const SAVES: &str = "the topology is saved with every change, use 'kvorum cluster status' to see it";
 
 /// Refuses a subcommand that changes a cluster, and says what to use instead.

@@ -13,22 +13,22 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("fast for_subscribers")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[message]")
-        .about("connection", "1.0.0", "Answers PONG or the given text"),
+        .about("connection", "1.0.0", "Replies with PONG or the given message"),
     serve("echo", 2, &at_once(echo)).flags("loading stale fast").usage("message").about(
         "connection",
         "1.0.0",
-        "Answers the given text",
+        "Replies with the given message",
     ),
     serve("hello", -1, &in_order(hello))
         .secret(super::secrets::of_hello)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[protover [AUTH username password] [SETNAME clientname]]")
-        .about("connection", "6.0.0", "Introduces the client, logs it in and selects the protocol"),
+        .about("connection", "6.0.0", "Selects the protocol version, and can authenticate"),
     serve("auth", -2, &in_order(auth))
         .secret(|_, n| n > 0)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
-        .about("connection", "1.0.0", "Logs a client in"),
+        .about("connection", "1.0.0", "Authenticates with a password"),
     serve("select", 2, &at_once(select)).flags("loading stale fast").usage("index").about(
         "connection",
         "1.0.0",
@@ -36,7 +36,7 @@ pub(super) static COMMANDS: &[Command] = &[
     ),
     serve("quit", -1, &at_once(quit))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
-        .about("connection", "1.0.0", "Closes the connection"),
+        .about("connection", "1.0.0", "Disconnects the client"),
     serve("reset", 1, &in_order(reset))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "6.2.0", "Resets the state of the connection"),
@@ -52,11 +52,11 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("readwrite", 1, &at_once(readwrite).in_cluster())
         .flags("loading stale fast")
         .categories("connection")
-        .about("cluster", "3.0.0", "Ends READONLY"),
+        .about("cluster", "3.0.0", "Turns replica reads off for this connection"),
     serve("asking", 1, &at_once(asking).in_cluster()).flags("fast").categories("connection").about(
         "cluster",
         "3.0.0",
-        "Changes nothing, because a slot moves as a whole",
+        "Has no effect: slots migrate atomically",
     ),
 ];
 

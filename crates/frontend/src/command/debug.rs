@@ -11,7 +11,7 @@ use tracing::info;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Container)
     .flags("admin noscript loading stale protected")
-    .about("server", "1.0.0", "Tools for test suites")
+    .about("server", "1.0.0", "Provides tools for test suites")
     .internal()
     .opaque()
     .subcommands(&[
@@ -27,11 +27,11 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Contai
         subcommand("debug|set-active-expire", 3, &in_order(set_active_expire)).usage("<0 | 1>").about(
             "server",
             "1.0.0",
-            "Whether expired keys are removed in the background",
+            "Turns background expiration on or off",
         ),
         subcommand("debug|reload", -2, &in_order(persistence::reload))
             .usage("[MERGE] [NOFLUSH] [NOSAVE]")
-            .about("server", "1.0.0", "Writes a snapshot; the data in memory stay"),
+            .about("server", "1.0.0", "Writes a snapshot without reloading the data"),
         subcommand("debug|loadaof", -2, &in_order(persistence::save)).about(
             "server",
             "1.0.0",
@@ -40,22 +40,22 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Contai
         subcommand("debug|config-rewrite-force-all", 2, &in_order(rewrite)).about(
             "server",
             "1.0.0",
-            "CONFIG REWRITE with all settings",
+            "Writes all settings to the configuration file",
         ),
         subcommand("debug|error", 3, &in_order(error)).usage("text").about(
             "server",
             "1.0.0",
-            "Answers with this error",
+            "Replies with the given error",
         ),
         subcommand("debug|log", 3, &in_order(log)).usage("message").about(
             "server",
             "1.0.0",
-            "Writes a line into the log",
+            "Writes a message to the server log",
         ),
         subcommand("debug|protocol", 3, &in_order(protocol)).usage("type").about(
             "server",
             "1.0.0",
-            "Answers with a sample of a type of RESP, such as map or push",
+            "Replies with a sample of a RESP type, such as map or push",
         ),
         subcommand("debug|quicklist-packed-threshold", 3, &in_order(packed_threshold)).usage("size").about(
             "server",

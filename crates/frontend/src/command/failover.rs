@@ -16,7 +16,7 @@ use kvorum_node::LeaderTransferError;
 pub(super) static COMMANDS: &[Command] = &[serve("failover", -1, &in_order(failover))
     .flags("admin noscript stale")
     .usage("[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]")
-    .about("server", "6.2.0", "Makes a replica the master")];
+    .about("server", "6.2.0", "Promotes a replica to master")];
 
 /// The command that asked for a leader transfer; its error texts depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,7 +41,7 @@ impl Asked {
             }
             (Asked::ByFailover { .. }, LeaderTransferError::NoTarget) => NO_REPLICAS,
             (Asked::ByClusterFailover, LeaderTransferError::NoLeader) => MASTER_DOWN,
-            (_, why) => return format!("ERR the lead was not handed over: {why}"),
+            (_, why) => return format!("ERR leadership transfer failed: {why}"),
         };
         format!("ERR {text}")
     }
@@ -49,7 +49,7 @@ impl Asked {
 
 const NOT_ON_A_REPLICA: &str = "FAILOVER is not valid when server is a replica.";
 const NO_REPLICAS: &str = "FAILOVER requires connected replicas.";
-const MASTER_DOWN: &str = "Master is down or failed, its replicas elect another one by themselves";
+const MASTER_DOWN: &str = "Master is down or failed, its replicas elect a new one automatically";
 
 fn failover(Call { session, args, context, .. }: Call<'_>) -> Answer {
     if context.mode() == Mode::Cluster {
@@ -165,7 +165,7 @@ mod tests {
             said(Asked::ByClusterFailover, LeaderTransferError::NoLeader)
                 .starts_with("ERR Master is down or failed")
         );
-        let lags = "ERR the lead was not handed over: that replica cannot take over now";
+        let lags = "ERR leadership transfer failed: that replica cannot take over now";
         assert_eq!(said(Asked::ByClusterFailover, LeaderTransferError::NotReady), lags);
     }
 }

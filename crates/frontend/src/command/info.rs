@@ -24,7 +24,7 @@ pub(super) static COMMANDS: &[Command] = &[serve("info", -1, &timed(info, timing
     .categories("dangerous")
     .tips("nondeterministic_output request_policy:all_shards response_policy:special")
     .usage("[section [section ...]]")
-    .about("server", "1.0.0", "State and statistics of the server")];
+    .about("server", "1.0.0", "Reports server state and statistics")];
 
 /// Formats a section.
 type Section = fn(&Facts<'_>) -> String;

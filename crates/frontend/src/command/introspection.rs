@@ -9,18 +9,18 @@ pub(super) static COMMANDS: &[Command] =
         .flags("loading stale")
         .categories("connection")
         .tips("nondeterministic_output_order")
-        .about("server", "2.8.13", "Information about all commands")
+        .about("server", "2.8.13", "Describes all commands")
         .subcommands(&[
             serve("command|count", 2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
-                .about("server", "2.8.13", "Number of commands"),
+                .about("server", "2.8.13", "Counts the supported commands"),
             serve("command|docs", -2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .tips("nondeterministic_output_order")
                 .usage("[command-name [command-name ...]]")
-                .about("server", "7.0.0", "Documentation of commands"),
+                .about("server", "7.0.0", "Returns command documentation"),
             serve("command|getkeys", -4, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
@@ -38,7 +38,7 @@ pub(super) static COMMANDS: &[Command] =
                 .categories("connection")
                 .tips("nondeterministic_output_order")
                 .usage("[command-name [command-name ...]]")
-                .about("server", "2.8.13", "Information about commands"),
+                .about("server", "2.8.13", "Returns the arity, flags and keys of commands"),
             serve("command|list", -2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")

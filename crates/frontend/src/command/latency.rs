@@ -8,36 +8,36 @@ use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::fmt::Write;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Container)
-    .about("server", "2.8.13", "Events that took long")
+    .about("server", "2.8.13", "Inspects latency spikes")
     .subcommands(&[
         serve("latency|doctor", 2, &in_order(doctor))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-            .about("server", "2.8.13", "Explains the events"),
+            .about("server", "2.8.13", "Diagnoses latency spikes"),
         serve("latency|graph", 3, &in_order(graph))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("event")
-            .about("server", "2.8.13", "Draws the events of a kind"),
+            .about("server", "2.8.13", "Plots an event's latency spikes"),
         serve("latency|histogram", -2, &in_order(histogram))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("[command [command ...]]")
-            .about("server", "7.0.0", "Distribution of the latency of commands"),
+            .about("server", "7.0.0", "Returns command latency histograms"),
         serve("latency|history", 3, &in_order(history))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("event")
-            .about("server", "2.8.13", "Lists the events of a kind"),
+            .about("server", "2.8.13", "Lists an event's latency spikes"),
         serve("latency|latest", 2, &in_order(latest))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-            .about("server", "2.8.13", "Newest event of each kind"),
+            .about("server", "2.8.13", "Returns each event's latest latency spike"),
         serve("latency|reset", -2, &in_order(reset))
             .flags("admin noscript loading stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .usage("[event [event ...]]")
-            .about("server", "2.8.13", "Removes events"),
+            .about("server", "2.8.13", "Clears recorded latency spikes"),
         serve("latency|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "2.8.13",
@@ -115,33 +115,27 @@ fn histogram(Call { args, context, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-/// LATENCY DOCTOR. The first lines are Redis's; the advice is about this server.
+/// The reply to LATENCY DOCTOR.
 fn report(context: PortContext<'_>) -> String {
     let settings = &context.port.settings;
     let threshold = settings.latency_threshold();
     let all = context.port.latency.all();
     if all.is_empty() && threshold.is_none() {
-        return "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this Redis instance. You may use \
-                \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in order to enable it. If we weren't in a deep \
-                space mission I'd suggest to take a look at https://redis.io/topics/latency-monitor.\n"
+        return "Latency monitoring is off. To record spikes, run CONFIG SET latency-monitor-threshold \
+                <milliseconds>.\n"
             .to_owned();
     }
     if all.is_empty() {
-        return "Dave, no latency spike was observed during the lifetime of this Redis instance, not in the slightest bit. \
-                I honestly think you ought to sit down calmly, take a stress pill, and think things over.\n"
-            .to_owned();
+        return "No latency spikes have been recorded.\n".to_owned();
     }
-    let mut report = "Dave, I have observed latency spikes in this Redis instance. You don't mind talking about it, do you \
-                      Dave?\n\n"
-        .to_owned();
+    let mut report = "Latency spikes by event:\n\n".to_owned();
     let now_s = wall_time().as_secs();
     let mut advice = Vec::new();
     for (n, (event, series)) in (1..).zip(&all) {
         let summary = series.summary(now_s);
         let line = writeln!(
             report,
-            "{n}. {event}: {} latency spikes (average {}ms, mean deviation {}ms, period {:.2} sec). Worst all time event \
-             {}ms.",
+            "{n}. {event}: count {}, mean {} ms, mean deviation {} ms, mean interval {:.2} s, maximum {} ms.",
             summary.count, summary.average_ms, summary.deviation_ms, summary.period_s, series.worst_ms
         );
         line.expect("a String takes everything");
@@ -151,32 +145,31 @@ fn report(context: PortContext<'_>) -> String {
                 let threshold_us = threshold.map_or(0, |threshold| threshold.as_micros().cast_signed());
                 if slower_than_us < 0 || i128::from(slower_than_us) > threshold_us {
                     advice.push(format!(
-                        "- The slow log does not show all of these commands. Use 'CONFIG SET slowlog-log-slower-than \
-                         {threshold_us}'."
+                        "- The slow log misses some of these commands. Run 'CONFIG SET \
+                         slowlog-log-slower-than {threshold_us}'."
                     ));
                 }
                 advice.push(
-                    "- SLOWLOG GET says which commands take long. Split them: SCAN instead of KEYS, ranges instead of whole \
-                     collections, UNLINK for large values."
+                    "- Find the slow commands with SLOWLOG GET. Use SCAN instead of KEYS, read ranges \
+                     instead of whole collections, and delete large values with UNLINK."
                         .to_owned(),
                 );
             }
             FAST_COMMAND => advice.push(
-                "- Commands that take microseconds took milliseconds: the machine does not give this process the CPU \
-                 when it wants it. Look at its load, at limits of its container, and at neighbours on the same host."
+                "- Normally fast commands were slow, which suggests CPU starvation. Check the machine's \
+                 load, the container's CPU limit and other workloads on the host."
                     .to_owned(),
             ),
             WAL_SYNC => advice.push(
-                "- The disk takes long to sync the log, and every write waits for it on a majority of servers. Use local SSDs, \
-                 keep other writers off that disk, and compare servers by kvorum_wal_sync_duration_seconds."
+                "- WAL fsync is slow, and writes wait for it on a majority of replicas. Use dedicated local \
+                 SSDs, and compare kvorum_wal_sync_duration_seconds across servers."
                     .to_owned(),
             ),
             _ => {}
         }
     }
     if !advice.is_empty() {
-        write!(report, "\nI have a few advices for you:\n\n{}\n", advice.join("\n"))
-            .expect("a String takes everything");
+        write!(report, "\nRecommendations:\n\n{}\n", advice.join("\n")).expect("a String takes everything");
     }
     report
 }

@@ -8,20 +8,20 @@ use kvorum_keyspace::{Command, Run, Sink};
 use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
-    .about("server", "4.0.0", "Information about memory")
+    .about("server", "4.0.0", "Inspects memory usage")
     .subcommands(&[
         serve("memory|doctor", 2, &in_order(doctor))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("server", "4.0.0", "Looks for problems with memory"),
+            .about("server", "4.0.0", "Diagnoses memory problems"),
         serve("memory|malloc-stats", 2, &in_order(malloc_stats))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("server", "4.0.0", "Statistics of the allocator"),
+            .about("server", "4.0.0", "Reports that allocator statistics are unavailable"),
         serve("memory|purge", 2, &in_order(purge))
             .tips("request_policy:all_shards response_policy:all_succeeded")
             .about("server", "4.0.0", "Returns unused memory to the operating system"),
         serve("memory|stats", 2, &in_order(stats))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("server", "4.0.0", "Memory by purpose"),
+            .about("server", "4.0.0", "Breaks down memory usage"),
         serve("memory|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "4.0.0",
@@ -190,36 +190,28 @@ fn stats(Call { context, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-/// MEMORY DOCTOR. The general texts are Redis's.
+/// The reply to MEMORY DOCTOR.
 fn report(memory: &Memory) -> String {
     let used = memory.used();
     if used < SMALL_BYTES {
-        return "Hi Sam, this instance is empty or is using very little memory, my issues detector can't be used in these \
-                conditions. Please, leave for your mission on Earth and fill it with some data. The new Sam and I will be \
-                back to our programming as soon as I finished rebooting.\n"
-            .to_owned();
+        return "Memory usage is too low for a meaningful analysis.\n".to_owned();
     }
     let mut issues = Vec::new();
     if memory.peak > used + used / 2 {
         issues.push(
-            " * Peak memory: data and clients of this port took more than 150% of what they take now. The process may keep \
-             the difference for a while; watch used_memory_rss.",
+            "- Peak usage on this port exceeded 150% of the current usage. The process may retain the freed \
+             memory for a while; watch used_memory_rss.",
         );
     }
     if memory.clients > memory.dataset.max(SMALL_BYTES) {
         issues.push(
-            " * Buffers of clients: they take more than the data. CLIENT LIST (omem, tot-mem) says whose they are: \
-             clients that do not read their replies, or very long pipelines.",
+            "- Client buffers use more memory than the data. Check omem and tot-mem in CLIENT LIST for slow \
+             readers and very long pipelines.",
         );
     }
     if issues.is_empty() {
-        return "Hi Sam, I can't find any memory issue in your instance. I can only account for what occurs on this \
-                base.\n"
-            .to_owned();
+        return "No memory problems found on this port.\n".to_owned();
     }
-    let issues = issues.join("\n\n");
-    format!(
-        "Sam, I detected a few issues in this Redis instance memory implants:\n\n{issues}\n\nI'm here to keep you safe, \
-         Sam. I want to help you.\n"
-    )
+    let issues = issues.join("\n");
+    format!("Memory problems found on this port:\n\n{issues}\n")
 }

@@ -13,7 +13,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("loading stale fast")
         .categories("admin dangerous")
         .tips("nondeterministic_output")
-        .about("server", "1.0.0", "When the last snapshot was finished"),
+        .about("server", "1.0.0", "Returns the time of the last snapshot"),
     serve("save", 1, &in_order(save)).flags("admin noscript no_async_loading no_multi").about(
         "server",
         "1.0.0",
@@ -26,7 +26,7 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("bgrewriteaof", 1, &in_order(bgrewriteaof)).flags("admin noscript no_async_loading").about(
         "server",
         "1.0.0",
-        "Shortens the log in the background",
+        "Compacts the log in the background",
     ),
 ];
 
@@ -51,7 +51,7 @@ pub(super) fn save(Call { context, out, .. }: Call<'_>) -> Answer {
         let saved = saving.await.unwrap_or(false);
         reply(move |out| match saved {
             true => out.ok(),
-            false => out.error(b"ERR the snapshot could not be written, the log says why"),
+            false => out.error(b"ERR the snapshot could not be written, see the server log"),
         })
     };
     DeferredReply::new(saved).answer()
@@ -97,7 +97,7 @@ pub(super) fn reload(call: Call<'_>) -> Answer {
     let sequence = context.replica.map_or(0, |replica| replica.admin().keyspace().sequence);
     if sequence > context.port.saves.last().sequence {
         return Err(Error::new(
-            "ERR DEBUG RELOAD NOSAVE is not supported after changes: what was acknowledged is not taken back",
+            "ERR DEBUG RELOAD NOSAVE is not supported after changes: it would discard acknowledged writes",
         ));
     }
     out.ok();

@@ -20,12 +20,12 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("publish", 3, &in_order(publish))
         .flags("pubsub loading stale fast publishes")
         .usage("channel message")
-        .about("pubsub", "2.0.0", "Sends a message to the subscribers of a channel"),
+        .about("pubsub", "2.0.0", "Sends a message to a channel"),
     serve("spublish", 3, &in_order(spublish))
         .flags("pubsub loading stale fast publishes sharded")
         .keys(CHANNEL)
         .usage("shardchannel message")
-        .about("pubsub", "7.0.0", "Sends a message to the subscribers of a channel of a shard"),
+        .about("pubsub", "7.0.0", "Sends a message to a shard channel"),
     subscribing("subscribe", -2, &in_order(subscribe))
         .flags("for_subscribers subscription subscribes")
         .usage("channel [channel ...]")
@@ -38,46 +38,52 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("for_subscribers subscription subscribes")
         .keys(CHANNELS)
         .usage("shardchannel [shardchannel ...]")
-        .about("pubsub", "7.0.0", "Subscribes to channels of a shard"),
+        .about("pubsub", "7.0.0", "Subscribes to shard channels"),
     subscribing("unsubscribe", -1, &in_order(unsubscribe))
         .flags("for_subscribers subscription")
         .usage("[channel [channel ...]]")
-        .about("pubsub", "2.0.0", "Ends subscriptions to channels"),
+        .about("pubsub", "2.0.0", "Unsubscribes from channels"),
     subscribing("punsubscribe", -1, &in_order(punsubscribe))
         .flags("for_subscribers subscription")
         .usage("[pattern [pattern ...]]")
-        .about("pubsub", "2.0.0", "Ends subscriptions to patterns"),
+        .about("pubsub", "2.0.0", "Unsubscribes from patterns"),
     subscribing("sunsubscribe", -1, &in_order(sunsubscribe))
         .flags("for_subscribers subscription")
         .keys(CHANNELS)
         .usage("[shardchannel [shardchannel ...]]")
-        .about("pubsub", "7.0.0", "Ends subscriptions to channels of a shard"),
-    Command::new("pubsub", -2, Run::Container).about("pubsub", "2.8.0", "State of pub/sub").subcommands(&[
-        state("pubsub|channels", -2, &observing(channels)).usage("[pattern]").about(
-            "pubsub",
-            "2.8.0",
-            "Channels with subscribers",
-        ),
-        state("pubsub|numpat", 2, &observing(numpat)).about("pubsub", "2.8.0", "Number of patterns"),
-        state("pubsub|numsub", -2, &observing(numsub)).usage("[channel [channel ...]]").about(
-            "pubsub",
-            "2.8.0",
-            "Numbers of subscribers",
-        ),
-        state("pubsub|shardchannels", -2, &observing(shardchannels)).usage("[pattern]").about(
-            "pubsub",
-            "7.0.0",
-            "Channels of shards with subscribers",
-        ),
-        state("pubsub|shardnumsub", -2, &observing(shardnumsub))
-            .usage("[shardchannel [shardchannel ...]]")
-            .about("pubsub", "7.0.0", "Numbers of subscribers of channels of shards"),
-        serve("pubsub|help", 2, &at_once(help)).flags("loading stale").about(
-            "pubsub",
-            "6.2.0",
-            "The subcommands",
-        ),
-    ]),
+        .about("pubsub", "7.0.0", "Unsubscribes from shard channels"),
+    Command::new("pubsub", -2, Run::Container)
+        .about("pubsub", "2.8.0", "Inspects pub/sub subscriptions")
+        .subcommands(&[
+            state("pubsub|channels", -2, &observing(channels)).usage("[pattern]").about(
+                "pubsub",
+                "2.8.0",
+                "Lists channels with subscribers",
+            ),
+            state("pubsub|numpat", 2, &observing(numpat)).about(
+                "pubsub",
+                "2.8.0",
+                "Counts subscribed patterns",
+            ),
+            state("pubsub|numsub", -2, &observing(numsub)).usage("[channel [channel ...]]").about(
+                "pubsub",
+                "2.8.0",
+                "Counts subscribers per channel",
+            ),
+            state("pubsub|shardchannels", -2, &observing(shardchannels)).usage("[pattern]").about(
+                "pubsub",
+                "7.0.0",
+                "Lists shard channels with subscribers",
+            ),
+            state("pubsub|shardnumsub", -2, &observing(shardnumsub))
+                .usage("[shardchannel [shardchannel ...]]")
+                .about("pubsub", "7.0.0", "Counts subscribers per shard channel"),
+            serve("pubsub|help", 2, &at_once(help)).flags("loading stale").about(
+                "pubsub",
+                "6.2.0",
+                "Describes the subcommands",
+            ),
+        ]),
 ];
 
 const fn subscribing(name: &'static str, arity: i8, service: &'static super::Service) -> Command {
@@ -151,7 +157,7 @@ fn enter(call: Call<'_>, kind: Kind) -> Answer {
     if session.client.subscription_bytes.load(std::sync::atomic::Ordering::Relaxed) + more
         > crate::client::watches::NAMES_BYTES
     {
-        return Err(Error::new("ERR the subscriptions of a connection may take 256 MiB at most"));
+        return Err(Error::new("ERR the subscriptions of a connection are limited to 256 MiB"));
     }
     for name in &args[1..] {
         context.port.server.channels.subscribe(kind, name, &session.client);

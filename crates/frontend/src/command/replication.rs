@@ -13,28 +13,28 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("role", 1, &observing(role))
         .flags("noscript loading stale fast shows_role")
         .categories("admin dangerous")
-        .about("server", "2.8.12", "Role of the server, and its replicas or its master"),
+        .about("server", "2.8.12", "Reports whether the node is a master or replica"),
     serve("replicaof", 3, &at_once(replicaof))
         .flags("admin noscript stale no_async_loading")
         .usage("<host port | NO ONE>")
-        .about("server", "5.0.0", "Refused, except NO ONE on a master: replicas elect their master"),
+        .about("server", "5.0.0", "Unsupported, except NO ONE on a master"),
     serve("slaveof", 3, &at_once(replicaof))
         .flags("admin noscript stale no_async_loading")
         .deprecated("5.0.0", "REPLICAOF")
         .usage("<host port | NO ONE>")
-        .about("server", "1.0.0", "Refused, except NO ONE on a master: replicas elect their master"),
+        .about("server", "1.0.0", "Unsupported, except NO ONE on a master"),
     serve("wait", 3, &in_order(wait))
         .flags("noscript")
         .categories("blocking connection")
         .tips("request_policy:all_shards response_policy:agg_min")
         .usage("numreplicas timeout")
-        .about("generic", "3.0.0", "Waits until replicas have the connection's writes"),
+        .about("generic", "3.0.0", "Waits until the connection's writes are replicated"),
     serve("waitaof", 4, &in_order(waitaof))
         .flags("blocking")
         .categories("connection")
         .tips("request_policy:all_shards response_policy:agg_min")
         .usage("numlocal numreplicas timeout")
-        .about("generic", "7.2.0", "Waits until disks have the connection's writes"),
+        .about("generic", "7.2.0", "Waits until the connection's writes are on disk"),
 ];
 
 /// ROLE: the role of the replica, and the addresses of the others.
@@ -205,7 +205,7 @@ fn replicaof(Call { args, context, out, .. }: Call<'_>) -> Answer {
     }
     if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {
         if !context.is_master() {
-            return Err(Error::new("ERR REPLICAOF NO ONE is not supported: replicas elect who leads"));
+            return Err(Error::new("ERR REPLICAOF NO ONE is not supported: replicas elect their leader"));
         }
         // The replica is the master already.
         out.ok();
@@ -215,5 +215,5 @@ fn replicaof(Call { args, context, out, .. }: Call<'_>) -> Answer {
     if port.is_none() {
         return Err(Error::new("ERR Invalid master port"));
     }
-    Err(Error::new("ERR REPLICAOF is not supported: `kvorum cluster create` says which servers replicate"))
+    Err(Error::new("ERR REPLICAOF is not supported: use `kvorum cluster create` to set up replication"))
 }

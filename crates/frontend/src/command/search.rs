@@ -21,7 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A larger result is encoded on another thread.
 const SMALL_BYTES: usize = 128 << 10;
 
-const MOVING: Error = Error::new("TRYAGAIN slots are moving, and a query by labels needs all of them");
+const MOVING: Error = Error::new("TRYAGAIN label queries are unavailable during slot migration");
 
 /// A search of one client.
 struct Gathering {
@@ -130,13 +130,13 @@ impl Gathering {
                 Ok(replies) => return content(&replies.encoded),
                 Err(ForwardError::Refused(text)) => return Err(Error::owned(text)),
                 Err(ForwardError::NotTaken(_)) => {
-                    return Err(Error::new("ERR TSDB: a query by labels has at most 2 MiB"));
+                    return Err(Error::new("ERR TSDB: a label query is limited to 2 MiB"));
                 }
                 Err(ForwardError::NotLeader(_) | ForwardError::Unknown) => {}
             }
             self.pause(|| {
                 Error::owned(format!(
-                    "CLUSTERDOWN shard {shard} does not answer, and a query by labels needs all"
+                    "CLUSTERDOWN shard {shard} is not responding, and a label query needs all shards"
                 ))
             })
             .await?;

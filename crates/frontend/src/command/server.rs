@@ -11,19 +11,20 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("time", 1, &observing(time)).flags("loading stale fast").tips("nondeterministic_output").about(
         "server",
         "2.6.0",
-        "Time of the server",
+        "Reads the server's clock",
     ),
     serve("lolwut", -1, &at_once(lolwut)).flags("readonly fast").usage("[VERSION version]").about(
         "server",
         "5.0.0",
-        "Version of the server",
+        "Returns the compatible Redis version",
     ),
     serve("shutdown", -1, &in_order(shutdown))
         .flags("admin noscript loading stale no_multi allow_busy")
         .usage("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
         .about("server", "1.0.0", "Stops the server"),
-    Command::new("module", -2, Run::Container).about("server", "4.0.0", "Modules of the server").subcommands(
-        &[
+    Command::new("module", -2, Run::Container)
+        .about("server", "4.0.0", "Inspects the built-in modules")
+        .subcommands(&[
             serve("module|list", 2, &at_once(list))
                 .flags("admin noscript")
                 .tips("nondeterministic_output_order")
@@ -31,22 +32,21 @@ pub(super) static COMMANDS: &[Command] = &[
             serve("module|load", -3, &at_once(not_allowed))
                 .flags("admin noscript no_async_loading")
                 .usage("path [arg [arg ...]]")
-                .about("server", "4.0.0", "Refused: modules cannot be loaded"),
+                .about("server", "4.0.0", "Unsupported: modules cannot be loaded"),
             serve("module|loadex", -3, &at_once(not_allowed))
                 .flags("admin noscript no_async_loading")
                 .usage("path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]]")
-                .about("server", "7.0.0", "Refused: modules cannot be loaded"),
+                .about("server", "7.0.0", "Unsupported: modules cannot be loaded"),
             serve("module|unload", 3, &at_once(not_allowed))
                 .flags("admin noscript no_async_loading")
                 .usage("name")
-                .about("server", "4.0.0", "Refused: modules cannot be loaded"),
+                .about("server", "4.0.0", "Unsupported: modules cannot be loaded"),
             serve("module|help", 2, &at_once(help)).flags("loading stale").about(
                 "server",
                 "5.0.0",
                 "Describes the subcommands",
             ),
-        ],
-    ),
+        ]),
 ];
 
 /// TIME: seconds and microseconds since the Unix epoch.
@@ -75,7 +75,7 @@ fn shutdown(Call { args, context, out, .. }: Call<'_>) -> Answer {
         return Err(Error::SYNTAX);
     }
     if !abort {
-        info!("a client asked for the shutdown");
+        info!("shutdown requested by a client");
         context.port.server.control.ask();
         let control = context.port.server.control.clone();
         // Only a client that cancels the shutdown causes a reply. Otherwise the connection closes with the port.

@@ -142,12 +142,14 @@ async fn move_slot(Here { node, shard, .. }: Here, slot: Slot, target: ShardId) 
     let has_ended = |topology: &Topology| {
         has_arrived(topology) || topology.moves.last >= id && topology.moves.queued(id).is_none()
     };
-    let topology = until(&has_ended).await.ok_or("the server stops")?;
+    let topology = until(&has_ended).await.ok_or("the server is shutting down")?;
     match topology.moves.end_of(id) {
         _ if has_arrived(&topology) => Ok(()),
         Some(MoveEnd::Finished) => Ok(()),
-        Some(MoveEnd::Failed(why)) => Err(format!("slot {slot} has not moved: {why}")),
-        Some(MoveEnd::Cancelled) | None => Err(format!("slot {slot} has not moved: the move was cancelled")),
+        Some(MoveEnd::Failed(why)) => Err(format!("slot {slot} was not migrated: {why}")),
+        Some(MoveEnd::Cancelled) | None => {
+            Err(format!("slot {slot} was not migrated: the migration was cancelled"))
+        }
     }
 }
 

@@ -4,21 +4,21 @@ use super::{Answer, Call, DONE, help, in_order, integer, serve};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Container)
-    .about("server", "2.2.12", "Slow commands of the past")
+    .about("server", "2.2.12", "Inspects the slow log")
     .subcommands(&[
         serve("slowlog|get", -2, &in_order(get))
             .flags("admin loading stale inspects")
             .tips("request_policy:all_nodes nondeterministic_output")
             .usage("[count]")
-            .about("server", "2.2.12", "Lists the newest entries"),
+            .about("server", "2.2.12", "Lists recent slow commands"),
         serve("slowlog|len", 2, &in_order(len))
             .flags("admin loading stale inspects")
             .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
-            .about("server", "2.2.12", "Number of entries"),
+            .about("server", "2.2.12", "Counts slow log entries"),
         serve("slowlog|reset", 2, &in_order(reset))
             .flags("admin loading stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about("server", "2.2.12", "Removes all entries"),
+            .about("server", "2.2.12", "Clears the slow log"),
         serve("slowlog|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "6.2.0",

@@ -15,16 +15,17 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("replconf", -1, &at_once(replconf))
         .flags("admin noscript loading stale allow_busy")
         .internal()
-        .about("server", "3.0.0", "Sets options of SYNC"),
+        .about("server", "3.0.0", "Sets options for SYNC"),
 ];
 
 const NO_REPLICA: Error = Error::new(
-    "ERR a replica of Redis cannot follow Kvorum; `redis-cli --rdb` and `kvorum export` get the data",
+    "ERR Redis cannot replicate from Kvorum; use `redis-cli --rdb` or `kvorum export` to copy the data",
 );
 
 /// Copies of several shards could lack the keys that are on their way, or have them twice.
 const MOVING: Error = Error::new(
-    "ERR slots of this shard are moving: wait with `kvorum cluster moves --wait`, or use `kvorum backup`",
+    "ERR slot migration in progress on this shard: wait with `kvorum cluster moves --wait`, or use `kvorum \
+     backup`",
 );
 
 /// The options of a connection's SYNC.

@@ -49,15 +49,15 @@ fn documented() -> String {
         ("timeseries", "Time series"),
         ("bitmap", "Bitmaps"),
         ("hyperloglog", "HyperLogLogs"),
-        ("geo", "Places"),
+        ("geo", "Geospatial"),
         ("stream", "Streams"),
         ("generic", "Keys"),
         ("transactions", "Transactions"),
         ("scripting", "Scripts and functions"),
         ("pubsub", "Pub/sub"),
         ("connection", "Connections"),
-        ("server", "Servers"),
-        ("cluster", "The cluster"),
+        ("server", "Server"),
+        ("cluster", "Cluster"),
     ];
     for row in table().commands() {
         assert!(
@@ -67,7 +67,7 @@ fn documented() -> String {
         );
     }
     for (group, title) in groups {
-        writeln!(text, "### {title}\n\n| command | |\n|---|---|").unwrap();
+        writeln!(text, "## {title}\n\n| Command | Summary |\n|---|---|").unwrap();
         let of_group = table().commands().iter().filter(|row| row.group == group && !row.internal);
         let with_subcommands = of_group.flat_map(|row| match row.shown_subcommands() {
             [] => vec![*row],

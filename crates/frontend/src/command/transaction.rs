@@ -20,10 +20,10 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("transactions", "1.2.0", "Runs a transaction"),
     serve("discard", 1, &at_once(discard))
         .flags("noscript loading stale fast allow_busy runs_in_multi ends_watches")
-        .about("transactions", "2.0.0", "Discards a transaction"),
+        .about("transactions", "2.0.0", "Drops the commands queued since MULTI"),
     serve("unwatch", 1, &at_once(unwatch))
         .flags("noscript loading stale fast allow_busy ends_watches")
-        .about("transactions", "2.2.0", "Forgets all watched keys"),
+        .about("transactions", "2.2.0", "Stops watching all keys"),
 ];
 
 const NESTED: Error = Error::new("ERR MULTI calls can not be nested");
@@ -33,7 +33,7 @@ const ABORTED: Error = Error::new("EXECABORT Transaction discarded because of pr
 pub(crate) const NOT_INSIDE_MULTI: Error = Error::new("ERR Command not allowed inside a transaction");
 
 const BESIDE_DATA: Error = Error::new(
-    "ERR Users and settings of the cluster cannot be changed in a transaction that uses keys or channels",
+    "ERR Users and cluster-wide settings cannot be changed in a transaction that uses keys or channels",
 );
 
 /// Why a command cannot wait for EXEC.

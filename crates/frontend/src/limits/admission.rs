@@ -168,16 +168,18 @@ impl Refusal {
     pub(crate) fn text(self) -> &'static str {
         match self {
             Refusal::Full => "ERR max number of clients reached",
-            Refusal::Files => "ERR max number of clients reached (the limit of open files)",
+            Refusal::Files => "ERR max number of clients reached (open file limit)",
             Refusal::Memory => "ERR max number of clients reached (the server's memory)",
             Refusal::Fair => {
-                "ERR max number of clients reached (the rest is kept for other clients: maxclients-fair-reserve)"
+                "ERR max number of clients reached (the rest is reserved for other clients: \
+                 maxclients-fair-reserve)"
             }
             Refusal::Address => "ERR max number of clients of this address reached (maxclients-per-address)",
             Refusal::Name => "ERR max number of clients of this name reached (maxclients-per-name)",
             Refusal::Rate => "ERR too many new connections, try again in a second (accept-rate)",
             Refusal::AddressRate => {
-                "ERR too many new connections of this address, try again in a second (accept-rate-per-address)"
+                "ERR too many new connections from this address, try again in a second \
+                 (accept-rate-per-address)"
             }
         }
     }

@@ -69,7 +69,7 @@ impl MemoryMonitor {
                 now.data,
                 now.allocated,
                 now.spare,
-                "the server is almost out of memory: give it more, or stop other processes"
+                "the server is almost out of memory: add memory or stop other processes"
             );
         }
         pool.set_limits(verdict.pool);
@@ -112,7 +112,7 @@ impl MemoryMonitor {
                 limit = data.limit,
                 limited_by = if data.limited_by_maxmemory { "maxmemory" } else { "server-memory" },
                 remedy = cause.remedy(),
-                "commands rejected with OOM; `kvorum cluster status` says which limit to raise"
+                "commands rejected with OOM; `kvorum cluster status` shows which limit to raise"
             );
         }
     }

@@ -58,7 +58,7 @@ impl OomCause {
     pub fn remedy(self) -> &'static str {
         match self {
             OomCause::Data => "Delete keys, or write smaller values.",
-            OomCause::Script => "Run fewer scripts at a time, or let each handle less data.",
+            OomCause::Script => "Run fewer concurrent scripts, or process less data in each.",
             OomCause::Request => "Split the request or transaction.",
             OomCause::Clients => {
                 "Send smaller requests and transactions, or fewer at a time. CLIENT LIST shows the buffers (tot-mem)."

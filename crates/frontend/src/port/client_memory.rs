@@ -41,7 +41,7 @@ pub(crate) fn end_largest<'a>(ports: impl Iterator<Item = &'a Port> + Clone, all
             warn!(
                 client = %client.describe(Instant::now()),
                 allowed,
-                "the buffers of all clients take more than maxmemory-clients allows: the largest one is disconnected"
+                "client buffers exceed maxmemory-clients; disconnecting the largest client"
             );
             client.kill();
         }

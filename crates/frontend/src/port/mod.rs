@@ -166,7 +166,7 @@ impl Port {
         let cut = self.monitors.notify(lines);
         if cut > 0 {
             self.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);
-            warn!(port = self.number, cut, "monitors that did not keep up were disconnected");
+            warn!(port = self.number, cut, "disconnected slow MONITOR clients");
         }
     }
 

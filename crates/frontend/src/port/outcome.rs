@@ -396,9 +396,9 @@ impl Sink for BatchOutcome {
     fn log(&mut self, severity: Severity, text: &[u8]) {
         let text = String::from_utf8_lossy(text);
         match severity {
-            Severity::Debug | Severity::Verbose => debug!(%text, "a script says"),
-            Severity::Notice => info!(%text, "a script says"),
-            Severity::Warning => warn!(%text, "a script says"),
+            Severity::Debug | Severity::Verbose => debug!(%text, "script log message"),
+            Severity::Notice => info!(%text, "script log message"),
+            Severity::Warning => warn!(%text, "script log message"),
         }
     }
 

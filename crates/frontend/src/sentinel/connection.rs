@@ -128,7 +128,7 @@ impl<S: Socket> Connection<S> {
                                 Ok(event) => self.session.on_event(&event, &mut self.out),
                                 Err(RecvError::Lagged(missed)) => {
                                     stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-                                    warn!(client = %client.describe(clock::now()), missed, "a client did not take its events and is disconnected");
+                                    warn!(client = %client.describe(clock::now()), missed, "disconnecting a slow Sentinel subscriber");
                                     return Ok(());
                                 }
                                 // The node has stopped.
@@ -210,7 +210,7 @@ impl<S: Socket> Connection<S> {
         let over = hard_bytes > 0 && unsent as u64 > hard_bytes;
         if over {
             self.shared.port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-            warn!(client = %self.client.describe(clock::now()), "a client left too much unread and is disconnected");
+            warn!(client = %self.client.describe(clock::now()), "disconnecting a client that exceeded the output buffer limit");
         }
         over
     }

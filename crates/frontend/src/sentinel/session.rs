@@ -253,7 +253,7 @@ impl Session {
         let asked: usize = names.iter().map(|name| name.len()).sum();
         let taken = bytes(&self.channels) + bytes(&self.patterns);
         if self.subscriptions() + names.len() > SUBSCRIPTIONS || taken + asked > SUBSCRIPTION_BYTES {
-            return Err(Error::new("ERR too many subscriptions of one client"));
+            return Err(Error::new("ERR too many subscriptions for one client"));
         }
         for name in names {
             self.names(kind).insert(name.to_vec());
@@ -347,7 +347,7 @@ impl Session {
             }
             Err(LeaderTransferError::NoSuchShard) => out.error(NO_SUCH_MASTER.text()),
             Err(LeaderTransferError::Failed(why)) => {
-                out.error(format!("ERR the lead was not handed over: {why}").as_bytes());
+                out.error(format!("ERR leadership transfer failed: {why}").as_bytes());
             }
         }
     }
@@ -633,7 +633,8 @@ fn config(args: Args<'_>, announced_port: Option<u16>, out: &mut RespSink) -> Ou
                 }
                 if !value.eq_ignore_ascii_case(current.as_bytes()) {
                     return Err(Error::owned(format!(
-                        "ERR '{known}' cannot be changed: what is announced follows from the servers' announce-host and sentinel-announce-port"
+                        "ERR '{known}' cannot be changed: set announce-host and sentinel-announce-port \
+                         instead"
                     )));
                 }
             }
@@ -671,7 +672,7 @@ fn simulate_failure(args: Args<'_>, out: &mut RespSink) -> Outcome {
             Ok(())
         }
         b"crash-after-election" | b"crash-after-promotion" => Err(Error::new(
-            "ERR SENTINEL SIMULATE-FAILURE is not supported: kill the process to see what happens",
+            "ERR SENTINEL SIMULATE-FAILURE is not supported: kill the process to test a failure",
         )),
         _ => Err(Error::new("ERR Unknown failure simulation specified")),
     }

@@ -35,22 +35,21 @@ const fn of_sentinel(name: &'static str, arity: i8, since: &'static str, summary
 }
 
 static OWN: &[Command] = &[
-    pubsub("subscribe", -2, "channel [channel ...]", "Tells the client about messages in channels")
-        .flags("subscribes"),
-    pubsub("psubscribe", -2, "pattern [pattern ...]", "The same for all channels that match patterns")
+    pubsub("subscribe", -2, "channel [channel ...]", "Subscribes to channels").flags("subscribes"),
+    pubsub("psubscribe", -2, "pattern [pattern ...]", "Subscribes to channels that match patterns")
         .flags("subscribes patterns"),
-    pubsub("unsubscribe", -1, "[channel [channel ...]]", "Ends SUBSCRIBE"),
-    pubsub("punsubscribe", -1, "[pattern [pattern ...]]", "Ends PSUBSCRIBE"),
+    pubsub("unsubscribe", -1, "[channel [channel ...]]", "Unsubscribes from channels"),
+    pubsub("punsubscribe", -1, "[pattern [pattern ...]]", "Unsubscribes from patterns"),
     row("publish", 3).flags("pubsub loading stale fast publishes").usage("channel message").about(
         "pubsub",
         "2.0.0",
         "Sends a message to a channel",
     ),
-    Command::new("acl", -2, Run::Container).about("server", "6.0.0", "Users").subcommands(&[
+    Command::new("acl", -2, Run::Container).about("server", "6.0.0", "Inspects users").subcommands(&[
         row("acl|whoami", 2).flags("noscript loading stale").about(
             "server",
             "6.0.0",
-            "User of the connection",
+            "Returns the connection's user name",
         ),
         row("acl|users", 2).flags("admin noscript loading stale inspects").about(
             "server",
@@ -60,44 +59,67 @@ static OWN: &[Command] = &[
     ]),
     Command::new("sentinel", -2, Run::Container)
         .flags("admin")
-        .about("sentinel", "2.8.4", "The monitored masters")
+        .about("sentinel", "2.8.4", "Discovers masters and replicas, and requests failovers")
         .subcommands(&[
-            of_sentinel("sentinel|ckquorum", 3, "2.8.4", "Whether enough Sentinels are there for a failover")
-                .usage("name"),
-            of_sentinel("sentinel|config", -3, "6.2.0", "Settings of this Sentinel")
+            of_sentinel(
+                "sentinel|ckquorum",
+                3,
+                "2.8.4",
+                "Checks whether enough Sentinels are up for a failover",
+            )
+            .usage("name"),
+            of_sentinel("sentinel|config", -3, "6.2.0", "Reads or changes Sentinel settings")
                 .usage("<GET pattern | SET parameter value>"),
-            of_sentinel("sentinel|debug", -2, "7.0.0", "Lists or changes intervals")
+            of_sentinel("sentinel|debug", -2, "7.0.0", "Reads or changes Sentinel timing parameters")
                 .usage("[parameter value [parameter value ...]]"),
             of_sentinel("sentinel|failover", 3, "2.8.4", "Makes a replica the master")
                 .flags("audited")
                 .usage("name"),
-            of_sentinel("sentinel|flushconfig", 2, "2.8.4", "Writes the configuration file"),
-            of_sentinel("sentinel|get-master-addr-by-name", 3, "2.8.4", "Address of a master").usage("name"),
+            of_sentinel(
+                "sentinel|flushconfig",
+                2,
+                "2.8.4",
+                "Has no effect: there is no separate Sentinel configuration",
+            ),
+            of_sentinel("sentinel|get-master-addr-by-name", 3, "2.8.4", "Returns a master's address")
+                .usage("name"),
             row("sentinel|help", 2).flags("loading stale").about(
                 "sentinel",
                 "6.2.0",
                 "Describes the subcommands",
             ),
-            of_sentinel("sentinel|info-cache", -3, "3.2.0", "INFO of masters and replicas")
+            of_sentinel("sentinel|info-cache", -3, "3.2.0", "Returns INFO for masters and replicas")
                 .usage("name [name ...]"),
-            of_sentinel("sentinel|is-master-down-by-addr", 6, "2.8.4", "Whether a master is down")
+            of_sentinel("sentinel|is-master-down-by-addr", 6, "2.8.4", "Checks whether a master is down")
                 .usage("ip port epoch runid"),
-            of_sentinel("sentinel|master", 3, "2.8.4", "State of a master").usage("name"),
+            of_sentinel("sentinel|master", 3, "2.8.4", "Describes a master").usage("name"),
             of_sentinel("sentinel|masters", 2, "2.8.4", "Lists the masters"),
-            of_sentinel("sentinel|monitor", 6, "2.8.4", "Begins to monitor a master")
+            of_sentinel("sentinel|monitor", 6, "2.8.4", "Unsupported: all shards are always monitored")
                 .usage("name ip port quorum"),
-            of_sentinel("sentinel|myid", 2, "6.2.0", "Id of this Sentinel"),
-            of_sentinel("sentinel|pending-scripts", 2, "2.8.4", "Lists the scripts that are to run"),
-            of_sentinel("sentinel|remove", 3, "2.8.4", "Ends the monitoring of a master").usage("name"),
+            of_sentinel("sentinel|myid", 2, "6.2.0", "Returns this Sentinel's ID"),
+            of_sentinel("sentinel|pending-scripts", 2, "2.8.4", "Lists queued Sentinel scripts"),
+            of_sentinel("sentinel|remove", 3, "2.8.4", "Unsupported: all shards are always monitored")
+                .usage("name"),
             of_sentinel("sentinel|replicas", 3, "5.0.0", "Lists the replicas of a master").usage("name"),
-            of_sentinel("sentinel|reset", 3, "2.8.4", "Forgets the state of masters").usage("pattern"),
+            of_sentinel(
+                "sentinel|reset",
+                3,
+                "2.8.4",
+                "Counts the masters that match a pattern; resets nothing",
+            )
+            .usage("pattern"),
             of_sentinel("sentinel|sentinels", 3, "2.8.4", "Lists the other Sentinels of a master")
                 .usage("name"),
-            of_sentinel("sentinel|set", -5, "2.8.4", "Changes settings of a master")
+            of_sentinel("sentinel|set", -5, "2.8.4", "Changes a master's settings")
                 .flags("audited")
                 .secret(crate::command::of_sentinel_set)
                 .usage("name option value [option value ...]"),
-            of_sentinel("sentinel|simulate-failure", -3, "3.2.0", "Crashes on purpose, for tests"),
+            of_sentinel(
+                "sentinel|simulate-failure",
+                -3,
+                "3.2.0",
+                "Unsupported: kill the process to test a failure",
+            ),
             of_sentinel("sentinel|slaves", 3, "2.8.0", "Lists the replicas of a master").usage("name"),
         ]),
 ];

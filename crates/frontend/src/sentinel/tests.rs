@@ -525,7 +525,7 @@ fn requests_and_subscriptions_have_bounds() {
     let names: Vec<String> = (0..1025).map(|n| n.to_string()).collect();
     client.expect_errors(&[(
         &format!("SUBSCRIBE {}", names.join(" ")),
-        "ERR too many subscriptions of one client",
+        "ERR too many subscriptions for one client",
     )]);
     let long = "x".repeat(200_000);
     assert!(
@@ -534,7 +534,7 @@ fn requests_and_subscriptions_have_bounds() {
             .starts_with("*3\r\n")
     );
     let more = client.send(format!("*2\r\n$10\r\nPSUBSCRIBE\r\n$200000\r\n{long}\r\n").as_bytes());
-    assert_eq!(more, "-ERR too many subscriptions of one client\r\n");
+    assert_eq!(more, "-ERR too many subscriptions for one client\r\n");
 }
 
 proptest::proptest! {

@@ -33,10 +33,10 @@ pub(super) async fn watch_files(server: Arc<ServerContext>, peers: Option<Arc<Pe
                 let before = std::mem::replace(seen, stamps);
                 match (before != *seen).then(reload) {
                     Some(Ok(())) => {
-                        info!(side, "the files of TLS have changed, and count for new connections")
+                        info!(side, "reloaded the TLS files; they apply to new connections")
                     }
                     Some(Err(error)) => {
-                        warn!(side, error, "the files of TLS cannot be used; the old ones stay in force")
+                        warn!(side, error, "cannot load the changed TLS files; keeping the previous ones")
                     }
                     None => {}
                 }

@@ -215,7 +215,7 @@ impl DataPorts {
                 info!(
                     shard = id.0,
                     port = shared.port.number,
-                    "no replica is here: the port redirects clients"
+                    "no local replica; redirecting clients on this port"
                 );
             }
             if is_due {
@@ -228,7 +228,7 @@ impl DataPorts {
         for id in closing {
             let Some(port) = self.open.remove(&id) else { continue };
             self.shown.write().remove(&id);
-            info!(shard = id.0, port = port.shared.port.number, "no replica is here: the port closes");
+            info!(shard = id.0, port = port.shared.port.number, "no local replica; closing the port");
             port.close().await;
         }
     }
@@ -263,7 +263,7 @@ impl DataPorts {
         };
         let (stop, stopped) = watch::channel(());
         self.stand_in = Some((stop, tokio::spawn(port.listen((Some(listener), None), stopped))));
-        info!(%address, "no replica has the base port: it passes clients on to the first shard's leader");
+        info!(%address, "no replica on the base port; forwarding clients to the first shard's leader");
         Ok(())
     }
 

@@ -85,7 +85,7 @@ impl Frontend {
         if shares.connections < server.settings.maxclients.get() {
             warn!(
                 connections = shares.connections,
-                "the limit of open files allows fewer clients than maxclients; raise it (ulimit -n)"
+                "the open file limit allows fewer clients than maxclients; raise it (ulimit -n)"
             );
         }
         if node.server().cluster_id.is_some() {
@@ -210,9 +210,9 @@ fn open_leader_port(port: LeaderPort, stopped: watch::Receiver<()>) -> Result<Jo
     let is_optional =
         |error: &io::Error| config.leader_port_optional && error.kind() == io::ErrorKind::AddrInUse;
     let tcp = match (config.leader_port > 0).then(|| open_listener(address)).transpose() {
-        Ok(tcp) => tcp.inspect(|_| info!(%address, "serving clients of the leader")),
+        Ok(tcp) => tcp.inspect(|_| info!(%address, "serving clients on the leader port")),
         Err(source) if is_optional(&source) => {
-            warn!(%address, "another program has the leader port, so there is none");
+            warn!(%address, "the leader port is in use by another process; continuing without it");
             None
         }
         Err(source) => return Err(ServeError::Listen { address, source }),
@@ -233,7 +233,8 @@ fn open_sentinel(node: &Node, server: &Arc<ServerContext>) -> Result<Option<Sent
     let listener = match open_listener(address) {
         Ok(listener) => listener,
         Err(source) if optional && source.kind() == io::ErrorKind::AddrInUse => {
-            warn!(%address, "another program has the port for clients of Sentinel, so there are none; see sentinel-port");
+            warn!(%address, "the Sentinel port is in use by another process; continuing without it (see \
+                             sentinel-port)");
             return Ok(None);
         }
         Err(source) => return Err(ServeError::Listen { address, source }),
@@ -243,6 +244,6 @@ fn open_sentinel(node: &Node, server: &Arc<ServerContext>) -> Result<Option<Sent
     let mut port = Port::new(address.port(), peer_port, id, Arc::clone(server));
     port.is_sentinel = true;
     node.announce_sentinel(announced.unwrap_or(address.port()));
-    info!(%address, "serving clients of Sentinel");
+    info!(%address, "serving clients on the Sentinel port");
     Ok(Some(sentinel::open(listener, port, announced, node.clone())))
 }

@@ -55,11 +55,11 @@ pub(crate) async fn offer(node: Node, values: ClusterValues, is_new: bool) {
             let (changes, record) = plan(&own, &last, arrival, &view.topology);
             if !changes.is_empty() {
                 if let Err(error) = node.change_settings(changes.clone()).await {
-                    debug!(%error, "the cluster has not taken this server's settings yet");
+                    debug!(%error, "this server's cluster-wide settings are not yet applied");
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }
-                info!(?changes, "this server's settings count for the whole cluster");
+                info!(?changes, "applied this server's settings to the whole cluster");
             }
             if record != last {
                 write(&path, &record).await;
@@ -99,7 +99,8 @@ fn read(path: &Path) -> Values {
     match serde_json::from_slice(&text) {
         Ok(Record { format: 1, settings }) => settings,
         _ => {
-            warn!(path = %path.display(), "this file cannot be read, so this server's settings of the cluster count again");
+            warn!(path = %path.display(), "cannot read the file; applying this server's cluster-wide \
+                                           settings again");
             Values::new()
         }
     }
@@ -109,6 +110,7 @@ async fn write(path: &Path, settings: &Values) {
     let record = Record { format: 1, settings: settings.clone() };
     let (path, text) = (path.to_owned(), serde_json::to_string(&record).expect("numbers have a JSON form"));
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || replace_file(&path, text.as_bytes())).await {
-        warn!(%error, "{RECORD} cannot be written, so this server's settings of the cluster count again at its next start");
+        warn!(%error, "cannot write {RECORD}; this server will apply its cluster-wide settings again when \
+                       it restarts");
     }
 }

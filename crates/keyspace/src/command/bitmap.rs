@@ -30,22 +30,22 @@ pub(super) static COMMANDS: &[Command] = &[
     read("getbit", 3, getbit).flags("fast").keys(&[key(1, "RO access")]).usage("key offset").about(
         "bitmap",
         "2.2.0",
-        "Returns a bit",
+        "Returns one bit of a string",
     ),
     read("bitcount", -2, bitcount).keys(&[key(1, "RO access")]).usage("key [start end [BYTE | BIT]]").about(
         "bitmap",
         "2.6.0",
-        "Number of ones",
+        "Counts a string's set bits",
     ),
     read("bitpos", -3, bitpos)
         .keys(&[key(1, "RO access")])
         .usage("key bit [start [end [BYTE | BIT]]]")
-        .about("bitmap", "2.8.7", "Finds the first one or zero"),
+        .about("bitmap", "2.8.7", "Finds a string's first 1 or 0 bit"),
     write("bitop", -4, bitop)
         .flags("denyoom")
         .keys(&[key(2, "OW update"), keys(3, -1, 1, "RO access")])
         .usage("operation destkey key [key ...]")
-        .about("bitmap", "2.6.0", "Combines strings by AND, OR or XOR, or inverts one by NOT"),
+        .about("bitmap", "2.6.0", "Stores the bitwise combination of strings"),
     write("bitfield", -2, bitfield)
         .flags("denyoom")
         .keys(&[key(1, "RW access update variable_flags")])
@@ -60,7 +60,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] \
                 <SET encoding offset value:integer | INCRBY encoding offset increment>> ...]]",
         )
-        .about("bitmap", "3.2.0", "Reads, sets and adds to bit fields"),
+        .about("bitmap", "3.2.0", "Reads, sets and increments bit fields"),
     BITFIELD_RO,
 ];
 

@@ -19,22 +19,22 @@ pub(super) static COMMANDS: &[Command] = &[
     read("pfcount", -2, pfcount).keys(&[keys(1, -1, 1, "RW access")]).usage("key [key ...]").about(
         "hyperloglog",
         "2.8.9",
-        "Estimates the number of different elements",
+        "Estimates the cardinality of HyperLogLogs",
     ),
     write("pfmerge", -2, pfmerge)
         .flags("denyoom")
         .keys(&[key(1, "RW access insert"), keys(2, -1, 1, "RO access")])
         .usage("destkey sourcekey [sourcekey ...]")
-        .about("hyperloglog", "2.8.9", "Adds the elements of several HyperLogLogs to one"),
+        .about("hyperloglog", "2.8.9", "Stores the union of HyperLogLogs"),
     write("pfdebug", 3, pfdebug)
         .flags("denyoom admin")
         .keys(&[key(2, "RW access")])
         .usage("subcommand key")
-        .about("hyperloglog", "2.8.9", "Shows the registers or the encoding")
+        .about("hyperloglog", "2.8.9", "Inspects a HyperLogLog's registers or encoding")
         .internal(),
     Command::new("pfselftest", 1, Run::Read(pfselftest))
         .flags("admin")
-        .about("hyperloglog", "2.8.9", "Tests the estimates")
+        .about("hyperloglog", "2.8.9", "Tests the accuracy of HyperLogLog estimates")
         .internal(),
 ];
 

@@ -13,7 +13,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("denyoom fast")
         .keys(&[key(1, "RW insert")])
         .usage("key element [element ...]")
-        .about("list", "1.0.0", "Inserts elements at the head of a list"),
+        .about("list", "1.0.0", "Prepends elements to a list"),
     write("rpush", -3, rpush)
         .flags("denyoom fast")
         .keys(&[key(1, "RW insert")])
@@ -23,7 +23,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("denyoom fast")
         .keys(&[key(1, "RW insert")])
         .usage("key element [element ...]")
-        .about("list", "2.2.0", "Inserts elements at the head of an existing list"),
+        .about("list", "2.2.0", "Prepends elements to an existing list"),
     write("rpushx", -3, rpushx)
         .flags("denyoom fast")
         .keys(&[key(1, "RW insert")])
@@ -34,107 +34,103 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(&[key(1, "RW access delete")])
         .work(Work::POPPED)
         .usage("key [count]")
-        .about("list", "1.0.0", "Removes and returns the first elements"),
+        .about("list", "1.0.0", "Pops a list's first elements"),
     write("rpop", -2, rpop)
         .flags("fast")
         .keys(&[key(1, "RW access delete")])
         .work(Work::POPPED)
         .usage("key [count]")
-        .about("list", "1.0.0", "Removes and returns the last elements"),
+        .about("list", "1.0.0", "Pops a list's last elements"),
     read("llen", 2, llen).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
         "list",
         "1.0.0",
-        "Number of elements",
+        "Counts a list's elements",
     ),
     read("lindex", 3, lindex).keys(&[key(1, "RO access")]).work(Work::Constant).usage("key index").about(
         "list",
         "1.0.0",
-        "Returns the element at an index",
+        "Returns the list element at an index",
     ),
     write("lset", 4, lset)
         .flags("denyoom")
         .keys(&[key(1, "RW update")])
         .work(Work::Constant)
         .usage("key index element")
-        .about("list", "1.0.0", "Replaces the element at an index"),
+        .about("list", "1.0.0", "Replaces the list element at an index"),
     read("lrange", 4, lrange)
         .keys(&[key(1, "RO access")])
         .work(Work::Part(in_range))
         .usage("key start stop")
-        .about("list", "1.0.0", "Returns a range of elements"),
+        .about("list", "1.0.0", "Returns list elements by index range"),
     write("ltrim", 4, ltrim)
         .keys(&[key(1, "RW delete")])
         .work(Work::Part(|value, args| Some(value.list().ok()?.len() - in_range(value, args)?)))
         .usage("key start stop")
-        .about("list", "1.0.0", "Removes all elements outside of a range"),
+        .about("list", "1.0.0", "Trims a list to an index range"),
     write("lrem", 4, lrem).keys(&[key(1, "RW delete")]).usage("key count element").about(
         "list",
         "1.0.0",
-        "Removes elements with a value",
+        "Removes list elements by value",
     ),
     write("linsert", 5, linsert)
         .flags("denyoom")
         .keys(&[key(1, "RW insert")])
         .usage("key <BEFORE | AFTER> pivot element")
-        .about("list", "2.2.0", "Inserts an element before or after another one"),
+        .about("list", "2.2.0", "Inserts a list element next to a pivot"),
     read("lpos", -3, lpos)
         .keys(&[key(1, "RO access")])
         .usage("key element [RANK rank] [COUNT num-matches] [MAXLEN len]")
-        .about("list", "6.0.6", "Indexes of elements with a value"),
+        .about("list", "6.0.6", "Finds the indexes of a value in a list"),
     write("lmove", 5, lmove)
         .flags("denyoom")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .work(Work::Constant)
         .usage("source destination <LEFT | RIGHT> <LEFT | RIGHT>")
-        .about("list", "6.2.0", "Moves an element from one end of a list to an end of another"),
+        .about("list", "6.2.0", "Moves an element between lists"),
     write("rpoplpush", 3, rpoplpush)
         .flags("denyoom")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .deprecated("6.2.0", "LMOVE with the RIGHT and LEFT arguments")
         .work(Work::Constant)
         .usage("source destination")
-        .about("list", "1.2.0", "Moves the last element of a list to the head of another"),
+        .about("list", "1.2.0", "Moves a list's last element to the head of another"),
     write("lmpop", -4, lmpop)
         .flags("movablekeys")
         .keys(&[counted(1, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
-        .about("list", "7.0.0", "Removes and returns elements of the first list that has any"),
+        .about("list", "7.0.0", "Pops from the first non-empty list"),
     write("blpop", -3, blpop)
         .flags("noscript blocking")
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .work(Work::Constant)
         .usage("key [key ...] timeout:double")
-        .about("list", "2.0.0", "Removes and returns the first element of a list, or waits for one"),
+        .about("list", "2.0.0", "Pops a list's first element, or blocks"),
     write("brpop", -3, brpop)
         .flags("noscript blocking")
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .work(Work::Constant)
         .usage("key [key ...] timeout:double")
-        .about("list", "2.0.0", "Removes and returns the last element of a list, or waits for one"),
+        .about("list", "2.0.0", "Pops a list's last element, or blocks"),
     write("blmove", 6, blmove)
         .flags("denyoom noscript blocking")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .work(Work::Constant)
         .usage("source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout:double")
-        .about("list", "6.2.0", "Moves an element from a list to another, or waits for one"),
+        .about("list", "6.2.0", "Moves an element between lists, or blocks"),
     write("brpoplpush", 4, brpoplpush)
         .flags("denyoom noscript blocking")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .deprecated("6.2.0", "BLMOVE with the RIGHT and LEFT arguments")
         .work(Work::Constant)
         .usage("source destination timeout:double")
-        .about("list", "2.2.0", "Moves the last element of a list to the head of another, or waits for one"),
+        .about("list", "2.2.0", "Moves a list's last element to the head of another, or blocks"),
     write("blmpop", -5, blmpop)
         .flags("blocking movablekeys timeout_first")
         .keys(&[counted(2, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
-        .about(
-            "list",
-            "7.0.0",
-            "Removes and returns elements of the first list that has any, or waits for some",
-        ),
+        .about("list", "7.0.0", "Pops from the first non-empty list, or blocks"),
 ];
 
 /// One of the two ends of a list.

@@ -22,26 +22,26 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("fast")
         .keys(&[key(1, "RW delete")])
         .usage("key member [member ...]")
-        .about("set", "1.0.0", "Removes members"),
+        .about("set", "1.0.0", "Removes set members"),
     read("smembers", 2, smembers)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key")
-        .about("set", "1.0.0", "Returns all members"),
+        .about("set", "1.0.0", "Lists a set's members"),
     read("sismember", 3, sismember).flags("fast").keys(&[key(1, "RO")]).usage("key member").about(
         "set",
         "1.0.0",
-        "Whether something is a member",
+        "Checks whether a set contains a member",
     ),
     read("smismember", -3, smismember)
         .flags("fast")
         .keys(&[key(1, "RO access")])
         .usage("key member [member ...]")
-        .about("set", "6.2.0", "Whether several things are members"),
+        .about("set", "6.2.0", "Checks which of several members a set contains"),
     read("scard", 2, scard).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
         "set",
         "1.0.0",
-        "Number of members",
+        "Counts a set's members",
     ),
     write("spop", -2, spop)
         .flags("fast")
@@ -49,13 +49,13 @@ pub(super) static COMMANDS: &[Command] = &[
         .tips("nondeterministic_output")
         .work(Work::POPPED)
         .usage("key [count]")
-        .about("set", "1.0.0", "Removes and returns random members"),
+        .about("set", "1.0.0", "Pops random set members"),
     read("srandmember", -2, srandmember)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
         .work(Work::COUNT_BEHIND_KEY)
         .usage("key [count]")
-        .about("set", "1.0.0", "Returns random members"),
+        .about("set", "1.0.0", "Returns random set members"),
     write("smove", 4, smove)
         .flags("fast")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
@@ -65,43 +65,43 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
-        .about("set", "1.0.0", "Members that all sets have"),
+        .about("set", "1.0.0", "Computes a set intersection"),
     read("sintercard", -3, sintercard)
         .flags("movablekeys")
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [LIMIT limit]")
-        .about("set", "7.0.0", "Number of members that all sets have"),
+        .about("set", "7.0.0", "Counts the members of a set intersection"),
     write("sinterstore", -3, sinterstore)
         .flags("denyoom")
         .keys(&[key(1, "RW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
-        .about("set", "1.0.0", "Stores the members that all sets have"),
+        .about("set", "1.0.0", "Stores a set intersection"),
     read("sunion", -2, sunion)
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
-        .about("set", "1.0.0", "Members that any set has"),
+        .about("set", "1.0.0", "Computes a set union"),
     write("sunionstore", -3, sunionstore)
         .flags("denyoom")
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
-        .about("set", "1.0.0", "Stores the members that any set has"),
+        .about("set", "1.0.0", "Stores a set union"),
     read("sdiff", -2, sdiff)
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
-        .about("set", "1.0.0", "Members that only the first set has"),
+        .about("set", "1.0.0", "Computes a set difference"),
     write("sdiffstore", -3, sdiffstore)
         .flags("denyoom")
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
-        .about("set", "1.0.0", "Stores the members that only the first set has"),
+        .about("set", "1.0.0", "Stores a set difference"),
     read("sscan", -3, sscan)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
         .work(Work::COUNT_OR_FEW)
         .usage("key cursor [MATCH pattern] [COUNT count]")
-        .about("set", "2.8.0", "Lists members step by step"),
+        .about("set", "2.8.0", "Scans a set with a cursor"),
 ];
 
 fn of_record(record: Option<Record<'_>>) -> Result<Option<Members<'_>>, Error> {

@@ -21,7 +21,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("watch", -2, Run::Read(w
     .flags("noscript loading stale fast allow_busy watches")
     .keys(&[super::keys(1, -1, 1, "RO")])
     .usage("key [key ...]")
-    .about("transactions", "2.2.0", "Lets the next EXEC fail if a key changes before it")];
+    .about("transactions", "2.2.0", "Aborts the next EXEC if a key changes")];
 
 /// The rows of a transaction: without writes, with writes, and with writes that may need more memory. The name in the log tells which.
 static ROWS: [(&[u8], Command); 3] = [

@@ -39,7 +39,7 @@ async fn a_secret_rotated_right_after_the_start_is_logged() -> Result<()> {
     cluster.freeze(1)?;
     succeed(cluster.kvorum(&["secret", "--rotate", "add"]).arg(cluster.tls_file("secret")))?;
     cluster.thaw(1)?;
-    let reloads = || cluster.log(1).matches("count for new connections").count();
+    let reloads = || cluster.log(1).matches("reloaded the TLS files").count();
     wait::until("the server logs the new secret", async || reloads() == 1).await
 }
 

@@ -14,7 +14,7 @@ use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::sync::Arc;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Container)
-    .about("server", "2.0.0", "Settings of the server")
+    .about("server", "2.0.0", "Reads and changes the configuration")
     .subcommands(&[
         serve("config|get", -3, &observing(get))
             .flags("admin noscript loading stale inspects")
@@ -29,7 +29,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Conta
         serve("config|resetstat", 2, &in_order(resetstat)).flags("admin noscript loading stale").about(
             "server",
             "2.0.0",
-            "Resets the statistics of INFO",
+            "Resets the INFO statistics",
         ),
         serve("config|rewrite", 2, &in_order(rewrite)).flags("admin noscript loading stale").about(
             "server",

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 const WRONG_PASSWORD: Error = Error::new("WRONGPASS invalid username-password pair or user is disabled.");
-const USERS_UNKNOWN: Error = Error::new("LOADING This server does not know the users of its cluster yet");
+const USERS_UNKNOWN: Error = Error::new("LOADING This server has not loaded the cluster's ACL users yet");
 const ANONYMOUS_ADMIN: Error =
     Error::new("NOPERM Administrative commands need a password until this server has joined a cluster");
 /// Redis treats monitors as a kind of replica.

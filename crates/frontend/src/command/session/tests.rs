@@ -653,9 +653,9 @@ fn slow_log_and_latency_monitor_without_anything_to_tell() {
     ]);
     client.expect("LATENCY LATEST\nLATENCY HISTORY command\nLATENCY RESET", "*0\r\n*0\r\n:0\r\n");
     client.expect("LATENCY HISTOGRAM\nLATENCY HISTOGRAM nosuch get", "*0\r\n*0\r\n");
-    assert!(client.say("LATENCY DOCTOR").contains("I'm sorry, Dave, I can't do that."));
+    assert!(client.say("LATENCY DOCTOR").contains("Latency monitoring is off."));
     client.expect("CONFIG SET latency-monitor-threshold 5", "+OK\r\n");
-    assert!(client.say("LATENCY DOCTOR").contains("Dave, no latency spike was observed"));
+    assert!(client.say("LATENCY DOCTOR").contains("No latency spikes have been recorded"));
     client.port.latency.observe("command", Duration::from_millis(7), Some(Duration::from_millis(5)));
     let latest = client.say("LATENCY LATEST");
     assert!(
@@ -667,7 +667,7 @@ fn slow_log_and_latency_monitor_without_anything_to_tell() {
     );
     let doctor = client.say("LATENCY DOCTOR");
     assert!(
-        doctor.contains("1. command: 1 latency spikes (average 7ms, mean deviation 0ms, period 1.00 sec)"),
+        doctor.contains("1. command: count 1, mean 7 ms, mean deviation 0 ms, mean interval 1.00 s"),
         "{doctor}"
     );
     assert!(doctor.contains("'CONFIG SET slowlog-log-slower-than 5000'"), "{doctor}");
@@ -824,8 +824,7 @@ fn a_reload_takes_nothing_back() {
     replica.run(&batch, &mut BatchOutcome::default());
     client.expect(
         "DEBUG RELOAD\nDEBUG RELOAD MERGE NOFLUSH\nDEBUG LOADAOF x\nDEBUG RELOAD NOSAVE",
-        "<save>\r\n<save>\r\n<save>\r\n-ERR DEBUG RELOAD NOSAVE is not supported after changes: what was acknowledged is not \
-         taken back\r\n",
+        "<save>\r\n<save>\r\n<save>\r\n-ERR DEBUG RELOAD NOSAVE is not supported after changes: it would discard acknowledged writes\r\n",
     );
     assert!(client.port.saves.begin());
     client.expect_errors(&[("DEBUG RELOAD", "ERR Background save already in progress")]);
@@ -842,7 +841,7 @@ fn memory_modules_and_other_small_things() {
     let mut client = Conversation::cluster();
     client.expect("MODULE LIST\nMEMORY PURGE", "*1\r\n*8\r\n$4\r\nname\r\n$10\r\ntimeseries\r\n$3\r\nver\r\n:81000\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n+OK\r\n");
     client.expect("LOLWUT VERSION 7", "$17\r\nRedis ver. 7.4.0\n\r\n");
-    assert!(client.say("MEMORY DOCTOR").contains("Hi Sam, this instance is empty"));
+    assert!(client.say("MEMORY DOCTOR").contains("Memory usage is too low"));
     assert!(client.say("MODULE LOAD x").starts_with("-ERR MODULE command not allowed."));
     let stats = client.say("HELLO 3\nMEMORY STATS");
     for field in ["peak.allocated", "keys.count", "dataset.bytes", "fragmentation"] {

@@ -489,8 +489,7 @@ async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     port.settings.accept_rate_per_address.set(1);
     drop(all);
     eventually("they are gone", || port.clients.len() < 10).await;
-    let rate =
-        "-ERR too many new connections of this address, try again in a second (accept-rate-per-address)\r\n";
+    let rate = "-ERR too many new connections from this address, try again in a second (accept-rate-per-address)\r\n";
     server.client_from(6).await.expect_silence().await;
     server.client_from(6).await.expect(rate).await;
     let refused: Vec<_> = port.limits.refused().map(|(refusal, count)| (refusal.word(), count)).collect();

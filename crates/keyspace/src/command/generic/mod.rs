@@ -23,86 +23,86 @@ pub(super) static COMMANDS: &[Command] =
             .keys(&[keys(1, -1, 1, "RM delete")])
             .tips("request_policy:multi_shard response_policy:agg_sum").work(Work::Constant)
             .usage("key [key ...]")
-            .about("generic", "1.0.0", "Removes keys"),
+            .about("generic", "1.0.0", "Deletes keys"),
         write("unlink", -2, unlink)
             .flags("fast")
             .keys(&[keys(1, -1, 1, "RM delete")])
             .tips("request_policy:multi_shard response_policy:agg_sum")
             .usage("key [key ...]")
-            .about("generic", "4.0.0", "Removes keys; their memory is freed later"),
+            .about("generic", "4.0.0", "Deletes keys and frees their memory later"),
         read("exists", -2, exists)
             .flags("fast")
             .keys(&[keys(1, -1, 1, "RO")])
             .tips("request_policy:multi_shard response_policy:agg_sum")
             .usage("key [key ...]")
-            .about("generic", "1.0.0", "Number of the given keys that exist"),
+            .about("generic", "1.0.0", "Counts the given keys that exist"),
         read("touch", -2, touch)
             .flags("fast")
             .keys(&[keys(1, -1, 1, "RO")])
             .tips("request_policy:multi_shard response_policy:agg_sum")
             .usage("key [key ...]")
-            .about("generic", "3.2.1", "Marks keys as used now"),
+            .about("generic", "3.2.1", "Updates the access time of keys"),
         write("expire", -3, expire)
             .flags("fast")
             .keys(&[key(1, "RW update")])
             .usage("key seconds [NX | XX | GT | LT]")
-            .about("generic", "1.0.0", "Sets the lifetime of a key in seconds"),
+            .about("generic", "1.0.0", "Sets a key's TTL in seconds"),
         write("pexpire", -3, pexpire)
             .flags("fast")
             .keys(&[key(1, "RW update")])
             .usage("key milliseconds [NX | XX | GT | LT]")
-            .about("generic", "2.6.0", "Sets the lifetime of a key in milliseconds"),
+            .about("generic", "2.6.0", "Sets a key's TTL in milliseconds"),
         write("expireat", -3, expireat)
             .flags("fast")
             .keys(&[key(1, "RW update")])
             .usage("key unix-time-seconds [NX | XX | GT | LT]")
-            .about("generic", "1.2.0", "Sets when a key expires, in seconds since 1970"),
+            .about("generic", "1.2.0", "Expires a key at a Unix time in seconds"),
         write("pexpireat", -3, pexpireat)
             .flags("fast")
             .keys(&[key(1, "RW update")])
             .usage("key unix-time-milliseconds [NX | XX | GT | LT]")
-            .about("generic", "2.6.0", "Sets when a key expires, in milliseconds since 1970"),
+            .about("generic", "2.6.0", "Expires a key at a Unix time in milliseconds"),
         read("ttl", 2, ttl)
             .flags("fast")
             .keys(&[key(1, "RO access")])
             .tips("nondeterministic_output")
             .usage("key")
-            .about("generic", "1.0.0", "Remaining lifetime of a key in seconds"),
+            .about("generic", "1.0.0", "Returns a key's TTL in seconds"),
         read("pttl", 2, pttl)
             .flags("fast")
             .keys(&[key(1, "RO access")])
             .tips("nondeterministic_output")
             .usage("key")
-            .about("generic", "2.6.0", "Remaining lifetime of a key in milliseconds"),
+            .about("generic", "2.6.0", "Returns a key's TTL in milliseconds"),
         read("expiretime", 2, expiretime).flags("fast").keys(&[key(1, "RO access")]).usage("key").about(
             "generic",
             "7.0.0",
-            "When a key expires, in seconds since 1970",
+            "Returns when a key expires, in Unix seconds",
         ),
         read("pexpiretime", 2, pexpiretime).flags("fast").keys(&[key(1, "RO access")]).usage("key").about(
             "generic",
             "7.0.0",
-            "When a key expires, in milliseconds since 1970",
+            "Returns when a key expires, in Unix milliseconds",
         ),
         write("persist", 2, persist).flags("fast").keys(&[key(1, "RW update")]).usage("key").about(
             "generic",
             "2.2.0",
-            "Makes a key live for ever",
+            "Removes a key's TTL",
         ),
         read("type", 2, type_of).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
             "generic",
             "1.0.0",
-            "Type of a key's value",
+            "Returns a key's data type",
         ),
         write("rename", 3, transfer::rename)
             .keys(&[key(1, "RW access delete"), key(2, "OW update")]).work(Work::Constant)
             .usage("key newkey")
-            .about("generic", "1.0.0", "Gives a key another name"),
+            .about("generic", "1.0.0", "Changes a key's name"),
         write("renamenx", 3, transfer::renamenx)
             .flags("fast")
             .keys(&[key(1, "RW access delete"), key(2, "OW insert")])
             .usage("key newkey")
-            .about("generic", "1.0.0", "Gives a key another name if that is free"),
+            .about("generic", "1.0.0", "Renames a key unless the new name exists"),
         write("copy", -3, transfer::copy)
             .flags("denyoom")
             .keys(&[key(1, "RO access"), key(2, "OW update")])
@@ -114,23 +114,23 @@ pub(super) static COMMANDS: &[Command] =
             .keys(&[key(1, "RW access update")])
             .refused_in_cluster(transfer::move_refused)
             .usage("key db")
-            .about("generic", "1.0.0", "Moves a key to another database"),
+            .about("generic", "1.0.0", "Transfers a key between databases"),
         read("dump", 2, dump::dump)
             .keys(&[key(1, "RO access")])
             .tips("nondeterministic_output")
             .usage("key")
-            .about("generic", "2.6.0", "Returns a value as bytes for RESTORE"),
+            .about("generic", "2.6.0", "Serializes a value for RESTORE"),
         write("restore", -4, dump::restore).flags("denyoom payload")
             .keys(&[key(1, "OW update")])
             .categories("dangerous keyspace").work(Work::Other(|_, args| args[3].len() / 4))
             .usage("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
-            .about("generic", "2.6.0", "Creates a key from the bytes of DUMP"),
+            .about("generic", "2.6.0", "Creates a key from a DUMP payload"),
         write("restore-asking", -4, dump::restore).flags("denyoom asking payload")
             .keys(&[key(1, "OW update")])
             .categories("dangerous keyspace")
             .internal().work(Work::Other(|_, args| args[3].len() / 4))
             .usage("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
-            .about("server", "3.0.0", "RESTORE on a server that does not own the slot yet"),
+            .about("server", "3.0.0", "Creates a key from a DUMP payload sent by MIGRATE"),
         read("keys", 2, scan::keys)
             .categories("dangerous keyspace")
             .tips("request_policy:all_shards nondeterministic_output_order")
@@ -139,14 +139,14 @@ pub(super) static COMMANDS: &[Command] =
             .about("generic", "1.0.0", "Lists the keys that match a pattern"),
         read("randomkey", 1, scan::randomkey)
             .tips("request_policy:all_shards nondeterministic_output")
-            .about("generic", "1.0.0", "Returns some key"),
+            .about("generic", "1.0.0", "Picks a random key"),
         read("scan", -2, scan::scan)
             .tips("nondeterministic_output request_policy:special").work(Work::Other(|reader, args| count_option(args).unwrap_or(0).min(reader.len())))
             .usage("cursor [MATCH pattern] [COUNT count] [TYPE type]")
-            .about("generic", "2.8.0", "Lists keys step by step"),
+            .about("generic", "2.8.0", "Scans the keys with a cursor"),
         object::OBJECT,
     write("sort", -2, sort::sort).flags("denyoom movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Sorts the elements of a list, set or sorted set"),
-    read("sort_ro", -2, sort::sort_ro).flags("movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]").about("generic", "7.0.0", "SORT without STORE"),
+    read("sort_ro", -2, sort::sort_ro).flags("movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]").about("generic", "7.0.0", "Sorts a list, set or sorted set, read-only"),
     ];
 
 fn del(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

@@ -5,34 +5,34 @@ use crate::command::help;
 use crate::{Args, Outcome, Reader, Record, Sink};
 
 pub(super) const OBJECT: Command = Command::new("object", -2, Run::Container)
-    .about("generic", "2.2.3", "Information about how a value is stored")
+    .about("generic", "2.2.3", "Inspects how a value is stored")
     .subcommands(&[
         read("object|encoding", 3, encoding)
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
             .work(Work::Constant)
             .usage("key")
-            .about("generic", "2.2.3", "Encoding of a value"),
+            .about("generic", "2.2.3", "Returns a value's encoding"),
         read("object|freq", 3, freq)
             .flags("per_replica")
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
             .work(Work::Constant)
             .usage("key")
-            .about("generic", "4.0.0", "How often a key is used"),
+            .about("generic", "4.0.0", "Returns a key's LFU counter"),
         read("object|idletime", 3, idletime)
             .flags("per_replica")
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
             .work(Work::Constant)
             .usage("key")
-            .about("generic", "2.2.3", "Seconds since a key was last used"),
+            .about("generic", "2.2.3", "Returns a key's idle time in seconds"),
         read("object|refcount", 3, refcount)
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
             .work(Work::Constant)
             .usage("key")
-            .about("generic", "2.2.3", "Number of references to a value"),
+            .about("generic", "2.2.3", "Returns a value's reference count"),
         Command::new("object|help", 2, Run::Read(help)).flags("loading stale").about(
             "generic",
             "6.2.0",

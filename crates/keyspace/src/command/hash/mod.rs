@@ -21,95 +21,95 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("denyoom fast")
         .keys(&[key(1, "RW update")])
         .usage("key field value [field value ...]")
-        .about("hash", "2.0.0", "Sets fields of a hash"),
+        .about("hash", "2.0.0", "Sets hash fields"),
     write("hmset", -4, hmset)
         .flags("denyoom fast")
         .keys(&[key(1, "RW update")])
         .deprecated("4.0.0", "HSET")
         .usage("key field value [field value ...]")
-        .about("hash", "2.0.0", "Sets fields of a hash"),
+        .about("hash", "2.0.0", "Sets hash fields"),
     write("hsetnx", 4, hsetnx)
         .flags("denyoom fast")
         .keys(&[key(1, "RW insert")])
         .usage("key field value")
-        .about("hash", "2.0.0", "Sets a field of a hash if it does not exist"),
+        .about("hash", "2.0.0", "Sets a hash field unless it exists"),
     read("hget", 3, hget).flags("fast").keys(&[key(1, "RO access")]).usage("key field").about(
         "hash",
         "2.0.0",
-        "Returns the value of a field",
+        "Returns a hash field's value",
     ),
     read("hmget", -3, hmget).flags("fast").keys(&[key(1, "RO access")]).usage("key field [field ...]").about(
         "hash",
         "2.0.0",
-        "Returns the values of several fields",
+        "Returns the values of several hash fields",
     ),
     read("hgetall", 2, hgetall)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key")
-        .about("hash", "2.0.0", "Returns all fields and values"),
+        .about("hash", "2.0.0", "Lists a hash's fields and values"),
     read("hkeys", 2, hkeys)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key")
-        .about("hash", "2.0.0", "Returns all fields"),
+        .about("hash", "2.0.0", "Lists a hash's field names"),
     read("hvals", 2, hvals)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key")
-        .about("hash", "2.0.0", "Returns all values"),
+        .about("hash", "2.0.0", "Lists a hash's values"),
     read("hlen", 2, hlen).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
         "hash",
         "2.0.0",
-        "Number of fields",
+        "Counts a hash's fields",
     ),
     read("hexists", 3, hexists).flags("fast").keys(&[key(1, "RO")]).usage("key field").about(
         "hash",
         "2.0.0",
-        "Whether a field exists",
+        "Checks whether a hash field exists",
     ),
     read("hstrlen", 3, hstrlen).flags("fast").keys(&[key(1, "RO")]).usage("key field").about(
         "hash",
         "3.2.0",
-        "Length of a value in bytes",
+        "Returns a hash value's length",
     ),
     write("hdel", -3, hdel).flags("fast").keys(&[key(1, "RW delete")]).usage("key field [field ...]").about(
         "hash",
         "2.0.0",
-        "Removes fields, and the key with the last one",
+        "Deletes hash fields",
     ),
     write("hincrby", 4, hincrby)
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update")])
         .usage("key field increment")
-        .about("hash", "2.0.0", "Adds an integer to the number in a field"),
+        .about("hash", "2.0.0", "Increments a hash field by an integer"),
     write("hincrbyfloat", 4, hincrbyfloat)
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update")])
         .usage("key field increment:double")
-        .about("hash", "2.6.0", "Adds a decimal fraction to the number in a field"),
+        .about("hash", "2.6.0", "Increments a hash field by a float"),
     read("hrandfield", -2, hrandfield)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output").work(Work::COUNT_BEHIND_KEY)
         .usage("key [count [WITHVALUES]]")
-        .about("hash", "6.2.0", "Returns some fields"),
+        .about("hash", "6.2.0", "Returns random hash fields"),
     read("hscan", -3, hscan)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output").work(Work::COUNT_OR_FEW)
         .usage("key cursor [MATCH pattern] [COUNT count] [NOVALUES]")
-        .about("hash", "2.8.0", "Lists fields and values step by step"),
-    write("hexpire", -6, deadlines::hexpire).flags("fast").keys(&[key(1, "RW update")]).usage("key seconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Sets the lifetime of fields in seconds"),
-    write("hpexpire", -6, deadlines::hpexpire).flags("fast").keys(&[key(1, "RW update")]).usage("key milliseconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Sets the lifetime of fields in milliseconds"),
-    write("hexpireat", -6, deadlines::hexpireat).flags("fast").keys(&[key(1, "RW update")]).usage("key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Sets when fields expire, in seconds since 1970"),
-    write("hpexpireat", -6, deadlines::hpexpireat).flags("fast").keys(&[key(1, "RW update")]).usage("key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Sets when fields expire, in milliseconds since 1970"),
-    read("httl", -5, deadlines::httl).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Remaining lifetimes of fields in seconds"),
-    read("hpttl", -5, deadlines::hpttl).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Remaining lifetimes of fields in milliseconds"),
-    read("hexpiretime", -5, deadlines::hexpiretime).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "When fields expire, in seconds since 1970"),
-    read("hpexpiretime", -5, deadlines::hpexpiretime).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "When fields expire, in milliseconds since 1970"),
-    write("hpersist", -5, deadlines::hpersist).flags("fast").keys(&[key(1, "RW update")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Lets fields live without a limit"),
-    write("hgetex", -5, deadlines::hgetex).flags("fast").keys(&[key(1, "RW access update")]).usage("key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Returns values of fields, and changes their lifetimes"),
-    write("hsetex", -6, deadlines::hsetex).flags("denyoom fast").keys(&[key(1, "RW insert")]).usage("key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields:integer field value [field value ...]").about("hash", "9.0.0", "Sets fields and their lifetimes"),
-    write("hgetdel", -5, deadlines::hgetdel).flags("fast").keys(&[key(1, "RW access delete")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.1.0", "Returns values of fields, and removes them"),
+        .about("hash", "2.8.0", "Scans a hash with a cursor"),
+    write("hexpire", -6, deadlines::hexpire).flags("fast").keys(&[key(1, "RW update")]).usage("key seconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Sets hash field TTLs in seconds"),
+    write("hpexpire", -6, deadlines::hpexpire).flags("fast").keys(&[key(1, "RW update")]).usage("key milliseconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Sets hash field TTLs in milliseconds"),
+    write("hexpireat", -6, deadlines::hexpireat).flags("fast").keys(&[key(1, "RW update")]).usage("key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Expires hash fields at a Unix time in seconds"),
+    write("hpexpireat", -6, deadlines::hpexpireat).flags("fast").keys(&[key(1, "RW update")]).usage("key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Expires hash fields at a Unix time in milliseconds"),
+    read("httl", -5, deadlines::httl).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Returns hash field TTLs in seconds"),
+    read("hpttl", -5, deadlines::hpttl).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Returns hash field TTLs in milliseconds"),
+    read("hexpiretime", -5, deadlines::hexpiretime).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Returns when hash fields expire, in Unix seconds"),
+    read("hpexpiretime", -5, deadlines::hpexpiretime).flags("fast").keys(&[key(1, "RO access")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Returns when hash fields expire, in Unix milliseconds"),
+    write("hpersist", -5, deadlines::hpersist).flags("fast").keys(&[key(1, "RW update")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Removes hash field TTLs"),
+    write("hgetex", -5, deadlines::hgetex).flags("fast").keys(&[key(1, "RW access update")]).usage("key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Returns hash fields and changes their TTLs"),
+    write("hsetex", -6, deadlines::hsetex).flags("denyoom fast").keys(&[key(1, "RW insert")]).usage("key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields:integer field value [field value ...]").about("hash", "9.0.0", "Sets hash fields and their TTLs"),
+    write("hgetdel", -5, deadlines::hgetdel).flags("fast").keys(&[key(1, "RW access delete")]).usage("key FIELDS numfields:integer field [field ...]").about("hash", "9.1.0", "Returns and deletes hash fields"),
 ];
 
 /// The hash under a key; an empty one when the key is absent.

@@ -26,14 +26,18 @@ pub(super) const FCALL_RO: Command =
         .flags(FLAGS)
         .keys(&[counted(2, "RO access")])
         .usage("function numkeys [key [key ...]] [arg [arg ...]]")
-        .about("scripting", "7.0.0", "Calls a function that only reads");
+        .about("scripting", "7.0.0", "Calls a read-only function");
 
 const ALL_SHARDS: &str = "request_policy:all_shards response_policy:all_succeeded";
 
 pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container)
-    .about("scripting", "7.0.0", "Commands about functions")
+    .about("scripting", "7.0.0", "Manages function libraries")
     .subcommands(&[
-        subcommand("function|dump", 2, Run::Read(dump)).about("scripting", "7.0.0", "All libraries as bytes"),
+        subcommand("function|dump", 2, Run::Read(dump)).about(
+            "scripting",
+            "7.0.0",
+            "Serializes all function libraries",
+        ),
         subcommand("function|flush", -2, Run::Write(flush))
             .flags("write audited")
             .tips(ALL_SHARDS)
@@ -57,20 +61,20 @@ pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container
         subcommand("function|kill", 2, Run::Read(kill))
             .flags("allow_busy kills_function audited")
             .tips("request_policy:all_shards response_policy:one_succeeded")
-            .about("scripting", "7.0.0", "Ends the functions that run"),
+            .about("scripting", "7.0.0", "Aborts running functions"),
         Command::new("function|help", 2, Run::Read(help)).flags("loading stale").about(
             "scripting",
             "7.0.0",
-            "The subcommands",
+            "Describes the subcommands",
         ),
         subcommand("function|list", -2, Run::Read(list))
             .tips("nondeterministic_output_order")
             .usage("[LIBRARYNAME library-name-pattern] [WITHCODE]")
-            .about("scripting", "7.0.0", "The libraries and their functions"),
+            .about("scripting", "7.0.0", "Lists libraries and their functions"),
         subcommand("function|stats", 2, Run::Read(stats))
             .flags("allow_busy")
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("scripting", "7.0.0", "Numbers of libraries and functions"),
+            .about("scripting", "7.0.0", "Counts libraries and functions"),
     ]);
 
 const NOT_FOUND: Error = Error::new("ERR Function not found");

@@ -39,50 +39,50 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags(FLAGS)
         .keys(&[counted(2, "RO access")])
         .usage("script numkeys [key [key ...]] [arg [arg ...]]")
-        .about("scripting", "7.0.0", "Runs a Lua script that only reads"),
+        .about("scripting", "7.0.0", "Runs a read-only Lua script"),
     Command::new("evalsha", -3, Run::Write(|writer, args, out| evalsha(Data::Writes(writer), args, out)))
         .attempt(|reader, args, out| evalsha(Data::Attempts(reader), args, out))
         .flags(FLAGS)
         .keys(&[counted(2, "RW access update")])
         .usage("sha1 numkeys [key [key ...]] [arg [arg ...]]")
-        .about("scripting", "2.6.0", "Runs a known Lua script by its SHA-1"),
+        .about("scripting", "2.6.0", "Runs a cached Lua script"),
     Command::new("evalsha_ro", -3, Run::Read(|reader, args, out| evalsha(Data::Reads(reader), args, out)))
         .flags("readonly")
         .flags(FLAGS)
         .keys(&[counted(2, "RO access")])
         .usage("sha1 numkeys [key [key ...]] [arg [arg ...]]")
-        .about("scripting", "7.0.0", "Runs a known Lua script that only reads by its SHA-1"),
+        .about("scripting", "7.0.0", "Runs a cached, read-only Lua script"),
     Command::new("script", -2, Run::Container)
-        .about("scripting", "2.6.0", "Commands about scripts")
+        .about("scripting", "2.6.0", "Manages the script cache")
         .subcommands(&[
             subcommand("script|flush", -2, Run::Write(flush))
                 .flags("audited")
                 .tips(ALL_NODES)
                 .usage("[ASYNC | SYNC]")
-                .about("scripting", "2.6.0", "Forgets all scripts"),
+                .about("scripting", "2.6.0", "Clears the script cache"),
             subcommand("script|exists", -3, Run::Read(exists))
                 .tips("request_policy:all_shards response_policy:agg_logical_and")
                 .usage("sha1 [sha1 ...]")
-                .about("scripting", "2.6.0", "Which scripts are known"),
+                .about("scripting", "2.6.0", "Checks which scripts are cached"),
             Command::new("script|help", 2, Run::Read(help)).flags("loading stale").about(
                 "scripting",
                 "5.0.0",
-                "The subcommands",
+                "Describes the subcommands",
             ),
             subcommand("script|load", 3, Run::Write(load))
                 .flags("stale compiles")
                 .tips(ALL_NODES)
                 .usage("script")
-                .about("scripting", "2.6.0", "Makes a script known"),
+                .about("scripting", "2.6.0", "Caches a script"),
             subcommand("script|debug", 3, Run::Read(debug)).usage("<YES | SYNC | NO>").about(
                 "scripting",
                 "3.2.0",
-                "There is no debugger: only NO is accepted",
+                "Accepts only NO: script debugging is unsupported",
             ),
             subcommand("script|kill", 2, Run::Read(kill))
                 .flags("allow_busy kills_script audited")
                 .tips("request_policy:all_shards response_policy:one_succeeded")
-                .about("scripting", "2.6.0", "Ends the scripts that run"),
+                .about("scripting", "2.6.0", "Aborts running scripts"),
         ]),
     function::FCALL,
     function::FCALL_RO,

@@ -47,13 +47,13 @@ const MRANGE: &str = with_range!(
 );
 
 pub(super) static COMMANDS: &[Command] = &[
-    writes("ts.create", -2, write::create, "Creates a series")
+    writes("ts.create", -2, write::create, "Creates an empty time series")
         .flags("denyoom fast")
         .usage(with_options!("key [ENCODING encoding]")),
     writes("ts.alter", -2, write::alter, "Changes the options or labels of a series")
         .flags("denyoom fast")
         .usage(with_options!("key")),
-    writes("ts.add", -4, write::add, "Adds a sample")
+    writes("ts.add", -4, write::add, "Adds a sample to a series")
         .flags("denyoom fast")
         .usage(with_options!("key timestamp value:double [ON_DUPLICATE policy] [ENCODING encoding]")),
     writes("ts.madd", -4, write::madd, "Adds samples to existing series")
@@ -61,51 +61,50 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(&[keys(1, -1, 3, "RW update")])
         .work(Work::Other(|_, args| 4 * args.len()))
         .usage("key timestamp value:double [key timestamp value:double ...]"),
-    writes("ts.incrby", -3, write::increment::<1>, "Adds to the newest value")
+    writes("ts.incrby", -3, write::increment::<1>, "Increments the newest value of a series")
         .flags("denyoom fast")
         .usage(INCREMENT),
-    writes("ts.decrby", -3, write::increment::<-1>, "Subtracts from the newest value")
+    writes("ts.decrby", -3, write::increment::<-1>, "Decrements the newest value of a series")
         .flags("denyoom fast")
         .usage(INCREMENT),
-    writes("ts.del", 4, write::delete, "Removes the samples of a range").usage("key from to"),
+    writes("ts.del", 4, write::delete, "Deletes samples in a time range").usage("key from to"),
     writes("ts.createrule", -6, rules::create, "Downsamples a series into another")
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update"), key(2, "RW update")])
         .usage("source destination AGGREGATION aggregator milliseconds [align:integer]"),
-    writes("ts.deleterule", 3, rules::delete, "Ends the downsampling")
+    writes("ts.deleterule", 3, rules::delete, "Deletes a downsampling rule")
         .flags("fast")
         .keys(&[key(1, "RW update"), key(2, "RW update")])
         .usage("source destination"),
-    reads("ts.get", -2, read::get, "Returns the newest sample")
+    reads("ts.get", -2, read::get, "Returns the newest sample of a series")
         .work(Work::Other(read::work_of_get))
         .usage("key [LATEST]"),
     reads("ts.info", -2, read::info, "Describes a series")
         .work(Work::Part(read::work_of_info))
         .usage("key [DEBUG]"),
-    reads("ts.range", -4, read::range::<false>, "Returns or aggregates a range")
+    reads("ts.range", -4, read::range::<false>, "Queries a series by time range")
         .work(Work::Other(read::work_of_range))
         .usage(RANGE),
-    reads("ts.revrange", -4, read::range::<true>, "Like TS.RANGE, the newest first")
+    reads("ts.revrange", -4, read::range::<true>, "Queries a series by time range, newest first")
         .work(Work::Other(read::work_of_range))
         .usage(RANGE),
-    joins("ts.nrange", read::join::<false>, "Returns a range of several series, by timestamp"),
-    joins("ts.nrevrange", read::join::<true>, "Like TS.NRANGE, the newest first"),
+    joins("ts.nrange", read::join::<false>, "Joins several series by timestamp"),
+    joins("ts.nrevrange", read::join::<true>, "Joins several series by timestamp, newest first"),
     Command { run: Run::Write(read::wait), ..READ }
         .flags("blocking timeout_option")
         .reads_as(|args| (!read::may_wait(args)).then_some(&READ_NOW)),
-    searches("ts.mget", -3, "Returns the newest sample of all series with some labels")
+    searches("ts.mget", -3, "Returns the newest sample of each matching series")
         .usage("[LATEST] [WITHLABELS] [SELECTED_LABELS label [label ...]] FILTER filter [filter ...]"),
-    searches("ts.mrange", -5, "Returns or aggregates a range of all series with some labels").usage(MRANGE),
-    searches("ts.mrevrange", -5, "Like TS.MRANGE, the newest first").usage(MRANGE),
-    searches("ts.queryindex", -2, "Lists the series with some labels").usage("filter [filter ...]"),
-    searches("ts.querylabels", -2, "Lists the names of labels, or the values of one")
+    searches("ts.mrange", -5, "Queries series by label and time range").usage(MRANGE),
+    searches("ts.mrevrange", -5, "Queries series by label and time range, newest first").usage(MRANGE),
+    searches("ts.queryindex", -2, "Finds series by label").usage("filter [filter ...]"),
+    searches("ts.querylabels", -2, "Lists label names or values")
         .usage("<LABELS | VALUES label> [FILTER filter [filter ...]]"),
 ];
 
-const READ: Command =
-    reads("ts.read", -3, read::read, "Returns the samples from a timestamp on, or waits for them")
-        .work(Work::Part(read::work_of_read))
-        .usage("key timestamp [BLOCK milliseconds count] [MAX_COUNT count]");
+const READ: Command = reads("ts.read", -3, read::read, "Returns the samples since a timestamp, or blocks")
+    .work(Work::Part(read::work_of_read))
+    .usage("key timestamp [BLOCK milliseconds count] [MAX_COUNT count]");
 static READ_NOW: Command = READ;
 
 /// The share of one shard in a search.

@@ -14,17 +14,17 @@ use sha1::{Digest, Sha1};
 pub const DIGEST: Command = subcommand("debug|digest", 2, Run::Read(digest)).about(
     "server",
     "1.0.0",
-    "A hash over all keys and values of the shard",
+    "Hashes all keys and values of the shard",
 );
 /// DEBUG DIGEST-VALUE: a hash for each of the given keys.
 pub const DIGEST_VALUE: Command = subcommand("debug|digest-value", -2, Run::Read(digest_value))
     .usage("key [key ...]")
-    .about("server", "1.0.0", "A hash of the value of each key");
+    .about("server", "1.0.0", "Hashes the value of each given key");
 /// DEBUG OBJECT: how a value is stored.
 pub const OBJECT: Command = subcommand("debug|object", 3, Run::Read(object)).usage("key").about(
     "server",
     "1.0.0",
-    "How a value is stored",
+    "Describes how a value is stored",
 );
 /// DEBUG POPULATE: creates many keys. The prefix stands for the keys.
 pub const POPULATE: Command = subcommand("debug|populate", -3, Run::Write(populate))

@@ -8,7 +8,7 @@ pub const USAGE: Command = read("memory|usage", -3, usage)
     .keys(&[key(2, "RO")])
     .work(Work::Constant)
     .usage("key [SAMPLES count]")
-    .about("server", "4.0.0", "Bytes that a key takes");
+    .about("server", "4.0.0", "Returns a key's size in bytes");
 
 /// The bytes that the key adds to the accounted memory, the same on every replica.
 fn usage(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

@@ -11,19 +11,19 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("fast")
         .categories("keyspace")
         .tips("request_policy:all_shards response_policy:agg_sum")
-        .about("server", "1.0.0", "Number of keys in the database"),
+        .about("server", "1.0.0", "Counts the database's keys"),
     write("flushall", -1, flushall)
         .flags("audited")
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")
-        .about("server", "1.0.0", "Removes all keys of all databases"),
+        .about("server", "1.0.0", "Empties all databases"),
     write("flushdb", -1, flushdb)
         .flags("audited")
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")
-        .about("server", "1.0.0", "Removes all keys of the database"),
+        .about("server", "1.0.0", "Empties the selected database"),
     write("swapdb", 3, swapdb)
         .flags("fast audited")
         .categories("dangerous keyspace")

@@ -25,7 +25,7 @@ const GEORADIUS_RO: Command = read("georadius_ro", -6, |reader, args, out| {
     "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
             [ASC | DESC]",
 )
-.about("geo", "3.2.10", "Finds members near a place");
+.about("geo", "3.2.10", "Finds locations near a point");
 
 const GEORADIUSBYMEMBER_RO: Command =
     read("georadiusbymember_ro", -5, |reader, args, out| show(reader, args, Form::RadiusByMember, out))
@@ -35,7 +35,7 @@ const GEORADIUSBYMEMBER_RO: Command =
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
                 [ASC | DESC]",
         )
-        .about("geo", "3.2.10", "Finds members near another member");
+        .about("geo", "3.2.10", "Finds locations near a member");
 
 pub(in crate::command) static COMMANDS: &[Command] = &[
     write("geoadd", -5, geoadd)
@@ -43,22 +43,22 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .keys(&[key(1, "RW update")])
         .work(Work::Constant)
         .usage("key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]")
-        .about("geo", "3.2.0", "Adds members with their places, or moves them"),
+        .about("geo", "3.2.0", "Adds or updates locations"),
     read("geodist", -4, geodist)
         .keys(&[key(1, "RO access")])
         .work(Work::Constant)
         .usage("key member1 member2 [M | KM | FT | MI]")
-        .about("geo", "3.2.0", "Distance between two members"),
+        .about("geo", "3.2.0", "Measures the distance between two locations"),
     read("geohash", -2, geohash)
         .keys(&[key(1, "RO access")])
         .work(Work::Constant)
         .usage("key member [member ...]")
-        .about("geo", "3.2.0", "Places of members as geohashes"),
+        .about("geo", "3.2.0", "Returns the geohashes of locations"),
     read("geopos", -2, geopos)
         .keys(&[key(1, "RO access")])
         .work(Work::Constant)
         .usage("key member [member ...]")
-        .about("geo", "3.2.0", "Longitude and latitude of members"),
+        .about("geo", "3.2.0", "Returns the coordinates of locations"),
     read("geosearch", -7, |reader, args, out| show(reader, args, Form::Search, out))
         .keys(&[key(1, "RO access")])
         .usage(
@@ -66,7 +66,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
                 <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> \
                 [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         )
-        .about("geo", "6.2.0", "Finds members in a circle or a box"),
+        .about("geo", "6.2.0", "Finds locations in a circle or box"),
     write("geosearchstore", -8, |writer, args, out| store(writer, args, Form::SearchStore, out))
         .flags("denyoom")
         .keys(&[key(1, "OW update"), key(2, "RO access")])
@@ -75,7 +75,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
                 <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> \
                 [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         )
-        .about("geo", "6.2.0", "Stores the members in a circle or a box"),
+        .about("geo", "6.2.0", "Stores the locations in a circle or box"),
     write("georadius", -6, |writer, args, out| store(writer, args, Form::RadiusStore, out))
         .flags("denyoom movablekeys")
         .keys(&[key(1, "RO access"), after("STORE", 6), after("STOREDIST", 6)])
@@ -86,7 +86,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                 [COUNT count [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]",
         )
-        .about("geo", "3.2.0", "Finds or stores members near a place"),
+        .about("geo", "3.2.0", "Finds or stores locations near a point"),
     write("georadiusbymember", -5, |writer, args, out| store(writer, args, Form::RadiusByMemberStore, out))
         .flags("denyoom movablekeys")
         .keys(&[key(1, "RO access"), after("STORE", 5), after("STOREDIST", 5)])
@@ -97,7 +97,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                 [COUNT count [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]",
         )
-        .about("geo", "3.2.0", "Finds or stores members near another member"),
+        .about("geo", "3.2.0", "Finds or stores locations near a member"),
     GEORADIUS_RO,
     GEORADIUSBYMEMBER_RO,
 ];

@@ -23,209 +23,197 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("denyoom fast")
         .keys(&[key(1, "RW update")])
         .usage("key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]")
-        .about("sorted-set", "1.2.0", "Adds members, or gives them other scores"),
+        .about("sorted-set", "1.2.0", "Adds or updates sorted set members"),
     write("zincrby", 4, zincrby)
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update")])
         .usage("key increment member")
-        .about("sorted-set", "1.2.0", "Adds a number to a score"),
+        .about("sorted-set", "1.2.0", "Increments a sorted set member's score"),
     write("zrem", -3, zrem)
         .flags("fast")
         .keys(&[key(1, "RW delete")])
         .usage("key member [member ...]")
-        .about("sorted-set", "1.2.0", "Removes members"),
+        .about("sorted-set", "1.2.0", "Removes sorted set members"),
     read("zcard", 2, zcard).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
         "sorted-set",
         "1.2.0",
-        "Number of members",
+        "Counts a sorted set's members",
     ),
     read("zscore", 3, zscore).flags("fast").keys(&[key(1, "RO access")]).usage("key member").about(
         "sorted-set",
         "1.2.0",
-        "Score of a member",
+        "Returns a sorted set member's score",
     ),
     read("zmscore", -3, zmscore)
         .flags("fast")
         .keys(&[key(1, "RO access")])
         .usage("key member [member ...]")
-        .about("sorted-set", "6.2.0", "Scores of several members"),
+        .about("sorted-set", "6.2.0", "Returns several sorted set members' scores"),
     read("zrank", -3, zrank)
         .flags("fast")
         .keys(&[key(1, "RO access")])
         .usage("key member [WITHSCORE]")
-        .about("sorted-set", "2.0.0", "Position of a member, by ascending score"),
+        .about("sorted-set", "2.0.0", "Returns a sorted set member's ascending rank"),
     read("zrevrank", -3, zrevrank)
         .flags("fast")
         .keys(&[key(1, "RO access")])
         .usage("key member [WITHSCORE]")
-        .about("sorted-set", "2.0.0", "Position of a member, by descending score"),
+        .about("sorted-set", "2.0.0", "Returns a sorted set member's descending rank"),
     read("zrange", -4, range::zrange)
         .keys(&[key(1, "RO access")])
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (None, None))))
         .usage("key start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]")
-        .about("sorted-set", "1.2.0", "Returns a range of members"),
+        .about("sorted-set", "1.2.0", "Returns a range of a sorted set"),
     write("zrangestore", -5, range::zrangestore)
         .flags("denyoom")
         .keys(&[key(1, "OW update"), key(2, "RO access")])
         .work(Work::Part(|value, args| range::selected(value, &args[3..], (None, None))))
         .usage("dst src min:string max:string [BYSCORE | BYLEX] [REV] [LIMIT offset count]")
-        .about("sorted-set", "6.2.0", "Stores a range of members"),
+        .about("sorted-set", "6.2.0", "Stores a range of a sorted set"),
     read("zrevrange", -4, range::zrevrange)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the REV argument")
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Rank), Some(true)))))
         .usage("key start stop [WITHSCORES]")
-        .about("sorted-set", "1.2.0", "Returns a range of members, by descending score"),
+        .about("sorted-set", "1.2.0", "Lists sorted set members by rank range, descending"),
     read("zrangebyscore", -4, range::zrangebyscore)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the BYSCORE argument")
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Score), Some(false)))))
         .usage("key min max [WITHSCORES] [LIMIT offset count]")
-        .about("sorted-set", "1.0.5", "Returns members with scores in a range"),
+        .about("sorted-set", "1.0.5", "Lists sorted set members by score range"),
     read("zrevrangebyscore", -4, range::zrevrangebyscore)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the REV and BYSCORE arguments")
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Score), Some(true)))))
         .usage("key max min [WITHSCORES] [LIMIT offset count]")
-        .about("sorted-set", "2.2.0", "The same by descending score"),
+        .about("sorted-set", "2.2.0", "Lists sorted set members by score range, descending"),
     read("zrangebylex", -4, range::zrangebylex)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the BYLEX argument")
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Name), Some(false)))))
         .usage("key min:string max:string [LIMIT offset count]")
-        .about("sorted-set", "2.8.9", "Returns members of equal score in a range of names"),
+        .about("sorted-set", "2.8.9", "Lists sorted set members by lexicographic range"),
     read("zrevrangebylex", -4, range::zrevrangebylex)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the REV and BYLEX arguments")
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Name), Some(true)))))
         .usage("key max:string min:string [LIMIT offset count]")
-        .about("sorted-set", "2.8.9", "The same in descending order"),
+        .about("sorted-set", "2.8.9", "Lists sorted set members by lexicographic range, descending"),
     read("zcount", 4, range::zcount).flags("fast").keys(&[key(1, "RO access")]).usage("key min max").about(
         "sorted-set",
         "2.0.0",
-        "Number of members with scores in a range",
+        "Counts sorted set members by score range",
     ),
     read("zlexcount", 4, range::zlexcount)
         .flags("fast")
         .keys(&[key(1, "RO access")])
         .usage("key min:string max:string")
-        .about("sorted-set", "2.8.9", "Number of members of equal score in a range of names"),
+        .about("sorted-set", "2.8.9", "Counts sorted set members by lexicographic range"),
     write("zremrangebyrank", 4, range::zremrangebyrank)
         .keys(&[key(1, "RW delete")])
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Rank), Some(false)))))
         .usage("key start stop")
-        .about("sorted-set", "2.0.0", "Removes members at a range of positions"),
+        .about("sorted-set", "2.0.0", "Removes sorted set members by rank range"),
     write("zremrangebyscore", 4, range::zremrangebyscore)
         .keys(&[key(1, "RW delete")])
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Score), Some(false)))))
         .usage("key min max")
-        .about("sorted-set", "1.2.0", "Removes members with scores in a range"),
+        .about("sorted-set", "1.2.0", "Removes sorted set members by score range"),
     write("zremrangebylex", 4, range::zremrangebylex)
         .keys(&[key(1, "RW delete")])
         .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Name), Some(false)))))
         .usage("key min:string max:string")
-        .about("sorted-set", "2.8.9", "Removes members of equal score in a range of names"),
+        .about("sorted-set", "2.8.9", "Removes sorted set members by lexicographic range"),
     write("zpopmin", -2, zpopmin)
         .flags("fast")
         .keys(&[key(1, "RW access delete")])
         .work(Work::POPPED)
         .usage("key [count]")
-        .about("sorted-set", "5.0.0", "Removes and returns the members with the lowest scores"),
+        .about("sorted-set", "5.0.0", "Pops a sorted set's lowest-scoring members"),
     write("zpopmax", -2, zpopmax)
         .flags("fast")
         .keys(&[key(1, "RW access delete")])
         .work(Work::POPPED)
         .usage("key [count]")
-        .about("sorted-set", "5.0.0", "Removes and returns the members with the highest scores"),
+        .about("sorted-set", "5.0.0", "Pops a sorted set's highest-scoring members"),
     write("zmpop", -4, zmpop)
         .flags("movablekeys")
         .keys(&[counted(1, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("numkeys key [key ...] <MIN | MAX> [COUNT count]")
-        .about("sorted-set", "7.0.0", "Removes and returns members of the first sorted set that has any"),
+        .about("sorted-set", "7.0.0", "Pops from the first non-empty sorted set"),
     write("bzpopmin", -3, bzpopmin)
         .flags("noscript blocking fast")
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .usage("key [key ...] timeout:double")
-        .about(
-            "sorted-set",
-            "5.0.0",
-            "Removes and returns the member with the lowest score, or waits for one",
-        ),
+        .about("sorted-set", "5.0.0", "Pops a sorted set's lowest-scoring member, or blocks"),
     write("bzpopmax", -3, bzpopmax)
         .flags("noscript blocking fast")
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .usage("key [key ...] timeout:double")
-        .about(
-            "sorted-set",
-            "5.0.0",
-            "Removes and returns the member with the highest score, or waits for one",
-        ),
+        .about("sorted-set", "5.0.0", "Pops a sorted set's highest-scoring member, or blocks"),
     write("bzmpop", -5, bzmpop)
         .flags("blocking movablekeys timeout_first")
         .keys(&[counted(2, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <MIN | MAX> [COUNT count]")
-        .about(
-            "sorted-set",
-            "7.0.0",
-            "Removes and returns members of the first sorted set that has any, or waits",
-        ),
+        .about("sorted-set", "7.0.0", "Pops from the first non-empty sorted set, or blocks"),
     read("zrandmember", -2, zrandmember)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
         .work(Work::COUNT_BEHIND_KEY)
         .usage("key [count [WITHSCORES]]")
-        .about("sorted-set", "6.2.0", "Returns random members"),
+        .about("sorted-set", "6.2.0", "Returns random sorted set members"),
     read("zunion", -3, combine::zunion)
         .flags("movablekeys")
         .keys(&[counted(1, "RO access")])
         .usage(
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
         )
-        .about("sorted-set", "6.2.0", "Members that any set has, with combined scores"),
+        .about("sorted-set", "6.2.0", "Computes a sorted set union"),
     write("zunionstore", -4, combine::zunionstore)
         .flags("denyoom movablekeys")
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
         )
-        .about("sorted-set", "2.0.0", "Stores the members that any set has, with combined scores"),
+        .about("sorted-set", "2.0.0", "Stores a sorted set union"),
     read("zinter", -3, combine::zinter)
         .flags("movablekeys")
         .keys(&[counted(1, "RO access")])
         .usage(
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
         )
-        .about("sorted-set", "6.2.0", "Members that all sets have, with combined scores"),
+        .about("sorted-set", "6.2.0", "Computes a sorted set intersection"),
     write("zinterstore", -4, combine::zinterstore)
         .flags("denyoom movablekeys")
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
         )
-        .about("sorted-set", "2.0.0", "Stores the members that all sets have, with combined scores"),
+        .about("sorted-set", "2.0.0", "Stores a sorted set intersection"),
     read("zintercard", -3, combine::zintercard)
         .flags("movablekeys")
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [LIMIT limit]")
-        .about("sorted-set", "7.0.0", "Number of members that all sets have"),
+        .about("sorted-set", "7.0.0", "Counts the members of a sorted set intersection"),
     read("zdiff", -3, combine::zdiff)
         .flags("movablekeys")
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [WITHSCORES]")
-        .about("sorted-set", "6.2.0", "Members that only the first set has"),
+        .about("sorted-set", "6.2.0", "Computes a sorted set difference"),
     write("zdiffstore", -4, combine::zdiffstore)
         .flags("denyoom movablekeys")
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage("destination numkeys key [key ...]")
-        .about("sorted-set", "6.2.0", "Stores the members that only the first set has"),
+        .about("sorted-set", "6.2.0", "Stores a sorted set difference"),
     read("zscan", -3, zscan)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
         .work(Work::COUNT_OR_FEW)
         .usage("key cursor [MATCH pattern] [COUNT count]")
-        .about("sorted-set", "2.8.0", "Lists members and scores step by step"),
+        .about("sorted-set", "2.8.0", "Scans a sorted set with a cursor"),
 ];
 
 fn of_record(record: Option<Record<'_>>) -> Result<Option<Scored<'_>>, Error> {

@@ -17,21 +17,21 @@ pub(super) const XGROUP: Command = Command::new("xgroup", -2, Run::Container)
             .flags("denyoom")
             .keys(&[key(2, "RW insert")])
             .usage("key groupname <id | $> [MKSTREAM] [ENTRIESREAD entries_read]")
-            .about("stream", "5.0.0", "Creates a group"),
+            .about("stream", "5.0.0", "Adds a consumer group to a stream"),
         write("xgroup|setid", -5, setid)
             .keys(&[key(2, "RW update")])
             .usage("key groupname <id | $> [ENTRIESREAD entries_read]")
-            .about("stream", "5.0.0", "Sets the last entry that a group has read"),
+            .about("stream", "5.0.0", "Sets a consumer group's read position"),
         write("xgroup|destroy", 4, destroy).keys(&[key(2, "RW delete")]).usage("key groupname").about(
             "stream",
             "5.0.0",
-            "Removes a group",
+            "Deletes a consumer group",
         ),
         write("xgroup|createconsumer", 5, createconsumer)
             .flags("denyoom")
             .keys(&[key(2, "RW insert")])
             .usage("key groupname consumername")
-            .about("stream", "6.2.0", "Creates a consumer"),
+            .about("stream", "6.2.0", "Adds a consumer to a group"),
         write("xgroup|delconsumer", 5, delconsumer)
             .keys(&[key(2, "RW delete")])
             .usage("key groupname consumername")

@@ -11,7 +11,7 @@ use crate::{
 };
 
 pub(super) const XINFO: Command = Command::new("xinfo", -2, Run::Container)
-    .about("stream", "5.0.0", "Information about streams")
+    .about("stream", "5.0.0", "Inspects streams and consumer groups")
     .subcommands(&[
         reading("xinfo|stream", -3, stream)
             .keys(&[key(2, "RO access")])

@@ -33,54 +33,54 @@ pub(super) static COMMANDS: &[Command] = &[
             "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value \
                 [field value ...]",
         )
-        .about("stream", "5.0.0", "Adds an entry"),
+        .about("stream", "5.0.0", "Appends a stream entry"),
     write("xtrim", -4, xtrim)
         .keys(&[key(1, "RW delete")])
         .tips("nondeterministic_output")
         .usage("key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]")
-        .about("stream", "5.0.0", "Removes the oldest entries"),
+        .about("stream", "5.0.0", "Deletes a stream's oldest entries"),
     write("xdel", -3, xdel).flags("fast").keys(&[key(1, "RW delete")]).usage("key id [id ...]").about(
         "stream",
         "5.0.0",
-        "Removes entries",
+        "Deletes stream entries",
     ),
     write("xdelex", -5, delete::xdelex)
         .flags("fast")
         .keys(&[key(1, "RW delete")])
         .usage("key [KEEPREF | DELREF | ACKED] IDS numids:integer id [id ...]")
-        .about("stream", "8.2.0", "Removes entries that groups may still need, or leaves those"),
+        .about("stream", "8.2.0", "Deletes stream entries, with a policy for group references"),
     write("xackdel", -6, delete::xackdel)
         .flags("fast")
         .keys(&[key(1, "RW delete")])
         .usage("key group [KEEPREF | DELREF | ACKED] IDS numids:integer id [id ...]")
-        .about("stream", "8.2.0", "Acknowledges entries and removes them"),
+        .about("stream", "8.2.0", "Acknowledges and deletes stream entries"),
     reading("xlen", 2, xlen).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
         "stream",
         "5.0.0",
-        "Number of entries",
+        "Counts a stream's entries",
     ),
     reading("xrange", -4, xrange)
         .keys(&[key(1, "RO access")])
         .work(Work::COUNT_OR_ALL)
         .usage("key start:string end:string [COUNT count]")
-        .about("stream", "5.0.0", "Returns entries in a range of ids"),
+        .about("stream", "5.0.0", "Lists stream entries by ID range"),
     reading("xrevrange", -4, xrevrange)
         .keys(&[key(1, "RO access")])
         .work(Work::COUNT_OR_ALL)
         .usage("key end:string start:string [COUNT count]")
-        .about("stream", "5.0.0", "The same from the last entry to the first"),
+        .about("stream", "5.0.0", "Lists stream entries by ID range, newest first"),
     XREAD.flags("blocking").reads_as(|args| (!read::may_wait(args)).then_some(&XREAD_NOW)),
     XREADGROUP.flags("blocking").reads_as(|args| (!read::may_wait(args)).then_some(&XREADGROUP_NOW)),
     write("xsetid", -3, xsetid)
         .flags("denyoom fast")
         .keys(&[key(1, "RW update")])
         .usage("key last-id [ENTRIESADDED entries_added] [MAXDELETEDID max_deleted_entry_id]")
-        .about("stream", "5.0.0", "Sets the last id, for copies of streams"),
+        .about("stream", "5.0.0", "Sets a stream's last ID"),
     write("xack", -4, consume::xack)
         .flags("fast")
         .keys(&[key(1, "RW update")])
         .usage("key group id [id ...]")
-        .about("stream", "5.0.0", "Acknowledges entries that a group has processed"),
+        .about("stream", "5.0.0", "Acknowledges pending stream entries"),
     write("xclaim", -6, consume::xclaim)
         .flags("fast")
         .keys(&[key(1, "RW update")])
@@ -89,19 +89,19 @@ pub(super) static COMMANDS: &[Command] = &[
             "key group consumer min-idle-time:string id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
                 [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
         )
-        .about("stream", "5.0.0", "Gives pending entries to another consumer"),
+        .about("stream", "5.0.0", "Claims pending stream entries by ID"),
     write("xautoclaim", -6, consume::xautoclaim)
         .flags("fast")
         .keys(&[key(1, "RW delete")])
         .tips("nondeterministic_output")
         .usage("key group consumer min-idle-time:string start:string [COUNT count] [JUSTID]")
-        .about("stream", "6.2.0", "Gives pending entries that are old enough to another consumer"),
+        .about("stream", "6.2.0", "Claims idle stream entries for a consumer"),
     reading("xpending", -3, consume::xpending)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
         .work(Work::Constant)
         .usage("key group [[IDLE min-idle-time] start:string end:string count [consumer]]")
-        .about("stream", "5.0.0", "Lists pending entries"),
+        .about("stream", "5.0.0", "Lists unacknowledged stream entries"),
     group::XGROUP,
     info::XINFO,
 ];
@@ -115,7 +115,7 @@ const XREAD_NOW: Command = reading("xread", -4, read::xread)
     .keys(&[streams(1)])
     .work(Work::COUNT_OR_ALL)
     .usage("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]")
-    .about("stream", "5.0.0", "Returns the entries after an id, from several streams");
+    .about("stream", "5.0.0", "Reads stream entries after given IDs, or blocks");
 const XREADGROUP: Command = XREADGROUP_NOW;
 const XREADGROUP_NOW: Command = write("xreadgroup", -7, read::xreadgroup)
     .flags("movablekeys reads_group timeout_option")
@@ -124,7 +124,7 @@ const XREADGROUP_NOW: Command = write("xreadgroup", -7, read::xreadgroup)
     .usage(
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
     )
-    .about("stream", "5.0.0", "Delivers entries to a consumer of a group");
+    .about("stream", "5.0.0", "Reads stream entries for a consumer group");
 
 const fn streams(from: i8) -> KeySpec {
     KeySpec {

@@ -20,7 +20,7 @@ pub(super) static COMMANDS: &[Command] = &[
     read("get", 2, get).flags("fast").keys(&[key(1, "RO access")]).usage("key").about(
         "string",
         "1.0.0",
-        "Returns a string",
+        "Returns a key's string value",
     ),
     write("set", -3, set)
         .flags("denyoom")
@@ -31,7 +31,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | \
                 KEEPTTL]",
         )
-        .about("string", "1.0.0", "Stores a string, with conditions and a lifetime if wanted"),
+        .about("string", "1.0.0", "Stores a string, with an optional condition and TTL"),
     write("setnx", 3, setnx).flags("denyoom fast").keys(&[key(1, "OW insert")]).usage("key value").about(
         "string",
         "1.0.0",
@@ -40,13 +40,13 @@ pub(super) static COMMANDS: &[Command] = &[
     write("setex", 4, setex).flags("denyoom").keys(&[key(1, "OW update")]).work(Work::Constant).usage("key seconds value").about(
         "string",
         "2.0.0",
-        "Stores a string with a lifetime in seconds",
+        "Stores a string with a TTL in seconds",
     ),
     write("psetex", 4, psetex)
         .flags("denyoom")
         .keys(&[key(1, "OW update")]).work(Work::Constant)
         .usage("key milliseconds value")
-        .about("string", "2.6.0", "Stores a string with a lifetime in milliseconds"),
+        .about("string", "2.6.0", "Stores a string with a TTL in milliseconds"),
     write("getset", 3, getset)
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update")])
@@ -56,7 +56,7 @@ pub(super) static COMMANDS: &[Command] = &[
     write("getdel", 2, getdel).flags("fast").keys(&[key(1, "RW access delete")]).usage("key").about(
         "string",
         "6.2.0",
-        "Returns a string and removes it",
+        "Returns a string and deletes its key",
     ),
     write("getex", -2, getex)
         .flags("fast")
@@ -65,33 +65,33 @@ pub(super) static COMMANDS: &[Command] = &[
             "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | \
                 PERSIST]",
         )
-        .about("string", "6.2.0", "Returns a string and changes its lifetime"),
+        .about("string", "6.2.0", "Returns a string and changes its TTL"),
     write("append", 3, append).flags("denyoom fast").keys(&[key(1, "RW insert")]).usage("key value").about(
         "string",
         "2.0.0",
-        "Adds bytes to the end of a string",
+        "Appends bytes to a string",
     ),
     read("strlen", 2, strlen).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
         "string",
         "2.2.0",
-        "Length of a string in bytes",
+        "Returns a string's length",
     ),
     write("setrange", 4, substring::setrange)
         .flags("denyoom byte_offset")
         .keys(&[key(1, "RW update")])
         .work(Work::Other(|reader, args| super::work::of_extension(reader, args[1], super::work::magnitude(args[2]))))
         .usage("key offset value")
-        .about("string", "2.2.0", "Overwrites a string from an offset on"),
+        .about("string", "2.2.0", "Overwrites a string at an offset"),
     read("getrange", 4, substring::getrange).keys(&[key(1, "RO access")]).work(Work::Constant).usage("key start end").about(
         "string",
         "2.4.0",
-        "Returns a part of a string",
+        "Returns a byte range of a string",
     ),
     read("substr", 4, substring::getrange)
         .keys(&[key(1, "RO access")])
         .deprecated("2.0.0", "GETRANGE").work(Work::Constant)
         .usage("key start end")
-        .about("string", "1.0.0", "Returns a part of a string"),
+        .about("string", "1.0.0", "Returns a byte range of a string"),
     read("lcs", -3, substring::lcs)
         .keys(&[keys(1, 1, 1, "RO access")]).work(Work::Other(substring::lcs_work))
         .usage("key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]")
@@ -99,34 +99,34 @@ pub(super) static COMMANDS: &[Command] = &[
     write("incr", 2, incr).flags("denyoom fast").keys(&[key(1, "RW access update")]).usage("key").about(
         "string",
         "1.0.0",
-        "Adds one to a number",
+        "Increments an integer by one",
     ),
     write("incrby", 3, incrby)
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update")])
         .usage("key increment")
-        .about("string", "1.0.0", "Adds an integer to a number"),
+        .about("string", "1.0.0", "Increments an integer by an amount"),
     write("decr", 2, decr).flags("denyoom fast").keys(&[key(1, "RW access update")]).usage("key").about(
         "string",
         "1.0.0",
-        "Subtracts one from a number",
+        "Decrements an integer by one",
     ),
     write("decrby", 3, decrby)
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update")])
         .usage("key decrement")
-        .about("string", "1.0.0", "Subtracts an integer from a number"),
+        .about("string", "1.0.0", "Decrements an integer by an amount"),
     write("incrbyfloat", 3, incrbyfloat)
         .flags("denyoom fast")
         .keys(&[key(1, "RW access update")])
         .usage("key increment:double")
-        .about("string", "2.6.0", "Adds a decimal fraction to a number"),
+        .about("string", "2.6.0", "Increments a number by a float"),
     read("mget", -2, mget)
         .flags("fast")
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("request_policy:multi_shard")
         .usage("key [key ...]")
-        .about("string", "1.0.0", "Returns the strings of several keys"),
+        .about("string", "1.0.0", "Returns the values of several keys"),
     write("mset", -3, mset)
         .flags("denyoom")
         .keys(&[keys(1, -1, 2, "OW update")])
@@ -142,19 +142,19 @@ pub(super) static COMMANDS: &[Command] = &[
     read("digest", 2, compare::digest).flags("fast").keys(&[key(1, "RO access")]).usage("key").about(
         "string",
         "8.4.0",
-        "Hash of a string, as 16 hexadecimal digits",
+        "Returns a string's 64-bit hash",
     ),
     write("delex", -2, compare::delex)
         .flags("fast")
         .keys(&[key(1, "RW delete variable_flags")])
         .access_with(compare::delex_access)
         .usage("key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]")
-        .about("string", "8.4.0", "Removes a key if its string meets a condition"),
+        .about("string", "8.4.0", "Deletes a key if its value meets a condition"),
     write("delifeq", 3, compare::delifeq)
         .flags("fast")
         .keys(&[key(1, "RW access delete")])
         .usage("key value")
-        .about("string", "9.0.0", "Removes a key if its string has this value"),
+        .about("string", "9.0.0", "Deletes a key if it has the given value"),
     write("msetex", -4, msetex)
         .flags("denyoom movablekeys")
         .keys(&[KeySpec {
@@ -164,7 +164,7 @@ pub(super) static COMMANDS: &[Command] = &[
         }])
         .tips("request_policy:multi_shard response_policy:all_succeeded").work(Work::Constant)
         .usage("numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]")
-        .about("string", "9.1.0", "Sets several keys and their lifetimes, or none"),
+        .about("string", "9.1.0", "Stores several strings with one TTL"),
 ];
 
 fn get(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
