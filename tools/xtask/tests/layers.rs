@@ -64,7 +64,8 @@ fn crate_dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates").join(name)
 }
 
-/// The dependencies of a crate, including those of the product crates among them, which are named by directory.
+/// The dependencies of a crate, including those of the product crates among them, which are named by
+/// directory.
 fn dependencies(name: &str) -> BTreeSet<String> {
     let manifest = fs::read_to_string(crate_dir(name).join("Cargo.toml")).expect("a crate has a manifest");
     let section = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);

@@ -1,7 +1,8 @@
-//! The settings of Redis that are not Kvorum's own. Each of them follows from the cluster, or is stored without an effect.
+//! Redis settings that Kvorum does not have. Each is either derived from the cluster, or stored without
+//! effect.
 //!
-//! A setting that follows from the cluster shows a true value, and can only be set to that value. All those on which durability, consistency or
-//! access depend are of this kind, so that no program believes that it has changed one of them.
+//! A derived setting shows the true value and accepts no other. Every setting that concerns durability,
+//! consistency or access is derived, so that no application believes it has changed one.
 
 use super::{SettingChange, Settings};
 use crate::units::parse_bytes;

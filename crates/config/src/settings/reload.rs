@@ -1,7 +1,7 @@
-//! Gives a running server a configuration that was read again.
+//! Applies a reloaded configuration to the settings of a running server.
 //!
-//! Contract: only a value that differs from the last configuration counts, so a value from CONFIG SET stays until the file changes that setting.
-//! A configuration that cannot be used changes nothing.
+//! Contract: only values that differ from the previous configuration take effect, so a value from CONFIG SET
+//! stays until the file changes that setting.
 
 use super::name::Setting;
 use super::{Config, ROWS, ServerSetting, Settings, cluster};
@@ -15,7 +15,8 @@ pub struct Reloaded {
     pub changed: Vec<String>,
     /// Settings whose new value counts at the next start.
     pub need_restart: Vec<String>,
-    /// Settings of the whole cluster that the configuration no longer has. They keep their value until CONFIG SET changes it.
+    /// Settings of the whole cluster that the configuration no longer has. They keep their value until CONFIG
+    /// SET changes it.
     pub kept: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! CONFIG REWRITE: writes the current settings to the server's configuration file. Its comments and other settings stay.
+//! CONFIG REWRITE: writes the current settings to the server's configuration file. Its comments and other
+//! settings stay.
 
 use super::files::Format;
 use crate::settings::cluster::show_cluster_value;
@@ -53,7 +54,8 @@ impl Settings {
             lines.push(Line { name: row.name(), value, is_default });
         }
         for &(setting, value) in cluster_values {
-            // The cluster stores its own settings. Only this one is added, because it is per server at level 1.
+            // The cluster stores its own settings. Only this one is added, because it is per server at level
+            // 1.
             let is_added = setting.name == NOTIFY_EVENTS
                 && (scope == RewriteScope::Everything || value != setting.default);
             let text = show_cluster_value(setting, value);

@@ -1,7 +1,7 @@
 //! Keeps log filters working that name the modules of released versions, such as `kvorum::connection=debug`.
 //!
-//! A log target is a module path, and these modules were all in the crate `kvorum`. Filters match by prefix, so
-//! a plain `kvorum=debug` covers every crate and needs no translation.
+//! A log target is a module path, and these modules were all in the crate `kvorum`. Filters match by prefix,
+//! so a plain `kvorum=debug` covers every crate and needs no translation.
 
 /// Module paths below `kvorum::` in released versions, each with a target that now logs their lines.
 const MOVED: &[(&str, &str)] = &[

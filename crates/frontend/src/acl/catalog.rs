@@ -1,6 +1,7 @@
 //! The commands that rules can name: those of the data ports and of the Sentinel port.
 //!
-//! It follows from the command tables, so a new command has its categories and its keys here without further work.
+//! It follows from the command tables, so a new command has its categories and its keys here without further
+//! work.
 
 use kvorum_keyspace::command::{ACL_CATEGORIES, Table};
 use kvorum_keyspace::{Args, Command, Run};
@@ -72,7 +73,8 @@ impl fmt::Debug for Catalog {
     }
 }
 
-/// The command of Redis 7.0 that does not exist here. Rules that were written for Redis name it, without effect.
+/// The command of Redis 7.0 that does not exist here. Rules that were written for Redis name it, without
+/// effect.
 static PSYNC: Command = Command::new("psync", -1, Run::Server(&()));
 
 fn address(command: &Command) -> usize {
@@ -84,7 +86,8 @@ pub(super) fn category(name: &[u8]) -> Option<u32> {
     ACL_CATEGORIES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name)).map(|bit| 1 << bit)
 }
 
-/// The row that a request names. Rights belong to it, also when the request runs as another command, such as SORT as SORT_RO.
+/// The row that a request names. Rights belong to it, also when the request runs as another command, such as
+/// SORT as SORT_RO.
 #[inline]
 pub(crate) fn named(top: &'static Command, args: Args<'_>) -> &'static Command {
     args.get(1)

@@ -1,7 +1,9 @@
-//! The user of a connection: logging in, the pause after wrong passwords, and the effect of changed users on open connections.
+//! The user of a connection: logging in, the pause after wrong passwords, and the effect of changed users on
+//! open connections.
 //!
-//! Contract: as in Redis, a client stays logged in when its password is changed. That holds only for a login from before the change. A server
-//! that learns of a change late disconnects the clients that it has admitted since then by the old password.
+//! Contract: as in Redis, a client stays logged in when its password is changed. That holds only for a login
+//! from before the change. A server that learns of a change late disconnects the clients that it has admitted
+//! since then by the old password.
 
 use super::Users;
 use crate::acl::{Context, DEFAULT, Denied, Hash, Login, Reason, User};
@@ -17,7 +19,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// Failed logins of an address that cost no time. Each further one takes [`PAUSE_STEP`] longer, up to [`LONGEST_PAUSE`].
+/// Failed logins of an address that cost no time. Each further one takes [`PAUSE_STEP`] longer, up to
+/// [`LONGEST_PAUSE`].
 const FREE_FAILURES: u32 = 5;
 const PAUSE_STEP: Duration = Duration::from_millis(50);
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -57,7 +60,8 @@ impl Failures {
     }
 }
 
-/// Records a failed login in ACL LOG and in the server's log. `client` describes the connection. Returns how long its answer has to wait.
+/// Records a failed login in ACL LOG and in the server's log. `client` describes the connection. Returns how
+/// long its answer has to wait.
 pub(crate) fn fail(
     users: &Users,
     (name, command): (&[u8], &[u8]),
@@ -113,7 +117,8 @@ pub(crate) fn is_anonymous_admin(users: &Users, client: &Client, top: &Command, 
     !is_discovery && users.get(client.login().name()).is_none_or(|user| user.takes_any_password())
 }
 
-/// Gives a client the current rights of its user. Disconnects it when the user is gone, or may not have its subscriptions.
+/// Gives a client the current rights of its user. Disconnects it when the user is gone, or may not have its
+/// subscriptions.
 pub(crate) fn review(users: &Users, client: &Client) {
     client.change_login(|login| {
         let known = users.state.read_recursive().current().get(login.name()).cloned();

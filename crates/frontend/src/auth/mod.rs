@@ -70,7 +70,8 @@ impl Users {
         self.are_unknown.store(true, Ordering::Release);
     }
 
-    /// Sets whether clients without a password are denied administrative commands, whatever their user may do.
+    /// Sets whether clients without a password are denied administrative commands, whatever their user may
+    /// do.
     pub(crate) fn set_admin_needs_password(&self, is_needed: bool) {
         self.admin_needs_password.store(is_needed, Ordering::Release);
     }
@@ -79,7 +80,8 @@ impl Users {
         self.are_unknown.load(Ordering::Acquire)
     }
 
-    /// Takes over the users of a topology. Returns whether they have changed, so that the caller has to [review](login::review) all clients.
+    /// Takes over the users of a topology. Returns whether they have changed, so that the caller has to
+    /// [review](login::review) all clients.
     pub(crate) fn follow(&self, stored: &StoredUsers) -> bool {
         let changed = {
             let State { stored: old, of_cluster, .. } = &*self.state.read();
@@ -127,7 +129,8 @@ impl Users {
         Arc::new(User::default_with(self.catalog, self.settings.requirepass.get().reveal()))
     }
 
-    /// `requirepass` for CONFIG GET and REWRITE. The cluster has only hashes, so a password that another server has set is not known here.
+    /// `requirepass` for CONFIG GET and REWRITE. The cluster has only hashes, so a password that another
+    /// server has set is not known here.
     pub(crate) fn shown_password(&self) -> Password {
         let own = self.settings.requirepass.get();
         if self.get(DEFAULT).is_some_and(|user| user.has_password(own.reveal())) {
@@ -137,7 +140,8 @@ impl Users {
         }
     }
 
-    /// A sentence if clients on other machines get in without a password. None does while the cluster's users are unknown.
+    /// A sentence if clients on other machines get in without a password. None does while the cluster's users
+    /// are unknown.
     pub(super) fn client_exposure(&self) -> Option<String> {
         let bind = self.settings.start.bind;
         let is_open = !self.needs_login()

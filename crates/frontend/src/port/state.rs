@@ -47,8 +47,9 @@ impl<R> PortState<R> {
         self.replica.read().clone()
     }
 
-    /// Notes whether the replica leads according to a view of a standalone cluster, and returns it. When the replica is
-    /// no longer the leader, this wakes all connections, so that those without requests notice it, too.
+    /// Notes whether the replica leads according to a view of a standalone cluster, and returns it. When the
+    /// replica is no longer the leader, this wakes all connections, so that those without requests notice it,
+    /// too.
     pub(crate) fn record_leader(&self, view: &View, replica: ReplicaId) -> bool {
         let noted = self.last_led.note(view, replica);
         if noted == Noted::Deposed {
@@ -91,6 +92,6 @@ pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<PortBacke
 pub(crate) struct Handed {
     pub(crate) stream: Parked,
     pub(crate) addresses: ClientAddresses,
-    /// Whether the stream comes from a server, which waits for [`RELAY_TAKEN`].
+    /// Whether the stream comes from a server, which waits for [`RELAY_TAKEN`](kvorum_node::RELAY_TAKEN).
     pub(crate) is_relayed: bool,
 }

@@ -1,8 +1,8 @@
 //! The data ports: one listener for each shard that has a replica here.
 //!
-//! While the server belongs to no cluster, its base port listens, too. It answers like an empty node of a Redis
-//! Cluster, so that `redis-cli` can connect. If no replica has the base port, it passes clients on to the first shard's leader,
-//! because seed lists and load balancers name it.
+//! While the server belongs to no cluster, its base port listens, too. It answers like an empty node of a
+//! Redis Cluster, so that `redis-cli` can connect. If no replica has the base port, it passes clients on to
+//! the first shard's leader, because seed lists and load balancers name it.
 //!
 //! In cluster mode, a port whose replica is gone redirects clients until another replica needs it.
 
@@ -130,7 +130,8 @@ impl DataPorts {
         }
     }
 
-    /// Opens a port for each new replica, retires the ports of replicas that have left, and keeps the base port open.
+    /// Opens a port for each new replica, retires the ports of replicas that have left, and keeps the base
+    /// port open.
     async fn follow(&mut self) -> Result<(), ServeError> {
         let shards = self.node.shards().borrow().clone();
         let (server, view) = (self.node.server(), self.node.view());
@@ -311,7 +312,8 @@ impl DataPorts {
         Ok(())
     }
 
-    /// Measures the memory, shrinks tracking tables and disconnects clients that exceed it, and turns on huge pages when the data are large.
+    /// Measures the memory, shrinks tracking tables and disconnects clients that exceed it, and turns on huge
+    /// pages when the data are large.
     fn look_at_memory(&self, monitor: &mut MemoryMonitor) {
         let limit = self
             .node

@@ -60,8 +60,8 @@ pub enum ServeError {
     },
 }
 
-/// The client ports of a server. Call [`open`](Self::open), [`run`](Self::run) and [`close`](Self::close), in this
-/// order.
+/// The client ports of a server. Call [`open`](Self::open), [`run`](Self::run) and [`close`](Self::close), in
+/// this order.
 pub struct Frontend {
     node: Node,
     server: Arc<ServerContext>,
@@ -149,8 +149,8 @@ impl Frontend {
         Ok(())
     }
 
-    /// Keeps a data port open for each replica of the node, until `shutdown` resolves. Signals `listening` once
-    /// the first ports are open.
+    /// Keeps a data port open for each replica of the node, until `shutdown` resolves. Signals `listening`
+    /// once the first ports are open.
     ///
     /// # Errors
     /// When a port cannot be opened.

@@ -1,7 +1,8 @@
 //! Passes the settings of the whole cluster that stand in a server's own sources on to the cluster.
 //!
-//! Contract: such a value counts when the cluster is created, and when a server starts or reloads with another value than before. Otherwise
-//! CONFIG SET wins. A value is recorded in the data directory only when the cluster has it, so that an interrupted change is repeated.
+//! Contract: such a value counts when the cluster is created, and when a server starts or reloads with
+//! another value than before. Otherwise CONFIG SET wins. A value is recorded in the data directory only when
+//! the cluster has it, so that an interrupted change is repeated.
 
 use kvorum_cluster::{ClusterSetting, Topology};
 use kvorum_config::{ClusterValues, replace_file};
@@ -36,7 +37,8 @@ enum Arrival {
     Joined,
 }
 
-/// Runs until the cluster has all values that count. `is_new` says that the server belonged to no cluster at its start.
+/// Runs until the cluster has all values that count. `is_new` says that the server belonged to no cluster at
+/// its start.
 pub(crate) async fn offer(node: Node, values: ClusterValues, is_new: bool) {
     let own = values.by_name().clone();
     let path = node.config().dir.join(RECORD);
@@ -73,7 +75,8 @@ pub(crate) async fn offer(node: Node, values: ClusterValues, is_new: bool) {
     }
 }
 
-/// The changes that the cluster should get now, and the record after them. A setting of a level that is not active yet waits.
+/// The changes that the cluster should get now, and the record after them. A setting of a level that is not
+/// active yet waits.
 fn plan(own: &Values, last: &Values, arrival: Arrival, topology: &Topology) -> (Values, Values) {
     let (mut changes, mut record) = (Values::new(), Values::new());
     for (name, value) in own {

@@ -1,6 +1,7 @@
 //! What monitoring sees of the frontend: snapshots of its statistics, and its TLS and authentication.
 //!
-//! Contract: a snapshot copies counters that commands maintain anyway. Nothing here changes a port or a client.
+//! Contract: a snapshot copies counters that commands maintain anyway. Nothing here changes a port or a
+//! client.
 
 pub(crate) mod port;
 
@@ -46,8 +47,8 @@ pub struct ServerSnapshot {
     pub backup_failure: Option<String>,
     /// The values that this server's configuration gives to cluster-wide settings.
     pub cluster_values: BTreeMap<String, i64>,
-    /// A prefix of the hash of the configured password, or empty. It distinguishes most passwords, but is too short
-    /// to confirm a guess.
+    /// A prefix of the hash of the configured password, or empty. It distinguishes most passwords, but is too
+    /// short to confirm a guess.
     pub password_mark: String,
 }
 
@@ -103,8 +104,8 @@ impl ServerStatus {
         ports.values().map(|state| PortStatus::of_data_port(state)).chain(self.sentinel_port()).collect()
     }
 
-    /// Applies the `tls` setting to an accepted connection. Returns `None` if it is refused or closed. A client
-    /// that lacks required TLS receives `refusal`.
+    /// Applies the `tls` setting to an accepted connection. Returns `None` if it is refused or closed. A
+    /// client that lacks required TLS receives `refusal`.
     pub fn negotiate_tls(&self, tcp: TcpStream, refusal: &'static [u8]) -> BoxFuture<'_, Option<Stream>> {
         Box::pin(negotiate(tcp, &self.server.tls, refusal))
     }

@@ -49,7 +49,8 @@ struct ConsoleRequest {
     notes_after: u64,
     /// It has started lately, and lacks its own samples from before this time; 0 when it lacks none.
     lost_before_ms: u64,
-    /// It wants slow commands, clients and keys instead. This needs no password, because on the same port all data can be read.
+    /// It wants slow commands, clients and keys instead. This needs no password, because on the same port all
+    /// data can be read.
     details: bool,
     /// The name of the span whose slow commands it wants; without one, those in SLOWLOG.
     span: String,
@@ -76,7 +77,8 @@ impl Console {
         if let Some(asked) = asked.filter(|asked| asked.elapsed() < fresh) {
             return asked;
         }
-        // A server that does not answer takes time. This may not delay the next question, which tells that the server is down.
+        // A server that does not answer takes time. This may not delay the next question, which tells that
+        // the server is down.
         let began = Instant::now();
         let me = self.me();
         let servers = self.other_servers();
@@ -135,7 +137,8 @@ impl Console {
             .collect()
     }
 
-    /// The answer of `/console/details`, as JSON: slow commands, clients and keys of all servers. Only for those who know the password.
+    /// The answer of `/console/details`, as JSON: slow commands, clients and keys of all servers. Only for
+    /// those who know the password.
     pub(crate) async fn details(&self, span: Option<Span>) -> String {
         let name = span.map_or("", Span::name).to_owned();
         let request =
@@ -151,7 +154,8 @@ impl Console {
         serde_json::to_string(&details).expect("numbers and texts have a JSON form")
     }
 
-    /// Tells the other servers that this one stops, so that they know the reason when it is gone. Writes the journal.
+    /// Tells the other servers that this one stops, so that they know the reason when it is gone. Writes the
+    /// journal.
     pub async fn stop(self: &Arc<Console>) {
         let me = self.me();
         if me == 0 {

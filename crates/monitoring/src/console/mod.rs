@@ -1,11 +1,12 @@
 //! The web console: a page on the HTTP port of every server, and the JSON behind it.
 //!
 //! Any server answers for the whole cluster. Each one samples itself ([`sampling`]) and describes itself in a
-//! [`report`]. Servers [`exchange`] reports, samples and journal notes every ten seconds, so that the data of a
-//! failed server survives on the others. While a page is open they do so at most once a second, and all pages
-//! share the cached result ([`page`]).
+//! [`report`]. Servers [`exchange`] reports, samples and journal notes every ten seconds, so that the data of
+//! a failed server survives on the others. While a page is open they do so at most once a second, and all
+//! pages share the cached result ([`page`]).
 //!
-//! Contract: client names and keys appear only in the details, which require the password. Values never appear.
+//! Contract: client names and keys appear only in the details, which require the password. Values never
+//! appear.
 
 mod exchange;
 mod page;
@@ -57,7 +58,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Console {
-    /// The console of a node whose ports are these. It answers other servers from now on.
+    /// Creates the console of a node, which answers requests from other servers from now on.
     pub fn new(node: &Node, status: ServerStatus) -> Arc<Console> {
         let settings = status.settings();
         let announced = Some(settings.start.http_announce_port).filter(|port| *port > 0);

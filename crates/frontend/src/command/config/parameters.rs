@@ -1,7 +1,7 @@
 //! CONFIG GET, CONFIG SET and CONFIG REWRITE.
 //!
-//! Names, units and error texts are Redis's where Redis has the setting. All ports of a server share its settings, because they share a configuration
-//! file.
+//! Names, units and error texts are Redis's where Redis has the setting. All ports of a server share its
+//! settings, because they share a configuration file.
 
 use crate::command::integer;
 use crate::port::PortContext;
@@ -161,8 +161,8 @@ fn properties(context: PortContext<'_>) -> PortProperties<'_> {
     }
 }
 
-/// CONFIG GET: names and values of the settings that match one of the patterns. A setting that was named without
-/// wildcards is shown as the client wrote it.
+/// CONFIG GET: names and values of the settings that match one of the patterns. A setting that was named
+/// without wildcards is shown as the client wrote it.
 pub(crate) fn get(context: PortContext<'_>, patterns: &[&[u8]], shows_secrets: bool, out: &mut dyn Sink) {
     let mut shown: Vec<(Vec<u8>, Parameter)> = Vec::new();
     let mut seen = BTreeSet::new();
@@ -193,7 +193,8 @@ pub(crate) fn get(context: PortContext<'_>, patterns: &[&[u8]], shows_secrets: b
     }
 }
 
-/// CONFIG SET: changes all of the settings or none. Returns those of the whole cluster, which the caller has to change.
+/// CONFIG SET: changes all of the settings or none. Returns those of the whole cluster, which the caller has
+/// to change.
 pub(crate) fn set(context: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChanges, Error> {
     if !pairs.len().is_multiple_of(2) {
         return Err(Error::SYNTAX);
@@ -241,7 +242,8 @@ pub(crate) fn set(context: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterCh
     Ok(of_cluster)
 }
 
-/// CONFIG REWRITE: writes the settings that CONFIG SET can change to the configuration file, under the same names.
+/// CONFIG REWRITE: writes the settings that CONFIG SET can change to the configuration file, under the same
+/// names.
 pub(crate) fn rewrite(context: PortContext<'_>, scope: RewriteScope) -> Outcome {
     let settings = &context.port.settings;
     let Some(path) = &settings.file else {
@@ -260,7 +262,8 @@ pub(crate) fn rewrite(context: PortContext<'_>, scope: RewriteScope) -> Outcome 
     })
 }
 
-/// The error of CONFIG SET. As in Redis, it names the setting as the client wrote it, except when the value is not valid.
+/// The error of CONFIG SET. As in Redis, it names the setting as the client wrote it, except when the value
+/// is not valid.
 fn refuse<T>(name: &[u8], why: &str) -> Result<T, Error> {
     Err(Error::quoting("ERR CONFIG SET failed (possibly related to argument '", name, &format!("') - {why}")))
 }

@@ -29,11 +29,13 @@ pub(crate) trait ReplicaAdmin: Sync {
     /// Whether expired keys are removed even if no command touches them.
     fn set_active_expire(&self, on: bool);
 
-    /// Waits until this many followers have applied everything that is committed, or until the time-out. Returns how many have it.
+    /// Waits until this many followers have applied everything that is committed, or until the time-out.
+    /// Returns how many have it.
     fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize>;
 
-    /// Waits until everything applied here is on the disks of this many followers and, if `local`, on this server's
-    /// disk, or until the time-out. Returns whether it is on this server's disk, and on how many followers' disks.
+    /// Waits until everything applied here is on the disks of this many followers and, if `local`, on this
+    /// server's disk, or until the time-out. Returns whether it is on this server's disk, and on how many
+    /// followers' disks.
     fn wait_on_disk(
         &self,
         local: bool,
@@ -57,7 +59,8 @@ pub(crate) trait ReplicaAdmin: Sync {
     fn user_store(&self) -> UserStore;
 }
 
-/// Writes a snapshot of everything applied here. Returns the number of changes to the data that it has at least.
+/// Writes a snapshot of everything applied here. Returns the number of changes to the data that it has at
+/// least.
 pub(crate) type Saver = Box<dyn Fn() -> BoxFuture<'static, Result<u64, String>> + Send>;
 
 /// The state of a replica in Raft.

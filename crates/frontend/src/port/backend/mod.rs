@@ -1,7 +1,7 @@
 //! The replica behind a port, as connections use it.
 //!
-//! It is a trait with two implementations: the node's replica, and a scripted one with which tests of connections cause
-//! failures and delays.
+//! [`Backend`] is the data path, and [`ReplicaAdmin`] has the administrative operations. Both are traits so
+//! that connection tests can script failures and delays.
 
 pub(crate) mod admin;
 mod node;
@@ -32,7 +32,8 @@ pub(crate) enum Failure {
 
 /// The data path of the replica behind a port. The methods without a future answer quickly.
 ///
-/// Commands of the server get it as `dyn Backend`. Only connections run batches, so those methods need no `dyn`.
+/// Commands of the server get it as `dyn Backend`. Only connections run batches, so those methods need no
+/// `dyn`.
 pub(crate) trait Backend: Send + Sync + 'static {
     /// This server's view of the cluster.
     fn view(&self) -> Arc<View>;
@@ -52,7 +53,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
     where
         Self: Sized;
 
-    /// Runs reads on a follower's state; all of them had arrived at `arrived`. On an error, `out` is unchanged.
+    /// Runs reads on a follower's state; all of them had arrived at `arrived`. On an error, `out` is
+    /// unchanged.
     fn read_on_follower(
         &self,
         batch: &Batch,
@@ -62,7 +64,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
     where
         Self: Sized;
 
-    /// Submits a batch to the log. The first poll of the future decides its place among the batches of this connection.
+    /// Submits a batch to the log. The first poll of the future decides its place among the batches of this
+    /// connection.
     fn submit(
         &self,
         batch: Batch,
@@ -80,13 +83,15 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Whether commands that may grow the data are refused now because of `maxmemory`.
     fn is_full(&self) -> bool;
 
-    /// The error for a client, if another's script has kept the shard's writes waiting for at least this long.
+    /// The error for a client, if another's script has kept the shard's writes waiting for at least this
+    /// long.
     fn busy(&self, client: u64, threshold: Duration) -> Option<&'static str>;
 
     /// Number of commands that waited for a key and were served here so far.
     fn served_waiters(&self) -> u64;
 
-    /// Ends the wait of a command for a key. Returns whether it was still waiting, and now certainly gets nothing.
+    /// Ends the wait of a command for a key. Returns whether it was still waiting, and now certainly gets
+    /// nothing.
     fn stop_waiting(&self, waiter: u64) -> BoxFuture<'static, bool>;
 
     /// Has the leader run a batch for one database. Only for a replica that does not lead.
