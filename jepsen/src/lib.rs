@@ -39,7 +39,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// The fault.
     pub fault: &'static str,
-    /// The promise that must hold during the fault, in the words of `docs/consistency.md`.
+    /// The promise that must hold during the fault; see `docs/consistency.md`.
     pub promise: &'static str,
     /// The tools that the machine must have.
     pub needs: &'static [Need],

@@ -1,4 +1,4 @@
-//! The promises that the scenarios test, in the words of `docs/consistency.md`.
+//! The promises that the scenarios test; see `docs/consistency.md`.
 
 /// About writes.
 pub(crate) const WRITES: &str =
