@@ -34,7 +34,7 @@ async fn names(page: &mut Page, text: &str) -> Result<String> {
 }
 
 async fn is_well(page: &mut Page) -> Result<()> {
-    let banner = names(page, "All is well").await?;
+    let banner = names(page, "Healthy").await?;
     ensure!(banner.contains("✓ Kvorum"), "{banner}");
     Ok(())
 }

@@ -71,7 +71,7 @@ function showHealth() {
   document.title = `${SIGNS[level]} ${problems[0]?.title ?? "Kvorum"}`
   $("health").className = "is-" + level
   const well = () => h("div", null,
-    h("h2", null, sign("well"), "All is well", since(well_since_ms)),
+    h("h2", null, sign("well"), "Healthy", since(well_since_ms)),
     h("p", null, `${servers.length} ${servers.length === 1 ? "server is" : "servers are"} up. Every shard has a leader and all its replicas (${shards.length} ${shards.length === 1 ? "shard" : "shards"}).`))
   show("health", problems.map(problem => h("div", null,
     h("h2", null, sign(problem.level), problem.title, since(problem.since_ms)),
