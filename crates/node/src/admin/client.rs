@@ -422,9 +422,16 @@ pub enum AdminError {
         reason: String,
     },
     /// The server rejected the request, which had no effect.
-
     #[error("server {addr}: {reason}")]
     Rejected {
+        /// The server's peer address.
+        addr: String,
+        /// The server's reason.
+        reason: String,
+    },
+    /// The server did not finish an upgrade, because the data would exceed a memory limit.
+    #[error("server {addr}: {reason}")]
+    OverLimit {
         /// The server's peer address.
         addr: String,
         /// The server's reason.
@@ -446,6 +453,9 @@ impl AdminError {
         let reason = error.to_string();
         match error {
             ControlError::Indefinite(_) => AdminError::Indefinite { addr, reason },
+            ControlError::Rejected(crate::Rejection::RemoteOverLimit(_)) => {
+                AdminError::OverLimit { addr, reason }
+            }
             error if error.is_transient() => AdminError::Interrupted { addr, reason },
             _ => AdminError::Rejected { addr, reason },
         }
@@ -460,6 +470,7 @@ impl From<AdminError> for ControlError {
             AdminError::Unreachable { .. } => ControlError::NotSent(error.to_string()),
             AdminError::Interrupted { .. } => Unavailable::Remote(error.to_string()).into(),
             AdminError::Rejected { .. } => Rejection::Remote(error.to_string()).into(),
+            AdminError::OverLimit { .. } => Rejection::RemoteOverLimit(error.to_string()).into(),
             AdminError::Indefinite { .. } => Indefinite::Remote(error.to_string()).into(),
         }
     }

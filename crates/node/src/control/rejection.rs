@@ -129,6 +129,9 @@ pub enum Rejection {
     /// The message of another server.
     #[error("{0}")]
     Remote(String),
+    /// The message of another server's [`Rejection::OverLimit`].
+    #[error("{0}")]
+    RemoteOverLimit(String),
 }
 
 impl Rejection {

@@ -28,12 +28,14 @@ const FROZEN: [ControlError; 8] = [
 const CLASS_KEY: &str = "kvorum-error";
 const UNAVAILABLE: &str = "unavailable";
 const REJECTED: &str = "rejected";
+const OVER_LIMIT: &str = "over-limit";
 const INDEFINITE: &str = "indefinite";
 
 impl From<ControlError> for Status {
     fn from(error: ControlError) -> Status {
         let class = match &error {
             ControlError::Indefinite(_) => INDEFINITE,
+            ControlError::Rejected(Rejection::OverLimit(_) | Rejection::RemoteOverLimit(_)) => OVER_LIMIT,
             error if error.is_transient() => UNAVAILABLE,
             _ => REJECTED,
         };
@@ -75,6 +77,7 @@ fn decode(class: Option<&str>, message: String) -> ControlError {
     }
     match class {
         Some(REJECTED) => Rejection::Remote(message).into(),
+        Some(OVER_LIMIT) => Rejection::RemoteOverLimit(message).into(),
         Some(UNAVAILABLE) => Unavailable::Remote(message).into(),
         None if message.starts_with(NO_LEADER) => Unavailable::Remote(message).into(),
         // A released server reports a rejection and a lost proposal in the same way.
@@ -133,6 +136,8 @@ mod tests {
 
     #[test]
     fn the_class_survives_forwarding() {
+        let over_limit = Rejection::RemoteOverLimit("shard 0 would evict keys".to_owned());
+        assert_eq!(received(over_limit.clone()), over_limit.into());
         assert!(matches!(received(received(Rejection::LastReplica)), ControlError::Rejected(_)));
         assert!(matches!(received(received(ProposeError::Lost)), ControlError::Indefinite(_)));
         assert!(received(received(Unavailable::NoShardSize(ShardId(1)))).is_transient());

@@ -84,7 +84,7 @@ pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) 
 
 /// Whether [`finish`] has failed because the data would exceed a memory limit.
 pub(crate) fn is_over_limit(error: &anyhow::Error) -> bool {
-    error.to_string().contains("--allow-over-limit")
+    matches!(error.downcast_ref(), Some(kvorum_node::AdminError::OverLimit { .. }))
 }
 
 /// Explains why a new cluster does not have the newest level; empty if it has.
