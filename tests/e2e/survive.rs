@@ -72,7 +72,7 @@ async fn idle_connections_leave_the_files_that_the_server_needs() -> Result<()> 
         let mut connection = cluster.connect(1, shard).await?;
         match connection.call(&["PING"]).await?.error() {
             Some(text) => {
-                assert_eq!(text, "ERR max number of clients reached (open file limit)");
+                assert_eq!(text, "ERR max number of clients reached (the limit of open files)");
                 refused += 1;
             }
             None => idle.push(connection),

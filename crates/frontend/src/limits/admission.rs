@@ -168,7 +168,7 @@ impl Refusal {
     pub(crate) fn text(self) -> &'static str {
         match self {
             Refusal::Full => "ERR max number of clients reached",
-            Refusal::Files => "ERR max number of clients reached (open file limit)",
+            Refusal::Files => "ERR max number of clients reached (the limit of open files)",
             Refusal::Memory => "ERR max number of clients reached (the server's memory)",
             Refusal::Fair => {
                 "ERR max number of clients reached (the rest is reserved for other clients: \
