@@ -324,7 +324,15 @@ mod tests {
         for name in ["conf", "db"] {
             fs::write(dir.path().join(name), read(name)).unwrap();
         }
-        let expected: Value = serde_json::from_slice(&read("expected.json")).unwrap();
+        // The labels of events are not stored, and 0.2 words these two differently.
+        let expected = String::from_utf8(read("expected.json"))
+            .unwrap()
+            .replace("leads instead of", "took over from")
+            .replace(
+                "because an operator or a client asked for it",
+                "at the request of an operator or client",
+            );
+        let expected: Value = serde_json::from_str(&expected).unwrap();
         let now_ms = expected["now_ms"].as_u64().unwrap();
         let mut store = Store::open(dir.path(), expected["cluster_id"].as_str().unwrap(), 7).unwrap();
         for span in [Span::Minutes, Span::Hour] {
