@@ -1,4 +1,4 @@
-//! Checks that the tour in `docs/getting-started.md` gives exactly the output that the page shows.
+//! Checks that the examples in the README and in `docs/getting-started.md` print exactly what the pages show.
 //!
 //! A fenced block after a line `<!-- tour -->` is a terminal session: a line that starts with `$ ` is a command, and
 //! the lines up to the next command are its output. The test uses free ports and translates them back in the output.
@@ -12,7 +12,6 @@ use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
 
-const PAGE: &str = "docs/getting-started.md";
 const DEFAULT_BASE: u16 = 7100;
 const SERVERS: u16 = 3;
 
@@ -42,7 +41,7 @@ fn steps(page: &str) -> Vec<Step> {
                     step.output.push_str(line);
                     step.output.push('\n');
                 }
-                (None, None) => panic!("{PAGE} line {}: output before any command", number + 1),
+                (None, None) => panic!("line {}: output before any command", number + 1),
             }
         }
     }
@@ -84,9 +83,18 @@ fn run(command: &str, dir: &Path) -> Result<String> {
 
 #[test]
 fn the_tour_prints_what_the_page_shows() -> Result<()> {
-    let page = std::fs::read_to_string(binary::workspace().join(PAGE)).context(PAGE)?;
+    follow("docs/getting-started.md")
+}
+
+#[test]
+fn the_failover_example_of_the_readme_prints_what_it_shows() -> Result<()> {
+    follow("README.md")
+}
+
+fn follow(path: &'static str) -> Result<()> {
+    let page = std::fs::read_to_string(binary::workspace().join(path)).context(path)?;
     let steps = steps(&page);
-    ensure!(steps.len() >= 5, "{PAGE} has a tour of {} commands only", steps.len());
+    ensure!(steps.len() >= 5, "{path} has a tour of {} commands only", steps.len());
     let (dir, ports) = (tempfile::tempdir()?, PortBlock::take()?);
     let base = ports.base();
     let sentinel = ports.sentinel();
@@ -95,7 +103,7 @@ fn the_tour_prints_what_the_page_shows() -> Result<()> {
     for step in &steps {
         let said = run(&moved(&step.command, DEFAULT_BASE, base), dir.path())?;
         let said = moved(&said, base, DEFAULT_BASE);
-        assert_eq!(said.trim_end(), step.output.trim_end(), "{PAGE} line {}: $ {}", step.line, step.command);
+        assert_eq!(said.trim_end(), step.output.trim_end(), "{path} line {}: $ {}", step.line, step.command);
     }
     assert_eq!(playground.interrupt()?.0.code(), Some(0));
     Ok(())
