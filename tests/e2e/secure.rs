@@ -72,7 +72,7 @@ fn a_password_that_was_meant_is_never_off_without_a_word() -> Result<()> {
     let said = says(&open, &[("KVORUM_PASSWORD", b"x"), ("KVORUM_MAXMEMORY", b"1gb")])?;
     ensure!(said.contains("KVORUM_PASSWORD") && !said.contains("KVORUM_MAXMEMORY"), "{said}");
     let said = says(&open, &[("KVORUM_REQUIREPASS", b"p\xe4ss")])?;
-    ensure!(said.contains("KVORUM_REQUIREPASS is not UTF-8"), "{said}");
+    ensure!(said.contains("KVORUM_REQUIREPASS is not valid UTF-8"), "{said}");
     let file = open.server_dir(1).join("secret");
     let said = says(&open, &[("KVORUM_REQUIREPASS_FILE", file.as_os_str().as_bytes())])?;
     ensure!(said.contains("the first line must be 1 to 4096 bytes"), "{said}");

@@ -336,7 +336,7 @@ pub enum TopologyError {
          offset of its ID"
     )]
     PortsLevel,
-    #[error("server {0} would have {1} replicas, and a server has ports for {REPLICAS_PER_SERVER}")]
+    #[error("server {0} would have {1} replicas, but a server can host at most {REPLICAS_PER_SERVER}")]
     ServerFull(ServerId, usize),
     #[error("server {0}: port offset {1} is invalid or used by two replicas")]
     PortOffset(ServerId, u16),

@@ -89,9 +89,9 @@ pub enum Rejection {
     NoOtherLeader(ShardId),
     #[error("cannot rejoin: the cluster has no other server")]
     LastServer,
-    #[error("no log is in doubt on this server")]
+    #[error("this server has no distrusted log")]
     NoLogInDoubt,
-    #[error("no log of shard {0} is in doubt on this server")]
+    #[error("this server has no distrusted log of shard {0}")]
     ShardLogNotInDoubt(ShardId),
 
     // Upgrades

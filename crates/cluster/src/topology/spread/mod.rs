@@ -213,7 +213,7 @@ pub fn cannot_leave(topology: &Topology, server: ServerId, with_fewer: bool) -> 
         if rooms.len() < needed && !gives_up {
             let replicas = shard.members().count();
             return Some(format!(
-                "every other server has one of the {replicas} replicas of shard {} already",
+                "shard {} needs {replicas} replicas, and every other server has one already",
                 shard.id
             ));
         }
