@@ -38,5 +38,12 @@ fn log(client: &Client, command: &Command, args: Args<'_>) {
         }
     });
     let (login, command) = (client.login(), shown.collect::<Vec<_>>().join(" "));
-    info!(user = %login.name().escape_ascii(), address = %client.peer, command, "administrative command");
+    info!(
+        // Log pipelines select audit records by this released name.
+        target: "kvorum::command::audit",
+        user = %login.name().escape_ascii(),
+        address = %client.peer,
+        command,
+        "administrative command"
+    );
 }

@@ -131,3 +131,13 @@ async fn a_deleted_user_changes_nothing_through_a_server_that_was_paused() -> Re
         [("ACL USERS", r#"["bob", "default"]"#), ("CONFIG GET maxmemory", r#"["maxmemory", "0"]"#)];
     expect(&mut operator, &unchanged).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn audit_records_keep_their_released_log_target() -> Result<()> {
+    let settings = vec![r#"log-format = "json""#.to_owned()];
+    let cluster = start(Shape { settings, ..Shape::standalone(1, "none") }).await?;
+    cluster.connect(1, 0).await?.call(&["CONFIG", "RESETSTAT"]).await?;
+    let log = cluster.log(1);
+    assert!(log.contains(r#""target":"kvorum::command::audit""#), "{log}");
+    Ok(())
+}
