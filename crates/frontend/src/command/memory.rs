@@ -92,7 +92,8 @@ pub(super) fn ratio(part: u64, whole: u64) -> f64 {
 }
 
 fn doctor(Call { context, out, .. }: Call<'_>) -> Answer {
-    out.verbatim("txt", report(&Memory::of(context)).as_bytes());
+    let is_full = context.replica.is_some_and(|replica| replica.is_full());
+    out.verbatim("txt", report(&Memory::of(context), is_full).as_bytes());
     DONE
 }
 
@@ -191,12 +192,18 @@ fn stats(Call { context, out, .. }: Call<'_>) -> Answer {
 }
 
 /// The reply to MEMORY DOCTOR.
-fn report(memory: &Memory) -> String {
+fn report(memory: &Memory, is_full: bool) -> String {
     let used = memory.used();
-    if used < SMALL_BYTES {
+    if used < SMALL_BYTES && !is_full {
         return "Memory usage is too low for a meaningful analysis.\n".to_owned();
     }
     let mut issues = Vec::new();
+    if is_full {
+        issues.push(
+            "- The shard has reached its memory limit and rejects writes with OOM. `kvorum cluster status` \
+             shows which limit to raise.",
+        );
+    }
     if memory.peak > used + used / 2 {
         issues.push(
             "- Peak usage on this port exceeded 150% of the current usage. The process may retain the freed \

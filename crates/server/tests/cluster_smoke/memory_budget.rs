@@ -49,6 +49,18 @@ async fn a_cache_holds_as_much_as_a_store_and_rejects_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn memory_doctor_reports_a_full_shard() -> Result<()> {
+    let (_cluster, mut client) = single_server("64mb").await?;
+    client.pipeline(&["SETRANGE k 8000000 x", "CONFIG SET maxmemory 1mb"].map(words)).await?;
+    wait::until("MEMORY DOCTOR reports OOM", async || {
+        let report = client.call(&["MEMORY", "DOCTOR"]).await?.to_string();
+        ensure!(report.contains("rejects writes with OOM"), "{report}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rejection_in_an_empty_shard_shows_in_metrics_status_and_log() -> Result<()> {
     let (cluster, mut client) = single_server("16mb").await?;
     let mut rejected = 0.0;

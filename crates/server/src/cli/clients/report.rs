@@ -339,7 +339,7 @@ impl Report {
         ];
         columns(&mut text, &headings, rows.collect());
         text.push('\n');
-        if self.findings.is_empty() {
+        if self.findings.is_empty() && self.silent() == 0 {
             text.push_str("No problems found.\n");
         }
         for finding in &self.findings {
@@ -491,6 +491,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         assert_eq!(report.groups[1].commands_per_second, Some(2.0));
         let text = report.text();
         assert!(text.contains("connection refused") && text.contains("SE.Redis 2.6.122  web"), "{text}");
+        assert!(!text.contains("No problems found"), "{text}");
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["groups"][0]["connections"], 4);
         assert_eq!(json["nodes"][2]["error"], "connection refused");
