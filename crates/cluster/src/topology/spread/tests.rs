@@ -160,7 +160,7 @@ fn a_closed_connection_leaves_nothing_behind() {
 #[test]
 fn a_replica_without_another_place_stays_unless_fewer_will_do() {
     let three = created(3, 3, 3);
-    assert!(cannot_leave(&three, ServerId(1), false).unwrap().contains("3 replicas of shard 0"));
+    assert!(cannot_leave(&three, ServerId(1), false).unwrap().contains("shard 0 needs 3 replicas"));
     assert_eq!(cannot_leave(&three, ServerId(1), true), None);
     let (two, _) = driven(with_tenure(&three, 1, ServerState::LeavingWithFewer));
     assert!(
