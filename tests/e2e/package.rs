@@ -70,6 +70,7 @@ fn cargo_packages_the_program_and_its_libraries() -> Result<()> {
         "bugs",
         "cluster",
         "config",
+        "endpoint",
         "frontend",
         "keyspace",
         "migrate",

@@ -50,6 +50,7 @@ impl Relays {
             client: addresses.client.to_string(),
             local: addresses.local.to_string(),
             is_encrypted: addresses.is_encrypted,
+            ..Relay::default()
         };
         open_relay(&mut stream, &relay).await?;
         Ok(stream)

@@ -1,0 +1,156 @@
+//! The commands that one client sends to one shard together.
+
+use kvorum_cluster::SlotSet;
+use kvorum_keyspace::{ArgVec, Args, Command, Flags, Slot, argv};
+use kvorum_resp::Protocol;
+use std::sync::Arc;
+
+/// The maximum number of commands in a batch: one for each slot.
+pub const MAX_BATCH_COMMANDS: usize = 16_384;
+/// The maximum size of a batch without its last command. Only that one can be logged in chunks.
+pub const MAX_BATCH_BYTES: usize = 1 << 20;
+
+/// The client that sent a batch.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Caller {
+    /// Its client ID.
+    pub id: u64,
+    /// Its ACL user. A link on a data port always runs as its own user.
+    pub user: Vec<u8>,
+    /// Its `ip:port`, for the slow log and MONITOR.
+    pub address: String,
+    /// The name from CLIENT SETNAME.
+    pub name: Vec<u8>,
+    /// Whether it is local to its server. Ignored on a data port.
+    pub is_local: bool,
+}
+
+/// Settings that all commands of a batch share.
+#[derive(Clone, Debug, Default)]
+pub struct BatchOptions {
+    /// The client.
+    pub caller: Arc<Caller>,
+    /// The encoding of the replies.
+    pub protocol: Protocol,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// CLIENT TRACKING.
+    pub tracking: bool,
+    /// Run nothing if the shard lacks a script: see [`Outcome::MissingScript`](crate::Outcome::MissingScript).
+    pub checks_scripts: bool,
+    /// Slots that the shard must own, in addition to those of the commands.
+    pub slots: Option<SlotSet>,
+    /// The maximum size of all replies, in bytes.
+    pub reply_limit: Option<usize>,
+}
+
+/// Commands for one shard, packed in the format of the log.
+///
+/// A blocking command, SCRIPT KILL and FUNCTION KILL must each be the only command of their batch.
+#[derive(Clone, Debug, Default)]
+pub struct ShardBatch {
+    /// The settings of all commands.
+    pub options: BatchOptions,
+    packed: Vec<u8>,
+    items: Vec<Item>,
+    has_writes: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Item {
+    command: &'static Command,
+    db: u16,
+    slot: Option<Slot>,
+    end: usize,
+}
+
+/// One command of a [`ShardBatch`].
+#[derive(Clone, Copy, Debug)]
+pub struct BatchCommand<'a> {
+    /// Its row in the command table.
+    pub command: &'static Command,
+    /// Its database.
+    pub db: u16,
+    /// The slot that the shard must own.
+    pub slot: Option<Slot>,
+    /// Its name and arguments.
+    pub packed: &'a [u8],
+}
+
+impl<'a> BatchCommand<'a> {
+    /// The name and the arguments.
+    pub fn args(&self) -> ArgVec<'a> {
+        argv::unpack(&mut { self.packed }).expect("a batch holds packed commands")
+    }
+}
+
+impl ShardBatch {
+    /// An empty batch.
+    pub fn new(options: BatchOptions) -> ShardBatch {
+        ShardBatch { options, packed: Vec::new(), items: Vec::new(), has_writes: false }
+    }
+
+    /// Appends a command. The batch runs only on a shard that owns `slot`.
+    pub fn push(&mut self, command: &'static Command, db: u16, args: Args<'_>, slot: Option<Slot>) {
+        argv::pack(&mut self.packed, args.iter().copied());
+        self.push_packed(command, db, &[], slot);
+    }
+
+    /// Appends a command that [`argv::pack`] has encoded.
+    #[inline]
+    pub fn push_packed(&mut self, command: &'static Command, db: u16, packed: &[u8], slot: Option<Slot>) {
+        self.packed.extend_from_slice(packed);
+        self.has_writes |= command.is_write();
+        self.items.push(Item { command, db, slot, end: self.packed.len() });
+    }
+
+    /// Reserves memory for commands of this total size.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.packed.reserve(bytes);
+    }
+
+    /// Removes all commands, and keeps the options and the memory.
+    pub fn clear(&mut self) {
+        self.packed.clear();
+        self.items.clear();
+        self.has_writes = false;
+    }
+
+    /// The number of commands.
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Whether there are no commands.
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// The size of all commands.
+    pub fn size_bytes(&self) -> usize {
+        self.packed.len()
+    }
+
+    /// Whether a command may change data.
+    pub fn has_writes(&self) -> bool {
+        self.has_writes
+    }
+
+    /// Whether the batch is one command that may wait for a key.
+    pub fn is_blocking(&self) -> bool {
+        matches!(&self.items[..], [only] if only.command.flags.has(Flags::BLOCKING))
+    }
+
+    /// The command at this index.
+    #[inline]
+    pub fn get(&self, index: usize) -> BatchCommand<'_> {
+        let start = index.checked_sub(1).map_or(0, |previous| self.items[previous].end);
+        let Item { command, db, slot, end } = self.items[index];
+        BatchCommand { command, db, slot, packed: &self.packed[start..end] }
+    }
+
+    /// The commands in order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = BatchCommand<'_>> + Clone {
+        (0..self.len()).map(|index| self.get(index))
+    }
+}

@@ -1,0 +1,15 @@
+//! The part of the endpoint that talks to shard leaders. Servers and `kvorum proxy` share it.
+//!
+//! Guarantee: a write never runs twice. It is resent only when the shard's log proves that it did not run.
+//!
+//! The simulation runs this crate, so it uses only tokio's clock, and has no entropy and no sockets.
+
+mod batch;
+mod replies;
+mod routes;
+mod view;
+
+pub use batch::{BatchCommand, BatchOptions, Caller, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, ShardBatch};
+pub use replies::{Message, Outcome, Replies, reply_len};
+pub use routes::Routes;
+pub use view::{ClusterView, LeaderView, ShardView, Views};

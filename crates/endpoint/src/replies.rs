@@ -1,0 +1,128 @@
+//! The outcome of a batch, and its encoded replies.
+
+use bytes::Bytes;
+use kvorum_keyspace::Watched;
+
+/// How a batch ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// At least one command ran. Commands without a reply did not run, and must be routed again.
+    Replies(Replies),
+    /// Definite: the routes have changed, and the commands must be routed again.
+    Reroute,
+    /// Definite: the blocked command was cancelled before it was served.
+    Cancelled,
+    /// Definite: the shard lacks a script that the batch names by its digest.
+    MissingScript,
+    /// Definite: no leader was reached within the hold time.
+    Unavailable,
+    /// Definite: each command gets this error.
+    Refused(String),
+    /// Indefinite. The batch cannot run after a later batch from the same router to the same shard.
+    Unknown,
+    /// Indefinite: the replies exceeded their limit or the memory for clients.
+    TooLarge,
+}
+
+/// The replies to the first commands of a batch, and their effects on the client.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Replies {
+    /// The replies in RESP. A large buffer counts in the memory budget until it is dropped.
+    pub encoded: Bytes,
+    /// The number of replies.
+    pub count: usize,
+    /// For each error: the index of the reply, and its offset in `encoded`.
+    pub errors: Vec<(usize, usize)>,
+    /// The versions that WATCH has read.
+    pub watched: Vec<Watched>,
+    /// Messages from transactions and scripts, which the endpoint must publish.
+    pub messages: Vec<Message>,
+}
+
+/// A pub/sub message.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Message {
+    /// The channel.
+    pub channel: Bytes,
+    /// The payload.
+    pub message: Bytes,
+    /// Whether it came from SPUBLISH.
+    pub sharded: bool,
+}
+
+impl Replies {
+    /// Counts the replies in `encoded` and finds the errors. Returns `None` if one is incomplete.
+    pub fn parse(encoded: Bytes) -> Option<Replies> {
+        let mut replies = Replies { encoded, ..Replies::default() };
+        let mut offset = 0;
+        while let Some(&kind) = replies.encoded.get(offset) {
+            if kind == b'-' {
+                replies.errors.push((replies.count, offset));
+            }
+            offset += reply_len(&replies.encoded[offset..])?;
+            replies.count += 1;
+        }
+        Some(replies)
+    }
+
+    /// The encoded replies, one at a time.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.encoded[..];
+        (1..=self.count).map_while(move |number| {
+            let len = if number == self.count { rest.len() } else { reply_len(rest)? };
+            rest.split_off(..len)
+        })
+    }
+}
+
+/// The length of the first RESP2 or RESP3 value; `None` if it is incomplete or malformed.
+pub fn reply_len(bytes: &[u8]) -> Option<usize> {
+    let mut rest = bytes;
+    let mut missing = 1usize;
+    while missing > 0 {
+        let kind = *rest.split_off_first()?;
+        let line = rest.split_off(..rest.iter().position(|&byte| byte == b'\r')?)?;
+        rest = rest.strip_prefix(b"\r\n")?;
+        missing -= 1;
+        match kind {
+            b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => {}
+            b'$' | b'*' if line == b"-1" => {}
+            b'$' | b'=' => rest = rest.get(decimal(line)?..)?.strip_prefix(b"\r\n")?,
+            b'*' | b'~' | b'>' => missing = missing.checked_add(decimal(line)?)?,
+            b'%' => missing = missing.checked_add(decimal(line)?.checked_mul(2)?)?,
+            _ => return None,
+        }
+    }
+    Some(bytes.len() - rest.len())
+}
+
+/// Parses the length in a RESP header.
+pub(crate) fn decimal(digits: &[u8]) -> Option<usize> {
+    digits.first()?;
+    digits.iter().try_fold(0usize, |number, &digit| {
+        number.checked_mul(10)?.checked_add(char::from(digit).to_digit(10)? as usize)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_are_split_at_their_ends() {
+        let values = ["+OK\r\n", "-ERR x\r\n", "$2\r\n\r\n\r\n", "*-1\r\n", "%1\r\n_\r\n*2\r\n-E\r\n$-1\r\n"];
+        let replies = Replies::parse(values.concat().into()).unwrap();
+        assert_eq!(replies.iter().collect::<Vec<_>>(), values.map(str::as_bytes));
+        assert_eq!(replies.errors, [(1, 5)]);
+        for value in values {
+            assert!((0..value.len()).all(|cut| reply_len(&value.as_bytes()[..cut]).is_none()), "{value}");
+        }
+    }
+
+    #[test]
+    fn malformed_values_have_no_length() {
+        for value in ["?\r\n", "$\r\n\r\n", "$1\r\nab\r\n", "%18446744073709551615\r\n", "*-2\r\n"] {
+            assert_eq!(reply_len(value.as_bytes()), None, "{value}");
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! What an endpoint knows about its cluster. Proxies receive it as JSON, so it must contain no secrets.
+
+use kvorum_cluster::{Address, Mode, ServerId, Shard, ShardId, SlotSet, View};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// A source of views. It holds `None` until the first one is known.
+pub type Views = watch::Receiver<Option<Arc<ClusterView>>>;
+
+/// The shards of a cluster and their leaders.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClusterView {
+    /// The ID of the cluster.
+    pub cluster_id: String,
+    /// The version of the topology.
+    pub version: u64,
+    /// The mode of the cluster.
+    pub mode: Mode,
+    /// The feature level of the cluster.
+    pub level: u16,
+    /// The number of databases.
+    pub databases: u16,
+    /// All shards.
+    pub shards: Vec<ShardView>,
+    /// The base port of each server.
+    pub servers: Vec<Address>,
+}
+
+/// A shard in a [`ClusterView`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShardView {
+    /// Its ID.
+    pub id: ShardId,
+    /// Its slots according to the topology, which may lag behind the shard's log.
+    pub slots: SlotSet,
+    /// The highest known Raft term.
+    pub term: u64,
+    /// The leader of that term, if it is known.
+    pub leader: Option<LeaderView>,
+}
+
+/// Where the leader of a shard runs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LeaderView {
+    /// Its server.
+    pub server: ServerId,
+    /// The announced address of its data port.
+    pub address: Address,
+}
+
+impl ClusterView {
+    /// The part of a server's view that endpoints need.
+    pub fn of(view: &View) -> ClusterView {
+        let topology = &view.topology;
+        let leader = |shard: &Shard| {
+            let replica = view.leader(shard)?;
+            let (host, port) = topology.address(replica.id)?;
+            Some(LeaderView { server: replica.server, address: Address::new(host, port) })
+        };
+        let shards = topology.shards.iter().map(|shard| ShardView {
+            id: shard.id,
+            slots: shard.slots.clone(),
+            term: view.leaders.term(shard.id),
+            leader: leader(shard),
+        });
+        let servers = topology.servers.values().map(|server| Address::new(&server.host, server.base_port));
+        ClusterView {
+            cluster_id: topology.cluster_id.clone(),
+            version: topology.version,
+            mode: topology.mode,
+            level: topology.level,
+            databases: topology.databases,
+            shards: shards.collect(),
+            servers: servers.collect(),
+        }
+    }
+
+    /// Combines the newer topology with each shard's highest term. The view of a different cluster, such as
+    /// a restored one, replaces this view.
+    #[must_use]
+    pub fn merged(&self, other: &ClusterView) -> ClusterView {
+        if self.cluster_id != other.cluster_id {
+            return other.clone();
+        }
+        let (newer, older) = if other.version >= self.version { (other, self) } else { (self, other) };
+        let rank = |shard: &ShardView| (shard.term, shard.leader.is_some());
+        let mut merged = newer.clone();
+        for shard in &mut merged.shards {
+            if let Some(known) = older.shard(shard.id).filter(|known| rank(known) > rank(shard)) {
+                shard.term = known.term;
+                shard.leader.clone_from(&known.leader);
+            }
+        }
+        merged
+    }
+
+    pub(crate) fn shard(&self, id: ShardId) -> Option<&ShardView> {
+        self.shards.iter().find(|shard| shard.id == id)
+    }
+}
