@@ -24,7 +24,8 @@ pub use sources::rewrite::{RewriteError, RewriteScope, replace_file};
 pub use sources::{Source, unknown_variable};
 pub use units::{Bytes, parse_bytes};
 pub use values::{
-    AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EventClasses, FollowerReads, HTTP_PORT_OFFSET,
-    HttpPort, Live, LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET, Password, PeerAddresses, Percentiles,
-    ReadMode, SentinelPort, ServerMemory, TlsMode,
+    AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EndpointAnnounce, EndpointOrder,
+    EndpointTopology, EventClasses, FollowerReads, HTTP_PORT_OFFSET, HttpPort, Live, LogFormat, LogLevel,
+    OwnBind, PEER_PORT_OFFSET, Password, PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory,
+    TlsMode,
 };

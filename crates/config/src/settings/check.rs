@@ -51,12 +51,12 @@ impl Config {
             }
         }
         let own = [self.http(), self.sentinel()].map(|address| address.map(|address| address.port()));
-        let is_taken = (self.base_port..=self.peer_port()).contains(&self.leader_port)
-            || own.contains(&Some(self.leader_port));
-        if is_taken && !self.leader_port_optional {
+        let is_taken = (self.base_port..=self.peer_port()).contains(&self.endpoint_port)
+            || own.contains(&Some(self.endpoint_port));
+        if is_taken && !self.endpoint_port_optional {
             return refuse(
-                "leader-port",
-                format!("{} conflicts with another port of this server", self.leader_port),
+                "endpoint-port",
+                format!("{} conflicts with another port of this server", self.endpoint_port),
             );
         }
         if self.backup_to.contains("://") && !self.backup_to.starts_with("s3://") {

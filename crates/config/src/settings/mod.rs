@@ -21,9 +21,10 @@ use crate::units::Bytes;
 use crate::values::live::Changeable;
 use crate::values::spelling::{Form, Spelled};
 use crate::values::{
-    AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EventClasses, FollowerReads, HTTP_PORT_OFFSET,
-    HttpPort, Live, LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET, Password, PeerAddresses, Percentiles,
-    ReadMode, SentinelPort, ServerMemory, TlsMode, Value,
+    AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EndpointAnnounce, EndpointOrder,
+    EndpointTopology, EventClasses, FollowerReads, HTTP_PORT_OFFSET, HttpPort, Live, LogFormat, LogLevel,
+    OwnBind, PEER_PORT_OFFSET, Password, PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory,
+    TlsMode, Value,
 };
 use kvorum_cluster::{Address, Durability, NOTIFY_EVENTS, Topology};
 use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
@@ -70,6 +71,15 @@ impl ServerSetting {
     /// The setting's name in the file and in CONFIG GET.
     pub fn name(&self) -> String {
         self.field.replace('_', "-")
+    }
+
+    /// The setting's name in earlier releases, which remains valid in every source and in CONFIG GET.
+    pub fn former_name(&self) -> Option<&'static str> {
+        match self.field {
+            "endpoint_port" => Some("leader-port"),
+            "endpoint_port_optional" => Some("leader-port-optional"),
+            _ => None,
+        }
     }
 
     /// The current value, as CONFIG GET shows it.
@@ -249,11 +259,13 @@ settings! {
         http_announce_port: u16 = 0;
         /// Additional host names allowed for the web console, comma-separated [default: ]
         http_hosts: String = String::new();
-        /// Port that always reaches the leader in standalone mode; 0 disables it [default: 0]
-        leader_port: u16 = 0;
-        /// Start without `leader-port` if that port is in use [default: false]
-        leader_port_optional: bool = false;
-        /// Path of a Unix socket that works like `leader-port` [default: ]
+        /// Port on which plain clients reach all shards, and that hides failovers; 0 disables it. Alias:
+        /// `leader-port` [default: 0]
+        endpoint_port: u16 = 0;
+        /// Start without `endpoint-port` if that port is in use. Alias: `leader-port-optional`
+        /// [default: false]
+        endpoint_port_optional: bool = false;
+        /// Path of a Unix socket that works like `endpoint-port` [default: ]
         unixsocket: String = String::new();
         /// Permissions of `unixsocket`, as an octal string [default: 700]
         unixsocketperm: String = "700".to_owned();
@@ -357,7 +369,7 @@ settings! {
         log_level: LogLevel = LogLevel::default();
         /// Maximum number of ACL LOG entries [default: 128]
         acllog_max_len: u64 = 128, 0..=100_000;
-        /// TLS for new connections to the data, leader, Sentinel and HTTP ports: `off`, `optional` or
+        /// TLS for new connections to the data, endpoint, Sentinel and HTTP ports: `off`, `optional` or
         /// `required` [default: off]
         tls: TlsMode = TlsMode::Off;
         /// PEM certificate chain presented to clients. All TLS files are reloaded when they change
@@ -429,6 +441,18 @@ settings! {
         /// How long a command waits for a leader before it returns `CLUSTERDOWN`. A server that cannot reach
         /// a majority waits at most `election-timeout-max-ms` [default: 5000]
         failover_hold_ms: u64 = 5000, 0..=600_000;
+        /// Which pipelined commands on the endpoint wait for earlier commands on other shards: `signals`
+        /// (those that can wake another client), `strict` (all) or `slot` (none) [default: signals]
+        endpoint_order: EndpointOrder = EndpointOrder::Signals;
+        /// CLUSTER subcommands that the endpoint answers: `none`, `slots`, or `full` to add NODES and SHARDS.
+        /// `auto` means `none` in standalone mode and `slots` in cluster mode [default: auto]
+        endpoint_topology: EndpointTopology = EndpointTopology::Auto;
+        /// `host:port` in the endpoint's CLUSTER replies, for cluster clients behind NAT or a load balancer
+        /// [default: ]
+        endpoint_announce: EndpointAnnounce = EndpointAnnounce::default();
+        /// Maximum time that a stopping server keeps redirecting its clients before it closes their
+        /// connections [default: 2000]
+        shutdown_drain_ms: u64 = 2000, 0..=600_000;
         /// Milliseconds a write script can run before PING and data commands on its shard return `BUSY`; 0
         /// disables this. CONFIG alias: `lua-time-limit` [default: 5000]
         busy_reply_threshold: u64 = 5000, 0..=I64_MAX;

@@ -38,7 +38,7 @@ impl Setting {
         let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name.as_str(), |(_, name)| name);
         let field = name.replace('-', "_");
         Setting::all().find(|setting| match setting {
-            Setting::Own(row) => row.field == field,
+            Setting::Own(row) => row.field == field || row.former_name() == Some(name),
             Setting::Cluster(setting) => setting.name == name || setting.old_name == Some(name),
         })
     }
@@ -56,6 +56,18 @@ impl Setting {
             Setting::Own(row) => row.name(),
             Setting::Cluster(setting) => setting.name.to_owned(),
         }
+    }
+
+    /// Every name that has a flag and an environment variable, with its setting. A former name precedes the
+    /// current one.
+    pub(crate) fn all_names() -> impl Iterator<Item = (String, Setting)> {
+        Setting::all().flat_map(|setting| {
+            let former = match setting {
+                Setting::Own(row) => row.former_name().map(str::to_owned),
+                Setting::Cluster(_) => None,
+            };
+            former.into_iter().chain([setting.name()]).map(move |name| (name, setting))
+        })
     }
 
     pub(crate) fn form(self) -> Form {

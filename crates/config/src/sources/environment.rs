@@ -20,31 +20,31 @@ const EMPTIED: [&str; 7] = [
 ];
 
 pub(super) fn read(env: Env<'_>) -> Vec<Directive> {
-    let directive = |setting: Setting| {
-        let (name, variable) = (setting.name(), variable_of(setting));
+    let directive = |(name, _): (String, Setting)| {
+        let variable = variable_of(&name);
         let value = env(&variable).filter(|value| !is_of_kubernetes(&variable, value))?;
         let counts = !value.is_empty() || EMPTIED.contains(&name.as_str());
         counts.then(|| Directive { name, value: value.into_bytes(), place: Place::Variable(variable) })
     };
-    Setting::all().filter_map(directive).collect()
+    Setting::all_names().filter_map(directive).collect()
 }
 
 /// A warning if this variable has Kvorum's prefix, and no meaning.
 #[must_use]
 pub fn unknown_variable(name: &str, value: &str) -> Option<String> {
     let suffix = name.strip_prefix("KVORUM_")?;
-    let is_known =
-        OTHER_VARIABLES.contains(&suffix) || Setting::all().any(|setting| variable_of(setting) == name);
+    let is_known = OTHER_VARIABLES.contains(&suffix)
+        || Setting::all_names().any(|(known, _)| variable_of(&known) == name);
     if is_known || value.is_empty() || is_of_kubernetes(name, value) {
         return None;
     }
     let meant = Setting::named(suffix).or_else(|| Setting::similar_to(suffix));
-    let advice = meant.map(|setting| format!("; did you mean {}?", variable_of(setting)));
+    let advice = meant.map(|setting| format!("; did you mean {}?", variable_of(&setting.name())));
     Some(format!("{name}: unknown variable, ignored{}", advice.unwrap_or_default()))
 }
 
-fn variable_of(setting: Setting) -> String {
-    format!("KVORUM_{}", setting.name().replace('-', "_").to_ascii_uppercase())
+fn variable_of(name: &str) -> String {
+    format!("KVORUM_{}", name.replace('-', "_").to_ascii_uppercase())
 }
 
 /// Whether Kubernetes has injected this variable for a Service whose name begins with `kvorum`.

@@ -23,7 +23,7 @@ const COMMON: &[(&str, &str)] = &[
     ("standalone", "Run as a single server"),
     ("bind", "Listen address"),
     ("base-port", "First client port"),
-    ("leader-port", "Port that always reaches the leader in standalone mode"),
+    ("endpoint-port", "Port on which plain clients reach all shards"),
     ("dir", "Data directory"),
     ("requirepass-file", "File containing the client password"),
     ("cluster-secret-file", "File containing the secret that authenticates servers"),
@@ -33,8 +33,7 @@ const COMMON: &[(&str, &str)] = &[
 ];
 
 /// clap borrows names for ever.
-static NAMES: LazyLock<Vec<(String, Setting)>> =
-    LazyLock::new(|| Setting::all().map(|setting| (setting.name(), setting)).collect());
+static NAMES: LazyLock<Vec<(String, Setting)>> = LazyLock::new(|| Setting::all_names().collect());
 
 /// The settings of a command line, in their order.
 #[derive(Clone, Debug, Default)]
@@ -151,7 +150,10 @@ impl clap::Args for Source {
             };
             let arg = match setting {
                 Setting::Own(row) => arg
-                    .help(row.help.trim())
+                    .help(match row.former_name() == Some(name.as_str()) {
+                        true => format!("Alias of --{}", row.name()),
+                        false => row.help.trim().to_owned(),
+                    })
                     .help_heading("Settings (also in the file, and as KVORUM_<NAME> in the environment)"),
                 Setting::Cluster(setting) => cluster::described(arg, setting),
             };

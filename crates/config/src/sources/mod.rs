@@ -99,7 +99,7 @@ impl Config {
         }
         match port {
             Some(port) => {
-                let name = if is_unset("base-port") { "base-port" } else { "leader-port" };
+                let name = if is_unset("base-port") { "base-port" } else { "endpoint-port" };
                 let mut ports = Config::default();
                 port.set(Setting::named("base-port").expect("the list has it"), &mut ports)?;
                 match ports.base_port {
@@ -110,13 +110,13 @@ impl Config {
                             "base-port is also set, so this port would not be opened; remove one of them",
                         ));
                     }
-                    number => config.leader_port = number,
+                    number => config.endpoint_port = number,
                 }
             }
             None if !is_unset("base-port") => {}
             None if is_like_redis => config.base_port = DEFAULT_PORT,
-            None if config.standalone && is_unset("leader-port") => {
-                (config.leader_port, config.leader_port_optional) = (DEFAULT_PORT, true);
+            None if config.standalone && is_unset("endpoint-port") => {
+                (config.endpoint_port, config.endpoint_port_optional) = (DEFAULT_PORT, true);
             }
             None => {}
         }

@@ -312,7 +312,7 @@ fn each_refusal_names_its_cause() {
         ("k.toml", "[server]\ntimeout = 1", "unexpected section"),
         ("k.toml", "[peer-addresses]\ndir = 'x'", "move it above the table header"),
         ("k.toml", "base-port = 1\nbase_port = 2", ":2: base-port: duplicate setting"),
-        ("k.toml", "port = 6379", "set `base-port` or `leader-port`"),
+        ("k.toml", "port = 6379", "set `base-port` or `endpoint-port`"),
         ("k.toml", "durability = 'none'", "`bootstrap`"),
         ("k.toml", "maxclients = 1.000", "without periods or commas"),
         ("k.toml", "maxclients = [1]", "not a list"),
@@ -381,7 +381,7 @@ fn a_redis_conf_makes_a_server_that_stands_alone() {
 #[test]
 fn port_is_the_base_port_unless_that_is_set() {
     let ports = |text, flags| {
-        in_redis_conf(text, flags).map(|config| (config.base_port, config.leader_port, config.standalone))
+        in_redis_conf(text, flags).map(|config| (config.base_port, config.endpoint_port, config.standalone))
     };
     assert_eq!(ports("", ""), Ok((6379, 0, true)));
     assert_eq!(ports("port 1", "--port 7000"), Ok((7000, 0, true)));
@@ -390,7 +390,7 @@ fn port_is_the_base_port_unless_that_is_set() {
     let tls = in_redis_conf("port 0\ntls-port 6380", "").unwrap();
     assert_eq!((tls.base_port, tls.tls), (6380, TlsMode::Required));
     let alone = load(&[], &[("KVORUM_STANDALONE", "yes")], "").unwrap();
-    assert_eq!((alone.base_port, alone.leader_port, alone.leader_port_optional), (7100, 6379, true));
+    assert_eq!((alone.base_port, alone.endpoint_port, alone.endpoint_port_optional), (7100, 6379, true));
 }
 
 #[test]
@@ -461,4 +461,33 @@ fn the_data_of_a_redis_are_not_left_out_silently() {
         config.warnings[0]
             .ends_with("contains Redis data, which is not loaded; use `kvorum import` to load it")
     );
+}
+
+#[test]
+fn leader_port_is_an_alias_of_endpoint_port_in_every_source() {
+    let variables = [("KVORUM_LEADER_PORT", "6000"), ("KVORUM_LEADER_PORT_OPTIONAL", "yes")];
+    for config in [
+        in_file("leader-port = 6000\nleader_port_optional = true"),
+        in_redis_conf("leader-port 6000\nleader-port-optional yes", ""),
+        load(&[], &variables, "--standalone"),
+        load(&[], &[("KVORUM_ENDPOINT_PORT", "1")], "--leader-port 6000 --leader-port-optional"),
+    ] {
+        assert_eq!(
+            config.map(|config| (config.endpoint_port, config.endpoint_port_optional)),
+            Ok((6000, true))
+        );
+    }
+    assert_eq!(unknown_variable("KVORUM_LEADER_PORT", "6000"), None);
+    let both = [("KVORUM_ENDPOINT_PORT", "6001"), ("KVORUM_LEADER_PORT", "6000")];
+    assert_eq!(load(&[], &both, "").unwrap().endpoint_port, 6001);
+    assert!(in_file("leader-port = 1\nendpoint-port = 2").unwrap_err().contains("duplicate setting"));
+}
+
+#[test]
+fn endpoint_announce_needs_a_reachable_host_and_a_port() {
+    let announce = |value: &str| in_file(&format!("endpoint-announce = '{value}'"));
+    assert_eq!(announce("[::1]:6379").unwrap().endpoint_announce.to_string(), "[::1]:6379");
+    for (value, cause) in [(":6379", "host:port"), ("lb", "host:port"), ("0.0.0.0:6379", "wildcard")] {
+        assert!(announce(value).unwrap_err().contains(cause), "{value}");
+    }
 }

@@ -29,7 +29,7 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<Vec<Directive>, ConfigE
                     format!("unexpected section `{key}`: settings belong at the top level; remove the header")
                 }
                 "port" => {
-                    "`port` is a redis.conf directive; in TOML, set `base-port` or `leader-port`".to_owned()
+                    "`port` is a redis.conf directive; in TOML, set `base-port` or `endpoint-port`".to_owned()
                 }
                 name if directives::is_of_redis(name) => {
                     format!("`{key}` is an unsupported redis.conf directive; remove it")

@@ -2,14 +2,14 @@
 //!
 //! Connections read some settings with each command, so numbers are atomic and need no lock.
 
-use super::EventClasses;
+use super::{EndpointAnnounce, EndpointOrder, EndpointTopology, EventClasses};
 use crate::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 use crate::units::{Bytes, parse_bytes};
 use crate::values::password::{Password, RequirePass};
 use parking_lot::RwLock;
 use std::fmt;
 use std::ops::{Deref, RangeInclusive};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 /// The type of a setting.
 pub trait Value {
@@ -147,6 +147,9 @@ macro_rules! displayed {
 }
 
 displayed!(
+    EndpointAnnounce,
+    EndpointOrder,
+    EndpointTopology,
     String,
     std::net::IpAddr,
     Quota,
@@ -193,6 +196,8 @@ atomic! {
     u64, AtomicU64: u64::from, u64::from, |text, range| within(parse_number(text)?.into(), range);
     i64, AtomicI64: i64::from, i64::from, |text, range| within(parse_number(text)?.into(), range);
     Bytes, AtomicU64: |bytes: Bytes| bytes.0, Bytes, bytes;
+    EndpointOrder, AtomicU8: |order: EndpointOrder| order as u8, EndpointOrder::from_discriminant,
+        |text, _| String::from_utf8_lossy(text).parse();
     EventClasses, AtomicU32: |classes: EventClasses| classes.0, EventClasses, |text, _| String::from_utf8_lossy(text).parse();
 }
 
@@ -247,6 +252,8 @@ macro_rules! locked {
 }
 
 locked!(
+    EndpointAnnounce,
+    EndpointTopology,
     String,
     super::TlsMode,
     super::AuthClients,

@@ -1,5 +1,6 @@
 //! The value types of settings: how they are parsed, displayed, and changed at run time.
 
+mod endpoint;
 mod event_classes;
 pub(crate) mod live;
 mod log_level;
@@ -9,6 +10,7 @@ pub(crate) mod spelling;
 mod tls;
 mod types;
 
+pub use endpoint::{EndpointAnnounce, EndpointOrder, EndpointTopology};
 pub use event_classes::EventClasses;
 pub use live::Live;
 pub(crate) use live::Value;

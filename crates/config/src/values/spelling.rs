@@ -53,8 +53,8 @@ forms! {
     Address: IpAddr, types::OwnBind;
     List: Networks, OutputLimits, types::Percentiles, types::PeerAddresses;
     Word: types::ReadMode, types::FollowerReads, types::DebugCommand, types::LogFormat, types::TlsMode, types::AuthClients;
-    Word: types::Bootstrap, types::BootstrapDurability;
-    Text: String, PathBuf, Password, types::LogLevel;
+    Word: types::Bootstrap, types::BootstrapDurability, types::EndpointOrder, types::EndpointTopology;
+    Text: String, PathBuf, Password, types::LogLevel, types::EndpointAnnounce;
 }
 
 /// Units of time in microseconds, each with its symbol first.

@@ -206,10 +206,10 @@ fn open_leader_port(port: LeaderPort, stopped: watch::Receiver<()>) -> Result<Jo
     let runtime = port.node.runtime_of_first_shard().clone();
     let _there = runtime.enter();
     let config = &port.server.settings.start;
-    let address = SocketAddr::new(config.bind, config.leader_port);
+    let address = SocketAddr::new(config.bind, config.endpoint_port);
     let is_optional =
-        |error: &io::Error| config.leader_port_optional && error.kind() == io::ErrorKind::AddrInUse;
-    let tcp = match (config.leader_port > 0).then(|| open_listener(address)).transpose() {
+        |error: &io::Error| config.endpoint_port_optional && error.kind() == io::ErrorKind::AddrInUse;
+    let tcp = match (config.endpoint_port > 0).then(|| open_listener(address)).transpose() {
         Ok(tcp) => tcp.inspect(|_| info!(%address, "serving clients on the leader port")),
         Err(source) if is_optional(&source) => {
             warn!(%address, "the leader port is in use by another process; continuing without it");

@@ -47,7 +47,8 @@ pub(crate) struct ClusterChanges {
 /// All settings with the names that they have.
 fn all() -> impl Iterator<Item = (String, Parameter)> {
     let own = ServerSetting::all().iter().flat_map(|row| {
-        let old_name = (row.name() == "busy-reply-threshold").then(|| "lua-time-limit".to_owned());
+        let old_name = (row.name() == "busy-reply-threshold").then_some("lua-time-limit");
+        let old_name = old_name.or(row.former_name()).map(str::to_owned);
         [Some(row.name()), old_name].into_iter().flatten().map(move |name| (name, Parameter::Own(row)))
     });
     let of_cluster = SETTINGS.iter().flat_map(|setting| {

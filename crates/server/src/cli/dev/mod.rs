@@ -161,7 +161,7 @@ fn choose_leader_ports(
         let config = Config::load(Some(&server.config), &|name| std::env::var(name).ok(), Source::default());
         let is_free = |port: &u16| ports::check_free(SocketAddr::new(PlannedServer::HOST, *port)).is_ok();
         server.leader_port =
-            port.filter(is_free).filter(|_| !config.is_ok_and(|config| config.leader_port > 0));
+            port.filter(is_free).filter(|_| !config.is_ok_and(|config| config.endpoint_port > 0));
     }
     Ok(())
 }
