@@ -63,6 +63,11 @@ impl Client {
         })
     }
 
+    /// Returns the stream, for another protocol. No command may be queued and no reply outstanding.
+    pub fn into_stream(self) -> impl AsyncRead + AsyncWrite + Unpin + Send {
+        self.stream
+    }
+
     /// Sends AUTH, unless there is neither a user nor a password.
     pub async fn authenticate(
         &mut self,
