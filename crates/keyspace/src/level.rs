@@ -63,6 +63,8 @@ pub enum Feature {
     InitialReplicaCount,
     /// The removal of a replica can be cancelled.
     KeepReplica,
+    /// The internal commands of endpoints, such as a flush of some slots.
+    RoutedCommands,
     /// The target of a slot migration accepts several pieces at a time.
     PipelinedMigration,
     /// A slot migration records whether the operator allows it to evict keys.
@@ -105,6 +107,7 @@ impl Feature {
             Feature::InitialReplicaCount
             | Feature::AllocatedSizes
             | Feature::KeepReplica
+            | Feature::RoutedCommands
             | Feature::PipelinedMigration
             | Feature::EvictingMigration
             | Feature::StagedFlush

@@ -78,6 +78,10 @@ pub trait Sink {
     fn readable(&self, _: Args<'_>) -> Option<Readable> {
         None
     }
+    /// Whether the client uses an endpoint, where commands such as KEYS cover the whole cluster.
+    fn expects_all_shards(&self) -> bool {
+        false
+    }
     /// Whether the client speaks RESP3, for replies that have another shape there.
     fn is_resp3(&self) -> bool {
         false

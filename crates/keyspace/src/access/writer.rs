@@ -685,6 +685,35 @@ impl<'a> Writer<'a> {
         self.notify("flushdb", b"");
     }
 
+    /// Removes the keys of the slots that `wants` accepts. The staged keys of a slot migration stay.
+    pub(crate) fn flush_slots(&mut self, db: u16, wants: &dyn Fn(crate::Slot) -> bool) {
+        let tables = self.keyspace.tables(db);
+        let filled = tables.slots().filter(|slot| tables.count_in_slot(*slot) > 0);
+        let (slots, kept): (Vec<_>, Vec<_>) = filled.partition(|slot| wants(*slot));
+        if slots.is_empty() {
+            return;
+        }
+        if kept.is_empty() && !self.keyspace.flushes_staged_keys() {
+            return self.flush_database(db);
+        }
+        self.keyspace.touch(db);
+        let sequence = self.advance();
+        self.keyspace.before_clear(db, Some(&slots));
+        let database = &mut self.keyspace.databases[usize::from(db)];
+        let taken = database.take_slots(&slots, sequence);
+        match &mut self.keyspace.journal {
+            Some(journal) => journal.save_slots(db, taken),
+            None => database.discard(taken),
+        }
+        self.keyspace.waiters.changed_all(db);
+        let numbers: Vec<u8> = slots.iter().flat_map(|slot| slot.number().to_le_bytes()).collect();
+        self.keyspace.checksum.note(
+            db,
+            sequence,
+            &Change { detail: &[&numbers], ..Change::of("flushdb", b"") },
+        );
+    }
+
     fn flush_database(&mut self, db: u16) {
         if self.keyspace.len(db) == 0 && !self.keyspace.flushes_staged_keys() {
             return;

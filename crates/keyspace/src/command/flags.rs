@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 19;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 50] = [
+const NAMES: [&str; 51] = [
     "write",
     "readonly",
     "denyoom",
@@ -59,6 +59,7 @@ const NAMES: [&str; 50] = [
     "user_names",
     "user_rules",
     "searches",
+    "routed",
 ];
 
 impl Flags {
@@ -155,6 +156,8 @@ impl Flags {
     pub const USER_RULES: Flags = Flags::of("user_rules");
     /// Finds its keys by their labels, in all shards.
     pub const SEARCHES: Flags = Flags::of("searches");
+    /// Is an endpoint's [internal command](super::routed) around a client's command.
+    pub const ROUTED: Flags = Flags::of("routed");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

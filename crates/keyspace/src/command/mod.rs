@@ -19,6 +19,7 @@ mod listing;
 pub mod message;
 mod number;
 mod random;
+pub mod routed;
 mod script;
 pub mod series;
 mod server;
@@ -191,6 +192,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
         .or_else(|| blocking::row(name))
         .or_else(|| script::records::row(name))
         .or_else(|| series::row(name))
+        .or_else(|| routed::row(name))
 }
 
 /// The top-level command on data with this name, if a shard of this feature level knows it.

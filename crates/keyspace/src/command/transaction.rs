@@ -87,6 +87,31 @@ impl Transaction {
         self.parts.push(part);
     }
 
+    /// The [encoded replies](Self::push_reply), each with its index in the reply of EXEC.
+    pub fn replies(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        self.parts.iter().enumerate().filter_map(|(n, part)| Some((n, part.strip_prefix(&[ENCODED])?)))
+    }
+
+    /// Like [`command`](Self::command), with `+OK` in place of each encoded reply, which may hold a secret.
+    pub fn redacted_command(&self) -> (&'static Command, ArgVec<'_>) {
+        let (row, mut args) = self.command();
+        for (n, _) in self.replies() {
+            args[2 + n] = &[ENCODED, b'+', b'O', b'K', b'\r', b'\n'];
+        }
+        (row, args)
+    }
+
+    /// The watched keys.
+    pub fn watched_keys(&self) -> impl Iterator<Item = Vec<u8>> {
+        let mut packed = self.watched.as_slice();
+        std::iter::from_fn(move || Watched::unpack(&mut packed).ok().map(|watched| watched.key))
+    }
+
+    /// Whether it publishes a message.
+    pub fn publishes(&self) -> bool {
+        self.parts.iter().any(|part| part[0] == MESSAGE)
+    }
+
     /// The row of the command, and its arguments with the name.
     pub fn command(&self) -> (&'static Command, ArgVec<'_>) {
         let (name, row) = &ROWS[self.row];

@@ -531,6 +531,42 @@ impl Database {
         }
     }
 
+    /// Moves the keys of these slots into a database of their own.
+    pub(crate) fn take_slots(&mut self, slots: &[Slot], sequence: u64) -> Database {
+        let mut taken = Database::new(self.tables.hash);
+        taken.tables.tombstones.clone_from(&self.tables.tombstones);
+        for &slot in slots {
+            self.move_slot(slot, &mut taken);
+            self.tables.slot_mut(slot).deleted = sequence;
+        }
+        if let Some(tombstones) = &mut self.tables.tombstones {
+            Arc::make_mut(tombstones).forget_up_to(sequence);
+        }
+        taken
+    }
+
+    /// Undoes [`take_slots`](Self::take_slots), and all later changes of those slots.
+    pub(crate) fn restore_slots(&mut self, mut taken: Database) {
+        let slots: Vec<Slot> =
+            taken.tables.slots().filter(|slot| taken.tables.count_in_slot(*slot) > 0).collect();
+        drop(self.take_slots(&slots, 0));
+        for slot in slots {
+            taken.move_slot(slot, self);
+        }
+        self.tables.tombstones = taken.tables.tombstones;
+    }
+
+    /// Moves a slot to a database that has no keys in it.
+    fn move_slot(&mut self, slot: Slot, to: &mut Database) {
+        let totals = self.tables.totals_of(slot);
+        self.account(slot, totals, Tally::default());
+        *to.tables.slot_mut(slot) = mem::take(self.tables.slot_mut(slot));
+        to.account(slot, Tally::default(), totals);
+        if let Some(due) = self.deadlines.take(slot) {
+            to.deadlines.put(slot, due);
+        }
+    }
+
     /// Leaves an incomplete value to those who free removed data.
     pub(crate) fn discard_builder(&mut self, builder: Option<Builder>) {
         self.garbage.extend(builder.map(|builder| Remains::Builder(Box::new(builder))));

@@ -89,6 +89,11 @@ enum Step {
         db: u16,
         before: Box<Database>,
     },
+    /// A flush of some slots.
+    Slots {
+        db: u16,
+        taken: Box<Database>,
+    },
     /// With the sequences of the last flush of both databases.
     Swap {
         dbs: [u16; 2],
@@ -201,6 +206,11 @@ impl Journal {
         None
     }
 
+    /// A flush of some slots has removed these data.
+    pub(crate) fn save_slots(&mut self, db: u16, taken: Database) {
+        self.steps.push(Step::Slots { db, taken: Box::new(taken) });
+    }
+
     /// Two databases are about to change places.
     pub(crate) fn save_swap(&mut self, databases: &[Database], dbs: [u16; 2]) {
         let origins = &mut self.since_latest.origins;
@@ -257,6 +267,7 @@ impl Journal {
             }
             Step::Tombstone { db, displaced } => databases[usize::from(db)].restore_tombstone(displaced),
             Step::Flush { db, before } => databases[usize::from(db)] = *before,
+            Step::Slots { db, taken } => databases[usize::from(db)].restore_slots(*taken),
             Step::Swap { dbs, flushed } => {
                 databases.swap(dbs[0].into(), dbs[1].into());
                 for (db, flushed) in dbs.into_iter().zip(flushed) {

@@ -84,6 +84,10 @@ struct KnownScript {
 #[derive(Debug, Default)]
 struct Compiled {
     scripts: BTreeMap<Sha, (Arc<Script>, u64)>,
+    /// Their sources, except for the copies of other shards' scripts.
+    sources: BTreeMap<Sha, Arc<[u8]>>,
+    /// The change sequence at which the copies were last dropped.
+    copies_dropped_at: u64,
     uses: u64,
     bytes: usize,
 }
@@ -149,9 +153,40 @@ impl Scripts {
             return Ok(script);
         }
         let script = Arc::new(compile(self.version(), source)?);
+        let source = self.source(sha).unwrap_or_else(|| source.into());
         let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        compiled.add(*sha, Arc::clone(&script));
+        compiled.add(*sha, Arc::clone(&script), Some(source));
         Ok(script)
+    }
+
+    /// The source of a script that a client has sent to this shard.
+    pub(crate) fn source(&self, sha: &Sha) -> Option<Arc<[u8]>> {
+        let known = self.known.scripts.get(sha).map(|known| Arc::clone(&known.source));
+        known.or_else(|| {
+            self.compiled.lock().unwrap_or_else(PoisonError::into_inner).sources.get(sha).cloned()
+        })
+    }
+
+    /// Caches another shard's script on this server, unless the copies were dropped after `missed_at`.
+    pub(crate) fn add_copy(&self, sha: &Sha, source: &[u8], missed_at: u64) -> Result<(), Error> {
+        let script = Arc::new(compile(self.version(), source)?);
+        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
+        if missed_at >= compiled.copies_dropped_at {
+            let own_source = compiled.sources.get(sha).cloned();
+            compiled.add(*sha, script, own_source);
+        }
+        Ok(())
+    }
+
+    /// Forgets the copies of other shards' scripts, at this change sequence.
+    pub(crate) fn drop_copies(&self, sequence: u64) {
+        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
+        compiled.copies_dropped_at = sequence;
+        let copies: Vec<Sha> =
+            compiled.scripts.keys().filter(|sha| !compiled.sources.contains_key(*sha)).copied().collect();
+        for sha in &copies {
+            compiled.remove(sha);
+        }
     }
 
     /// Whether [`add`](Self::add) would change anything.
@@ -201,7 +236,8 @@ impl Scripts {
     pub(crate) fn flush(&mut self) {
         let shas: Vec<Sha> = self.known.scripts.keys().copied().collect();
         shas.into_iter().for_each(|sha| self.forget(sha));
-        *self.compiled.lock().unwrap_or_else(PoisonError::into_inner) = Compiled::default();
+        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
+        *compiled = Compiled { copies_dropped_at: compiled.copies_dropped_at, ..Compiled::default() };
     }
 
     /// The libraries by their names.
@@ -432,18 +468,23 @@ impl Known {
 }
 
 impl Compiled {
-    fn add(&mut self, sha: Sha, script: Arc<Script>) {
+    fn add(&mut self, sha: Sha, script: Arc<Script>, source: Option<Arc<[u8]>>) {
+        self.remove(&sha);
         self.uses += 1;
-        self.bytes += script.bytes();
-        if let Some((other, _)) = self.scripts.insert(sha, (script, self.uses)) {
-            self.bytes -= other.bytes();
-        }
+        self.bytes += script.bytes() + source.as_ref().map_or(0, |source| source.len());
+        self.scripts.insert(sha, (script, self.uses));
+        self.sources.extend(source.map(|source| (sha, source)));
         while self.bytes > MAX_COMPILED_BYTES && self.scripts.len() > 1 {
             let oldest = self.scripts.iter().min_by_key(|(_, (_, used))| *used).map(|(sha, _)| *sha);
-            if let Some((script, _)) = oldest.and_then(|sha| self.scripts.remove(&sha)) {
-                self.bytes -= script.bytes();
+            if let Some(sha) = oldest {
+                self.remove(&sha);
             }
         }
+    }
+
+    fn remove(&mut self, sha: &Sha) {
+        self.bytes -= self.scripts.remove(sha).map_or(0, |(script, _)| script.bytes());
+        self.bytes -= self.sources.remove(sha).map_or(0, |source| source.len());
     }
 }
 

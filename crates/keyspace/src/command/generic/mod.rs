@@ -14,7 +14,8 @@ use super::{
     write,
 };
 use crate::{Args, Outcome, Reader, Record, Sink, Writer};
-pub(super) use scan::{Scanned, scan_elements};
+pub use scan::cursor_slot;
+pub(super) use scan::{Scanned, keys_in, scan_elements, scan_in};
 pub(super) use transfer::swapdb;
 
 pub(super) static COMMANDS: &[Command] =

@@ -2,27 +2,40 @@
 
 use super::number;
 use crate::command::listing::{Listing, reply_strings};
+use crate::command::routed::SlotFilter;
 use crate::{
-    Args, Context, Error, Feature, FeatureLevel, Outcome, Reader, Record, SLOTS, Sink, value::ScanStep,
+    Args, Context, Error, Feature, FeatureLevel, Outcome, Reader, Record, SLOTS, Sink, Slot, value::ScanStep,
 };
 
 pub(super) fn keys(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let pattern = args[1];
+    keys_in(reader, args[1], &|_| true, out);
+    Ok(())
+}
+
+/// KEYS for the slots that `wants` accepts.
+pub(in crate::command) fn keys_in(
+    reader: &Reader<'_>,
+    pattern: &[u8],
+    wants: &dyn Fn(Slot) -> bool,
+    out: &mut dyn Sink,
+) {
     let search = |found: &mut Listing<'_>| {
         let mut from = 0;
         while let Some(slot) = reader.next_slot(from) {
+            from = slot.number() + 1;
+            if !wants(slot) {
+                continue;
+            }
             reader.visit_slot(slot, 0, &mut |_, key, _| {
                 if reader.context().matches(pattern, key) {
                     found.push(key);
                 }
                 true
             });
-            from = slot.number() + 1;
         }
         None
     };
     reply_strings(search, out);
-    Ok(())
 }
 
 pub(super) fn randomkey(reader: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) -> Outcome {
@@ -71,10 +84,26 @@ pub(in crate::command) fn scan_elements<C: Copy>(
 }
 
 pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    scan_in(reader, args, None, out)
+}
+
+/// The slot at which a SCAN cursor continues; `None` for an invalid cursor, or one behind the last slot.
+pub fn cursor_slot(cursor: &[u8]) -> Option<Slot> {
+    Slot::new(Cursor::parse(cursor, Cursor::SHORT_BITS).ok()?.slot)
+}
+
+/// SCAN, which stops at the first slot that the filter lacks.
+pub(in crate::command) fn scan_in(
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    filter: Option<&SlotFilter>,
+    out: &mut dyn Sink,
+) -> Outcome {
     let bits = if has_short_cursors(reader) { Cursor::SHORT_BITS } else { Cursor::LONG_BITS };
     let cursor = Cursor::parse(args[1], bits)?;
     let options = ScanOptions::parse(&args[2..], Scanned::Keys, reader.context())?;
-    reply_strings(|found| Some(scan_keys(reader, cursor, bits, &options, found)), out);
+    let end_slot = filter.map_or(SLOTS, |filter| filter.end_from(cursor.slot));
+    reply_strings(|found| Some(scan_keys(reader, cursor, end_slot, bits, &options, found)), out);
     Ok(())
 }
 
@@ -82,14 +111,16 @@ pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
 fn scan_keys(
     reader: &Reader<'_>,
     cursor: Cursor,
+    end_slot: u16,
     bits: u32,
     options: &ScanOptions<'_>,
     found: &mut Listing<'_>,
 ) -> u64 {
+    let next_slot = |from| reader.next_slot(from).filter(|slot| slot.number() < end_slot);
     let mut examined = 0usize;
     let mut next = None;
     let mut from = cursor;
-    while let Some(slot) = reader.next_slot(from.slot) {
+    while let Some(slot) = next_slot(from.slot) {
         let first = if slot.number() == from.slot { from.hash } else { 0 };
         // Keys with the same prefix are returned together, because the cursor cannot point between them.
         let mut last_prefix = None;
@@ -111,11 +142,12 @@ fn scan_keys(
         }
         from = Cursor { slot: slot.number() + 1, hash: 0 };
         if examined >= options.count {
-            next = reader.next_slot(from.slot).map(|slot| Cursor { slot: slot.number(), hash: 0 });
+            next = next_slot(from.slot).map(|slot| Cursor { slot: slot.number(), hash: 0 });
             break;
         }
     }
-    next.map_or(0, |next| next.number(bits))
+    let elsewhere = (end_slot < SLOTS).then_some(Cursor { slot: end_slot, hash: 0 });
+    next.or(elsewhere).map_or(0, |next| next.number(bits))
 }
 
 /// A position in (slot, hash) order: all keys before it have been returned, the others have not.

@@ -7,8 +7,8 @@ use super::reply::Collector;
 use super::{Call, answer};
 use crate::access::supervisor::ScriptMemory;
 use crate::{
-    Args, Called, Error, Halt, Outcome, Reader, Run, Sink, Supervisor,
-    command::{Command, Flags, work},
+    Args, Called, Error, Halt, Outcome, Reader, Run, SLOTS, Sink, Slot, Supervisor,
+    command::{Command, Flags, routed, work},
 };
 use kvorum_script::{Answer, Budget, End, Host, Level, Protocol, Reply, Watchdog};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -111,6 +111,13 @@ impl Supervised<'_, '_, '_> {
                 self.out.permits(args, true)?;
             }
             self.access.admit(command, args)?;
+            if let Some(owns) = self.access.context.owns
+                && self.out.expects_all_shards()
+                && routed::covers_all_keys(command)
+                && !(0..SLOTS).filter_map(Slot::new).all(owns)
+            {
+                return Err(routed::SPANS_SHARDS);
+            }
         }
         let (db, began) = (self.access.db, self.out.begins_call());
         let outcome = match on_data {

@@ -11,6 +11,7 @@ mod write;
 
 use super::{Command, ReadFn, Run, WriteFn, counted, key, keys, number, work::Work};
 use crate::{Args, Error, Feature};
+pub(super) use read::resolve_start;
 pub(crate) use read::without_wait;
 pub use reply::{MAX_REPLY_BYTES, TOO_LARGE};
 pub(super) use rules::renamed;

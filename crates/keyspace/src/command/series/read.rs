@@ -170,6 +170,20 @@ pub(super) fn wait(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
     Ok(())
 }
 
+/// Replaces the start of TS.READ by the timestamp that it stands for now.
+pub(in crate::command) fn resolve_start(
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    resolved: &mut [Vec<u8>],
+) -> Outcome {
+    let series = reader.peek(args[1]).map(|record| record.value.series()).transpose()?;
+    let from = Cursor::parse(args, series)?.query.from;
+    if from <= MAX_TIME {
+        resolved[2] = from.to_string().into_bytes();
+    }
+    Ok(())
+}
+
 pub(super) fn may_wait(args: Args<'_>) -> bool {
     args[3..].iter().any(|word| word.eq_ignore_ascii_case(b"block"))
 }

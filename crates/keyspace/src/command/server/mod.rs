@@ -60,7 +60,7 @@ fn flushdb(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
 
 /// ASYNC and SYNC are accepted and do the same: removing all keys is cheap in both modes, because their memory is freed
 /// later.
-fn check_flush_mode(args: Args<'_>) -> Outcome {
+pub(super) fn check_flush_mode(args: Args<'_>) -> Outcome {
     match args {
         [_] => Ok(()),
         [_, mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => Ok(()),

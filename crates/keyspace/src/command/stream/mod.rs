@@ -23,6 +23,7 @@ use crate::{
         stream::{self, Entry, Id, Kept, Stream},
     },
 };
+pub(super) use read::resolve_ids;
 
 pub(super) static COMMANDS: &[Command] = &[
     write("xadd", -5, xadd)

@@ -109,6 +109,23 @@ pub(super) fn xread_or_wait(writer: &mut Writer<'_>, args: Args<'_>, out: &mut d
     Ok(())
 }
 
+/// Replaces the IDs of XREAD that depend on when it runs. `+` stays if it has an entry to return.
+pub(in crate::command) fn resolve_ids(
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    resolved: &mut [Vec<u8>],
+) -> Outcome {
+    let request = Request::parse(args, false)?;
+    for (key, id) in request.keys.iter().zip(&mut resolved[args.len() - request.ids.len()..]) {
+        let entries = of_record(reader.peek(key))?.map(|stream| &stream.entries);
+        let is_empty = entries.is_none_or(|entries| entries.newest().is_none());
+        if until_zero(id) == b"$" || until_zero(id) == b"+" && is_empty {
+            *id = entries.map_or(Id::MIN, |entries| entries.last).to_string().into_bytes();
+        }
+    }
+    Ok(())
+}
+
 /// Replies with the new entries of the streams that `wants` accepts; returns false when there are none.
 fn read(
     reader: &Reader<'_>,

@@ -1,0 +1,88 @@
+//! Copies a cached script from one shard to the leader of another, on behalf of an EVALSHA.
+//!
+//! A copy is volatile, and is never copied again. So SCRIPT FLUSH takes two steps: once no shard has an
+//! original, dropping the copies is final.
+//!
+//! The source travels through the endpoint, which may be a proxy that runs as an ordinary user. It is sealed
+//! with the cluster's hash seed, so the permission for EVALSHA allows neither reading nor adding scripts.
+
+use super::checked_inner;
+use crate::command::transaction;
+use crate::keyspace::scripts::{Sha, parse_sha, sha_of};
+use crate::{Args, Command, Error, Flags, Keyspace, Outcome, Reader, Sink, Writer};
+use sha1::{Digest, Sha1};
+
+/// The commands that name a script by its SHA-1.
+pub(super) const CALLS: &[&str] = &["evalsha", "evalsha_ro"];
+
+const BAD_SEAL: Error = Error::new("ERR the script was not exported by this cluster");
+
+/// Calls `f` with the command name and the SHA-1 of each EVALSHA or EVALSHA_RO, also inside a transaction.
+pub fn for_each_sha(command: &Command, args: Args<'_>, f: &mut dyn FnMut(&'static str, &[u8])) {
+    if command.transaction {
+        transaction::for_each_command(args, &mut |command, args| for_each_sha(command, args, f));
+    } else if command.flags.has(Flags::RUNS_SCRIPT) && CALLS.contains(&command.name) {
+        f(command.name, args[1]);
+    }
+}
+
+/// Whether a command names a script that this replica does not have. `args` must fit its arity.
+pub fn lacks_script(keyspace: &Keyspace, command: &Command, args: Args<'_>) -> bool {
+    let mut lacks = false;
+    for_each_sha(command, args, &mut |_, sha| {
+        lacks |= parse_sha(sha).is_some_and(|sha| !keyspace.scripts.contains(&sha));
+    });
+    lacks
+}
+
+fn named_sha(args: Args<'_>) -> Result<Sha, Error> {
+    parse_sha(checked_inner(args)?[1]).ok_or(Error::SYNTAX)
+}
+
+/// Seals or unseals a SHA-1 and its source. The key stream depends on the SHA-1, so checking that after
+/// unsealing authenticates the source.
+fn toggle_seal(keyspace: &Keyspace, sha: &Sha, text: &[u8]) -> Vec<u8> {
+    let keyed = Sha1::new_with_prefix(keyspace.rules.seed).chain_update(sha);
+    let stream = (0u64..).flat_map(|block| keyed.clone().chain_update(block.to_le_bytes()).finalize());
+    text.iter().zip(stream).map(|(byte, mask)| byte ^ mask).collect()
+}
+
+pub(super) fn export(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    /// Sealing a longer source lets other tasks run meanwhile.
+    const LONG_BYTES: usize = 64 << 10;
+    let sha = named_sha(args)?;
+    let keyspace = reader.keyspace();
+    match keyspace.scripts.source(&sha) {
+        Some(source) => {
+            out.bulk(
+                &reader.context().run(source.len() > LONG_BYTES, || {
+                    toggle_seal(keyspace, &sha, &[&sha, &*source].concat())
+                }),
+            );
+        }
+        None if keyspace.scripts.contains(&sha) => out.ok(),
+        None => out.int(keyspace.sequence().cast_signed()),
+    }
+    Ok(())
+}
+
+pub(super) fn import(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    let sha = named_sha(args)?;
+    let (missed_at, sealed) = args[1].split_first_chunk().ok_or(BAD_SEAL)?;
+    let text = toggle_seal(reader.keyspace(), &sha, sealed);
+    let source = text.strip_prefix(&sha).filter(|source| sha_of(source) == sha).ok_or(BAD_SEAL)?;
+    reader.keyspace().scripts.add_copy(&sha, source, u64::from_be_bytes(*missed_at))?;
+    out.ok();
+    Ok(())
+}
+
+pub(super) fn drop_copies(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    checked_inner(args)?;
+    writer.change_scripts("scriptcopies", &[], |_| ());
+    // A trial is rolled back, and the command then runs again.
+    if writer.keyspace().journal.is_none() {
+        writer.scripts().drop_copies(writer.keyspace().sequence());
+    }
+    out.ok();
+    Ok(())
+}
