@@ -13,6 +13,9 @@ pub(crate) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write on a follower, in standalone mode.
 pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+/// A former leader cannot pass a command on: it is too large, or the leader rejects the request.
+pub(crate) const NOT_FORWARDED: &str =
+    "ERR this server is no longer the leader and could not forward the command; reconnect and retry";
 /// The one indefinite error.
 pub(crate) const UNKNOWN: &str = "UNKNOWN the outcome is not known: the leader changed or no majority answered \
                                   in time, the command may or may not have run";

@@ -429,7 +429,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             if let Some(command) = commands.get(index) {
                 self.tally.fail(command);
             }
-            count_error(&self.shared.port.stats, text);
+            self.record_error(text);
         }
         let bytes = out.bytes().len() - mark;
         self.record_reply_bytes(bytes / total);

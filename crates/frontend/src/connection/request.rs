@@ -171,6 +171,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
+    /// Counts the error of a keyspace command. If a former leader cannot serve its client, it answers the
+    /// requests received so far and closes: Sentinel clients look for the leader only when they reconnect.
+    pub(super) fn record_error(&mut self, text: &[u8]) {
+        count_error(&self.shared.port.stats, text);
+        let needs_leader = [route::READ_ONLY, route::NOT_FORWARDED].map(str::as_bytes).contains(&text);
+        self.read_closed |= needs_leader && self.affinity.expects_leader();
+    }
+
     /// How the client uses this replica, which decides about redirects.
     pub(super) fn expected_role(&self, options: BatchOptions) -> ExpectedRole {
         match (self.affinity.expects_leader(), options.readonly) {
@@ -251,7 +259,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         match refusal {
             Some(text) if !self.pipeline.has_deferred() => {
                 self.tally.reject(command);
-                count_error(&self.shared.port.stats, text.as_bytes());
+                self.record_error(text.as_bytes());
                 if !options.muted {
                     self.reply(|_, _, out| out.error(text.as_bytes()));
                 }

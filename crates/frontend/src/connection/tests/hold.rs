@@ -297,6 +297,19 @@ async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_former_leader_disconnects_a_client_after_readonly() {
+    let replica = Scripted::leading(Mode::Standalone);
+    let server = Server::start(Some(&replica)).await;
+    let mut worker = server.client().await;
+    worker.send("INCR n\r\n").await;
+    worker.expect(":1\r\n").await;
+    replica.elect(0, 2, 2);
+    worker.send("BLPOP jobs 1\r\nINCR n\r\n").await;
+    worker.expect("-READONLY You can't write against a read only replica.\r\n:2\r\n").await;
+    tokio::time::timeout(SILENCE, worker.expect_end()).await.expect("closed before the idle timeout");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_of_a_deposed_leader_reads_no_stale_data() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;

@@ -111,7 +111,7 @@ impl Backend for NodeBackend {
                     Ok(out)
                 }
                 Err(ForwardError::NotLeader(batch)) => Err(Failure::NotLeader(batch)),
-                Err(ForwardError::NotTaken(_)) => Err(Failure::Refused(route::READ_ONLY.into())),
+                Err(ForwardError::NotTaken(_)) => Err(Failure::Refused(route::NOT_FORWARDED.into())),
                 Err(ForwardError::Refused(text)) => Err(Failure::Refused(text.into())),
                 Err(ForwardError::Unknown) => Err(Failure::Unknown),
             }
