@@ -43,7 +43,7 @@ pub(crate) struct Client {
     /// The port that serves it. For a client of a leader port or unix socket, this is not the port of `local`.
     pub(crate) port: u16,
     /// The file descriptor of its socket, for comparison with the system's tools.
-    fd: i32,
+    pub(crate) fd: i32,
     pub(crate) created: Instant,
     /// The selected database.
     db: AtomicU16,

@@ -3,6 +3,7 @@
 //! A file has the rows of its commands and their functions. A row also says when its command runs: see [`Timing`].
 
 mod acl;
+mod attach;
 mod audit;
 mod client;
 mod cluster;

@@ -31,6 +31,8 @@ use tracing::{error, warn};
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long connections may take to finish when the server stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a closing port checks for remaining connections.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(5);
 /// Length of the kernel's queue of connections to accept, so that a burst of them is not refused.
 pub(super) const BACKLOG: u32 = 4096;
 /// Connections accepted before other tasks run.
@@ -157,9 +159,7 @@ pub(crate) async fn accept_until<C>(
             Some(ended) = connections.join_next() => report(ended),
             _ = sample.tick() => {
                 let now = clock::now();
-                port.stats.sample(now);
-                end_idle(port, now);
-                end_unread(port, now);
+                sweep(port, now);
                 on_tick(now);
                 let is_empty = connections.is_empty();
                 sample.reset_at(next_turn(if is_empty { EMPTY_INTERVAL } else { SAMPLE_INTERVAL }));
@@ -177,6 +177,29 @@ pub(crate) async fn accept_until<C>(
     if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
         let left = port.clients.len();
         warn!(port = port.number, left, "closing connections that did not drain in time");
+    }
+}
+
+/// Samples the statistics, and disconnects clients that are idle or do not read. Must be called regularly.
+pub(crate) fn sweep(port: &Port, now: Instant) {
+    port.stats.sample(now);
+    end_idle(port, now);
+    end_unread(port, now);
+}
+
+/// Closes a port whose connections belong to no listener. They finish the requests that they have received.
+pub(crate) async fn drain<R>(shared: &PortState<R>) {
+    let clients = &shared.port.clients;
+    shared.draining.store(true, Ordering::Release);
+    for client in clients.all() {
+        client.notify();
+    }
+    let deadline = clock::now() + DRAIN_TIMEOUT;
+    while clients.len() > 0 && clock::now() < deadline {
+        tokio::time::sleep(DRAIN_INTERVAL).await;
+    }
+    for client in clients.all() {
+        client.kill();
     }
 }
 

@@ -33,6 +33,7 @@ mod promotion;
 mod request;
 pub(crate) mod socket;
 mod transaction;
+mod transfer;
 pub(crate) mod wire;
 
 #[cfg(test)]
@@ -49,7 +50,7 @@ use self::promotion::Promotion;
 use self::socket::Socket;
 use self::wire::Wire;
 use crate::client::Client;
-use crate::command::session::{Action, Session};
+use crate::command::session::{Action, Session, Transfer};
 use crate::command::{DeferredReply, Next, Timing};
 use crate::limits::allowance::Charge;
 use crate::limits::throttle::{self, ThrottlePermit};
@@ -154,59 +155,72 @@ struct Connection<R, S> {
 /// Serves one client until it leaves, is disconnected, or the port closes.
 pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl Socket, client: Arc<Client>) {
     let _registration = Registration(&shared.port, &client);
-    let now = clock::now();
-    let mut connection = Connection {
-        session: Session::new(Arc::clone(&client), &shared.port),
-        replica: shared.replica(),
-        permit: ThrottlePermit::new(&shared.port.throttle),
-        shared: Arc::clone(&shared),
-        client: Arc::clone(&client),
-        wire: Wire::new(stream, Arc::clone(&client)),
-        decoder: RequestDecoder::default(),
-        wants_bytes: true,
-        read_closed: false,
-        finishing: false,
-        draining: false,
-        out: BatchOutcome::default(),
-        has_new_replies: false,
-        unread: 0,
-        arrivals: Arrivals::default(),
-        arrived: now,
-        room_since: None,
-        view: None,
-        affinity: LeaderAffinity::new(client.needs_leader.is_on()),
-        pipeline: Pipeline::new(now),
-        held: None,
-        retry: None,
-        spare: Vec::new(),
-        tally: Tally::default(),
-        reply_bytes: FIRST_REPLY_BYTES,
-        last_command: "",
-        uses: 0,
-        requests: Charge::default(),
-        receive_turn: None,
-        promotion: Promotion::new(context(&shared, &shared.replica())),
-        publishes: false,
-    };
-    connection.requests.against(&connection.shared.port.server.allowance);
-    connection.client.outbox.limit(&connection.shared.port.server.allowance);
-    let outcome = connection.run().await;
-    if let Err(error) = &outcome {
-        // Clients often disconnect without notice, so this is not worth a warning.
-        debug!(client = %client.peer, %error, "connection lost");
-    }
-    connection.tally.flush(&shared.port.stats);
-    if outcome.is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory)
-        && !connection.pipeline.has_dispatched()
-    {
-        connection.session.multi = None;
-        connection.record_turn();
-        Box::pin(connection.wire.discard_input()).await;
+    let mut connection = Connection::new(&shared, stream, &client);
+    if let Some(to) = connection.serve().await {
+        Box::pin(connection.transfer(to)).await;
     }
 }
 
 impl<R: Backend, S: Socket> Connection<R, S> {
-    async fn run(&mut self) -> io::Result<()> {
+    fn new(shared: &Arc<PortState<R>>, stream: S, client: &Arc<Client>) -> Connection<R, S> {
+        let now = clock::now();
+        let mut connection = Connection {
+            session: Session::new(Arc::clone(client), &shared.port),
+            replica: shared.replica(),
+            permit: ThrottlePermit::new(&shared.port.throttle),
+            shared: Arc::clone(shared),
+            client: Arc::clone(client),
+            wire: Wire::new(stream, Arc::clone(client)),
+            decoder: RequestDecoder::default(),
+            wants_bytes: true,
+            read_closed: false,
+            finishing: false,
+            draining: false,
+            out: BatchOutcome::default(),
+            has_new_replies: false,
+            unread: 0,
+            arrivals: Arrivals::default(),
+            arrived: now,
+            room_since: None,
+            view: None,
+            affinity: LeaderAffinity::new(client.needs_leader.is_on()),
+            pipeline: Pipeline::new(now),
+            held: None,
+            retry: None,
+            spare: Vec::new(),
+            tally: Tally::default(),
+            reply_bytes: FIRST_REPLY_BYTES,
+            last_command: "",
+            uses: 0,
+            requests: Charge::default(),
+            receive_turn: None,
+            promotion: Promotion::new(context(shared, &shared.replica())),
+            publishes: false,
+        };
+        connection.requests.against(&connection.shared.port.server.allowance);
+        connection.client.outbox.limit(&connection.shared.port.server.allowance);
+        connection
+    }
+
+    /// Serves the client. Returns what takes over its socket, if that stays open.
+    async fn serve(&mut self) -> Option<Transfer> {
+        let outcome = self.run().await;
+        self.tally.flush(&self.shared.port.stats);
+        let error = match outcome {
+            Ok(transfer) => return transfer,
+            Err(error) => error,
+        };
+        // Clients often disconnect without notice, so this is not worth a warning.
+        debug!(client = %self.client.peer, %error, "connection lost");
+        if error.kind() == io::ErrorKind::OutOfMemory && !self.pipeline.has_dispatched() {
+            self.session.multi = None;
+            self.record_turn();
+            Box::pin(self.wire.discard_input()).await;
+        }
+        None
+    }
+
+    async fn run(&mut self) -> io::Result<Option<Transfer>> {
         let client = Arc::clone(&self.client);
         let mut notified = pin!(client.notified());
         loop {
@@ -229,18 +243,23 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     limit,
                     "disconnecting a client that exceeded the output buffer limit"
                 );
-                return Ok(());
+                return Ok(None);
             }
             if client.is_killed() {
-                return Ok(());
+                return Ok(None);
             }
             if self.is_over() {
+                if let Some(to) = self.session.transfer.take() {
+                    let flushed =
+                        self.wire.flush(&mut self.out, &self.shared.port.stats, wire::GOODBYE_TIMEOUT);
+                    return Ok(flushed.await?.then_some(to));
+                }
                 if self.session.export.is_due {
                     Box::pin(self.export()).await?;
                 }
                 // The connection takes no more messages, and CLIENT TRACKING tells those who redirect theirs to it.
                 client.kill();
-                return self.wire.close(&mut self.out, &self.shared.port.stats).await;
+                return self.wire.close(&mut self.out, &self.shared.port.stats).await.map(|()| None);
             }
             if turn_is_over {
                 // There is more to do, but other tasks run first.

@@ -35,6 +35,10 @@ impl<S: Socket> Wire<S> {
         Wire { socket, client, sent: 0, write_closed: false }
     }
 
+    pub(super) fn into_socket(self) -> S {
+        self.socket
+    }
+
     pub(super) fn socket(&self) -> &S {
         &self.socket
     }

@@ -64,6 +64,11 @@ impl Rules {
         }
     }
 
+    /// The rules for the clients of a proxy, which are not trusted even if its address is.
+    pub(crate) fn untrusted(settings: &Settings) -> Rules {
+        Rules { trusted: Networks::default(), ..Rules::of(settings) }
+    }
+
     /// How many of `most` connections this address may not use, because they are reserved.
     pub(crate) fn reserved(&self, address: IpAddr, most: u64) -> u64 {
         if self.trusted.contain(address) { 0 } else { self.reserve.min(most / LARGEST_RESERVE) }

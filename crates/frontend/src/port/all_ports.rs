@@ -1,6 +1,8 @@
 //! The registry of all ports of a server, and the memory that they use together.
 
 use crate::memory::report::MemoryReport;
+use crate::port::backend::vacancy::PortBackend;
+use crate::port::state::PortState;
 use crate::port::{OpenPort, Port};
 use kvorum_cluster::ReplicaId;
 use parking_lot::Mutex;
@@ -18,6 +20,7 @@ pub(crate) trait Occupant: OpenPort {
 pub(crate) struct AllPorts {
     of_shards: Mutex<Vec<Weak<dyn Occupant>>>,
     sentinel: OnceLock<Weak<Port>>,
+    endpoint: OnceLock<Weak<PortState<PortBackend>>>,
     /// The last measurement of the server.
     pub(crate) memory: Mutex<MemoryReport>,
 }
@@ -39,6 +42,17 @@ impl AllPorts {
         self.sentinel.get()?.upgrade()
     }
 
+    /// Registers the endpoint, of which a process has one.
+    pub(crate) fn set_endpoint(&self, endpoint: &Arc<PortState<PortBackend>>) {
+        let endpoint = self.endpoint.get_or_init(|| Arc::downgrade(endpoint)).clone();
+        self.add(endpoint);
+    }
+
+    /// The endpoint, until the process shuts down.
+    pub(crate) fn endpoint(&self) -> Option<Arc<PortState<PortBackend>>> {
+        self.endpoint.get()?.upgrade()
+    }
+
     /// Adds a port when it opens.
     pub(crate) fn add(&self, port: Weak<dyn Occupant>) {
         let mut ports = self.of_shards.lock();
@@ -56,7 +70,8 @@ impl AllPorts {
         self.open().into_iter().find(|port| port.backend().is_some_and(|backend| backend.id() == replica))
     }
 
-    fn open(&self) -> Vec<Arc<dyn Occupant>> {
+    /// The data ports and the endpoint.
+    pub(crate) fn open(&self) -> Vec<Arc<dyn Occupant>> {
         self.of_shards.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }

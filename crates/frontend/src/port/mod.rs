@@ -49,6 +49,7 @@ pub(crate) struct Port {
     pub(crate) number: u16,
     /// Whether it is the Sentinel port.
     pub(crate) is_sentinel: bool,
+    is_endpoint: bool,
     /// The server's peer port, which clients see as the cluster bus port.
     pub(crate) peer_port: u16,
     /// 40 hex digits that identify the port from its opening to its closing.
@@ -85,6 +86,7 @@ impl Port {
         Port {
             number,
             is_sentinel: false,
+            is_endpoint: false,
             peer_port,
             run_id: random_hex(),
             server_hex,
@@ -106,13 +108,33 @@ impl Port {
         }
     }
 
+    /// The endpoint of a server or proxy. Its number is 0 if it has no TCP listener.
+    pub(crate) fn endpoint(
+        number: u16,
+        peer_port: u16,
+        server_hex: String,
+        server: Arc<ServerContext>,
+    ) -> Port {
+        Port { is_endpoint: true, ..Port::new(number, peer_port, server_hex, server) }
+    }
+
+    /// Whether it is the endpoint, which has no replica and serves all shards as one Redis.
+    pub(crate) fn is_endpoint(&self) -> bool {
+        self.is_endpoint
+    }
+
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
     pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         // Libraries give no name on the Sentinel port, so only the address tells a leak there.
         let rules = Rules { spares_trusted: !self.is_sentinel, ..Rules::of(&self.settings) };
+        self.admit_by(&rules, address, now)
+    }
+
+    /// Like [`Port::admit`], with these rules.
+    pub(crate) fn admit_by(&self, rules: &Rules, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         let reserved = rules.reserved(address, self.server.allowance.most_connections());
         self.server.allowance.take_file(reserved).inspect_err(|refusal| self.limits.count(*refusal))?;
-        let admitted = self.limits.admit(&rules, self.capacity(), address, now);
+        let admitted = self.limits.admit(rules, self.capacity(), address, now);
         admitted.inspect_err(|_| self.server.allowance.return_file())
     }
 

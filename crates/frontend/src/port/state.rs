@@ -42,6 +42,11 @@ impl<R> PortState<R> {
         }
     }
 
+    /// The node of this server; `None` in a proxy.
+    pub(crate) fn node(&self) -> Option<&Node> {
+        self.node.as_ref()
+    }
+
     /// The current replica behind the port.
     pub(crate) fn replica(&self) -> Option<Arc<R>> {
         self.replica.read().clone()

@@ -9,7 +9,7 @@
 use super::ServeError;
 use crate::client::tracking::Tracking;
 use crate::connection::leader_port::LeaderPort;
-use crate::connection::listener::{listen, open_listener};
+use crate::connection::listener::{listen, open_listener, sweep};
 use crate::limits::allowance::Resources;
 use crate::memory::monitor::MemoryMonitor;
 use crate::memory::process;
@@ -17,8 +17,8 @@ use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::{OpenPorts, PortState};
 use crate::port::{Port, ServerContext, client_memory};
-use crate::stats::SAMPLE_INTERVAL;
 use crate::stats::latency::WAL_SYNC;
+use crate::stats::{SAMPLE_INTERVAL, clock};
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId, View};
 use kvorum_config::{PEER_PORT_OFFSET, Settings, usable_memory_bytes};
@@ -63,6 +63,7 @@ pub(super) fn resources(node: &Node, settings: &Settings, shared_bytes: u64) -> 
 pub(super) struct DataPorts {
     node: Node,
     server: Arc<ServerContext>,
+    endpoint: Arc<PortState<PortBackend>>,
     open: BTreeMap<ShardId, DataPort>,
     /// The same ports, for other tasks.
     shown: OpenPorts,
@@ -86,10 +87,11 @@ struct DataPort {
 }
 
 impl DataPorts {
-    pub(super) fn new(node: &Node, server: &Arc<ServerContext>, shown: &OpenPorts) -> DataPorts {
+    pub(super) fn new(node: &Node, endpoint: &Arc<PortState<PortBackend>>, shown: &OpenPorts) -> DataPorts {
         DataPorts {
             node: node.clone(),
-            server: Arc::clone(server),
+            server: Arc::clone(&endpoint.port.server),
+            endpoint: Arc::clone(endpoint),
             open: BTreeMap::new(),
             shown: Arc::clone(shown),
             stand_in: None,
@@ -122,6 +124,7 @@ impl DataPorts {
                     look.reset_at(next_turn(SAMPLE_INTERVAL));
                     self.record_sync(self.node.longest_sync());
                     self.look_at_memory(&mut memory);
+                    sweep(&self.endpoint.port, clock::now());
                 } } => never,
                 changed = shards.changed() => if changed.is_err() { break Ok(()) },
                 changed = views.changed() => if changed.is_err() { break Ok(()) },
@@ -136,6 +139,7 @@ impl DataPorts {
         let shards = self.node.shards().borrow().clone();
         let (server, view) = (self.node.server(), self.node.view());
         view.iter().for_each(|view| self.server.settings.follow(&view.topology));
+        self.endpoint.join_cluster();
         if server.cluster_id.is_none() && !self.open.contains_key(&BASE) {
             let runtime = self.node.runtime_of_first_shard().clone();
             self.open_port(BASE, 0, &runtime, None)?;
@@ -326,16 +330,19 @@ impl DataPorts {
             || self.server.all_ports.used_bytes(),
             || self.node.unready().is_empty(),
         );
-        let ports = self.open.values().map(|port| &*port.shared.port);
+        let open = self.server.all_ports.open();
+        let ports = open.iter().map(|open| open.port());
         let client_bytes = ports.clone().map(|port| port.clients.memory_bytes()).sum();
         let report = monitor.measure(
             self.server.settings.server_memory.get(),
             self.server.allowance.unreserved_bytes(client_bytes),
         );
         *self.server.all_ports.memory.lock() = report;
+        for port in ports.clone() {
+            port.tracking.shrink();
+        }
         for (id, DataPort { shared, .. }) in &self.open {
             monitor.log_rejections(*id, &shared.port.stats.oom);
-            shared.port.tracking.shrink();
             shared
                 .port
                 .stats
@@ -352,8 +359,8 @@ impl DataPorts {
     /// Notes the longest recent sync of the log for LATENCY.
     fn record_sync(&self, took: Duration) {
         let threshold = self.server.settings.latency_threshold();
-        for port in self.open.values() {
-            port.shared.port.latency.observe(WAL_SYNC, took, threshold);
+        for open in self.server.all_ports.open() {
+            open.port().latency.observe(WAL_SYNC, took, threshold);
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod data_ports;
+pub(crate) mod endpoint;
 mod offer;
 pub(crate) mod reload;
 
@@ -11,8 +12,9 @@ use crate::acl::Catalog;
 use crate::auth::login;
 use crate::command;
 use crate::connection::leader_port::{self, LeaderPort};
-use crate::connection::listener::open_listener;
-use crate::port::state::OpenPorts;
+use crate::connection::listener::{self, open_listener};
+use crate::port::backend::vacancy::PortBackend;
+use crate::port::state::{OpenPorts, PortState};
 use crate::port::{CommandSet, Port, ServerContext, forwarded, outbox_limit};
 use crate::sentinel::{self, SentinelPort};
 use crate::shutdown::Control;
@@ -67,6 +69,7 @@ pub struct Frontend {
     server: Arc<ServerContext>,
     open_ports: OpenPorts,
     data_ports: DataPorts,
+    endpoint: Arc<PortState<PortBackend>>,
     sentinel: Option<SentinelPort>,
     /// Dropping the sender closes the leader port and the unix socket.
     leader_port: Option<(watch::Sender<()>, JoinHandle<()>)>,
@@ -97,10 +100,12 @@ impl Frontend {
         let mut tasks = JoinSet::new();
         tasks.spawn(reload::offer_to_cluster(&server, node.clone()));
         tasks.spawn(certificates::watch_files(Arc::clone(&server), node.config().peer_tls.clone()));
+        let endpoint = endpoint::open_port(node, &server);
         let open_ports = OpenPorts::default();
         Frontend {
             node: node.clone(),
-            data_ports: DataPorts::new(node, &server, &open_ports),
+            data_ports: DataPorts::new(node, &endpoint, &open_ports),
+            endpoint,
             server,
             open_ports,
             sentinel: None,
@@ -174,6 +179,8 @@ impl Frontend {
                 drop(stop);
                 task
             });
+            // First, because its commands may run on this server's data ports.
+            listener::drain(&self.endpoint).await;
             let _ = tokio::join!(self.data_ports.close(), OptionFuture::from(leader_port));
         })
     }
@@ -181,15 +188,13 @@ impl Frontend {
     /// Applies each change of the cluster's users to all clients, before this server acknowledges the change.
     fn follow_users(&self) {
         let server = Arc::clone(&self.server);
-        // Weak, because the ports hold the node.
-        let open_ports = Arc::downgrade(&self.open_ports);
         self.node.on_topology(move |topology| {
             let users = &server.users;
             let were_unknown = users.are_unknown();
             if users.follow(&topology.users) {
-                let data_ports = open_ports.upgrade().map(|open| open.read().clone()).unwrap_or_default();
+                let open = server.all_ports.open();
                 let sentinel = server.all_ports.sentinel();
-                let ports = data_ports.values().map(|shared| &shared.port).chain(&sentinel);
+                let ports = open.iter().map(|open| open.port()).chain(sentinel.as_deref());
                 for client in ports.flat_map(|port| port.clients.all()) {
                     login::review(users, &client);
                 }

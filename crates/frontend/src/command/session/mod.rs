@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
+pub(super) const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 const WRONG_PASSWORD: Error = Error::new("WRONGPASS invalid username-password pair or user is disabled.");
 const USERS_UNKNOWN: Error = Error::new("LOADING This server has not loaded the cluster's ACL users yet");
 const ANONYMOUS_ADMIN: Error =
@@ -53,7 +53,16 @@ pub(crate) struct Session {
     /// The keys that the next EXEC depends on.
     pub(crate) watches: Watches,
     pub(crate) export: crate::command::Export,
+    /// Takes over the socket after [`Next::Close`].
+    pub(crate) transfer: Option<Transfer>,
     pub(crate) client: Arc<Client>,
+}
+
+/// What serves a connection after it has left its data port.
+#[derive(Debug)]
+pub(crate) enum Transfer {
+    /// The endpoint of this server.
+    Endpoint,
 }
 
 /// The commands that wait for EXEC.
@@ -124,6 +133,7 @@ impl Session {
             multi: None,
             watches: Watches::default(),
             export: Default::default(),
+            transfer: None,
             client,
         }
     }
@@ -406,7 +416,9 @@ impl Session {
     }
 
     pub(crate) fn set_name(&mut self, name: &[u8], port: &Port) -> Result<(), Error> {
-        let (rules, address) = (Rules::of(&port.settings), self.client.peer.ip());
+        let is_proxied = port.is_endpoint() && self.client.is_remote.is_on();
+        let rules = if is_proxied { Rules::untrusted(&port.settings) } else { Rules::of(&port.settings) };
+        let address = self.client.peer.ip();
         let named = port.limits.rename(&rules, port.capacity(), address, (&self.client.name(), name));
         if let Err(refusal) = named {
             self.refused = true;

@@ -65,6 +65,13 @@ impl PortState<PortBackend> {
         true
     }
 
+    /// Gives a port that never has a replica its backend, once the server belongs to a cluster.
+    pub(crate) fn join_cluster(&self) {
+        if let Some(node) = self.node().filter(|node| self.replica().is_none() && node.view().is_some()) {
+            self.set_replica(PortBackend::new(node, None));
+        }
+    }
+
     pub(crate) fn is_vacant(&self) -> bool {
         self.replica().is_some_and(|backend| backend.replica.is_none())
     }

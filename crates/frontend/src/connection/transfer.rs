@@ -1,0 +1,71 @@
+//! Passes the socket of a finished connection on, together with the requests that it has not handled.
+
+use super::listener::Registration;
+use super::*;
+use crate::auth::login;
+use crate::command::session::Transfer;
+use crate::limits::admission::Rules;
+use crate::port::backend::vacancy::PortBackend;
+use tokio::io::AsyncWriteExt;
+
+impl<R: Backend, S: Socket> Connection<R, S> {
+    /// All replies must have been written. The client stays on its data port until this returns.
+    pub(super) async fn transfer(self, to: Transfer) {
+        let Connection { shared, client, wire, decoder, session, .. } = self;
+        let mut socket = wire.into_socket();
+        match to {
+            Transfer::Endpoint => match admit(&shared.port, &client) {
+                Ok((endpoint, attached)) => attach(endpoint, attached, &session, socket, decoder),
+                Err(error) => {
+                    let reply = format!("-{error}\r\n");
+                    let _ =
+                        tokio::time::timeout(wire::GOODBYE_TIMEOUT, socket.write_all(reply.as_bytes())).await;
+                }
+            },
+        }
+    }
+}
+
+/// Registers a client of a data port with the endpoint, where it is neither local nor trusted.
+fn admit(
+    port: &crate::port::Port,
+    client: &Client,
+) -> Result<(Arc<PortState<PortBackend>>, Arc<Client>), &'static str> {
+    let endpoint = port.server.all_ports.endpoint();
+    let endpoint = endpoint.filter(|endpoint| !endpoint.draining.load(Ordering::Acquire));
+    let endpoint = endpoint.ok_or(route::CLUSTER_DOWN)?;
+    let port = &endpoint.port;
+    if let Err(refusal) = port.admit_by(&Rules::untrusted(&port.settings), client.peer.ip(), clock::now()) {
+        port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
+        return Err(refusal.text());
+    }
+    port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
+    let attached = port.clients.enter(client.peer, client.local, client.fd);
+    attached.is_remote.set(true);
+    attached.is_encrypted.set(client.is_encrypted.is_on());
+    attached.select(client.db());
+    attached.set_protocol(client.protocol());
+    Ok((endpoint, attached))
+}
+
+/// Serves the client in a task of its own, which outlives the data port.
+fn attach(
+    endpoint: Arc<PortState<PortBackend>>,
+    client: Arc<Client>,
+    before: &Session,
+    socket: impl Socket,
+    decoder: RequestDecoder,
+) {
+    let mut connection = Connection::new(&endpoint, socket, &client);
+    connection.session.authenticated = before.authenticated;
+    client.set_login(before.client.login());
+    // The user may have changed while its login was copied.
+    login::review(&endpoint.port.server.users, &client);
+    connection.decoder = decoder;
+    connection.wants_bytes = false;
+    connection.out.ok();
+    tokio::spawn(async move {
+        let _registration = Registration(&endpoint.port, &client);
+        connection.serve().await;
+    });
+}
