@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Creates and registers the endpoint's port.
 pub(crate) fn open_port(node: &Node, server: &Arc<ServerContext>) -> Arc<PortState<PortBackend>> {
-    let number = server.settings.start.leader_port;
+    let number = server.settings.start.endpoint_port;
     let peer_port = node.config().base_port + PEER_PORT_OFFSET;
     let mut port = Port::endpoint(number, peer_port, node.server().server_hex, Arc::clone(server));
     port.tracking = Tracking::new(node.memory_pool());
