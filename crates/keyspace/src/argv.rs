@@ -104,13 +104,13 @@ fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
 }
 
 /// Appends a text behind its length.
-pub(crate) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+pub fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     put_varint(out, text.len() as u64);
     out.extend_from_slice(text);
 }
 
 /// Takes such a text off the front.
-pub(crate) fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(take_varint(bytes).ok()?).ok()?;
     bytes.split_off(..len)
 }

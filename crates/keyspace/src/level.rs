@@ -75,6 +75,8 @@ pub enum Feature {
     StagedLibraries,
     /// Accounted sizes model the allocator's blocks, and transactions and scripts have narrower memory margins.
     AllocatedSizes,
+    /// A shard records which batches of an endpoint have run.
+    Sessions,
 }
 
 impl Feature {
@@ -111,6 +113,7 @@ impl Feature {
             | Feature::PipelinedMigration
             | Feature::EvictingMigration
             | Feature::StagedFlush
+            | Feature::Sessions
             | Feature::StagedLibraries => 3,
         }
     }

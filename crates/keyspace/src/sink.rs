@@ -164,7 +164,8 @@ pub trait Clients {
     /// The command has got its reply, and waits no more.
     fn served(&mut self, waiter: u64);
 
-    /// The command waits no more and has no reply, because the slot of its keys has moved to another shard.
+    /// The command waits no more and has no reply, because the slot of its keys has moved to another shard or
+    /// its session was closed.
     fn displaced(&mut self, _waiter: u64) {}
 }
 

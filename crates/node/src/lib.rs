@@ -71,6 +71,7 @@ pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::load::Load;
 pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;
+pub use shard::sessions::{BatchVerdict, RecoveredReplies, SessionError, ShardSession, SinkContents};
 pub use shard::state::ChangeListener;
 pub use shard::{ReadError, Shard};
 pub use time::{SystemTimeSource, TimeSource};

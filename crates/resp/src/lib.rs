@@ -12,5 +12,5 @@ mod reply;
 mod request;
 
 pub use inline::{Unbalanced, split as split_words};
-pub use reply::{BufferMeter, Protocol, RespSink};
+pub use reply::{BufferMeter, Protocol, RespSink, reply_ends};
 pub use request::{ProtocolError, RequestDecoder, RequestLimits};

@@ -517,7 +517,7 @@ impl RespSink {
         let errors_kept = self.errors.iter().take_while(|(_, at)| *at < mark).count();
         self.errors.truncate(errors_kept);
         self.unserved.retain(|(at, _)| *at < mark);
-        self.replies = self.replies.saturating_sub(count_replies(&self.bytes[mark..]));
+        self.replies = self.replies.saturating_sub(reply_ends(&self.bytes[mark..]).count());
         self.missing = 0;
         self.bytes.truncate(mark);
     }
@@ -529,31 +529,40 @@ impl RespSink {
     }
 }
 
-/// The number of replies in these bytes, which start with a reply.
-fn count_replies(bytes: &[u8]) -> usize {
-    let (mut at, mut count, mut missing) = (0, 0, 0usize);
-    while let Some(&kind) = bytes.get(at) {
-        if missing == 0 {
-            count += 1;
-        } else {
-            missing -= 1;
-        }
+/// The end offset of each complete reply in these bytes, which start with a reply.
+pub fn reply_ends(bytes: &[u8]) -> impl Iterator<Item = usize> {
+    let mut start = 0;
+    std::iter::from_fn(move || reply_end(bytes, start).inspect(|end| start = *end))
+}
+
+fn reply_end(bytes: &[u8], mut at: usize) -> Option<usize> {
+    let mut missing = 1usize;
+    while missing > 0 {
+        let kind = *bytes.get(at)?;
         let line = line_at(bytes, at + 1);
         at += line.len() + 3;
+        missing -= 1;
         let number = || std::str::from_utf8(line).ok().and_then(|text| text.parse::<usize>().ok());
         match kind {
-            b'$' | b'=' => at += number().map_or(0, |len| len + 2),
-            b'*' | b'~' | b'>' => missing += number().unwrap_or(0),
-            b'%' => missing += 2 * number().unwrap_or(0),
+            b'$' | b'=' => at = at.checked_add(number().map_or(0, |len| len.saturating_add(2)))?,
+            b'*' | b'~' | b'>' => missing = missing.checked_add(number().unwrap_or(0))?,
+            b'%' => missing = missing.checked_add(number().unwrap_or(0).checked_mul(2)?)?,
             _ => {}
         }
     }
-    count
+    (at <= bytes.len()).then_some(at)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_complete_replies_have_an_end() {
+        let ends = |bytes: &[u8]| reply_ends(bytes).collect::<Vec<_>>();
+        assert_eq!(ends(b"+OK\r\n*2\r\n$-1\r\n$2\r\n\r\n\r\n%1\r\n:1\r\n"), [5, 22]);
+        assert_eq!(ends(b":1\r\n$18446744073709551615\r\n"), [4]);
+    }
 
     fn everything(protocol: Protocol) -> String {
         let mut sink = RespSink::new(protocol);

@@ -81,6 +81,7 @@ impl Coverage {
             Part::Guard { chunked: 0, .. } => "guard",
             Part::Guard { .. } => "chunked-guard",
             Part::Uses(_) => "uses",
+            Part::Session(_) => "session",
         };
         self.add("part", kind);
     }

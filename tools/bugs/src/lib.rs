@@ -81,6 +81,24 @@ pub enum Bug {
     FailedMoveNotUndone,
     /// A learner becomes a voter while it lacks up to 128 entries.
     LaggingLearnerPromoted,
+    /// S1: a batch runs although its session is closed.
+    ClosedSessionRuns,
+    /// S2: sessions stay open when their shard releases or activates slots.
+    MoveKeepsSessions,
+    /// S3: the leader reports the outcome of batches before their session is closed.
+    AskedBeforeClosing,
+    /// S4: a replica that is restored from a snapshot has no batch numbers.
+    LanesNotInSnapshot,
+    /// S5: a batch whose replies are not cached is reported as not run.
+    MissingReplyNotRun,
+    /// S6: followers do not run the reads that precede a write.
+    ReadsNotLogged,
+    /// S6: followers do not get the replies of scripts.
+    ScriptReplyNotLogged,
+    /// S7: a blocked command does not mark its lane when it is served.
+    ServedWaiterUnmarked,
+    /// S7: the blocked commands of a closed session are still served.
+    ClosedSessionWaits,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -96,7 +114,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 42] = [
+pub const BUGS: [(&str, Bug); 51] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -133,6 +151,15 @@ pub const BUGS: [(&str, Bug); 42] = [
     ("replica-count-forgotten", Bug::ReplicaCountForgotten),
     ("failed-move-not-undone", Bug::FailedMoveNotUndone),
     ("lagging-learner-promoted", Bug::LaggingLearnerPromoted),
+    ("closed-session-runs", Bug::ClosedSessionRuns),
+    ("move-keeps-sessions", Bug::MoveKeepsSessions),
+    ("asked-before-closing", Bug::AskedBeforeClosing),
+    ("lanes-not-in-snapshot", Bug::LanesNotInSnapshot),
+    ("missing-reply-not-run", Bug::MissingReplyNotRun),
+    ("reads-not-logged", Bug::ReadsNotLogged),
+    ("script-reply-not-logged", Bug::ScriptReplyNotLogged),
+    ("served-waiter-unmarked", Bug::ServedWaiterUnmarked),
+    ("closed-session-waits", Bug::ClosedSessionWaits),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

@@ -5,7 +5,10 @@
 //! memory than a small multiple of the bytes' length, and nothing unknown is skipped. There is no checksum here,
 //! because the write-ahead log and the transport have their own.
 
-use crate::{Feature, FeatureLevel, Mode, NewerLevel, Shard, ShardId, SlotSet, Step, Topology, VERSION, hex};
+use crate::{
+    Feature, FeatureLevel, Mode, NewerLevel, SessionPart, Shard, ShardId, SlotSet, Step, Topology, VERSION,
+    hex,
+};
 use kvorum_keyspace::{ArgVec, Budget, argv};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -107,6 +110,8 @@ pub enum Part<'a> {
         /// The data of [`Step::Stage`]; otherwise empty.
         piece: &'a [u8],
     },
+    /// A part that belongs to a session. From level 3 on.
+    Session(SessionPart<'a>),
 }
 
 /// The configuration of a shard, as its own log has it: the only authority on the slots that the shard owns.
@@ -256,6 +261,12 @@ impl EntryBuilder {
         self.sized(MOVE, &serde_json::to_vec(step).expect("numbers and texts have a JSON form"));
         argv::put_varint(&mut self.bytes, piece.len() as u64);
         self.bytes.extend_from_slice(piece);
+        self
+    }
+
+    /// Adds a part that belongs to a session.
+    pub fn session(&mut self, part: SessionPart<'_>) -> &mut EntryBuilder {
+        part.put(&mut self.bytes);
         self
     }
 
@@ -431,6 +442,7 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
             *rest = after;
             take_sized(rest).map(if kind == EVICT { Part::Evict } else { Part::Uses })
         }
+        _ if level.supports(Feature::Sessions) => SessionPart::take(rest).map(Part::Session),
         _ => None,
     }
 }
@@ -462,6 +474,8 @@ pub enum EntryError {
     NoCommand,
     #[error("malformed script effects")]
     NoEffects,
+    #[error("malformed session batch")]
+    MalformedBatch,
     #[error("malformed list of evicted or accessed keys")]
     NoKeys,
     #[error("command '{0}' needs a version after Kvorum {VERSION}")]

@@ -11,6 +11,7 @@ pub mod checks;
 pub mod entry;
 mod history;
 pub(crate) mod moves;
+pub(crate) mod sessions;
 pub(crate) mod settle;
 mod snapshot;
 mod trial;
@@ -34,6 +35,7 @@ use kvorum_keyspace::{
 };
 use kvorum_keyspace::{DefragStep, Defragment};
 use moves::MoveState;
+use sessions::{BatchRejection, BatchTag, LoggedReply, SessionClients, Sessions};
 pub use snapshot::{Loading, RestoreError, ShardSnapshot};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -60,6 +62,7 @@ pub struct ShardMachine {
     last_move: Option<MoveState>,
     /// The keys that are arriving, while the last move is in that phase.
     staging: Option<Box<Staging>>,
+    sessions: Sessions,
     uses: Arc<SlotUses>,
     stopped: bool,
     /// The replica was restored and has applied nothing since.
@@ -104,6 +107,27 @@ pub trait ApplyObserver: Clients {
 
     /// The [guard](Part::Guard) of the entry has failed: none of its commands runs, and no other method is called.
     fn skipped(&mut self) {}
+
+    /// The following commands belong to this batch of a session.
+    fn batch_begins(&mut self, _: BatchTag) {}
+
+    /// That batch has ended. If its command is blocked, the reply goes to
+    /// [`reply_to_batch`](ApplyObserver::reply_to_batch) later.
+    fn batch_ends(&mut self, _: BatchTag, _is_blocked: bool) {}
+
+    /// The next batch of a session does not run. No other method is called for it.
+    fn batch_skipped(&mut self, _: BatchRejection, _before: &ShardMachine) {}
+
+    /// The batch has a packed read at this position. The observer runs it if it needs the reply.
+    fn logged_read(&mut self, _db: u16, _packed: &[u8], _: &ShardMachine) {}
+
+    /// The batch has this reply at this position.
+    fn logged_reply(&mut self, _: LoggedReply<'_>, _: &ShardMachine) {}
+
+    /// Replaces [`Clients::reply_to`] for a blocked command that belongs to a session.
+    fn reply_to_batch(&mut self, waiter: u64, _: BatchTag) -> &mut dyn Sink {
+        self.reply_to(waiter)
+    }
 
     /// The payload of the entry's [assembled](Part::Assembled) command, if the witness has decoded it before.
     fn decoded(&mut self) -> Option<Decoded> {
@@ -194,6 +218,7 @@ impl ShardMachine {
             assembly: None,
             last_move: None,
             staging: None,
+            sessions: Sessions::default(),
             uses: Arc::default(),
             stopped: false,
             #[cfg(feature = "bugs")]
@@ -224,7 +249,7 @@ impl ShardMachine {
             clock_ms: self.clock_ms,
             configuration: Some(configuration),
             keyspace,
-            // Checksum notes, history and chunks belong to the old log.
+            // Checksum notes, history, chunks and sessions belong to the old log.
             ..ShardMachine::new()
         };
         successor.raise_level(self.level);
@@ -287,6 +312,7 @@ impl ShardMachine {
             assembly: None,
             last_move: None,
             staging: None,
+            sessions: Sessions::default(),
             uses: Arc::clone(&self.uses),
             stopped: self.stopped,
             #[cfg(feature = "bugs")]
@@ -468,10 +494,10 @@ impl ShardMachine {
         &self.keyspace
     }
 
-    /// Checksum over all changes to the data. Two replicas that have applied the same log have the same checksum, and
+    /// Checksum over the sessions and all changes to the data. Two replicas that have applied the same log have the same checksum, and
     /// replicas whose changes differ have different ones.
     pub fn checksum(&self) -> u64 {
-        self.keyspace.checksum()
+        self.keyspace.checksum() ^ self.sessions.checksum()
     }
 
     /// The checksum notes of the last few [`Part::Check`]s, ascending by index.
@@ -516,6 +542,7 @@ impl ShardMachine {
         if term > self.term {
             // The leader that began to send the write no longer leads. It also had the clients that wait.
             self.assembly = None;
+            self.close_sessions(None, &mut Unobserved);
             #[cfg(feature = "bugs")]
             if kvorum_bugs::has(kvorum_bugs::Bug::OldWaitersServed) {
                 return Ok(());
@@ -565,6 +592,7 @@ impl ShardMachine {
         self.clock_ms = self.clock_ms.max(header.clock_ms);
         self.raise_level(header.feature_level);
         self.keyspace.set_budget(header.budget);
+        self.sessions.expire(self.clock_ms);
         self.apply_each(index, entry, false, witness)
     }
 
@@ -580,16 +608,23 @@ impl ShardMachine {
         let mut seeds = SplitMix64::new(header.seed);
         let (mut n, mut work) = (0, 0);
         let mut parts = entry.parts();
+        let mut batch = None;
         let mut group = Vec::with_capacity(FETCHED);
         loop {
             group.extend(parts.by_ref().take(FETCHED));
             if group.is_empty() {
-                return Ok(());
+                return if batch.is_none() { Ok(()) } else { Err(EntryError::MalformedBatch) };
             }
             let mut keys = self.fetch(&group);
             self.uses.prefetch(&keys);
             for (at, part) in group.drain(..).enumerate() {
+                let is_skipped = match (&mut batch, &part) {
+                    (Some(batch), Ok(part)) => self.skips_part(batch, part)?,
+                    _ => false,
+                };
                 match part? {
+                    _ if is_skipped => {}
+                    Part::Session(part) => self.apply_session_part(index, part, &mut batch, witness)?,
                     Part::Command { db, argv } => {
                         let key = keys.get(at).copied().flatten();
                         self.apply_command(
@@ -661,6 +696,7 @@ impl ShardMachine {
                         n += 1;
                     }
                 }
+                self.after_part(&mut batch, witness);
             }
         }
     }
@@ -838,7 +874,8 @@ impl ShardMachine {
             let owns = owned_slots(self.configuration.as_ref());
             let owns = owns.as_ref().map(|owns| owns as _);
             let context = Context { owns, runner: witness.runner(), ..Context::default() };
-            self.keyspace.serve(self.clock_ms, seed, context, witness);
+            let mut clients = SessionClients { sessions: &mut self.sessions, observer: witness };
+            self.keyspace.serve(self.clock_ms, seed, context, &mut clients);
         }
     }
 

@@ -175,6 +175,7 @@ impl ShardMachine {
                 let is_due = is_due || kvorum_bugs::has(kvorum_bugs::Bug::ReleaseUnguarded);
                 if is_due {
                     self.release(&last.slots, witness);
+                    self.slots_changed(witness);
                     self.enter_move(MoveState {
                         phase: Phase::Released { clock_ms: self.clock_ms, pieces },
                         ..last
@@ -212,6 +213,7 @@ impl ShardMachine {
             {
                 self.clock_ms = self.clock_ms.max(clock_ms);
                 self.activate(&last.slots);
+                self.slots_changed(witness);
                 self.enter_move(MoveState { phase: Phase::Arrived, ..last });
             }
             #[cfg(feature = "bugs")]

@@ -7,7 +7,7 @@
 //! the bytes here, because files and the transport have their own.
 
 use super::history::{History, TERMS};
-use super::{NOTES, Note, ShardMachine, assembly::Assembly};
+use super::{NOTES, Note, Sessions, ShardMachine, assembly::Assembly};
 use crate::settings::{self, limits};
 use crate::{
     CHUNKED_BYTES_MAX, Configure, Feature, FeatureLevel, MoveState, NewerLevel, Phase, UnknownSetting,
@@ -27,12 +27,15 @@ const BEFORE_FIRST: &str = "state without an applied entry";
 /// Far larger than any possible configuration.
 const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
 
+/// Format 2 with sessions at the end of the head. A state without sessions keeps format 2.
+const FORMAT_WITH_SESSIONS: u8 = 3;
+
 /// The format of the snapshots of a level. Format 2 has the history of terms, and the tombstones of each database.
 fn format_of(level: u16) -> u8 {
     if level.supports(Feature::TermHistory) { 2 } else { 1 }
 }
 
-/// The state of a replica at one moment. Taking it copies only a few pointers. While it exists, the replica copies the
+/// The state of a replica at one moment. Taking it copies the sessions and a few pointers. While it exists, the replica copies the
 /// data that it changes, about 256 keys at a time, unless the snapshot is [streamed](Self::streamed).
 ///
 /// Dropping the last clone frees all data that was changed since, up to the whole data set, on the thread that drops
@@ -51,6 +54,7 @@ pub struct ShardSnapshot {
     assembly: Option<Assembly>,
     last_move: Option<MoveState>,
     staging: Option<StagingSnapshot>,
+    sessions: Sessions,
     stopped: bool,
 }
 
@@ -113,6 +117,7 @@ impl ShardMachine {
             assembly: self.assembly.clone(),
             last_move: self.last_move.clone(),
             staging: self.staging.as_deref().map(|staging| staging.snapshot(&self.keyspace)),
+            sessions: self.sessions.clone(),
             stopped: self.stopped,
         }
     }
@@ -206,7 +211,7 @@ impl ShardSnapshot {
         }
         let mut head = Vec::new();
         head.extend_from_slice(MAGIC);
-        head.push(format_of(self.level));
+        head.push(if self.sessions.is_empty() { format_of(self.level) } else { FORMAT_WITH_SESSIONS });
         head.extend_from_slice(&self.level.to_le_bytes());
         head.push(u8::from(self.applied.is_some()));
         head.extend_from_slice(&self.applied.unwrap_or(0).to_le_bytes());
@@ -222,6 +227,9 @@ impl ShardSnapshot {
             for number in self.history.0.iter().flat_map(|&(term, first)| [term, first]) {
                 argv::put_varint(&mut head, number);
             }
+        }
+        if !self.sessions.is_empty() {
+            argv::put_text(&mut head, &self.sessions.encode());
         }
         let Some(configuration) = &self.configuration else {
             argv::put_varint(&mut head, 0);
@@ -268,7 +276,7 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     if [m0, m1, m2] != *MAGIC {
         return Err(RestoreError::malformed("invalid magic number"));
     }
-    if !(1..=2).contains(&format) {
+    if !(1..=FORMAT_WITH_SESSIONS).contains(&format) {
         return Err(RestoreError::UnknownFormat(u32::from(format)));
     }
     let level = u16::from_le_bytes(array(from)?);
@@ -276,7 +284,8 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     if level == 0 {
         return Err(RestoreError::malformed("invalid feature level"));
     }
-    if format != format_of(level) {
+    let has_sessions = format == FORMAT_WITH_SESSIONS && level.supports(Feature::Sessions);
+    if format != format_of(level) && !has_sessions {
         return Err(RestoreError::malformed("the format does not match the feature level"));
     }
     let has_applied = match array(from)? {
@@ -296,11 +305,29 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     if level.supports(Feature::TermHistory) {
         machine.history = read_history(from)?;
     }
+    if has_sessions {
+        machine.sessions = read_sessions(from, machine.applied)?;
+    }
     let blank = (machine.term, machine.clock_ms, index) == (0, 0, 0) && machine.notes.is_empty();
     if !has_applied && !blank {
         return Err(RestoreError::malformed(BEFORE_FIRST));
     }
     Ok(machine)
+}
+
+fn read_sessions<R: BufRead>(from: &mut R, applied: Option<u64>) -> Result<Sessions, RestoreError> {
+    let len = number(from)?;
+    Sessions::decode(&read_bytes(from, len)?, applied)
+        .ok_or_else(|| RestoreError::malformed("invalid sessions"))
+}
+
+/// Allocates only for the bytes that arrive.
+fn read_bytes<R: BufRead>(from: &mut R, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if from.take(len).read_to_end(&mut bytes)? as u64 != len {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes)
 }
 
 fn read_history<R: BufRead>(from: &mut R) -> Result<History, RestoreError> {
@@ -378,10 +405,7 @@ fn read_json<R: BufRead, T: DeserializeOwned>(from: &mut R) -> Result<Option<T>,
     if len > MAX_CONFIGURATION_BYTES {
         return Err(RestoreError::malformed("the configuration is too long"));
     }
-    let mut json = Vec::new();
-    if from.take(len).read_to_end(&mut json)? as u64 != len {
-        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-    }
+    let json = read_bytes(from, len)?;
     serde_json::from_slice(&json).map(Some).map_err(|error| RestoreError::Malformed(error.to_string()))
 }
 

@@ -4,7 +4,10 @@
 //! replicas skip it anywhere else. Other writes stand in the entry as they are, and are tried only if a script follows them.
 
 use super::{ApplyObserver, ReadTerms, Refusal, ShardMachine, Unobserved, owned_slots};
-use crate::{Entry, EntryBuilder, EntryError, Header, Part, SplitMix64};
+use crate::{
+    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, SessionPart, Sessions,
+    SplitMix64,
+};
 use kvorum_keyspace::{Args, Budget, Clients, Command, Context, Recorded, Run, Sink, Supervisor, records};
 use std::rc::Rc;
 
@@ -28,6 +31,10 @@ pub struct Trial<'m> {
     runner: fn(&mut dyn FnMut()),
     /// The clock and the budget of the replica.
     before: (u64, Budget),
+    /// Taken out of the replica, so that serving a waiter marks no lane.
+    sessions: Sessions,
+    /// At least the number of lanes that the admitted batches add.
+    added_lanes: usize,
 }
 
 impl ShardMachine {
@@ -38,12 +45,24 @@ impl ShardMachine {
         self.keyspace.set_budget(header.budget);
         self.keyspace.begin_trial(self.clock_ms);
         let (parts, seeds) = (EntryBuilder::new(header), SplitMix64::new(header.seed));
-        Trial { machine: self, header, parts, tried_bytes: 0, idle_bytes: None, seeds, runner, before }
+        let sessions = std::mem::take(&mut self.sessions);
+        Trial {
+            machine: self,
+            header,
+            parts,
+            tried_bytes: 0,
+            idle_bytes: None,
+            seeds,
+            runner,
+            before,
+            sessions,
+            added_lanes: 0,
+        }
     }
 
     /// A copy for a long trial, while this replica continues.
     pub fn fork(&self) -> ShardMachine {
-        ShardMachine { keyspace: self.keyspace.fork(), ..self.frozen() }
+        ShardMachine { keyspace: self.keyspace.fork(), sessions: self.sessions.clone(), ..self.frozen() }
     }
 
     /// Applies the `n`-th command of an entry, which consists of records.
@@ -112,6 +131,19 @@ impl ShardMachine {
 }
 
 impl Trial<'_> {
+    /// Checks that the replicas will run a batch of a session. Otherwise it must stay out of the trial,
+    /// because later scripts would see its writes.
+    pub fn admit(&mut self, tag: BatchTag) -> Result<(), BatchRejection> {
+        self.added_lanes += self.sessions.check(tag, self.added_lanes)?;
+        Ok(())
+    }
+
+    /// Adds the header, a read or a reply of an admitted batch.
+    pub fn session(&mut self, part: SessionPart<'_>) {
+        assert!(!matches!(part, SessionPart::Open { .. } | SessionPart::Close { .. }), "not part of a batch");
+        self.parts.session(part);
+    }
+
     /// Adds a write that runs no Lua, like [`EntryBuilder::command`].
     pub fn command(&mut self, db: u16, packed: &[u8]) {
         self.idle_bytes.get_or_insert(self.len_bytes());
@@ -205,6 +237,7 @@ impl Trial<'_> {
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
         self.machine.keyspace.take_back();
+        self.machine.sessions = std::mem::take(&mut self.sessions);
         self.machine.clock_ms = self.before.0;
         self.machine.keyspace.set_budget(self.before.1);
     }

@@ -1,7 +1,7 @@
 use crate::support::pack;
 use kvorum_cluster::{
-    CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, FEATURE_LEVEL, Feature, FeatureLevel,
-    Header, Mode, MoveEnd, Part, ShardId, SlotSet, Step,
+    BatchTag, CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, FEATURE_LEVEL, Feature,
+    FeatureLevel, Header, LoggedReply, Mode, MoveEnd, Part, SessionKey, SessionPart, ShardId, SlotSet, Step,
 };
 use kvorum_keyspace::Budget;
 use proptest::prelude::*;
@@ -202,7 +202,7 @@ type AnyPart = (u8, u16, Vec<Vec<u8>>, u64);
 
 fn any_part() -> impl Strategy<Value = AnyPart> {
     let argv = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..12);
-    (0u8..11, any::<u16>(), argv, any::<u64>())
+    (0u8..14, any::<u16>(), argv, any::<u64>())
 }
 
 fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
@@ -219,7 +219,23 @@ fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
         7 => Part::Effects(&argv[0]),
         8 => Part::Evict(marks),
         9 => Part::Uses(marks),
+        10..13 => Part::Session(session_part(*db, *number, &argv[0])),
         _ => Part::Move { step: Box::new(step(*db, *number)), piece: &argv[0] },
+    }
+}
+
+fn session_part(kind: u16, id: u64, bytes: &[u8]) -> SessionPart<'_> {
+    let token = u128::from(id) << 61;
+    let flag = id.is_multiple_of(2);
+    let tag = BatchTag { session: id, lane: kind.into(), number: !id, is_resp3: flag };
+    match kind % 7 {
+        0 => SessionPart::Open { token },
+        1 => SessionPart::Close { session: SessionKey { id, token }, forgets: flag },
+        2 => SessionPart::Batch { tag, parts: id | 1 },
+        3 => SessionPart::Read { db: kind, packed: bytes },
+        4 => SessionPart::Reply(LoggedReply::Withheld),
+        5 => SessionPart::Reply(LoggedReply::DiskFull { is_transaction: flag }),
+        _ => SessionPart::Reply(LoggedReply::Script { checksum: id as u32, record: bytes }),
     }
 }
 
@@ -243,6 +259,7 @@ fn exists_at(level: u16, part: &Part<'_>) -> bool {
         Part::Guard { .. } | Part::Effects(_) => level.supports(Feature::ScriptEffects),
         Part::Evict(_) | Part::Uses(_) => level.supports(Feature::Eviction),
         Part::Move { .. } => level.supports(Feature::SlotMigration),
+        Part::Session(_) => level.supports(Feature::Sessions),
         _ => true,
     }
 }
@@ -259,6 +276,7 @@ fn build(header: Header, parts: &[Part<'_>]) -> Vec<u8> {
             Part::Configure(configure) => builder.configure(configure),
             Part::Tick { limit } => builder.tick(*limit),
             Part::Check => builder.check(),
+            Part::Session(part) => builder.session(*part),
             Part::Chunk { offset, total, bytes } => builder.chunk(*offset, *total, bytes),
             Part::Assembled { db, total } => builder.assembled(*db, *total),
             Part::Guard { index, chunked } => builder.guard(*index, *chunked),

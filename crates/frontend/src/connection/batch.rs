@@ -278,7 +278,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     commands.truncate(done);
                 }
             }
-            Err(ReadError::NotLeader) => {
+            Err(ReadError::NotLeader | ReadError::SessionClosed) => {
                 self.defer_batch(batch, Interleaved::default(), options);
                 // Held since the read began, because asking the majority in vain took time already.
                 return self.hold(since);

@@ -52,13 +52,13 @@ impl MemoryMonitor {
         let pool = node.memory_pool();
         self.log.set(node.log_memory_bytes());
         self.small_buffers.set(unreserved_bytes);
-        let [copies, clients, tracking, scripts, migration, log] =
+        let [copies, clients, tracking, scripts, migration, log, sessions] =
             MemoryUse::ALL.map(|purpose| pool.used(purpose));
         let now = Measurement {
             data: node.shards_here().iter().map(|shard| shard.used_bytes() + shard.staged_bytes()).sum(),
             allocated: allocated_bytes(),
             copies,
-            shared: clients + tracking + scripts + migration,
+            shared: clients + tracking + scripts + migration + sessions,
             resident: self.kernel.resident,
             spare: self.kernel.spare,
         };
@@ -87,6 +87,7 @@ impl MemoryMonitor {
             scripts,
             migration,
             log,
+            sessions,
             other: now.allocated.saturating_sub(now.data + copies + now.shared + log),
             overhead: now.resident.saturating_sub(now.allocated),
         }

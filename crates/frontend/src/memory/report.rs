@@ -11,7 +11,7 @@ pub struct MemoryReport {
     pub data_limit: u64,
     /// Whether `server-memory` sets that limit, and not the size of the container or machine.
     pub limited_by_setting: bool,
-    /// The limit that clients, tracking, scripts and migrations share now.
+    /// The limit that clients, tracking, scripts, migrations and sessions share now.
     pub shared_limit: u64,
     /// The data of all replicas.
     pub data: u64,
@@ -27,6 +27,8 @@ pub struct MemoryReport {
     pub migration: u64,
     /// The in-memory part of the log.
     pub log: u64,
+    /// The sessions of endpoints, and their cached replies.
+    pub sessions: u64,
     /// All other allocations.
     pub other: u64,
     /// Resident memory that is not allocated: free blocks, stacks and the binary.
@@ -35,7 +37,7 @@ pub struct MemoryReport {
 
 impl MemoryReport {
     /// The bytes of each use, by name.
-    pub fn uses(&self) -> [(&'static str, u64); 9] {
+    pub fn uses(&self) -> [(&'static str, u64); 10] {
         [
             ("data", self.data),
             (MemoryUse::Copies.name(), self.copies),
@@ -44,6 +46,7 @@ impl MemoryReport {
             (MemoryUse::Scripts.name(), self.scripts),
             (MemoryUse::Migration.name(), self.migration),
             (MemoryUse::Log.name(), self.log),
+            (MemoryUse::Sessions.name(), self.sessions),
             ("other", self.other),
             ("overhead", self.overhead),
         ]

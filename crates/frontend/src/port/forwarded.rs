@@ -65,7 +65,9 @@ async fn run(
     } else {
         match shard.read(&batch, &mut *out).await {
             Ok(()) => Ok(out),
-            Err(ReadError::NotLeader | ReadError::TooStale) => Err(Failure::NotLeader(batch)),
+            Err(ReadError::NotLeader | ReadError::TooStale | ReadError::SessionClosed) => {
+                Err(Failure::NotLeader(batch))
+            }
         }
     };
     match ran {

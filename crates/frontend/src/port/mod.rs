@@ -224,6 +224,10 @@ impl ChangeListener for Port {
         self.tracking.lost();
     }
 
+    fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
+        self.server.channels.receivers(channel, sharded)
+    }
+
     fn promoted(&self) {
         self.promotions.fetch_add(1, Ordering::AcqRel);
         self.clients.all().iter().for_each(|client| client.notify());

@@ -11,7 +11,7 @@ use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock};
 use bytes::Bytes;
 use kvorum_keyspace::{Args, Called, Command, Error, KeyMiss, Outcome, Severity, Sink, Slot, Watched};
-use kvorum_node::{ForwardedReplies, Publication, ReplySink, Waiter};
+use kvorum_node::{ForwardedReplies, Publication, ReplySink, SinkContents, Waiter};
 use kvorum_resp::{Protocol, RespSink};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -426,6 +426,12 @@ impl ReplySink for BatchOutcome {
     #[inline]
     fn is_full(&self) -> bool {
         self.sink.is_full()
+    }
+
+    fn contents(&self) -> Option<SinkContents<'_>> {
+        let BatchOutcome { sink, watched, publications, .. } = self;
+        let is_complete = !sink.is_cut() && !sink.has_unserved();
+        is_complete.then(|| SinkContents { encoded: sink.bytes(), watched, publications })
     }
 
     fn another(&self) -> Box<dyn ReplySink> {

@@ -185,6 +185,11 @@ pub fn for_each_command(args: Args<'_>, f: &mut dyn FnMut(&Command, Args<'_>)) {
     }
 }
 
+/// Whether a transaction contains [replies](Transaction::push_reply) of the server.
+pub fn has_replies(args: Args<'_>) -> bool {
+    args.iter().skip(2).any(|packed| packed.first() == Some(&ENCODED))
+}
+
 /// The rows of the commands on data.
 pub(super) fn commands<'a>(args: Args<'a>) -> impl Iterator<Item = &'static Command> + 'a {
     args.iter().skip(2).filter_map(|packed| match part(packed) {

@@ -308,6 +308,16 @@ impl Keyspace {
         self.waiters.add(db, command, args)
     }
 
+    /// The number of the last command that began to wait.
+    pub fn last_waiter(&self) -> u64 {
+        self.waiters.waiting.count
+    }
+
+    /// Removes a waiting command without serving it. Returns whether it was still waiting.
+    pub fn remove_waiter(&mut self, waiter: u64) -> bool {
+        self.waiters.remove(waiter)
+    }
+
     /// Forgets all commands that wait, because their clients have lost this leader.
     pub fn forget_waiters(&mut self) {
         self.waiters.clear();

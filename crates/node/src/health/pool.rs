@@ -22,17 +22,20 @@ pub enum MemoryUse {
     Migration,
     /// Log entries in memory.
     Log,
+    /// The sessions of endpoints, and their cached replies.
+    Sessions,
 }
 
 impl MemoryUse {
     /// Every use.
-    pub const ALL: [MemoryUse; 6] = [
+    pub const ALL: [MemoryUse; 7] = [
         MemoryUse::Copies,
         MemoryUse::Clients,
         MemoryUse::Tracking,
         MemoryUse::Scripts,
         MemoryUse::Migration,
         MemoryUse::Log,
+        MemoryUse::Sessions,
     ];
 
     /// Its name in INFO and in metrics.
@@ -44,6 +47,7 @@ impl MemoryUse {
             MemoryUse::Scripts => "scripts",
             MemoryUse::Migration => "migration",
             MemoryUse::Log => "log",
+            MemoryUse::Sessions => "sessions",
         }
     }
 
@@ -133,6 +137,7 @@ impl MemoryPool {
             MemoryUse::Scripts => shared - shared / 4,
             MemoryUse::Migration => shared / 2,
             MemoryUse::Tracking => shared / 4,
+            MemoryUse::Sessions => shared / 8,
         };
         // Copies beyond their own limit take memory that is free for data, which the shared limit includes.
         let copies = self.limit(MemoryUse::Copies);

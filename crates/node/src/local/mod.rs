@@ -13,6 +13,7 @@ use crate::defrag::Defragmenter;
 use crate::health::pool::MemoryPool;
 use crate::platform::Platform;
 use crate::shard::large_writes::LargeWrites;
+use crate::shard::sessions::ReplyCaches;
 use kvorum_cluster::ServerId;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
@@ -43,6 +44,7 @@ pub(crate) struct LocalServer {
     is_removed: AtomicBool,
     memory_pool: MemoryPool,
     large_writes: LargeWrites,
+    reply_caches: Arc<ReplyCaches>,
     copy_ledger: Arc<CopyLedger>,
     defragmenter: Option<Arc<Defragmenter>>,
 }
@@ -61,6 +63,7 @@ impl LocalServer {
             copy_ledger,
             defragmenter,
             large_writes: LargeWrites::new(memory_pool.clone()),
+            reply_caches: ReplyCaches::new(memory_pool.clone()),
             memory_pool,
         }
     }
@@ -88,6 +91,10 @@ impl LocalServer {
 
     pub(crate) fn large_writes(&self) -> &LargeWrites {
         &self.large_writes
+    }
+
+    pub(crate) fn reply_caches(&self) -> &Arc<ReplyCaches> {
+        &self.reply_caches
     }
 
     pub(crate) fn defragmenter(&self) -> Option<&Arc<Defragmenter>> {

@@ -22,10 +22,14 @@ use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::rejoin::report_lost_data;
 use crate::membership::serving::Serving;
+use crate::moves::Moves;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::spread::Step;
-use kvorum_cluster::{MetaCommand, ServerId, ServerState, Topology, spread};
+use kvorum_cluster::{
+    Feature, FeatureLevel, MetaCommand, SESSION_EXPIRY_MS, ServerId, ServerState, ShardId, Topology, spread,
+};
 use kvorum_raft::{Group, Member};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +46,9 @@ pub(crate) struct ServerSteps {
     pub(crate) serving: Arc<Serving>,
     pub(crate) placement: Arc<Placement>,
     pub(crate) changes: Arc<MetaChanges>,
+    pub(crate) moves: Arc<Moves>,
+    /// When this server first found that a leaving shard had no slots.
+    pub(crate) drained_since: Mutex<BTreeMap<ShardId, Duration>>,
 }
 
 impl ServerSteps {
@@ -56,6 +63,7 @@ impl ServerSteps {
             let Some(view) = self.views.current().filter(|_| group.status().borrow().ready) else {
                 // Only a server that has led all the time knows how long another one was away.
                 down_since.clear();
+                self.drained_since.lock().clear();
                 continue;
             };
             let topology = &view.topology;
@@ -166,6 +174,7 @@ impl ServerSteps {
     /// Takes the first step that is due and safe.
     async fn take_step(&self, group: &Group, topology: &Topology, me: ServerId) -> Result<(), ControlError> {
         let steps = spread::due(topology, AT_A_TIME, &self.placement.fits());
+        self.drained_since.lock().retain(|shard, _| steps.contains(&Step::RemoveShard(*shard)));
         for step in steps {
             if !self.is_safe(group, step, me).await || !self.has_current_facts(topology, step, me) {
                 continue;
@@ -206,9 +215,22 @@ impl ServerSteps {
         }
     }
 
+    /// Whether no endpoint needs a drained shard to learn the outcome of a batch. Its sessions were closed
+    /// when it released its slots, so a shard without a leader is kept only until they would have expired.
+    async fn are_sessions_resolved(&self, shard: ShardId) -> bool {
+        let now = self.local.now();
+        let since = *self.drained_since.lock().entry(shard).or_insert(now);
+        !self.views.level().supports(Feature::Sessions)
+            || now.saturating_sub(since) >= Duration::from_millis(SESSION_EXPIRY_MS)
+            || matches!(self.moves.has_unresolved_sessions(shard).await, Ok(false))
+    }
+
     async fn is_safe(&self, group: &Group, step: Step, me: ServerId) -> bool {
         if let Step::Remove(server) = step {
             return server != me && !group.status().borrow().voters.contains(&server.0);
+        }
+        if let Step::RemoveShard(shard) = step {
+            return self.are_sessions_resolved(shard).await;
         }
         match step.needs_leader() {
             None => true,

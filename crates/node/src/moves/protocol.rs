@@ -36,6 +36,8 @@ pub(crate) enum MigrationRequest {
     },
     /// To the source's leader, which returns the [`Progress`] of its migrations by ID.
     Progress { shard: ShardId },
+    /// To the leader of a shard without slots, which returns whether it has unresolved sessions. From level 3 on.
+    Sessions { shard: ShardId },
     /// From an operator. Returns a [`ReshardPlan`](super::ReshardPlan).
     Reshard(ReshardRequest),
     /// From an operator. Returns a [`MovesStatus`](super::MovesStatus).
@@ -98,6 +100,14 @@ impl Moves {
         self.call_leader(source, MigrationRequest::Progress { shard: source }, Bytes::new()).await
     }
 
+    /// Returns whether an endpoint may still ask `shard` about a batch.
+    pub(crate) async fn has_unresolved_sessions(
+        self: &Arc<Self>,
+        shard: ShardId,
+    ) -> Result<bool, ControlError> {
+        self.call_leader(shard, MigrationRequest::Sessions { shard }, Bytes::new()).await
+    }
+
     /// Calls the leader of a shard, which may be on this server.
     async fn call_leader<T: DeserializeOwned>(
         self: &Arc<Self>,
@@ -142,6 +152,11 @@ impl Moves {
                     to_json(&Vec::from_iter(rows.iter().map(|row| &row[..3 + usize::from(with_evictable)])))
                 }
                 MigrationRequest::Progress { shard } => to_json(&self.progress_of(&led(shard)?)?),
+                MigrationRequest::Sessions { shard } => {
+                    let leader = led(shard)?;
+                    leader.confirm_leadership().await.map_err(|_| Unavailable::NoShardLeader(shard))?;
+                    to_json(&leader.has_unresolved_sessions())
+                }
                 MigrationRequest::Reshard(request) => to_json(&self.reshard(request).await?),
                 MigrationRequest::Status { cancels } => to_json(&self.status(cancels).await?),
             };

@@ -104,6 +104,8 @@ impl Node {
         };
         lifecycle.spawn(meta.run(group.clone(), machine, membership));
         let servers = ServerSteps {
+            moves: Arc::clone(&inner.moves),
+            drained_since: parking_lot::Mutex::default(),
             placement: Arc::clone(&inner.placement),
             local: Arc::clone(&inner.local),
             views: Arc::clone(&inner.views),

@@ -1,11 +1,13 @@
 //! The commands from one client read that travel together to one shard, and the sink for their replies.
 
 use crate::shard::blocked::Waiter;
-use kvorum_cluster::{BASE_LEVEL, level_of};
+use crate::shard::sessions::{Closure, SinkContents};
+use kvorum_cluster::{BASE_LEVEL, BatchTag, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, Sink, Slot, lookup};
 use kvorum_raft::copying;
 use std::any::Any;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Receives the replies of a [`Batch`], one per command and in order.
@@ -24,6 +26,10 @@ pub trait ReplySink: Sink + Any + Send {
     fn draft(&self) -> Box<dyn ReplySink>;
     /// Takes over the reply in a [draft](ReplySink::draft), and everything else that its command has passed to it.
     fn append_draft(&mut self, draft: Box<dyn ReplySink>);
+    /// Everything that the sink holds, for the reply cache of sessions. `None` if a reply is missing.
+    fn contents(&self) -> Option<SinkContents<'_>> {
+        None
+    }
     /// The commands have run: sends the messages that they have published. Before each, `notify` gets the number of its entry's changes that
     /// come first.
     fn send_messages(&mut self, _notify: &mut dyn FnMut(usize)) {}
@@ -89,6 +95,7 @@ pub struct Batch {
     runs_lua: bool,
     /// Whether the commands that run Lua have done so in a trial.
     is_tried: bool,
+    session: Option<(BatchTag, Arc<Closure>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -184,6 +191,22 @@ impl Batch {
     pub fn push(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
         let bytes = argv.iter().map(|arg| arg.len()).sum();
         copying(bytes, || argv::pack(&mut self.packed, argv.iter().copied()));
+        self.add_item(command, db, argv);
+    }
+
+    /// Like [`push`](Batch::push), for exactly one valid command in the format of the log.
+    pub fn push_packed(&mut self, command: &'static Command, db: u16, packed: &[u8]) {
+        copying(packed.len(), || self.packed.extend_from_slice(packed));
+        if command.transaction {
+            self.add_item(command, db, &argv::unpack(&mut { packed }).expect("the caller has validated it"));
+        } else {
+            self.add_item(command, db, &[]);
+        }
+    }
+
+    /// Registers the command that was packed last. Only a transaction needs its arguments.
+    #[inline]
+    fn add_item(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
         let runs_lua = command.runs_lua(argv);
         self.runs_lua |= runs_lua;
         if command.is_write() {
@@ -194,6 +217,35 @@ impl Batch {
         }
         self.growing += usize::from(may_grow(command));
         self.items.push(Item { command, db, runs_lua, end: self.packed.len() });
+    }
+
+    /// Keeps the first `len` commands of a batch that has not been submitted.
+    pub(crate) fn shorten(&mut self, len: usize) {
+        if len < self.len() {
+            let mut prefix = Batch { untouching: self.untouching, is_next: self.is_next, ..Batch::new() };
+            for item in self.iter().take(len) {
+                prefix.push_packed(item.command, item.db, item.packed);
+            }
+            *self = prefix;
+        }
+    }
+
+    pub(crate) fn set_session(&mut self, tag: BatchTag, closure: Arc<Closure>) {
+        self.session = Some((tag, closure));
+    }
+
+    /// Its place in a session, if it has one.
+    pub(crate) fn tag(&self) -> Option<BatchTag> {
+        self.session.as_ref().map(|(tag, _)| *tag)
+    }
+
+    /// Whether the batch belongs to a session that is closed.
+    pub(crate) fn is_fenced(&self) -> bool {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::ClosedSessionRuns) && self.writes > 0 {
+            return false;
+        }
+        self.session.as_ref().is_some_and(|(_, closure)| closure.is_set())
     }
 
     /// All commands in the format of the log, one after the other.

@@ -5,6 +5,8 @@
 //! command was certainly not served, because every entry of the old leader that is in the log was applied before.
 
 use crate::shard::batch::ReplySink;
+use crate::shard::sessions::{Recorder, ReplyCache};
+use kvorum_cluster::BatchTag;
 use kvorum_keyspace::{Clients, NullSink, Sink, Slot};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -29,7 +31,7 @@ pub struct Waiter {
 pub enum Served {
     /// The command has run, and this sink has its reply.
     Reply(Box<dyn ReplySink>),
-    /// Definite: another leader began, or the slot moved, before anything came for the command.
+    /// Definite: another leader began, the slot moved or the session was closed, before anything came for the command.
     Not,
 }
 
@@ -102,15 +104,44 @@ pub(crate) struct Wakeups<'a> {
     open: Option<(u64, BlockedClient)>,
     done: Vec<BlockedClient>,
     null: NullSink,
+    pub(crate) cache: &'a ReplyCache,
+    /// The batch of the command whose reply may be written now, if it has a session.
+    tag: Option<BatchTag>,
+    /// Takes that reply if the client is not on this replica.
+    recorder: Option<Recorder<'static>>,
 }
 
 impl<'a> Wakeups<'a> {
-    pub(crate) fn new(blocked_clients: &'a BlockedClients) -> Wakeups<'a> {
-        Wakeups { blocked_clients, open: None, done: Vec::new(), null: NullSink }
+    pub(crate) fn new(blocked_clients: &'a BlockedClients, cache: &'a ReplyCache) -> Wakeups<'a> {
+        Wakeups {
+            blocked_clients,
+            open: None,
+            done: Vec::new(),
+            null: NullSink,
+            cache,
+            tag: None,
+            recorder: None,
+        }
     }
 
     pub(crate) fn blocked_clients(&self) -> &'a BlockedClients {
         self.blocked_clients
+    }
+
+    /// The sink for the reply to a waiting command.
+    pub(crate) fn sink(&mut self, waiter: u64, tag: Option<BatchTag>) -> &mut dyn Sink {
+        self.put_back();
+        self.open = self.blocked_clients.letters.lock().remove(&waiter).map(|letter| (waiter, letter));
+        self.tag = tag;
+        match (&mut self.open, tag) {
+            (Some((_, letter)), _) => &mut *letter.out,
+            (None, Some(tag)) => {
+                let recorder = self.recorder.get_or_insert_default();
+                recorder.begin(tag);
+                recorder
+            }
+            (None, None) => &mut self.null,
+        }
     }
 
     /// The command whose reply could have been written goes on waiting.
@@ -132,15 +163,17 @@ impl<'a> Wakeups<'a> {
 
 impl Clients for Wakeups<'_> {
     fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
-        self.put_back();
-        self.open = self.blocked_clients.letters.lock().remove(&waiter).map(|letter| (waiter, letter));
-        match &mut self.open {
-            Some((_, letter)) => &mut *letter.out,
-            None => &mut self.null,
-        }
+        self.sink(waiter, None)
     }
 
     fn served(&mut self, _: u64) {
+        if let Some(tag) = self.tag.take() {
+            let contents = match &self.open {
+                Some((_, letter)) => letter.out.contents(),
+                None => self.recorder.as_ref().and_then(Recorder::contents),
+            };
+            self.cache.store(tag, contents);
+        }
         self.done.extend(self.open.take().map(|(_, letter)| letter));
     }
 

@@ -13,6 +13,7 @@ mod moves;
 pub(crate) mod proposer;
 mod read_index;
 pub(crate) mod scripts;
+pub(crate) mod sessions;
 pub(crate) mod state;
 mod stopwatch;
 #[cfg(test)]
@@ -116,6 +117,9 @@ pub enum ReadError {
     /// The data of this follower may be older than the configured bound.
     #[error("this replica is too far behind its leader")]
     TooStale,
+    /// The session of the batch is closed.
+    #[error("the session is closed")]
+    SessionClosed,
 }
 
 /// A read that waits for the log's clock checks this often whether the replica still leads.
@@ -364,6 +368,10 @@ impl Shard {
                 fixed_ms.map_or_else(|| replica.clock.now_ms(), |fixed_ms| fixed_ms.max(machine.clock_ms()))
             };
             match replica.read(batch, (from, ReadSite::Current), now_ms, out).await {
+                _ if batch.is_fenced() => {
+                    out.rewind(start);
+                    return Err(ReadError::SessionClosed);
+                }
                 Ok(()) => return Ok(()),
                 Err(Waiting { command, clock_ms }) => {
                     from = command;
@@ -374,6 +382,28 @@ impl Shard {
                 }
             }
         }
+    }
+
+    /// Like [`read`](Self::read), without waiting. Returns false, with `out` unchanged, if that is impossible.
+    pub fn try_read(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
+        let Inner { replica, group, read_mode, .. } = &*self.0;
+        let may_read = batch.writes() == 0
+            && !batch.runs_lua()
+            && *read_mode == ReadMode::Lease
+            && replica.is_configured()
+            && replica.clock.is_set()
+            && !group.trails_followers()
+            && group.read_lease().is_ok();
+        if !may_read {
+            return false;
+        }
+        let start = out.mark();
+        let outcome = replica.read_at_once(batch, (0, ReadSite::Current), |_| replica.clock.now_ms(), out);
+        let is_answered = outcome.is_ok() && !batch.is_fenced();
+        if !is_answered {
+            out.rewind(start);
+        }
+        is_answered
     }
 
     fn term(&self) -> u64 {
@@ -481,6 +511,9 @@ impl Shard {
                 && !self.0.group.trails_followers()
                 && (batch.may_be_idle() && replica.answer_idle(&batch, &mut *out)
                     || only_reads && replica.attempt(&batch, &mut *out));
+            if batch.is_fenced() {
+                return Err(SubmitError::SessionClosed);
+            }
             if is_answered {
                 let has_led =
                     lease.is_ok() || Box::pin(self.confirm_leadership()).await.is_ok() && self.term() == term;
@@ -510,6 +543,7 @@ impl Shard {
             cancellation: cancellation.clone(),
             has_concurrent_writers,
             drafts: VecDeque::new(),
+            admission: None,
         };
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
         // queue is full, the caller gets the batch back and can submit it again.

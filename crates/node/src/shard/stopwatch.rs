@@ -29,6 +29,12 @@ impl Stopwatch {
         self.since = self.since.map(|_| Instant::now());
     }
 
+    /// The rest of the current batch does not run.
+    pub(crate) fn skip(&mut self) {
+        self.waiting = 0;
+        self.restart();
+    }
+
     /// Command `n` has run. `last` says that no other command of the batch follows at once.
     pub(crate) fn ran(&mut self, batch: &Batch, n: usize, last: bool, out: &mut dyn ReplySink) {
         let Some(since) = self.since else { return };

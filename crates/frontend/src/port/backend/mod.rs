@@ -123,7 +123,7 @@ pub(crate) async fn submit(
         Err(SubmitError::NotLeader(batch, _)) => Err(Failure::NotLeader(batch)),
         Err(SubmitError::Unknown) => Err(Failure::Unknown),
         // The same error as after the hold time: no command ran.
-        Err(SubmitError::TimedOut) => refused(route::CLUSTER_DOWN),
+        Err(SubmitError::TimedOut | SubmitError::SessionClosed) => refused(route::CLUSTER_DOWN),
         Err(SubmitError::TooLarge) => refused("ERR the command is larger than 1 GiB"),
         Err(SubmitError::NeedsUpgrade(level)) => {
             Err(Failure::Refused(kvorum_cluster::needs_upgrade(level).into()))

@@ -2,6 +2,7 @@
 
 use super::submission::Submission;
 use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE};
+use crate::shard::sessions::BatchLog;
 use crate::shard::state::{Pending, local};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -44,19 +45,14 @@ impl Proposer {
         // Allocate the exact size: the log keeps the last entries in memory with their whole capacity.
         let items = submissions.iter().flat_map(Submission::writes);
         let bytes: usize = items.map(|item| item.packed.len() + PART_BYTES).sum();
+        let bytes = bytes + submissions.iter().map(Submission::session_bytes).sum::<usize>();
         let mut builder = EntryBuilder::with_capacity(header, OVERHEAD_BYTES + bytes + eviction.len_bytes());
         if self.replica.is_due(header.clock_ms) {
             let writes: usize = submissions.iter().map(|submission| submission.batch.writes()).sum();
             builder.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
         }
         for submission in &submissions {
-            for item in submission.writes() {
-                builder.command(item.db, item.packed);
-            }
-            if submission.is_uploaded() {
-                let item = submission.batch.item(submission.batch.len() - 1);
-                builder.assembled(item.db, item.packed.len() as u64);
-            }
+            add_batch(&mut builder, submission);
         }
         eviction.add_to(&mut builder);
         // Writes that may grow the data have already been rejected individually.
@@ -95,6 +91,25 @@ impl Proposer {
         let full = full && !submissions.iter().any(Submission::is_uploaded);
         let header = self.header();
         Header { out_of_memory: full || self.is_out_of_memory(&header), ..header }
+    }
+}
+
+fn add_batch(builder: &mut EntryBuilder, submission: &Submission) {
+    let batch = &submission.batch;
+    let log = BatchLog::of(batch);
+    if let Some(log) = &log {
+        for part in log.header(&*submission.out) {
+            builder.session(part);
+        }
+    }
+    for (n, item) in batch.iter().enumerate() {
+        if n + 1 == batch.len() && submission.is_uploaded() {
+            builder.assembled(item.db, item.packed.len() as u64);
+        } else if batch.logs(n) {
+            builder.command(item.db, item.packed);
+        } else if let Some(part) = log.as_ref().and_then(|log| log.instead_of(n)) {
+            builder.session(part);
+        }
     }
 }
 

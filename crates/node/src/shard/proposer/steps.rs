@@ -2,6 +2,8 @@
 //!
 //! Steps go through the proposer so that none comes between a script's execution and its entry. The migration
 //! source limits their entries in flight; they do not count against the limit for clients.
+//!
+//! Sessions are opened and closed the same way, so that this works during a pause and on a full disk.
 
 use super::scheduler::Event;
 use super::{OVERHEAD_BYTES, Proposer};
@@ -9,7 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, Step};
+use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, SessionPart, Step};
 use kvorum_raft::wal::Purpose;
 use std::collections::VecDeque;
 use std::future::pending;
@@ -25,6 +27,8 @@ pub(crate) enum Control {
 
 /// Steps for one entry.
 pub(crate) struct Steps {
+    /// Parts that open or close sessions.
+    pub(crate) sessions: Vec<SessionPart<'static>>,
     pub(crate) steps: Vec<Step>,
     /// The data of the last one.
     pub(crate) piece: Bytes,
@@ -115,7 +119,7 @@ impl Controls {
 impl Proposer {
     pub(super) async fn propose_steps(
         &self,
-        Steps { steps, piece, applied }: Steps,
+        Steps { sessions, steps, piece, applied }: Steps,
     ) -> Option<BoxFuture<'static, ()>> {
         let header = self.header();
         let is_full = || !self.may_grow() || self.is_out_of_memory(&header);
@@ -133,6 +137,9 @@ impl Proposer {
             return None;
         }
         let mut builder = EntryBuilder::with_capacity(header, 4 * OVERHEAD_BYTES + piece.len());
+        for part in sessions {
+            builder.session(part);
+        }
         for (n, step) in (1..).zip(&steps) {
             builder.step(step, if n == steps.len() { &piece } else { &[] });
         }

@@ -3,8 +3,9 @@
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::admission::UploadPermit;
 use crate::shard::proposer::cancellation::Cancellation;
+use crate::shard::sessions::BatchLog;
 use crate::shard::state::Draft;
-use kvorum_cluster::{Feature, FeatureLevel};
+use kvorum_cluster::{BatchRejection, Feature, FeatureLevel};
 use kvorum_keyspace::Decoded;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
@@ -25,6 +26,8 @@ pub(crate) struct Submission {
     pub(crate) has_concurrent_writers: bool,
     /// The replies of the commands that have run in a trial, in order.
     pub(crate) drafts: VecDeque<Draft>,
+    /// Whether its session let the batch run; `None` unless it was logged or rejected as part of one.
+    pub(crate) admission: Option<Result<(), BatchRejection>>,
 }
 
 /// The state of a submission's large write.
@@ -56,8 +59,11 @@ pub enum SubmitError {
     NoSpace,
     /// Definite: no command ran, because a large one does not fit into the memory of the servers.
     OutOfMemory,
-    /// Definite: no command ran, because a script keeps the shard busy, or was ended by a change of leader. Each gets this error.
+    /// Definite: no command ran, because a script keeps the shard busy, or was ended by a change of leader, or
+    /// because the shard has no free lane. Each gets this error.
     Busy(&'static str),
+    /// Definite: no command ran, because the session of the batch is closed.
+    SessionClosed,
 }
 
 impl std::fmt::Debug for SubmitError {
@@ -71,6 +77,7 @@ impl std::fmt::Debug for SubmitError {
             SubmitError::NoSpace => "NoSpace",
             SubmitError::OutOfMemory => "OutOfMemory",
             SubmitError::Busy(_) => "Busy",
+            SubmitError::SessionClosed => "SessionClosed",
         })
     }
 }
@@ -78,8 +85,22 @@ impl std::fmt::Debug for SubmitError {
 impl Submission {
     /// Sends the replies, which are all in `out`. The client may have disconnected; that is no error.
     pub(crate) fn answered(mut self) {
+        match self.admission {
+            Some(Err(rejection)) => return self.reject(rejection),
+            None if self.batch.is_fenced() => return self.reject(BatchRejection::SessionClosed),
+            _ => {}
+        }
         self.out.send_messages(&mut |_| ());
         let _ = self.reply.send(Ok(self.out));
+    }
+
+    pub(crate) fn reject(self, rejection: BatchRejection) {
+        let _ = self.reply.send(Err(match rejection {
+            BatchRejection::SessionClosed => SubmitError::SessionClosed,
+            BatchRejection::TooManyLanes => {
+                SubmitError::Busy("ERR max number of concurrent endpoint requests reached for this shard")
+            }
+        }));
     }
 
     /// The batch's trial does not count.
@@ -112,6 +133,9 @@ impl Submission {
     }
 
     pub(crate) fn interrupted(self) {
+        if self.batch.tag().is_some() {
+            return self.not_leader();
+        }
         let error = "TRYAGAIN The leader changed while a script ran";
         let _ = self.reply.send(Err(SubmitError::Busy(error)));
     }
@@ -173,8 +197,13 @@ impl Submission {
     pub(crate) fn entry_bytes(&self) -> usize {
         match self.upload {
             Upload::NotNeeded => self.batch.size_bytes(),
-            _ => self.writes().map(|item| item.packed.len()).sum(),
+            _ => self.writes().map(|item| item.packed.len()).sum::<usize>() + self.session_bytes(),
         }
+    }
+
+    /// About how many bytes its session adds to the writes in an entry.
+    pub(crate) fn session_bytes(&self) -> usize {
+        BatchLog::of(&self.batch).map_or(0, |log| log.bytes())
     }
 
     pub(crate) fn uploaded(&mut self, decoded: Option<Box<Decoded>>) {

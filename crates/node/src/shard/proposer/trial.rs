@@ -90,6 +90,9 @@ impl Proposer {
             return None;
         }
         waiting.splice(..0, taken.split_off(batches));
+        for rejected in taken.extract_if(.., |submission| submission.admission.is_some()) {
+            rejected.answered();
+        }
         taken.retain(|submission| submission.cancellation.start());
         if taken.is_empty() || is_idle && (is_leased || self.renews_lease(term).await) {
             // No client gets BUSY after the script's reply.

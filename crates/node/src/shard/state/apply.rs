@@ -1,20 +1,16 @@
 //! Applies entries and snapshots to a shard's state. On a leader, applying an entry also answers the batches that the
 //! entry was made of.
 
-use super::read::{read_between, refuse};
+use super::observers::{Replies, Unanswered, Verdict};
 use super::{ChangeListener, ShardState};
-use crate::data_dir::applying::Trail;
-use crate::shard::blocked::Waiter as Waits;
 use crate::shard::blocked::Wakeups;
 use crate::shard::large_writes::WriteTicket;
 use crate::shard::memory::Size;
 use crate::shard::proposer::submission::Submission;
-use crate::shard::stopwatch::Stopwatch;
 use bytes::Bytes;
-use kvorum_cluster::{ApplyObserver, Loading, Phase, Refusal, ShardMachine, ShardSnapshot};
-use kvorum_keyspace::command::blocking;
-use kvorum_keyspace::{Clients, Command, Decoded, Effect, Garbage, NullSink, Purpose, Sink, slot_of};
-use kvorum_raft::{Committed, Fatal, Image, Local, Machine, block_in_place};
+use kvorum_cluster::{Loading, Phase, ShardMachine, ShardSnapshot};
+use kvorum_keyspace::{Effect, Garbage, Purpose};
+use kvorum_raft::{Committed, Fatal, Image, Local, Machine};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
@@ -58,15 +54,6 @@ impl Pending {
     }
 }
 
-/// How the entry of a trial compares with that trial.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
-    Equal,
-    Skipped,
-    /// It has made other changes, so the replies of the trial may be wrong.
-    Different,
-}
-
 impl Machine for ShardState {
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         self.copies.before_entry();
@@ -81,6 +68,7 @@ impl Machine for ShardState {
             self.notify_of_loss();
         }
         machine.advance(index, term).expect("Raft hands entries over in order");
+        self.sessions.update(machine.sessions());
         if let Some(observer) = &self.observer {
             observer.applied(self.id, (index, term), None, &machine);
         }
@@ -150,10 +138,13 @@ impl ShardState {
             change_listener.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly));
         machine.keep_effects(change_listener.is_some());
         let data: &Bytes = entry.data;
-        let mut post = Wakeups::new(&self.blocked_clients);
+        let mut post = Wakeups::new(&self.blocked_clients, &self.sessions.replies);
         let trail = self.applying.entry(self.id.0, entry.index);
         match &mut submissions {
-            None => machine.apply(entry.index, entry.term, data, &mut Unanswered(NullSink, &mut post, trail)),
+            None => {
+                let listener = self.change_listener.get().map(|listener| &**listener);
+                machine.apply(entry.index, entry.term, data, &mut Unanswered::new(&mut post, trail, listener))
+            }
             Some(submissions) => {
                 let mut replies = Replies::new(submissions, &mut post, trail);
                 let outcome = machine.apply(entry.index, entry.term, data, &mut replies);
@@ -169,6 +160,7 @@ impl ShardState {
         if let Some(observer) = &self.observer {
             observer.applied(self.id, (entry.index, entry.term), Some(data), &machine);
         }
+        self.sessions.update(machine.sessions());
         let after = After::of(&machine);
         self.copies.after_entry(&machine);
         let garbage = machine.take_garbage();
@@ -319,175 +311,6 @@ pub(crate) struct Frozen(pub(crate) ShardSnapshot);
 impl Image for Frozen {
     fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
         self.0.write(out)
-    }
-}
-
-/// Passes the entry's replies to the batches that it was made of, and runs the reads of the batches at their places.
-struct Replies<'a, 'm> {
-    submissions: &'a mut [Submission],
-    post: &'a mut Wakeups<'m>,
-    trail: Trail<'a>,
-    /// The position of the next command: the batch, and the command in it.
-    batch: usize,
-    command: usize,
-    null: NullSink,
-    watch: Stopwatch,
-    /// The write that is running: the batch, and the command in it.
-    running: Option<(usize, usize)>,
-    /// That of the reads, for [`ShardMachine::is_long`].
-    work: usize,
-    verdict: Verdict,
-}
-
-impl<'a, 'm> Replies<'a, 'm> {
-    fn new(
-        submissions: &'a mut [Submission],
-        post: &'a mut Wakeups<'m>,
-        trail: Trail<'a>,
-    ) -> Replies<'a, 'm> {
-        let watch = Stopwatch::start(submissions.iter().find_map(|submission| submission.out.slow_after()));
-        Replies {
-            submissions,
-            post,
-            trail,
-            batch: 0,
-            command: 0,
-            null: NullSink,
-            watch,
-            running: None,
-            work: 0,
-            verdict: Verdict::Equal,
-        }
-    }
-
-    /// The write before has ended.
-    fn record_time(&mut self) {
-        let Some((batch, command)) = self.running.take() else { return };
-        if let Some(Submission { batch, out, .. }) = self.submissions.get_mut(batch) {
-            self.watch.ran(batch, command, command + 1 == batch.len(), &mut **out);
-        }
-    }
-
-    /// Runs the reads before the next write that is in the log.
-    fn run_reads(&mut self, machine: &ShardMachine) {
-        while let Some(submission) = self.submissions.get_mut(self.batch) {
-            let Submission { batch, out, .. } = submission;
-            while self.command < batch.len() {
-                if batch.logs(self.command) {
-                    return;
-                }
-                let terms = machine.terms(machine.clock_ms());
-                read_between(machine, batch, &batch.item(self.command), (terms, &mut self.work), &mut **out);
-                self.watch.ran(batch, self.command, self.command + 1 == batch.len(), &mut **out);
-                self.command += 1;
-            }
-            self.batch += 1;
-            self.command = 0;
-        }
-    }
-}
-
-/// Applies an entry whose commands no client on this server has sent. It may still serve clients that wait for a key.
-struct Unanswered<'a, 'm>(NullSink, &'a mut Wakeups<'m>, Trail<'a>);
-
-impl Clients for Unanswered<'_, '_> {
-    fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
-        self.1.reply_to(waiter)
-    }
-
-    fn served(&mut self, waiter: u64) {
-        self.1.served(waiter);
-    }
-
-    fn displaced(&mut self, waiter: u64) {
-        self.1.displaced(waiter);
-    }
-}
-
-impl Clients for Replies<'_, '_> {
-    fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
-        self.post.reply_to(waiter)
-    }
-
-    fn served(&mut self, waiter: u64) {
-        self.post.served(waiter);
-    }
-}
-
-impl ApplyObserver for Unanswered<'_, '_> {
-    fn begins(&mut self, command: &'static Command, is_long: bool) {
-        self.2.begins(command, is_long);
-    }
-
-    fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
-        &mut self.0
-    }
-
-    fn refused(&mut self, _: usize, _: Refusal) {}
-
-    fn runner(&self) -> fn(&mut dyn FnMut()) {
-        |work| block_in_place(work)
-    }
-}
-
-impl ApplyObserver for Replies<'_, '_> {
-    fn begins(&mut self, command: &'static Command, is_long: bool) {
-        self.trail.begins(command, is_long);
-    }
-
-    fn sink(&mut self, _: usize, before: &ShardMachine) -> &mut dyn Sink {
-        self.record_time();
-        self.run_reads(before);
-        self.running = Some((self.batch, self.command));
-        self.command += 1;
-        match self.submissions.get_mut(self.batch) {
-            Some(submission) => &mut *submission.out,
-            None => &mut self.null,
-        }
-    }
-
-    fn refused(&mut self, _: usize, refusal: Refusal) {
-        if let Some(submission) = self.submissions.get_mut(self.batch) {
-            refuse(&mut *submission.out, refusal);
-        }
-    }
-
-    fn waits(&mut self, _: usize, id: u64) {
-        let Some(Submission { batch, out, .. }) = self.submissions.get_mut(self.batch) else { return };
-        let item = batch.item(self.command - 1);
-        let argv = item.argv().expect("a batch holds what it packed itself");
-        let mut slot = None;
-        item.command.for_each_key(&argv, &mut |key| _ = slot.get_or_insert(slot_of(key)));
-        let timeout = blocking::timeout(item.command, &argv);
-        let served = self.post.blocked_clients().open(id, out.another());
-        out.waits(Waits { id, timeout, slot: slot.unwrap_or_else(|| slot_of(b"")), served });
-    }
-
-    fn redone(&mut self, after: &ShardMachine) {
-        // The trial has timed the command.
-        self.running = None;
-        self.watch.restart();
-        let Some(Submission { out, drafts, .. }) = self.submissions.get_mut(self.batch) else { return };
-        match drafts.pop_front().filter(|draft| draft.changes == after.keyspace().changes()) {
-            Some(draft) => {
-                out.append_draft(draft.out);
-                out.place_messages(after.keyspace().effects());
-            }
-            None => self.verdict = Verdict::Different,
-        }
-    }
-
-    fn skipped(&mut self) {
-        self.verdict = Verdict::Skipped;
-    }
-
-    fn decoded(&mut self) -> Option<Decoded> {
-        // An entry has at most one uploaded write.
-        self.submissions.iter_mut().find_map(Submission::take_decoded)
-    }
-
-    fn runner(&self) -> fn(&mut dyn FnMut()) {
-        |work| block_in_place(work)
     }
 }
 

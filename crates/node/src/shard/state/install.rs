@@ -34,6 +34,7 @@ impl ShardState {
             return Err(Fatal(reason.to_owned()));
         }
         *machine = restored;
+        self.sessions.update(machine.sessions());
         if let Some(observer) = &self.observer {
             observer.restored(self.id, &machine);
         }
@@ -50,7 +51,10 @@ impl ShardState {
     pub(crate) fn unload(&self) {
         self.is_unloaded.store(true, Ordering::Release);
         self.configured.store(false, Ordering::Release);
-        let old = self.machine.write().unload();
+        let mut machine = self.machine.write();
+        let old = machine.unload();
+        self.sessions.unload();
+        drop(machine);
         // Outside the lock, because it may take seconds.
         drop(old);
         self.copies.await_readers();

@@ -3,11 +3,12 @@
 
 mod apply;
 mod install;
+mod observers;
 mod read;
 mod trial;
 
 pub(crate) use apply::{Frozen, Pending, local};
-pub(crate) use read::Waiting;
+pub(crate) use read::{INCOMPLETE, NO_ROOM, Waiting};
 pub(crate) use trial::{Draft, Tried};
 
 use crate::copies::ReplicaCopies;
@@ -25,6 +26,7 @@ use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
+use crate::shard::sessions::LocalSessions;
 use kvorum_cluster::{BASE_LEVEL, Durability, ReplicaId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{Budget, DefragCounts, DefragStep, Effect, Keyspace};
 use parking_lot::Mutex;
@@ -45,6 +47,11 @@ pub trait ChangeListener: Send + Sync {
 
     /// This replica has won an election. Called before other servers name it as the leader, and again when it begins to serve.
     fn promoted(&self) {}
+
+    /// The reply to PUBLISH in a transaction whose replies this replica caches for an endpoint.
+    fn receivers(&self, _channel: &[u8], _sharded: bool) -> usize {
+        0
+    }
 }
 
 /// State and clock of one replica.
@@ -85,6 +92,7 @@ pub(crate) struct ShardState {
     pub(crate) defragmenter: OnceLock<Arc<Defragmenter>>,
     /// The commands that wait for a key.
     pub(crate) blocked_clients: BlockedClients,
+    pub(crate) sessions: LocalSessions,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) change_listener: OnceLock<Arc<dyn ChangeListener>>,
     /// Whether ticks remove expired keys.
@@ -141,6 +149,7 @@ impl ShardState {
             is_unloaded: AtomicBool::new(false),
             defragmenter: OnceLock::new(),
             blocked_clients: BlockedClients::default(),
+            sessions: LocalSessions::new(local),
             change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
             wrong: OnceLock::new(),

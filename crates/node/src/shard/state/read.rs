@@ -390,8 +390,10 @@ fn answered(outcome: Result<(), Refusal>, n: usize, out: &mut dyn ReplySink) -> 
 }
 
 /// The reply to a command that may grow the data while there is no room on the disks.
-const NO_ROOM: &[u8] = b"MISCONF The disk is full. Commands that may grow the data set are disabled.";
+pub(crate) const NO_ROOM: &[u8] =
+    b"MISCONF The disk is full. Commands that may grow the data set are disabled.";
 
+pub(crate) const INCOMPLETE: &[u8] = b"TRYAGAIN The leader changed while the command was on its way";
 const READ_ONLY: &[u8] = b"READONLY You can't write against a read only replica.";
 const UNKILLABLE: &[u8] = b"UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be killed.";
 
@@ -401,7 +403,7 @@ pub(super) fn refuse(out: &mut dyn ReplySink, refusal: Refusal) {
         Refusal::NotOwner(slot) => out.not_served(slot),
         Refusal::NotConfigured => out.error(b"CLUSTERDOWN The cluster is down"),
         // A definite error, after which clients try again by themselves.
-        Refusal::Incomplete => out.error(b"TRYAGAIN The leader changed while the command was on its way"),
+        Refusal::Incomplete => out.error(INCOMPLETE),
         Refusal::WaitForClock(_) => unreachable!("a read at the log's own clock waits for nothing"),
         Refusal::Halted(_) => unreachable!("a halted script begins again"),
     }

@@ -6,6 +6,7 @@ use crate::copies::CopyKind;
 use crate::shard::batch::ReplySink;
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};
+use crate::shard::sessions::BatchLog;
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{EntryBuilder, Header, Refusal, ShardMachine, Trial};
 use kvorum_keyspace::Halt;
@@ -30,7 +31,7 @@ pub(crate) struct Draft {
 /// The result of a trial.
 pub(crate) struct Tried {
     pub(crate) parts: EntryBuilder,
-    /// Number of batches in the parts. Those that were cancelled count, too.
+    /// Number of batches in the parts. Those that were cancelled or rejected count, too.
     pub(crate) batches: usize,
     /// Why the next batch was not finished.
     pub(crate) halt: Option<Halt>,
@@ -118,9 +119,23 @@ impl ShardState {
         submission: &mut Submission,
         terms: &Terms,
     ) -> Result<(), Halt> {
-        let Submission { batch, out, drafts, .. } = submission;
+        let Submission { batch, out, drafts, admission, .. } = submission;
+        *admission = batch.tag().map(|tag| trial.admit(tag)).filter(Result::is_err);
+        if admission.is_some() {
+            return Ok(());
+        }
         batch.set_tried(true);
-        for (n, item) in batch.iter().enumerate().filter(|(n, _)| batch.logs(*n)) {
+        let mut log = BatchLog::of(batch);
+        for part in log.iter().flat_map(|log| log.header(&**out)) {
+            trial.session(part);
+        }
+        for (n, item) in batch.iter().enumerate() {
+            if !batch.logs(n) {
+                if let Some(part) = log.as_ref().and_then(|log| log.instead_of(n)) {
+                    trial.session(part);
+                }
+                continue;
+            }
             if !item.runs_lua {
                 trial.command(item.db, item.packed);
                 continue;
@@ -135,7 +150,12 @@ impl ShardState {
             }
             watch.ran(batch, n, true, &mut *draft);
             self.scripts.record_run(item.packed, supervisor.has_written());
-            drafts.push_back(Draft { out: draft, changes: trial.machine().keyspace().changes() });
+            let changes = trial.machine().keyspace().changes();
+            if let Some(part) = log.as_mut().and_then(|log| log.script_reply(n, draft.contents(), changes.1))
+            {
+                trial.session(part);
+            }
+            drafts.push_back(Draft { out: draft, changes });
         }
         Ok(())
     }

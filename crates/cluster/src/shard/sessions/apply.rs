@@ -1,0 +1,151 @@
+//! Applies the session parts of an entry.
+
+use super::{BatchTag, SessionKey, SessionPart, Sessions};
+use crate::{ApplyObserver, EntryError, Mode, Part, ShardMachine, SlotSet};
+use kvorum_keyspace::{Clients, Sink};
+
+/// The batch whose parts are being applied.
+pub(crate) struct RunningBatch {
+    tag: BatchTag,
+    parts_left: u64,
+    is_skipped: bool,
+    /// The last waiter before the batch, if it has one part. Only such a batch can complete later.
+    last_waiter: Option<u64>,
+}
+
+impl ShardMachine {
+    /// The sessions of the shard.
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// The slots that the shard owns. They do not change while a session is open.
+    pub fn slots(&self) -> SlotSet {
+        match &self.configuration {
+            Some(configuration) if configuration.mode == Mode::Standalone => SlotSet::all(),
+            Some(configuration) => configuration.slots.clone(),
+            None => SlotSet::EMPTY,
+        }
+    }
+
+    pub(in crate::shard) fn apply_session_part(
+        &mut self,
+        index: u64,
+        part: SessionPart<'_>,
+        batch: &mut Option<RunningBatch>,
+        observer: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        match part {
+            SessionPart::Open { token } => {
+                let has_slots = !self.slots().is_empty();
+                self.sessions.open(SessionKey { id: index, token }, has_slots);
+            }
+            SessionPart::Close { session, .. } if !self.sessions.matches(session) => {}
+            SessionPart::Close { session, forgets } => {
+                self.close_sessions(Some(session.id), observer);
+                if forgets {
+                    self.sessions.delete(session.id);
+                }
+            }
+            SessionPart::Batch { tag, parts } => {
+                let admission = self.sessions.admit(tag);
+                match admission {
+                    Ok(()) => observer.batch_begins(tag),
+                    Err(rejection) => observer.batch_skipped(rejection, self),
+                }
+                let last_waiter = (parts == 1).then(|| self.keyspace.last_waiter());
+                *batch = Some(RunningBatch {
+                    tag,
+                    parts_left: parts,
+                    is_skipped: admission.is_err(),
+                    last_waiter,
+                });
+            }
+            SessionPart::Read { .. } | SessionPart::Reply(_) if batch.is_none() => {
+                return Err(EntryError::MalformedBatch);
+            }
+            SessionPart::Read { db, packed } => observer.logged_read(db, packed, self),
+            SessionPart::Reply(reply) => observer.logged_reply(reply, self),
+        }
+        Ok(())
+    }
+
+    /// Counts a part of a batch. Returns whether it must be skipped.
+    pub(in crate::shard) fn skips_part(
+        &mut self,
+        batch: &mut RunningBatch,
+        part: &Part<'_>,
+    ) -> Result<bool, EntryError> {
+        match part {
+            Part::Assembled { total, .. } if batch.is_skipped => {
+                self.assembly.take_if(|assembly| assembly.total() == *total);
+            }
+            Part::Command { .. }
+            | Part::Assembled { .. }
+            | Part::Effects(_)
+            | Part::Session(SessionPart::Read { .. } | SessionPart::Reply(_)) => {}
+            _ => return Err(EntryError::MalformedBatch),
+        }
+        batch.parts_left -= 1;
+        Ok(batch.is_skipped)
+    }
+
+    /// Ends the batch if its last part has been applied or skipped.
+    #[inline]
+    pub(in crate::shard) fn after_part(
+        &mut self,
+        batch: &mut Option<RunningBatch>,
+        observer: &mut dyn ApplyObserver,
+    ) {
+        let Some(ended) = batch.take_if(|it| it.parts_left == 0).filter(|it| !it.is_skipped) else { return };
+        let is_blocked = ended.last_waiter.is_some_and(|last| last != self.keyspace.last_waiter());
+        if is_blocked {
+            self.sessions.block(ended.tag, &self.keyspace);
+        } else {
+            self.sessions.mark(ended.tag);
+        }
+        observer.batch_ends(ended.tag, is_blocked);
+    }
+
+    /// Closes one session or all of them, and removes their waiters.
+    pub(in crate::shard) fn close_sessions(&mut self, only: Option<u64>, clients: &mut dyn Clients) {
+        for waiter in self.sessions.close(only, self.clock_ms) {
+            #[cfg(feature = "bugs")]
+            if kvorum_bugs::has(kvorum_bugs::Bug::ClosedSessionWaits) {
+                continue;
+            }
+            if self.keyspace.remove_waiter(waiter) {
+                clients.displaced(waiter);
+            }
+        }
+    }
+
+    /// Closes all sessions, because the shard's slots have changed.
+    pub(in crate::shard) fn slots_changed(&mut self, clients: &mut dyn Clients) {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::MoveKeepsSessions) {
+            return;
+        }
+        self.close_sessions(None, clients);
+    }
+}
+
+/// Marks the lanes of the blocked commands that are served.
+pub(crate) struct SessionClients<'a> {
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) observer: &'a mut dyn ApplyObserver,
+}
+
+impl Clients for SessionClients<'_> {
+    fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
+        match self.sessions.batch_of(waiter) {
+            Some(tag) => self.observer.reply_to_batch(waiter, tag),
+            None => self.observer.reply_to(waiter),
+        }
+    }
+
+    fn served(&mut self, waiter: u64) {
+        self.sessions.unblock(waiter);
+        self.observer.served(waiter);
+    }
+}

@@ -1,0 +1,18 @@
+//! Sessions let an endpoint find out whether its batches ran, and recover their replies.
+//! `docs/internals/sessions.md` has the protocol, and [`kvorum_cluster::Sessions`] the replicated state.
+//!
+//! Everything here is local to one replica. Losing it makes outcomes unknown, but never runs a batch twice.
+
+mod cache;
+mod handle;
+mod logging;
+mod record;
+mod recorder;
+mod registry;
+
+pub(crate) use cache::{ReplyCache, ReplyCaches};
+pub use handle::{BatchVerdict, SessionError, ShardSession};
+pub(crate) use logging::BatchLog;
+pub use record::{RecoveredReplies, SinkContents};
+pub(crate) use recorder::Recorder;
+pub(crate) use registry::{Closure, LocalSessions};

@@ -1,0 +1,91 @@
+//! The packed form of replies, in the reply cache and in the log. `docs/internals/formats.md` describes it.
+
+use crate::peer::publish::Publication;
+use bytes::Bytes;
+use kvorum_keyspace::Watched;
+use kvorum_keyspace::argv::{put_text, take_text};
+use kvorum_resp::reply_ends;
+
+const MESSAGE: u8 = 0;
+const SHARD_MESSAGE: u8 = 1;
+const WATCHED: u8 = 2;
+
+/// At least the bytes that frame an item.
+pub(super) const ITEM_BYTES: usize = 20;
+
+/// What the commands of a batch have passed to their sink so far.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct SinkContents<'a> {
+    /// The replies, in RESP.
+    pub encoded: &'a [u8],
+    /// The versions of watched keys.
+    pub watched: &'a [Watched],
+    /// The messages to publish.
+    pub publications: &'a [Publication],
+}
+
+/// The replies of a batch up to its last write. The remaining commands must be sent again.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct RecoveredReplies {
+    /// The replies, in RESP.
+    pub encoded: Vec<u8>,
+    /// The end offset of each reply.
+    pub ends: Vec<usize>,
+    /// The versions of watched keys.
+    pub watched: Vec<Watched>,
+    /// The messages to publish.
+    pub publications: Vec<Publication>,
+}
+
+impl SinkContents<'_> {
+    /// An upper bound for the size of the packed form.
+    pub(super) fn packed_bytes(&self) -> usize {
+        let watched = self.watched.iter().map(|watched| watched.key.len());
+        let messages = self.publications.iter().map(|it| it.channel.len() + it.message.len());
+        watched.chain(messages).chain([self.encoded.len()]).map(|bytes| bytes + ITEM_BYTES).sum()
+    }
+
+    pub(super) fn pack(&self, out: &mut Vec<u8>) {
+        put_text(out, self.encoded);
+        for Publication { channel, message, sharded } in self.publications {
+            out.push(if *sharded { SHARD_MESSAGE } else { MESSAGE });
+            put_text(out, channel);
+            put_text(out, message);
+        }
+        for watched in self.watched {
+            out.push(WATCHED);
+            watched.pack(out);
+        }
+    }
+}
+
+/// Returns the encoded replies of a record, and appends its other items.
+pub(super) fn unpack<'a>(
+    mut record: &'a [u8],
+    watched: &mut Vec<Watched>,
+    publications: &mut Vec<Publication>,
+) -> Option<&'a [u8]> {
+    let encoded = take_text(&mut record)?;
+    while let Some(&kind) = record.split_off_first() {
+        match kind {
+            MESSAGE | SHARD_MESSAGE => publications.push(Publication {
+                channel: Bytes::copy_from_slice(take_text(&mut record)?),
+                message: Bytes::copy_from_slice(take_text(&mut record)?),
+                sharded: kind == SHARD_MESSAGE,
+            }),
+            WATCHED => watched.push(Watched::unpack(&mut record).ok()?),
+            _ => return None,
+        }
+    }
+    Some(encoded)
+}
+
+impl RecoveredReplies {
+    /// Returns `None` unless the record holds one or more complete replies.
+    pub(super) fn of(record: &[u8]) -> Option<RecoveredReplies> {
+        let mut replies = RecoveredReplies::default();
+        replies.encoded = unpack(record, &mut replies.watched, &mut replies.publications)?.to_vec();
+        replies.ends = reply_ends(&replies.encoded).collect();
+        (replies.ends.last() == Some(&replies.encoded.len())).then_some(replies)
+    }
+}

@@ -1,0 +1,96 @@
+//! Keeps a replica's session handles, reply cache and memory reservation in step with its state machine.
+
+use super::ReplyCache;
+use crate::health::pool::{MemoryUse, Reservation};
+use crate::local::LocalServer;
+use kvorum_cluster::Sessions;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::Notify;
+
+/// Signals that a session is closed. It is set before the shard's write lock is released, so a read that
+/// finds it unset afterwards ran entirely within the session.
+#[derive(Default, Debug)]
+pub(crate) struct Closure {
+    is_set: AtomicBool,
+    changed: Notify,
+}
+
+impl Closure {
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::SeqCst)
+    }
+
+    pub(super) async fn wait(self: Arc<Self>) {
+        let changed = self.changed.notified();
+        if !self.is_set() {
+            changed.await;
+        }
+    }
+
+    fn set(&self) {
+        self.is_set.store(true, Ordering::SeqCst);
+        self.changed.notify_waiters();
+    }
+}
+
+/// The unreplicated session state of a replica. It is updated under the shard's lock.
+pub(crate) struct LocalSessions {
+    pub(crate) replies: ReplyCache,
+    known: Mutex<Known>,
+}
+
+struct Known {
+    /// The open sessions that were opened on this replica.
+    open: BTreeMap<u64, Arc<Closure>>,
+    /// The sessions whose deletion has been proposed since the last revision.
+    forgetting: BTreeSet<u64>,
+    revision: Option<u64>,
+    table_memory: Reservation,
+}
+
+impl LocalSessions {
+    pub(crate) fn new(local: &LocalServer) -> LocalSessions {
+        let table_memory = local.memory_pool().reservation(MemoryUse::Sessions);
+        let known =
+            Known { open: BTreeMap::new(), forgetting: BTreeSet::new(), revision: None, table_memory };
+        LocalSessions { replies: local.reply_caches().add(), known: Mutex::new(known) }
+    }
+
+    /// The signal for an open session.
+    pub(super) fn register(&self, id: u64) -> Arc<Closure> {
+        Arc::clone(self.known.lock().open.entry(id).or_default())
+    }
+
+    /// Returns false for a repeated request, so that a link cannot flood the proposer.
+    pub(super) fn begin_forgetting(&self, id: u64) -> bool {
+        self.known.lock().forgetting.insert(id)
+    }
+
+    /// Follows an applied entry or an installed snapshot.
+    pub(crate) fn update(&self, sessions: &Sessions) {
+        let mut known = self.known.lock();
+        known.table_memory.set(sessions.memory_bytes());
+        if known.revision.replace(sessions.revision()) != Some(sessions.revision()) {
+            for (_, closure) in known.open.extract_if(.., |id, _| !sessions.is_open(*id)) {
+                closure.set();
+            }
+            known.forgetting.clear();
+            self.replies.retain(|id| sessions.contains(id));
+        }
+        if !sessions.is_empty() {
+            self.replies.enforce_limit();
+        }
+    }
+
+    /// The state machine was dropped. Cached replies stay valid for the snapshot that replaces it.
+    pub(crate) fn unload(&self) {
+        let mut known = self.known.lock();
+        known.revision = None;
+        for closure in std::mem::take(&mut known.open).into_values() {
+            closure.set();
+        }
+    }
+}
