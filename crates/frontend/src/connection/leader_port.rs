@@ -150,7 +150,7 @@ impl LeaderPort {
             _ = stopped.changed() => None,
         };
         let Some(stream) = stream else { return };
-        let addresses = ClientAddresses { client, local, is_encrypted: stream.is_encrypted() };
+        let addresses = ClientAddresses { client, local, is_encrypted: stream.is_encrypted(), export: None };
         match Box::pin(self.await_leader(addresses, true, stopped.clone())).await {
             Ok(Way::Here(place)) => {
                 // The data port counts the connection from now on.
@@ -170,8 +170,10 @@ impl LeaderPort {
     /// A data port serves only TCP, so this connection is relayed even when this server leads.
     async fn serve_unix(self: Arc<Self>, mut stream: UnixStream, stopped: watch::Receiver<()>) {
         let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let (addresses, files) =
-            (ClientAddresses { client: here, local: here, is_encrypted: false }, self.take_files(here));
+        let (addresses, files) = (
+            ClientAddresses { client: here, local: here, is_encrypted: false, export: None },
+            self.take_files(here),
+        );
         let way = match files {
             Ok(_) => Box::pin(self.await_leader(addresses, false, stopped.clone())).await,
             Err(refusal) => Err(refusal.text()),

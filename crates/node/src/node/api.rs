@@ -92,6 +92,11 @@ impl Node {
         self.0.lifecycle.runtime()
     }
 
+    /// The runtimes of the shard threads; empty in the simulation.
+    pub fn shard_runtimes(&self) -> &[Handle] {
+        &self.0.local.platform().threads.groups
+    }
+
     /// The runtime on which the first shard will live when a cluster adopts this server.
     pub fn runtime_of_first_shard(&self) -> &Handle {
         // A new cluster numbers the groups of its shards from here on.

@@ -18,6 +18,8 @@ pub struct ClientAddresses {
     pub local: SocketAddr,
     /// Whether TLS protects the way between them.
     pub is_encrypted: bool,
+    /// The options of an authorized SYNC, if the relay carries only its reply.
+    pub export: Option<u32>,
 }
 
 /// Takes a client from another server. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream.
@@ -50,6 +52,7 @@ impl Relays {
             client: addresses.client.to_string(),
             local: addresses.local.to_string(),
             is_encrypted: addresses.is_encrypted,
+            export: addresses.export,
             ..Relay::default()
         };
         open_relay(&mut stream, &relay).await?;
@@ -62,7 +65,10 @@ impl Relays {
             && let (Ok(client), Ok(local), Some(take)) =
                 (relay.client.parse(), relay.local.parse(), self.handler.get())
         {
-            take(stream, ClientAddresses { client, local, is_encrypted: relay.is_encrypted });
+            take(
+                stream,
+                ClientAddresses { client, local, is_encrypted: relay.is_encrypted, export: relay.export },
+            );
         }
     }
 }
