@@ -103,6 +103,8 @@ impl RaftNode {
                            leadership"
         );
         shared.lease.give_up(status.term);
+        // This replica may learn of the election from a reply, before the vote request that releases the voters.
+        shared.follower_lease.release_for(status.term.saturating_add(1));
         shared.mailbox.work.notify_one();
         let request = wire::TransferRequest { from: Some(vote), to, last: None, stalled: true };
         let request = Some(peer::control_request::Request::Transfer(request));
