@@ -506,6 +506,7 @@ impl Shard {
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
         if (batch.may_be_idle() || only_reads) && self.0.read_mode == ReadMode::Lease && self.serves() {
             let (term, lease) = (self.term(), self.0.group.read_lease());
+            let mark = out.mark();
             // The batch runs before any wait, so that later ones cannot overtake it.
             let is_answered = matches!(lease, Ok(()) | Err(NotLeased::Lapsed))
                 && !self.0.group.trails_followers()
@@ -517,7 +518,12 @@ impl Shard {
             if is_answered {
                 let has_led =
                     lease.is_ok() || Box::pin(self.confirm_leadership()).await.is_ok() && self.term() == term;
-                return if has_led { Ok(out) } else { Err(SubmitError::TimedOut) };
+                if has_led {
+                    return Ok(out);
+                }
+                // Nothing was written, so the next leader can run the batch.
+                out.rewind(mark);
+                return Err(SubmitError::NotLeader(batch, out));
             }
         }
         // A trial sends its own chunks.
