@@ -70,14 +70,19 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let listens = self.client.monitors.is_on()
             || self.client.is_subscriber() && self.client.protocol() == Protocol::Resp2;
-        // This library follows MOVED whatever the role was, but fails when it asks for the slots on a connection that was closed.
-        let is_harmed = self.promotion.belief == Belief::Follows
-            && context(&self.shared, &self.replica).mode() == Mode::Cluster
-            && self.client.profile().lib_name == b"redis-rs";
+        let is_harmed = context(&self.shared, &self.replica).mode() == Mode::Cluster
+            && !may_cache_roles(&self.client.profile().lib_name);
         if listens || is_harmed || !port.settings.close_on_promotion.get() {
             self.promotion.since = port.promotions.load(Ordering::Acquire);
             return false;
         }
         !self.finishing && self.is_at_rest() && self.session.multi.is_none() && self.unsent() == 0
     }
+}
+
+/// Whether a cluster client may refuse to write to a node that it knows as a follower. StackExchange.Redis
+/// does, and its older versions send no library name. Other libraries follow `MOVED` whatever the role was,
+/// and some of them fail a command when they find their connection closed.
+fn may_cache_roles(library: &[u8]) -> bool {
+    library.is_empty() || library.starts_with(b"SE.Redis") || library.starts_with(b"NRedisStack")
 }

@@ -55,13 +55,15 @@ async fn a_connection_whose_write_is_held_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_cluster_client_of_redis_rs_keeps_its_connections() {
+async fn cluster_clients_that_follow_redirections_keep_their_connections() {
     let (server, promote) = follower(Mode::Cluster).await;
     let mut spared = client_after(&server, "CLIENT SETINFO LIB-NAME redis-rs\r\n", "+OK\r\n").await;
+    let mut rueidis = client_after(&server, "CLIENT SETINFO LIB-NAME rueidis\r\n", "+OK\r\n").await;
     let mut other = client_after(&server, "CLIENT SETINFO LIB-NAME SE.Redis\r\n", "+OK\r\n").await;
     promote(&server);
     other.expect_end().await;
     spared.expect_silence().await;
+    rueidis.expect_silence().await;
 }
 
 #[tokio::test(start_paused = true)]
