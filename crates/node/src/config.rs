@@ -113,6 +113,9 @@ pub struct NodeConfig {
     pub server_replace_after: Duration,
     /// Leaderships return to the preferred leaders when nothing has changed in the cluster for this long; `None` turns this off.
     pub leader_balance: Option<Duration>,
+    /// Whether they also return in standalone mode, which has nothing to balance. A newly chosen preferred
+    /// leader takes over either way.
+    pub balances_standalone: bool,
     /// Threads on which Raft, the transport, apply and the clients' connections run.
     pub threads: usize,
     /// The program, as this server reports it. Tests lower its level to stand in for an earlier version.
@@ -149,6 +152,7 @@ impl NodeConfig {
             snapshots: SnapshotConfig::default(),
             server_replace_after: Duration::from_secs(600),
             leader_balance: Some(LEADER_CALM),
+            balances_standalone: false,
             threads: 2,
             build: Build::own("unknown"),
         }

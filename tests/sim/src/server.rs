@@ -205,6 +205,7 @@ fn config(id: u64, settings: Settings) -> NodeConfig {
     config.follower_reads = follower_reads(id);
     config.stale_bound = STALE_BOUND;
     config.leader_balance = Some(Duration::from_secs(1));
+    config.balances_standalone = true;
     config
 }
 

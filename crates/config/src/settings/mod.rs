@@ -22,9 +22,9 @@ use crate::values::live::Changeable;
 use crate::values::spelling::{Form, Spelled};
 use crate::values::{
     AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EndpointAnnounce, EndpointOrder,
-    EndpointTopology, EventClasses, FollowerReads, HTTP_PORT_OFFSET, HttpPort, Live, LogFormat, LogLevel,
-    OwnBind, PEER_PORT_OFFSET, Password, PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory,
-    TlsMode, Value,
+    EndpointTopology, EventClasses, FollowerReads, HTTP_PORT_OFFSET, HttpPort, LeaderBalance, Live,
+    LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET, Password, PeerAddresses, Percentiles, ReadMode,
+    SentinelPort, ServerMemory, TlsMode, Value,
 };
 use kvorum_cluster::{Address, Durability, NOTIFY_EVENTS, Topology};
 use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
@@ -304,9 +304,9 @@ settings! {
         /// disables this. The meta group leader's value applies, so use the same on all servers
         /// [default: 600]
         server_replace_after: u64 = 600;
-        /// Transfer leadership back to the preferred leaders once the cluster has been healthy for 15 seconds
-        /// [default: true]
-        leader_balance: bool = true;
+        /// Transfer leadership back to the preferred leaders once the cluster has been healthy for 15 seconds:
+        /// `yes`, `no`, or `auto` for cluster mode only [default: auto]
+        leader_balance: LeaderBalance = LeaderBalance(None);
         /// Log growth that triggers a snapshot and log compaction; at least half the last snapshot's size is
         /// used. Five seconds of apply time also trigger one. Lower values speed up restarts and save disk
         /// space, but write more [default: 67108864]
@@ -576,7 +576,8 @@ impl Config {
             },
             stale_bound: Duration::from_millis(self.stale_read_limit_ms),
             server_replace_after: Duration::from_secs(self.server_replace_after),
-            leader_balance: self.leader_balance.then_some(LEADER_CALM),
+            leader_balance: self.leader_balance.0.unwrap_or(true).then_some(LEADER_CALM),
+            balances_standalone: self.leader_balance.0 == Some(true),
             threads: match self.threads {
                 0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1),
                 threads => threads.into(),

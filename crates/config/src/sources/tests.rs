@@ -247,6 +247,7 @@ fn in_redis_conf(text: &str, flags: &str) -> Result<Config, String> {
 fn a_spelling_means_the_same_in_each_source() {
     for (name, exact, spellings) in [
         ("leader-balance", "false", &["no", "OFF", "0", "False"][..]),
+        ("leader-balance", "auto", &["AUTO"]),
         ("maxclients", "1000", &["1_000", "1k", "1e+03", "1000.0"]),
         ("maxmemory", "1610612736", &["1.5gb", "1.5GiB", "1536Mi", "1536MB"]),
         ("server-memory", "2000000000", &["2G", "2e9"]),

@@ -159,6 +159,7 @@ displayed!(
     EventClasses,
     super::TlsMode,
     super::AuthClients,
+    super::LeaderBalance,
     super::LogLevel
 );
 

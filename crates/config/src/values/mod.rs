@@ -18,8 +18,8 @@ pub use log_level::LogLevel;
 pub use password::Password;
 pub use tls::{AuthClients, TlsMode};
 pub use types::{
-    Bootstrap, BootstrapDurability, DebugCommand, FollowerReads, HttpPort, LogFormat, OwnBind, PeerAddresses,
-    Percentiles, ReadMode, SentinelPort, ServerMemory,
+    Bootstrap, BootstrapDurability, DebugCommand, FollowerReads, HttpPort, LeaderBalance, LogFormat, OwnBind,
+    PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory,
 };
 
 /// Peer port of a server = base port + this.

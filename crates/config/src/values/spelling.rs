@@ -45,7 +45,7 @@ macro_rules! forms {
 }
 
 forms! {
-    Flag: bool;
+    Flag: bool, types::LeaderBalance;
     Number: u16, u64, i64, types::HttpPort, types::SentinelPort;
     Bytes: Bytes;
     Share: Quota;

@@ -77,6 +77,27 @@ impl FromStr for OwnBind {
     }
 }
 
+/// `leader-balance`; `None` for `auto`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaderBalance(pub Option<bool>);
+
+impl FromStr for LeaderBalance {
+    type Err = std::str::ParseBoolError;
+    fn from_str(text: &str) -> Result<LeaderBalance, Self::Err> {
+        (!text.eq_ignore_ascii_case("auto")).then(|| text.parse()).transpose().map(LeaderBalance)
+    }
+}
+
+impl fmt::Display for LeaderBalance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            None => "auto",
+            Some(true) => "yes",
+            Some(false) => "no",
+        })
+    }
+}
+
 /// `server-memory`; `None` for `auto`.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct ServerMemory(pub Option<MemoryLimit>);

@@ -9,6 +9,8 @@
 //! one such transfer at a time in the cluster. Two servers with different views may each transfer one at the same time,
 //! which does no harm.
 //!
+//! In standalone mode a return only disturbs clients, so by default only a new preference causes a transfer.
+//!
 //! No leadership moves while a shard elects a leader. No leadership moves to a replica that lags, whose server has only
 //! just returned, whose disk is full, or that could not replicate when it led last. This module does not choose the
 //! preferred leaders.
@@ -22,7 +24,7 @@ use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
-use kvorum_cluster::{Replica, ReplicaId, ServerId, ShardId, View};
+use kvorum_cluster::{Mode, Replica, ReplicaId, ServerId, ShardId, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,10 +63,17 @@ impl LeaderBalance {
         let mut since = self.local.now();
         // When each server was last found missing.
         let mut missing: BTreeMap<ServerId, Duration> = BTreeMap::new();
+        let mut preference = Preference::default();
         loop {
             turn.tick().await;
             let Some(view) = self.views.current() else { continue };
             let now = self.local.now();
+            if let (Mode::Standalone, [shard]) = (view.topology.mode, &view.topology.shards[..])
+                && !self.local.config().balances_standalone
+                && !preference.is_pending(shard.replicas[0].id, view.leader(shard).map(|leader| leader.id))
+            {
+                continue;
+            }
             let others = view.topology.servers.values().filter(|server| server.id != me);
             let gone = others.filter(|server| !server.up || !self.peers.heard_within(server.id, DOWN_AFTER));
             missing.extend(gone.map(|server| (server.id, now)));
@@ -148,6 +157,21 @@ impl LeaderBalance {
     }
 }
 
+/// Detects that a shard was given another preferred leader, which has not led since.
+#[derive(Default)]
+struct Preference {
+    last: Option<ReplicaId>,
+    is_pending: bool,
+}
+
+impl Preference {
+    fn is_pending(&mut self, preferred: ReplicaId, leader: Option<ReplicaId>) -> bool {
+        let has_changed = self.last.replace(preferred).is_some_and(|last| last != preferred);
+        self.is_pending = (self.is_pending || has_changed) && leader != Some(preferred);
+        self.is_pending
+    }
+}
+
 impl Shard {
     /// On the leader: whether a member lacks more entries than are usually in flight.
     fn lags_behind(&self) -> bool {
@@ -166,5 +190,20 @@ impl Shard {
     fn lag_of(&self, replica: u64) -> u64 {
         let status = self.status();
         status.last.saturating_sub(status.matched.get(&replica).copied().unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_preference_moves_the_leadership_once_and_a_failover_never() {
+        let mut preference = Preference::default();
+        let history =
+            [(1, 1, false), (1, 2, false), (3, 2, true), (3, 1, true), (3, 3, false), (3, 2, false)];
+        for (preferred, leader, moves) in history {
+            assert_eq!(preference.is_pending(ReplicaId(preferred), Some(ReplicaId(leader))), moves);
+        }
     }
 }

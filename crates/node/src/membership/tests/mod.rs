@@ -220,6 +220,7 @@ impl Town {
         config.follower_reads = machine.follower_reads.unwrap_or(config.follower_reads);
         config.server_replace_after = self.replace_after;
         config.leader_balance = Some(Duration::from_secs(3));
+        config.balances_standalone = true;
         // Keep few entries, so that a replica that returns without data needs a snapshot.
         config.snapshots.keep_entries = 2;
         // Reserve few blocks at a time, because some disks here are small.

@@ -120,7 +120,13 @@ pub(super) async fn prefer(admin: &Admin, args: &HandoverArgs) -> Result<()> {
     print(&format!(
         "{} is the preferred leader of shard {} and will take over once the cluster is stable\n",
         target.addr, shard.id
-    ))
+    ))?;
+    if overview.mode == "standalone" {
+        print(
+            "if it was already preferred, that requires leader-balance = true; or use `kvorum cluster handover`\n",
+        )?;
+    }
+    Ok(())
 }
 
 pub(super) async fn secure(admin: &Admin, server: &str) -> Result<()> {
