@@ -3,11 +3,13 @@
 //! The clients of a port are told what the replica behind it applies, as by a node of Redis. The names of events are Redis's; the keyspace has some of
 //! its own for changes that several commands make.
 
+use crate::client::monitor;
 use crate::port::Port;
 use bytes::Bytes;
 use kvorum_config::EventClasses;
 use kvorum_keyspace::{Effect, KeyMiss};
-use kvorum_node::Publication;
+use kvorum_node::{Batch, Publication};
+use std::fmt::Display;
 
 /// The class of an event, and its name in Redis; `None` when Redis tells nobody.
 fn event(name: &'static str) -> Option<(u8, &'static str)> {
@@ -69,6 +71,15 @@ impl Port {
     /// Sends the notifications for a read that did not find its key.
     pub(crate) fn announce_miss(&self, KeyMiss { db, key, .. }: KeyMiss) {
         self.announce(&[Effect { db, event: "keymiss", key, author: 0 }]);
+    }
+
+    /// Shows the commands that a link has delivered to the monitors of this port.
+    pub(crate) fn show_link_batch(&self, batch: &Batch, source: &dyn Display, _from_proxy: bool) {
+        if !self.monitors.is_empty() {
+            let lines =
+                batch.commands().filter_map(|(command, db, args)| monitor::line(source, db, command, &args));
+            self.notify_monitors(&lines.flatten().collect::<Vec<u8>>());
+        }
     }
 
     fn report_own(&self, channel: Bytes, message: Bytes) {

@@ -49,13 +49,13 @@ impl LeaderFollower {
                 // A leader is announced only when it can serve.
                 Some(leader) if leader == me.0 => {
                     if std::mem::replace(&mut elected, status.term) < status.term {
-                        shard.notify_of_promotion();
+                        shard.notify_of_promotion(status.term);
                     }
                     shard.wake_proposer();
                     if shard.serves() {
                         views.learn_leader(shard.id(), status.term, me);
                         if std::mem::replace(&mut serving, status.term) < status.term {
-                            shard.notify_of_promotion();
+                            shard.notify_of_promotion(status.term);
                         }
                     } else {
                         views.learn_vacancy(shard.id(), status.term);

@@ -16,7 +16,7 @@ use crate::membership::users::UsersError;
 use crate::moves::{ReshardPlan, ReshardRequest};
 use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
-use crate::peer::publish::Publication;
+use crate::peer::publish::{EndpointEvent, EventSender, Publication};
 use crate::peer::relay::ClientAddresses;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
@@ -129,6 +129,11 @@ impl Node {
     /// Sets the receiver of messages from other servers. Only the first call has an effect.
     pub fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
         self.0.publisher.on_publication(subscribers)
+    }
+
+    /// Sets the receiver of events from other servers, and returns the sender. The first receiver stays.
+    pub fn exchange_events(&self, listeners: impl Fn(EndpointEvent) + Send + Sync + 'static) -> EventSender {
+        self.0.publisher.exchange_events(listeners)
     }
 
     /// Sends a message to all other servers of the cluster. Must be called within a runtime.

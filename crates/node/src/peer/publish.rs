@@ -16,7 +16,7 @@ use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -50,13 +50,47 @@ pub struct Publication {
 
 impl From<Publication> for rpc::Publication {
     fn from(Publication { channel, message, sharded }: Publication) -> rpc::Publication {
-        rpc::Publication { channel, message, sharded }
+        rpc::Publication { channel, message, sharded, is_event: false }
     }
 }
 
 impl From<rpc::Publication> for Publication {
-    fn from(rpc::Publication { channel, message, sharded }: rpc::Publication) -> Publication {
+    fn from(rpc::Publication { channel, message, sharded, .. }: rpc::Publication) -> Publication {
         Publication { channel, message, sharded }
+    }
+}
+
+/// Something that happened on one server, for the listeners at an endpoint.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum EndpointEvent {
+    /// A keyspace notification.
+    Notification(Publication),
+    /// Lines for MONITOR.
+    Commands(Bytes),
+}
+
+/// Sends events to other servers, in order with published messages. It does not keep the node alive.
+#[derive(Debug)]
+pub struct EventSender(Weak<Publisher>);
+
+impl EventSender {
+    /// Queues an event. It is dropped and counted if the lane is full, because its source cannot wait. Must be
+    /// called within a runtime.
+    pub fn send(&self, to: ServerId, event: EndpointEvent) {
+        let Some(publisher) = self.0.upgrade() else { return };
+        let (channel, message) = match event {
+            EndpointEvent::Notification(Publication { channel, message, .. }) => (channel, message),
+            EndpointEvent::Commands(lines) => (Bytes::new(), lines),
+        };
+        let event = rpc::Publication { channel, message, sharded: false, is_event: true };
+        let mut queues = publisher.queues.lock();
+        let queue = queues.entry(to).or_insert_with(|| publisher.open_queue(to));
+        if queue.bytes() + size(&event) > publisher.queue_limit() {
+            publisher.lost.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        queue.push(event);
+        publisher.record_lag(&queues);
     }
 }
 
@@ -75,6 +109,7 @@ pub(crate) struct Publisher {
     /// Whether the lane of a server that answers is long.
     lags: AtomicBool,
     subscribers: OnceLock<Box<dyn Fn(Publication) + Send + Sync>>,
+    listeners: OnceLock<Box<dyn Fn(EndpointEvent) + Send + Sync>>,
     /// The latest request of each other server: the number of its start, and the number of the request.
     heard: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
@@ -97,6 +132,7 @@ impl Publisher {
             lost: AtomicU64::default(),
             lags: AtomicBool::default(),
             subscribers: OnceLock::default(),
+            listeners: OnceLock::default(),
             heard: Mutex::default(),
         }
     }
@@ -106,13 +142,23 @@ impl Publisher {
         let _ = self.subscribers.set(Box::new(subscribers));
     }
 
+    /// Sets the receiver of events from other servers, and returns the sender.
+    pub(crate) fn exchange_events(
+        self: &Arc<Self>,
+        listeners: impl Fn(EndpointEvent) + Send + Sync + 'static,
+    ) -> EventSender {
+        let _ = self.listeners.set(Box::new(listeners));
+        EventSender(Arc::downgrade(self))
+    }
+
     /// Sends a message to all other servers of the cluster. Must be called within a runtime.
     pub(crate) fn publish(self: &Arc<Self>, publication: &Publication) {
         let Some(view) = self.views.current() else { return };
         let own = self.local.identity().server_id;
         let mut queues = self.queues.lock();
         queues.retain(|id, _| view.topology.server(*id).is_some());
-        let is_full = failing_bytes(&queues) + size(publication) > self.queue_limit();
+        let publication = rpc::Publication::from(publication.clone());
+        let is_full = failing_bytes(&queues) + size(&publication) > self.queue_limit();
         for server in view.topology.servers.values().filter(|server| Some(server.id) != own) {
             let queue = queues.entry(server.id).or_insert_with(|| self.open_queue(server.id));
             let PeerQueueState { bytes, is_failing } = &*queue.state;
@@ -120,9 +166,7 @@ impl Publisher {
                 self.lost.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            bytes.fetch_add(size(publication), Ordering::Relaxed);
-            // Fails only when the node has stopped.
-            let _ = queue.queue.send(publication.clone());
+            queue.push(publication.clone());
         }
         self.record_lag(&queues);
     }
@@ -150,7 +194,7 @@ impl Publisher {
     }
 
     fn open_queue(self: &Arc<Self>, to: ServerId) -> PeerQueue {
-        let (queue, mut messages) = mpsc::unbounded_channel::<Publication>();
+        let (queue, mut messages) = mpsc::unbounded_channel::<rpc::Publication>();
         let state = Arc::new(PeerQueueState::default());
         let (own, publisher) = (Arc::clone(&state), Arc::downgrade(self));
         tokio::spawn(async move {
@@ -197,17 +241,16 @@ impl Publisher {
     async fn send_publications(
         &self,
         to: ServerId,
-        publications: Vec<Publication>,
+        publications: Vec<rpc::Publication>,
         bytes: usize,
     ) -> Result<(), ControlError> {
         let Some(view) = self.views.current() else { return Ok(()) };
         let Some(server) = view.topology.server(to) else { return Ok(()) };
         let mut encoded = self.local.memory_pool().reservation(MemoryUse::Clients);
         encoded.set(bytes as u64);
-        let publications = publications.into_iter().map(Into::into);
         let request = rpc::PublishRequest {
             cluster_id: view.topology.cluster_id.clone(),
-            publications: publications.collect(),
+            publications,
             from: self.local.identity().server_id.map_or(0, |id| id.0),
             life: self.running.greeting().life,
             number: self.sent.fetch_add(1, Ordering::Relaxed) + 1,
@@ -230,14 +273,23 @@ impl Publisher {
                 return rpc::PublishReply {};
             }
             *latest = this;
-            request.publications.into_iter().for_each(|publication| subscribers(publication.into()));
+            for publication in request.publications {
+                match self.listeners.get() {
+                    _ if !publication.is_event => subscribers(publication.into()),
+                    Some(listeners) if publication.channel.is_empty() => {
+                        listeners(EndpointEvent::Commands(publication.message))
+                    }
+                    Some(listeners) => listeners(EndpointEvent::Notification(publication.into())),
+                    None => {}
+                }
+            }
         }
         rpc::PublishReply {}
     }
 }
 
 struct PeerQueue {
-    queue: mpsc::UnboundedSender<Publication>,
+    queue: mpsc::UnboundedSender<rpc::Publication>,
     state: Arc<PeerQueueState>,
 }
 
@@ -250,6 +302,12 @@ struct PeerQueueState {
 }
 
 impl PeerQueue {
+    fn push(&self, publication: rpc::Publication) {
+        self.state.bytes.fetch_add(size(&publication), Ordering::Relaxed);
+        // Fails only when the node has stopped.
+        let _ = self.queue.send(publication);
+    }
+
     fn bytes(&self) -> usize {
         self.state.bytes.load(Ordering::Relaxed)
     }
@@ -263,6 +321,6 @@ fn failing_bytes(queues: &BTreeMap<ServerId, PeerQueue>) -> usize {
     queues.values().filter(|queue| queue.is_failing()).map(PeerQueue::bytes).sum()
 }
 
-fn size(publication: &Publication) -> usize {
+fn size(publication: &rpc::Publication) -> usize {
     MESSAGE_BYTES + publication.channel.len() + publication.message.len()
 }

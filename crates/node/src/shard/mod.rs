@@ -297,7 +297,8 @@ impl Shard {
     }
 
     /// Tells the replica's clients that it has won an election, or begins to serve.
-    pub(crate) fn notify_of_promotion(&self) {
+    pub(crate) fn notify_of_promotion(&self, term: u64) {
+        self.0.replica.led_term.store(term, Ordering::Release);
         self.0
             .replica
             .change_listener

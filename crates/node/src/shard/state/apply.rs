@@ -171,7 +171,8 @@ impl ShardState {
             && !effects.is_empty()
         {
             let senders = submissions.as_deref_mut().filter(|_| verdict == Verdict::Equal);
-            notify(&**change_listener, &effects, senders.unwrap_or_default());
+            let is_leader = pending.is_some() || entry.term == self.led_term.load(Ordering::Acquire);
+            notify(&**change_listener, &effects, is_leader, senders.unwrap_or_default());
         }
         match (verdict, pending) {
             (Verdict::Skipped, Some(pending)) => pending.skip(submissions),
@@ -234,12 +235,20 @@ impl ShardState {
 }
 
 /// Tells the changes of an entry. The messages that its batches have published are sent at their places between them.
-fn notify(listener: &dyn ChangeListener, effects: &[Effect], submissions: &mut [Submission]) {
+fn notify(
+    listener: &dyn ChangeListener,
+    effects: &[Effect],
+    is_leader: bool,
+    submissions: &mut [Submission],
+) {
     let mut told = 0;
     let mut notify_up_to = |end: usize| {
         let end = end.clamp(told, effects.len());
         if end > told {
             listener.notify(&effects[told..end]);
+            if is_leader {
+                listener.notify_as_leader(&effects[told..end]);
+            }
         }
         told = end;
     };

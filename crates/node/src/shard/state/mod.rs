@@ -42,6 +42,9 @@ pub trait ChangeListener: Send + Sync {
     /// These changes are visible now.
     fn notify(&self, effects: &[Effect]);
 
+    /// Follows [`notify`](Self::notify) on the replica that proposed the changes, and on no other.
+    fn notify_as_leader(&self, _effects: &[Effect]) {}
+
     /// This leader has lost its lease, another leader begins, or the data come from another server. Changes may have been missed.
     fn lost(&self);
 
@@ -74,6 +77,8 @@ pub(crate) struct ShardState {
     pub(crate) pool: MemoryPool,
     /// Copy of the machine's term.
     term: AtomicU64,
+    /// The last term in which this replica was elected.
+    pub(crate) led_term: AtomicU64,
     /// Bytes of a large write of which some chunks have arrived.
     assembling_bytes: AtomicU64,
     /// The turn of that write, on a follower.
@@ -137,6 +142,7 @@ impl ShardState {
             memory: Memory::new(),
             pool,
             term: AtomicU64::new(0),
+            led_term: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
             assembly_ticket: Mutex::default(),
             large_writes: local.large_writes().clone(),
