@@ -6,6 +6,9 @@
 //! server that hears no majority cannot learn from the meta group what has failed, so it judges for itself: it shows
 //! `fail?` for servers that it does not hear, and `fail` for masters of shards without a leader.
 //!
+//! Clients cache these replies, and an election is faster than the meta group. So a follower on an
+//! [unavailable](View::is_unavailable) server is immediately left out of SLOTS, and marked in NODES and SHARDS.
+//!
 //! A joining replica is shown like a Redis replica that receives its first copy of the data: as a disconnected slave in
 //! NODES, as `loading` in SHARDS, and not in SLOTS. So clients read from other replicas until it has all data.
 //!
@@ -47,7 +50,7 @@ fn node_line(view: &View, shard: &Shard, replica: &Replica, me: ReplicaId, pong_
     let (host, port, peer_port) = address(view, shard, replica);
     let master = view.master(shard);
     let is_master = master.id == replica.id;
-    let up = view.is_up(replica);
+    let up = is_online(view, shard, replica);
     let flag = if !view.topology.server(replica.server).is_some_and(|server| server.up)
         || is_master && view.is_leaderless(shard.id)
     {
@@ -88,7 +91,9 @@ pub fn slots(view: &View, out: &mut dyn Sink) {
     for (range, shard) in ranges {
         let master = view.master(shard);
         let shown: Vec<&Replica> = master_first(view, shard)
-            .filter(|replica| replica.id == master.id || view.is_up(replica) && replica.stage.has_arrived())
+            .filter(|replica| {
+                replica.id == master.id || is_online(view, shard, replica) && replica.stage.has_arrived()
+            })
             .collect();
         out.array(2 + shown.len());
         out.int(i64::from(range.start().number()));
@@ -135,7 +140,7 @@ pub fn shards(view: &View, offset: &dyn Fn(ReplicaId) -> u64, out: &mut dyn Sink
             out.int(i64::try_from(offset(replica.id)).unwrap_or(i64::MAX));
             out.bulk(b"health");
             out.bulk(match replica.stage {
-                _ if !view.is_up(replica) => b"fail".as_slice(),
+                _ if !is_online(view, shard, replica) => b"fail".as_slice(),
                 stage if replica.id != master.id && !stage.has_arrived() => b"loading",
                 _ => b"online",
             });
@@ -181,6 +186,11 @@ pub fn info(view: &View, me: ReplicaId) -> String {
          cluster_stats_messages_received:0\r\n\
          total_cluster_links_buffer_limit_exceeded:0\r\n"
     )
+}
+
+/// Whether clients may use a replica. They have no alternative to a master, even if its server is stopping.
+fn is_online(view: &View, shard: &Shard, replica: &Replica) -> bool {
+    view.is_up(replica) && (!view.is_unavailable(replica.server) || view.master(shard).id == replica.id)
 }
 
 /// The term of a shard's newest leader.

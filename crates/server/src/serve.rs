@@ -5,7 +5,7 @@ use crate::version::COMMIT;
 use futures::future::BoxFuture;
 use kvorum_backup::Schedule;
 use kvorum_config::Config;
-use kvorum_frontend::{Control, Frontend, LiveSettings, ServeError, process_heap};
+use kvorum_frontend::{Frontend, ServeError, process_heap};
 use kvorum_monitoring::{Console, HttpServer, serve_http};
 use kvorum_node::{Build, Node, NodeConfig};
 use std::net::SocketAddr;
@@ -27,12 +27,10 @@ pub fn node_config(config: &Config) -> NodeConfig {
 /// When a port cannot be opened, or a standalone server cannot create its cluster.
 pub fn serve(
     node: Node,
-    settings: &LiveSettings,
-    control: Control,
+    frontend: Frontend,
     listening: oneshot::Sender<()>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> BoxFuture<'static, Result<(), ServeError>> {
-    let frontend = Frontend::new(&node, settings, control);
     Box::pin(run(node, frontend, listening, Box::pin(shutdown)))
 }
 

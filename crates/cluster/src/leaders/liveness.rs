@@ -119,17 +119,23 @@ pub struct Liveness {
     pub silent_leaders: BTreeMap<ShardId, u64>,
     /// Terms of leaders that have used up half of the patience of their follower here, or have just closed their connections.
     pub overdue_leaders: BTreeMap<ShardId, u64>,
-    /// Servers and leaders that were missing for longer than an election takes.
+    /// Servers and leaders that are missing.
     pub outage: Outage,
 }
 
-/// Servers and leaders that were missing for longer than an election takes, as far as one server knows.
+/// Servers and leaders that are missing, as far as one server knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Outage {
-    /// Servers that are not heard.
+    /// Servers that were not heard for longer than an election takes.
     pub servers: BTreeSet<ServerId>,
-    /// Shards without a leader that a majority follows.
+    /// Shards without a leader that a majority follows, for equally long.
     pub shards: BTreeSet<ShardId>,
+    /// Servers that have closed all their connections to this one.
+    pub disconnected: BTreeSet<ServerId>,
+    /// Servers that are shutting down, possibly including this one.
+    pub stopping: BTreeSet<ServerId>,
+    /// Silent servers that may be healthy: this server has just started and has not heard them yet.
+    pub awaited: BTreeSet<ServerId>,
 }
 
 impl Evidence<'_> {
@@ -144,6 +150,8 @@ impl Evidence<'_> {
             }
             if self.silent_for(heard.unwrap_or_default()) > self.lost_after {
                 liveness.outage.servers.insert(*server);
+            } else if heard.is_none() {
+                liveness.outage.awaited.insert(*server);
             }
         }
         for shard in &topology.shards {

@@ -100,7 +100,7 @@ pub struct View {
     /// The other servers that this one has not heard lately. Each server judges that for itself, so it must not
     /// influence anything that has to look the same on every server.
     pub silent: BTreeSet<ServerId>,
-    /// Servers and leaders that this server has missed for longer than an election takes.
+    /// Servers and leaders that this server misses.
     pub outage: Outage,
 }
 
@@ -147,8 +147,26 @@ impl View {
     /// Whether this server hears so few of a shard's replicas, its own included, that they cannot elect a leader.
     pub fn is_cut_off_from(&self, shard: &Shard) -> bool {
         let members = shard.members().count();
-        let heard = shard.members().filter(|replica| !self.silent.contains(&replica.server)).count();
+        let heard = shard.members().filter(|replica| !self.has_gone_silent(replica.server)).count();
         heard <= members / 2
+    }
+
+    fn has_gone_silent(&self, server: ServerId) -> bool {
+        self.silent.contains(&server) && !self.outage.awaited.contains(&server)
+    }
+
+    /// Whether clients should avoid a server, because it is silent, disconnected or shutting down. The meta
+    /// group marks it as down only seconds later.
+    pub fn is_unavailable(&self, server: ServerId) -> bool {
+        self.has_gone_silent(server)
+            || self.outage.disconnected.contains(&server)
+            || self.outage.stopping.contains(&server)
+    }
+
+    /// Whether a majority of a shard's members is on available servers.
+    pub fn keeps_majority(&self, shard: &Shard) -> bool {
+        let available = shard.members().filter(|replica| !self.is_unavailable(replica.server)).count();
+        available > shard.members().count() / 2
     }
 
     /// Whether no majority has followed a leader of this shard for longer than an election takes.

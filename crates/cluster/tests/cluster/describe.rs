@@ -328,3 +328,22 @@ fn a_replica_that_joins() {
         shards(&view)
     );
 }
+
+#[test]
+fn followers_on_unavailable_servers_are_hidden_before_the_meta_group_marks_them() {
+    let server = kvorum_cluster::ServerId(2);
+    let mut views = [view(), view(), view()];
+    views[0].silent.insert(server);
+    views[1].outage.disconnected.insert(server);
+    views[2].outage.stopping.insert(server);
+    for view in views {
+        let slots = slots(&view);
+        assert!(!slots.contains("0@2") && !slots.contains("2@2"), "{slots}");
+        assert!(slots.contains("1@2"), "a master stays until it is replaced: {slots}");
+        assert_eq!(shards(&view).matches("fail").count(), 2);
+        let nodes = nodes(&view, replica(&view, 0, 1));
+        assert_eq!(nodes.matches("slave,fail? ").count(), 2, "{nodes}");
+        assert_eq!(nodes.matches("disconnected").count(), 2, "{nodes}");
+        assert_eq!(info(&view, replica(&view, 0, 1))[0], "cluster_state:ok");
+    }
+}

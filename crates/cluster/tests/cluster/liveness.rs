@@ -187,3 +187,15 @@ fn one_server_of_three_that_is_lost_is_for_the_meta_group_to_say() {
     let view = View { silent, outage, ..listener.view };
     assert!(view.is_server_up(ServerId(1)));
 }
+
+#[test]
+fn a_server_that_has_just_started_does_not_assume_a_partition() {
+    for (uptime, is_cut_off) in [(1900, false), (2100, true)] {
+        let mut listener = Listener::new();
+        listener.servers = Vec::new();
+        listener.since = NOW - ms(uptime);
+        let Liveness { silent, outage, .. } = listener.evaluate();
+        let view = View { silent, outage, ..listener.view };
+        assert_eq!(view.is_cut_off_from(&view.topology.shards[0]), is_cut_off);
+    }
+}

@@ -48,7 +48,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "7.2.0", "Returns this node's shard ID"),
-        serve("cluster|nodes", 2, &observing(nodes).in_cluster())
+        serve("cluster|nodes", 2, &observing(nodes).in_cluster().naming_leaders())
             .flags("stale shows_role")
             .tips("nondeterministic_output")
             .about("cluster", "3.0.0", "Lists the nodes and their slots as text"),

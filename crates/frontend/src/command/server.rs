@@ -76,7 +76,7 @@ fn shutdown(Call { args, context, out, .. }: Call<'_>) -> Answer {
     }
     if !abort {
         info!("shutdown requested by a client");
-        context.port.server.control.ask();
+        context.port.server.control.ask(args.iter().any(|option| option.eq_ignore_ascii_case(b"now")));
         let control = context.port.server.control.clone();
         // Only a client that cancels the shutdown causes a reply. Otherwise the connection closes with the port.
         let withdrawn = async move {

@@ -139,6 +139,11 @@ impl Allowance {
         self.connection_limit().saturating_sub(self.connections.load(Ordering::Relaxed))
     }
 
+    /// The number of open client connections on all ports.
+    pub(crate) fn connections(&self) -> u64 {
+        self.connections.load(Ordering::Relaxed)
+    }
+
     /// Takes a file for a connection, unless no more than `reserved` are left.
     pub(crate) fn take_file(&self, reserved: u64) -> Result<(), Refusal> {
         let by_files = self.most_connections().saturating_sub(reserved);

@@ -52,7 +52,7 @@ impl Head<'_> {
             flags.push("o_down");
         }
         flags.extend(self.flags);
-        if scene.is_silent(self.server) {
+        if self.subjectively_down && scene.is_unavailable(self.server) {
             flags.push("disconnected");
         }
         let mut fields = Fields::default();
@@ -125,7 +125,7 @@ fn led_for_ms(master: Master<'_>) -> u64 {
 pub(super) fn replica(master: Master<'_>, replica: &Replica, tunables: &Tunables, out: &mut RespSink) {
     let scene = master.scene;
     let address = scene.address(replica);
-    let is_silent = scene.is_silent(replica.server);
+    let is_down = scene.is_unavailable(replica.server);
     let tuned = tunables.of(master.shard.id);
     let head = Head {
         name: Address::new(address.0, address.1).into(),
@@ -134,13 +134,13 @@ pub(super) fn replica(master: Master<'_>, replica: &Replica, tunables: &Tunables
         flags: vec!["slave"],
         links: 1,
         server: replica.server,
-        subjectively_down: is_silent,
+        subjectively_down: is_down,
         objectively_down: false,
         down_after_ms: tuned.down_after_ms.unwrap_or(millis(scene.silent_after)),
     };
     let mut fields = head.fields(scene);
     // A replica follows its master as long as this server hears both.
-    let follows = !is_silent && master.is_led();
+    let follows = !is_down && master.is_led();
     fields.add("info-refresh", scene.heard_ms(replica.server));
     fields.add("role-reported", "slave");
     fields.add("role-reported-time", led_for_ms(master));
@@ -172,7 +172,7 @@ pub(super) fn sentinel(
         flags: vec!["sentinel"],
         links: scene.topology().shards.len(),
         server,
-        subjectively_down: scene.is_silent(server),
+        subjectively_down: scene.is_unavailable(server),
         objectively_down: false,
         down_after_ms: tunables.of(master.shard.id).down_after_ms.unwrap_or(millis(scene.silent_after)),
     };

@@ -90,6 +90,11 @@ impl SentinelView {
         server != self.me && self.view.silent.contains(&server)
     }
 
+    /// Whether clients should avoid the replicas and the Sentinel of a server.
+    pub(crate) fn is_unavailable(&self, server: ServerId) -> bool {
+        self.is_silent(server) || self.view.is_unavailable(server)
+    }
+
     /// The other servers that have a Sentinel port.
     pub(crate) fn other_sentinels(&self) -> impl Iterator<Item = (ServerId, &Peer)> {
         let others = self.peers.iter().filter(|(id, peer)| **id != self.me && peer.sentinel.port > 0);

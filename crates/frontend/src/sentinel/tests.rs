@@ -229,6 +229,20 @@ fn a_silent_server_is_down() {
 }
 
 #[test]
+fn stopping_and_disconnected_servers_are_down_immediately() {
+    let mut client = Conversation::one_shard();
+    client.change_view(|view| {
+        view.outage.stopping.insert(ServerId(2));
+        view.outage.disconnected.insert(ServerId(3));
+    });
+    for (command, role) in [("REPLICAS", "slave"), ("SENTINELS", "sentinel")] {
+        let reply = client.words(&format!("SENTINEL {command} mymaster"));
+        assert_eq!(reply.matches(&format!("flags s_down,{role},disconnected ")).count(), 2, "{reply}");
+    }
+    assert!(client.words("SENTINEL MASTER mymaster").contains("flags master "));
+}
+
+#[test]
 fn errors_have_the_texts_of_redis() {
     let mut client = Conversation::one_shard();
     let unknown = "ERR unknown command";

@@ -62,6 +62,11 @@ impl ServerStatus {
         &self.server.settings
     }
 
+    /// Whether clients are connected that a graceful shutdown should wait for.
+    pub fn has_clients_to_drain(&self) -> bool {
+        self.server.control.waits_for(self.server.allowance.connections())
+    }
+
     /// Copies the server-wide state.
     pub fn snapshot(&self) -> ServerSnapshot {
         let server = &self.server;

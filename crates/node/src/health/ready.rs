@@ -42,6 +42,9 @@ impl Readiness {
         let (Some(me), Some(view)) = (local.identity().server_id, views.current()) else {
             return vec!["the server belongs to no cluster".to_owned()];
         };
+        if view.outage.stopping.contains(&me) {
+            return vec!["the server is shutting down".to_owned()];
+        }
         let shards = shards.by_id();
         let mut reasons = Vec::new();
         // A new shard elects its first leader on all its servers at once, and no client waits for that.

@@ -2,7 +2,8 @@
 //! leaders from its own replicas and from the announcements of other servers.
 
 use kvorum_cluster::{
-    BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ShardId, Topology, View,
+    BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ServerId, ShardId, Topology,
+    View,
 };
 use kvorum_keyspace::Policy;
 use kvorum_proto::admin::TopologyNote;
@@ -36,6 +37,8 @@ struct State {
     leaders: Leaders,
     /// Clients are not redirected to a silent leader. They are held until it is heard again or another replica leads.
     liveness: Liveness,
+    /// The servers that are shutting down.
+    stopping: BTreeSet<ServerId>,
     on_topology: Option<TakesTopology>,
 }
 
@@ -120,6 +123,7 @@ impl Views {
             self.max_memory.store(max_memory.unwrap_or(u64::MAX), Ordering::Relaxed);
             state.on_topology.iter().for_each(|take| take(&topology));
             state.leaders.follow(&topology);
+            state.stopping.retain(|server| topology.server(*server).is_some());
             state.topology = Some(topology);
             self.route(&mut state);
         }
@@ -158,6 +162,19 @@ impl Views {
         }
     }
 
+    /// Learns whether a server, which may be this one, is shutting down.
+    pub(crate) fn learn_stopping(&self, server: ServerId, is_stopping: bool) {
+        let mut state = self.state.lock();
+        let is_new = if is_stopping { state.stopping.insert(server) } else { state.stopping.remove(&server) };
+        if is_new {
+            self.publish(&state);
+        }
+    }
+
+    pub(crate) fn is_stopping(&self, server: ServerId) -> bool {
+        self.state.lock().stopping.contains(&server)
+    }
+
     /// Decides again which servers and leaders are alive. `evaluate` gets the topology and the leaders from the last announcements.
     pub(crate) fn check_liveness(&self, evaluate: impl FnOnce(&Topology, &Leaders) -> Liveness) {
         let (topology, leaders) = {
@@ -184,7 +201,8 @@ impl Views {
                 leaders.depose(shard.id, leader.term + 1);
             }
         }
-        let Liveness { silent, outage, .. } = state.liveness.clone();
+        let Liveness { silent, mut outage, .. } = state.liveness.clone();
+        outage.stopping.clone_from(&state.stopping);
         let view = View { topology: Arc::clone(topology), leaders, silent, outage };
         self.published.send_replace(Some(Arc::new(view)));
     }

@@ -111,7 +111,8 @@ impl Node {
             versions: Mutex::default(),
             caught_up: false.into(),
         });
-        let peers = Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&shards), host.clone()));
+        let peers =
+            Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&shards), host.clone()));
         let serving = Arc::new(Serving::new(Arc::clone(&local), Arc::clone(&shards), Arc::clone(&peers)));
         let changes = Arc::new(MetaChanges {
             local: Arc::clone(&local),

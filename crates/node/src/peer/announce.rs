@@ -163,6 +163,7 @@ impl Announcements {
             holdings: Some(self.budgets.holdings()),
             disk_free_bytes: self.placement.disk_free_bytes(),
             location: Some(self.addresses.own_claim()),
+            stopping: self.views.is_stopping(me),
         }
     }
 
@@ -212,6 +213,7 @@ impl Announcements {
         }
         request.location.iter().for_each(|claim| self.addresses.learn(from, claim));
         self.peers.hear(from);
+        self.views.learn_stopping(from, request.stopping);
         self.learn_leaders(&request.leaders, None);
         self.divergence.learn_notes(from, &request.notes);
         self.divergence.compare_topology(from, request.topology);

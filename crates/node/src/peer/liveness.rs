@@ -4,6 +4,7 @@
 use crate::config::DOWN_AFTER;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
+use crate::local::views::Views;
 use crate::peer::rpc::PeerRpc;
 use crate::shard::Shard;
 use kvorum_cluster::{
@@ -23,14 +24,15 @@ const STALL: Duration = Duration::from_millis(400);
 /// The other servers: the way to send them requests, and when they were last heard.
 pub(crate) struct Peers {
     local: Arc<LocalServer>,
+    views: Arc<Views>,
     shards: Arc<Shards>,
     host: Host,
     heard: Heard,
 }
 
 impl Peers {
-    pub(crate) fn new(local: Arc<LocalServer>, shards: Arc<Shards>, host: Host) -> Peers {
-        Peers { local, shards, host, heard: Heard::default() }
+    pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, shards: Arc<Shards>, host: Host) -> Peers {
+        Peers { local, views, shards, host, heard: Heard::default() }
     }
 
     /// Sends requests to other servers, apart from Raft's messages.
@@ -43,9 +45,12 @@ impl Peers {
         Duration::from_millis(self.local.config().timing.election_max_ms)
     }
 
-    /// Whether another server was heard lately, and has not closed its connections since. A transfer to an absent server stops the shard for a lease.
+    /// Whether another server was heard lately, has not closed its connections since, and is not shutting
+    /// down. A transfer to an absent server stops the shard for a lease.
     pub(crate) fn is_present(&self, server: ServerId) -> bool {
-        self.heard_within(server, self.silence()) && !self.host.has_disconnected(server.0)
+        self.heard_within(server, self.silence())
+            && !self.host.has_disconnected(server.0)
+            && !self.views.is_stopping(server)
     }
 
     /// Whether another server was heard during the last `bound`.
@@ -169,6 +174,9 @@ impl Peers {
             lost_after: DOWN_AFTER,
         };
         let mut liveness = evidence.evaluate(topology, leaders);
+        let disconnected =
+            topology.servers.keys().filter(|server| **server != me && self.host.has_disconnected(server.0));
+        liveness.outage.disconnected.extend(disconnected);
         let orphans = shards.iter().filter(|shard| shard.group().leader_seems_dead());
         liveness.overdue_leaders.extend(orphans.map(|shard| (shard.id(), shard.status().term)));
         liveness

@@ -3,7 +3,7 @@
 use kvorum::serve;
 use kvorum_cluster::{Durability, Mode, ShardId};
 use kvorum_config::{Config, HttpPort, SentinelPort};
-use kvorum_frontend::{Control, LiveSettings};
+use kvorum_frontend::{Control, Frontend, LiveSettings};
 use kvorum_node::{AdminClient, CreateCluster, Node};
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::{self, TIMEOUT};
@@ -34,7 +34,8 @@ impl Server {
         let (stop, stopped) = oneshot::channel();
         let file = Some(dir.join("kvorum.toml")).filter(|file| file.exists());
         let settings = LiveSettings::new(config, file).unwrap();
-        let serving = serve(node.clone(), &settings, Control::default(), oneshot::channel().0, async move {
+        let frontend = Frontend::new(&node, &settings, Control::default());
+        let serving = serve(node.clone(), frontend, oneshot::channel().0, async move {
             let _ = stopped.await;
         });
         let task = tokio::spawn(async move { serving.await.unwrap() });

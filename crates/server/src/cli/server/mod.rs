@@ -1,7 +1,8 @@
 //! `kvorum server`: runs one server in the foreground until it is told to stop.
 //!
 //! It reads the configuration, locks the data directory, and starts the node and the client listeners. On SIGTERM
-//! or SIGINT it transfers its leaderships, stops and exits with 0. On SIGHUP it reads the configuration again.
+//! or SIGINT it transfers its leaderships, redirects its clients for a moment, stops and exits with 0.
+//! On SIGHUP it reads the configuration again.
 //! If it cannot start, it prints one line on standard error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
 
 mod logging;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use kvorum_cluster::BASE_LEVEL;
 use kvorum_config::Config;
-use kvorum_frontend::{Control, LiveSettings, ServeError};
+use kvorum_frontend::{Control, Frontend, LiveSettings, ServeError, ServerStatus};
 use kvorum_node::{Failure, Node};
 use kvorum_platform::{PORTABLE_VARIABLE, process};
 use tokio::sync::oneshot;
@@ -134,8 +135,9 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
         let _ = finished.await;
     };
     let (listening, listens) = oneshot::channel();
-    let clients =
-        node.runtime().spawn(kvorum::serve(node.clone(), &settings, control.clone(), listening, finished));
+    let frontend = Frontend::new(&node, &settings, control.clone());
+    let status = frontend.status();
+    let clients = node.runtime().spawn(kvorum::serve(node.clone(), frontend, listening, finished));
     let reloading = tokio::spawn(async move {
         if listens.await.is_ok() {
             systemd::ready();
@@ -163,9 +165,8 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
             // The client ports may have ended, and a future that has ended must not be polled again.
             break (failure, true);
         }
-        // Transfer the leaderships while clients are still served, so that clients are redirected instead of disconnected.
         tokio::select! {
-            () = node.transfer_leadership() => if control.commit(asked) { break (None, false) },
+            () = drain(&node, &status) => if control.commit(asked) { break (None, false) },
             _ = &mut clients => break (None, true),
             () = control.withdrawn(), if asked => {}
             () = stop.received() => {
@@ -173,6 +174,7 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
                 return Ok(Ended::Stopped);
             }
         }
+        node.cancel_drain();
         info!("shutdown cancelled by SHUTDOWN ABORT");
     };
     control.commit(false);
@@ -210,6 +212,12 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
         Some(_) if starts_again && !asked_twice => Ok(Ended::ToStartAgain),
         Some(failure) => Err(failure),
     }
+}
+
+/// Transfers the leaderships while the ports are open, so that clients are redirected instead of disconnected.
+async fn drain(node: &Node, status: &ServerStatus) {
+    let period = Duration::from_millis(status.settings().shutdown_drain_ms.get());
+    node.drain(period, &|| status.has_clients_to_drain()).await;
 }
 
 /// If a port is in use, adds the program that uses it to the error.
