@@ -8,6 +8,14 @@
 //! remembered then, and invalidated at once if they may have changed since the script was dispatched.
 //!
 //! When the replica behind the port gets another leader, all clients are told to forget everything: changes may have been missed.
+//!
+//! An endpoint has no replica. Its table receives changes from the leaders' [feeds](feed), over the links that
+//! carry the reads.
+
+mod feed;
+mod wire;
+
+pub(crate) use feed::TrackingFeed;
 
 use crate::client::{Client, Clients, Flag};
 use kvorum_keyspace::command::transaction;
@@ -49,6 +57,8 @@ pub(crate) struct Receiver {
 pub(crate) struct Tracked {
     /// `None`: it wants to be told nothing.
     wishes: Mutex<Option<Wishes>>,
+    /// Whether there are wishes.
+    is_on: Flag,
     /// Whether scripts are pending whose reads are tracked.
     runs_scripts: Flag,
     /// A copy of the invalidations in its outbox that its own writes have caused.
@@ -58,6 +68,10 @@ pub(crate) struct Tracked {
 }
 
 impl Tracked {
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.is_on()
+    }
+
     /// What the client wants to be told; `None` for nothing.
     pub(crate) fn wishes(&self) -> Option<Wishes> {
         self.wishes.lock().clone()
@@ -96,6 +110,7 @@ impl Cause {
 /// The clients of a port that are told of changes.
 #[derive(Debug, Default)]
 pub(crate) struct Tracking {
+    /// The number of clients and feeds.
     count: AtomicUsize,
     /// The current [`ChangeCount`]. It grows under the lock of the table.
     changes: AtomicU64,
@@ -117,6 +132,10 @@ struct Table {
     broadcast: BTreeSet<u64>,
     /// The last change in each slot. `None` until a client tracks the reads of a script.
     last_changes: Option<BTreeMap<Slot, ChangeCount>>,
+    /// The links that want changes, by the ID of their feed.
+    feeds: BTreeMap<u32, feed::Interest>,
+    /// Their memory at the last [`Tracking::shrink`].
+    feed_bytes: usize,
 }
 
 /// Bytes of messages that may wait for a client; the default for subscribers.
@@ -154,6 +173,7 @@ impl Tracking {
     /// Returns unused memory to the pool, and invalidates keys while tracking exceeds its limit. Must be called regularly.
     pub(crate) fn shrink(&self) {
         let mut table = self.table.lock();
+        table.feed_bytes = table.feeds.values().map(feed::Interest::memory_bytes).sum();
         for _ in 0..SHRINK_KEYS {
             let bytes = table.bytes();
             let Some(memory) = &mut table.memory else { return };
@@ -164,14 +184,23 @@ impl Tracking {
         }
     }
 
-    /// Whether no client wants to be told anything.
+    /// Whether no client or link wants to be told anything.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
     /// Number of clients that are told of changes.
     pub(crate) fn len(&self) -> usize {
-        self.count.load(Ordering::Acquire)
+        self.table.lock().clients.len()
+    }
+
+    /// Publishes the number of clients and feeds, and empties a table that has none.
+    fn record_listeners(&self, table: &mut Table) {
+        let count = table.clients.len() + table.feeds.len();
+        if count == 0 {
+            *table = Table { memory: table.memory.take(), ..Table::default() };
+        }
+        self.count.store(count, Ordering::Release);
     }
 
     /// The numbers of remembered keys, of their readers, and of prefixes.
@@ -199,7 +228,8 @@ impl Tracking {
         }
         *own = Some(wishes);
         table.clients.insert(client.id, Arc::clone(client));
-        self.count.store(table.clients.len(), Ordering::Release);
+        client.tracked.is_on.set(true);
+        self.record_listeners(&mut table);
         Ok(())
     }
 
@@ -212,10 +242,8 @@ impl Tracking {
         table.clients.remove(&client.id);
         table.broadcast.remove(&client.id);
         client.tracked.take_own_invalidations();
-        if table.clients.is_empty() {
-            *table = Table { memory: table.memory.take(), ..Table::default() };
-        }
-        self.count.store(table.clients.len(), Ordering::Release);
+        client.tracked.is_on.set(false);
+        self.record_listeners(&mut table);
     }
 
     /// A client is about to run a command on data. `after_caching` says that CLIENT CACHING applies to it.
@@ -261,6 +289,7 @@ impl Tracking {
             return;
         }
         let mut table = self.table.lock();
+        table.feed_script_reads(client, command, args, seen);
         let client = table.clients.get(&client).filter(|client| client.tracked.runs_scripts.is_on());
         let Some(client) = client.cloned() else { return };
         command.for_each_key(args, &mut |key| {
@@ -309,6 +338,7 @@ impl Tracking {
         if let Some(last_changes) = &mut table.last_changes {
             last_changes.extend(effects.iter().map(|effect| (slot_of(&effect.key), count)));
         }
+        table.feed_changes(effects);
         let mut flushes = effects.iter().filter(|effect| effect.is_of_database());
         for effects in effects.split(Effect::is_of_database) {
             table.notify_readers(effects);
@@ -322,7 +352,11 @@ impl Tracking {
     /// Tells all clients to forget everything.
     pub(crate) fn lost(&self) {
         if !self.is_empty() {
-            self.table.lock().forget(None);
+            let mut table = self.table.lock();
+            table.forget(None);
+            for interest in table.feeds.values() {
+                interest.report_loss();
+            }
         }
     }
 }
@@ -331,7 +365,7 @@ impl Table {
     /// The memory of the remembered keys, in whole steps.
     fn bytes(&self) -> u64 {
         let names = self.key_bytes + self.key_bytes / 4;
-        ((names + KEY_BYTES * self.readers.len() + READER_BYTES * self.items) as u64)
+        ((self.feed_bytes + names + KEY_BYTES * self.readers.len() + READER_BYTES * self.items) as u64)
             .next_multiple_of(STEP_BYTES)
     }
 
@@ -443,8 +477,12 @@ impl Table {
 /// Whether NOLOOP hides a change from a client. An expiration is not the change of the client that triggers it.
 fn is_suppressed(effect: &Effect, client: &Client) -> bool {
     effect.author == client.id
-        && !matches!(effect.event, "expired" | "hexpired")
+        && !is_expiration(effect)
         && client.tracked.wishes.lock().as_ref().is_some_and(|wishes| wishes.no_loop)
+}
+
+fn is_expiration(effect: &Effect) -> bool {
+    matches!(effect.event, "expired" | "hexpired")
 }
 
 /// Sends the names of keys to forget; `None` for all keys.
