@@ -120,14 +120,17 @@ impl Transaction {
 }
 
 /// A part of a transaction, unpacked.
-enum Part<'a> {
+pub enum Part<'a> {
+    /// A command on data, with its database and arguments.
     Data(&'static Command, u16, ArgVec<'a>),
+    /// The reply of a command that the server has run.
     Encoded(&'a [u8]),
     /// Channel and message, and whether the channel belongs to a shard.
     Message(ArgVec<'a>, bool),
 }
 
-fn part(packed: &[u8]) -> Result<Part<'_>, Malformed> {
+/// Unpacks one of the arguments that follow the name and the watched keys.
+pub fn part(packed: &[u8]) -> Result<Part<'_>, Malformed> {
     let (&kind, mut rest) = packed.split_first().ok_or(Malformed)?;
     match kind {
         ENCODED => Ok(Part::Encoded(rest)),
