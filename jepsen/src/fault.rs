@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::fault::reshard::Resharder;
 use kvorum_testkit::os::binary::target_dir;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Outcome};
 
-use crate::reshard::Resharder;
 use crate::target::{Feature, System, Target};
 
 /// A kind of fault.

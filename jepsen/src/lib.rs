@@ -11,7 +11,6 @@ pub mod fault;
 pub mod lifecycle;
 mod promise;
 mod report;
-mod reshard;
 mod run;
 mod scenarios;
 mod stage;

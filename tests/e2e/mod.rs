@@ -21,6 +21,7 @@ mod defrag;
 mod dev_command;
 #[path = "../compat/differential.rs"]
 mod differential;
+mod endpoint;
 mod export;
 mod first_slice;
 mod full_disk;

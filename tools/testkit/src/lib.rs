@@ -10,6 +10,8 @@
 //! | [`fault::disk`] | file systems that run full or lose data, as root |
 //! | [`cluster::compose`], [`cluster::image`] | the cluster in containers |
 //! | [`cluster::dev`] | `kvorum dev` as a user runs it |
+//! | [`cluster::proxy`] | `kvorum proxy` in front of a cluster |
+//! | [`fault::reshard`] | continuous slot migrations |
 //! | [`client::connection`] | one connection that speaks RESP |
 //! | [`client::reply`], [`client::blocking`] | replies with their exact types, and a blocking connection that reads them |
 //! | [`redis::oracle`] | a real redis-server |
@@ -48,6 +50,7 @@ pub mod workload;
 
 pub use client::connection::{Connection, Value};
 pub use client::{Client, Outcome};
+pub use cluster::proxy::{Proxy, Via};
 pub use cluster::{Cluster, Disks, Network, Shape};
 pub use fault::{Fault, Nemesis};
 

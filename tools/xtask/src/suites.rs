@@ -45,6 +45,7 @@ const SUITES: &[Suite] = &[
     suite("simulation", Simulation, &[]),
     suite("bugs", Simulation, &[]),
     suite("jepsen", Concurrent, &[]),
+    suite("endpoint", Concurrent, &[Redis, Python]),
     suite("compose", Concurrent, &[Root, Docker, Firewall, Python]),
     suite("programs", Concurrent, &[Python]),
     suite("browser", Concurrent, &[Browser]),

@@ -10,12 +10,15 @@
 pub mod compose;
 pub mod dev;
 pub mod image;
+mod placement;
+pub mod proxy;
 pub mod tls;
 
 use std::fs::{File, OpenOptions};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::AtomicU16;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kvorum_platform::process::{ProcessState, state_of};
@@ -134,9 +137,10 @@ pub struct Cluster {
     map: Map,
     servers: Vec<Server>,
     wires: Wires,
-    /// Faults that killed or froze servers; healing restarts or continues these servers.
+    /// Faults since the last healing, which restarts or continues their servers.
     harmed: Vec<Fault>,
     ports: PortBlock,
+    proxies_started: AtomicU16,
     disks: Vec<(u16, Disk)>,
     keep: bool,
     dir: Option<tempfile::TempDir>,
@@ -225,6 +229,7 @@ impl Cluster {
             wires,
             harmed: Vec::new(),
             ports,
+            proxies_started: AtomicU16::new(0),
             disks: Vec::new(),
             keep: std::env::var_os("KVORUM_KEEP").is_some(),
             dir: Some(dir),
@@ -385,6 +390,15 @@ impl Cluster {
         join(self.map.host(number), self.ports.base() + LEADER_PORTS + number)
     }
 
+    /// A plain connection to the endpoint (the leader port) of a server.
+    ///
+    /// # Errors
+    /// An error of the operating system.
+    pub async fn connect_endpoint(&self, number: u16) -> Result<Connection> {
+        let addr = self.leader_port(number);
+        Connection::open(&addr).await.with_context(|| format!("connecting to {addr}"))
+    }
+
     /// The path of the unix socket of a server.
     ///
     /// # Panics
@@ -538,10 +552,10 @@ impl Cluster {
         let server = self.server_mut(number);
         command.arg("server").arg("--config").arg(&server.config);
         command.arg("--exit-with-parent").arg(std::process::id().to_string());
-        // The known bug that a test wants to find must reach the server; see the crate `kvorum-bugs`.
-        let is_foreign = |name: &str| name.starts_with("KVORUM_") && name != "KVORUM_BUG";
-        for (name, _) in std::env::vars().filter(|(name, _)| is_foreign(name)) {
-            command.env_remove(name);
+        remove_test_variables(&mut command);
+        // Stops are fast unless a test sets the drain time. Earlier versions ignore the variable.
+        if !std::fs::read_to_string(&server.config).is_ok_and(|text| text.contains("shutdown-drain-ms")) {
+            command.env("KVORUM_SHUTDOWN_DRAIN_MS", "0");
         }
         command.env("KVORUM_BOOT_ID", format!("machine-{number}-boot-{}", server.boots));
         command.env("KVORUM_CLOCK_OFFSET_MS", server.clock_offset_ms.to_string());
@@ -815,16 +829,7 @@ impl Cluster {
     /// Prints the end of each server's log to standard error.
     pub fn print_logs(&self) {
         for server in &self.servers {
-            let log = self.log(server.number);
-            let lines: Vec<&str> = log.lines().collect();
-            let from = lines.len().saturating_sub(LOG_TAIL_LINES);
-            eprintln!(
-                "--- server {}: last {} of {} log lines",
-                server.number,
-                lines.len() - from,
-                lines.len()
-            );
-            lines[from..].iter().for_each(|line| eprintln!("    {line}"));
+            print_log_tail(&format!("server {}", server.number), &self.log(server.number));
         }
     }
 }
@@ -887,8 +892,8 @@ impl Nemesis for Cluster {
             Fault::Fill(number) => self.disk(*number)?.leave(1 << 20)?,
             fault => match &mut self.wires {
                 Wires::Direct => bail!("{fault:?}: nothing of ours lies between these servers"),
-                Wires::Proxied(proxies) => return proxies.inflict(fault),
-                Wires::Namespaces(namespaces) => return namespaces.inflict(fault),
+                Wires::Proxied(proxies) => proxies.inflict(fault)?,
+                Wires::Namespaces(namespaces) => namespaces.inflict(fault)?,
             },
         }
         self.harmed.push(fault.clone());
@@ -939,6 +944,24 @@ impl Nemesis for Cluster {
         let status = self.status()?;
         self.map.keeps_members(&status)?;
         self.map.has_applied(&status, &before)
+    }
+}
+
+/// Hides the variables that configure tests from a process, which would read them as settings.
+fn remove_test_variables(command: &mut Command) {
+    // The known bug that a test wants to find must reach the server; see the crate `kvorum-bugs`.
+    let is_foreign = |name: &str| name.starts_with("KVORUM_") && name != "KVORUM_BUG";
+    for (name, _) in std::env::vars().filter(|(name, _)| is_foreign(name)) {
+        command.env_remove(name);
+    }
+}
+
+fn print_log_tail(process: &str, log: &str) {
+    let lines: Vec<&str> = log.lines().collect();
+    let tail = &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..];
+    eprintln!("--- {process}: last {} of {} log lines", tail.len(), lines.len());
+    for line in tail {
+        eprintln!("    {line}");
     }
 }
 

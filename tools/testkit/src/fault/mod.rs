@@ -17,6 +17,7 @@ pub mod disk;
 pub(crate) mod memory;
 pub mod namespaces;
 pub mod proxy;
+pub mod reshard;
 pub mod wal;
 
 use std::time::Duration;
@@ -24,6 +25,9 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::client::addresses::Map;
+
+/// Stands for every `kvorum proxy` in the pairs of [`Fault::Cut`], on a [`Proxied`](crate::Network::Proxied) network.
+pub const SIDECAR: u16 = 0;
 
 /// A fault. Servers are given by their numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,6 +5,8 @@
 //! holds bytes back and delivers them when it heals, as TCP does. A connection that is opened during a cut is accepted, but not
 //! forwarded until both directions work, like a connection whose SYN was lost.
 //!
+//! `kvorum proxy` reaches the data ports in the same way, as the party [`SIDECAR`].
+//!
 //! The proxies have a thread of their own, so that a busy test does not slow the network down.
 
 use std::collections::BTreeMap;
@@ -21,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::client::addresses::Map;
-use crate::fault::{Fault, pairs};
+use crate::fault::{Fault, SIDECAR, pairs};
 
 /// Most bytes that are read at once, and most such pieces that may be in transit in one direction of a connection.
 /// Together they are about the largest window of TCP on Linux, so that a delay does not limit throughput more than a real one.
@@ -43,6 +45,8 @@ pub struct Proxies {
     /// For each ordered pair of servers, the state of the direction from the first to the second.
     directions: BTreeMap<(u16, u16), watch::Sender<NetworkFaults>>,
     listeners: BTreeMap<(u16, u16), SocketAddr>,
+    /// For each data port, its address and the listener in front of it.
+    data_ports: Vec<(String, SocketAddr)>,
     runtime: Option<Runtime>,
 }
 
@@ -58,23 +62,40 @@ impl Proxies {
             .enable_all()
             .build()
             .context("starting the proxies")?;
-        let directions: BTreeMap<(u16, u16), watch::Sender<NetworkFaults>> =
-            pairs(map).map(|pair| (pair, watch::Sender::new(NetworkFaults::default()))).collect();
-        let mut listeners = BTreeMap::new();
-        for (from, to) in pairs(map) {
+        let of_sidecar = map.numbers().flat_map(|server| [(SIDECAR, server), (server, SIDECAR)]);
+        let directions: BTreeMap<(u16, u16), watch::Sender<NetworkFaults>> = pairs(map)
+            .chain(of_sidecar)
+            .map(|pair| (pair, watch::Sender::new(NetworkFaults::default())))
+            .collect();
+        let listen = |from: u16, to: u16, target: String| {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").context("listening")?;
             listener.set_nonblocking(true)?;
-            listeners.insert((from, to), listener.local_addr()?);
+            let addr = listener.local_addr()?;
             let (there, back) = (directions[&(from, to)].subscribe(), directions[&(to, from)].subscribe());
-            let target = map.peer_addr(to);
             runtime.spawn(async move {
                 let listener = TcpListener::from_std(listener).expect("a listener that works");
                 while let Ok((client, _)) = listener.accept().await {
                     tokio::spawn(relay(client, target.clone(), there.clone(), back.clone()));
                 }
             });
+            anyhow::Ok(addr)
+        };
+        let mut listeners = BTreeMap::new();
+        for (from, to) in pairs(map) {
+            listeners.insert((from, to), listen(from, to, map.peer_addr(to))?);
         }
-        Ok(Proxies { directions, listeners, runtime: Some(runtime) })
+        let mut data_ports = Vec::new();
+        for addr in map.addrs() {
+            data_ports.push((addr.clone(), listen(SIDECAR, map.server_of(&addr), addr)?));
+        }
+        Ok(Proxies { directions, listeners, data_ports, runtime: Some(runtime) })
+    }
+
+    /// The value of `kvorum proxy --upstream-addresses` that routes its connections through this network.
+    pub fn upstream_addresses(&self) -> String {
+        let pairs: Vec<String> =
+            self.data_ports.iter().map(|(port, relay)| format!("{port}={relay}")).collect();
+        pairs.join(",")
     }
 
     /// The address by which `from` reaches each other server.

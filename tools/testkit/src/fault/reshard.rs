@@ -1,12 +1,15 @@
 //! Moves slots between the shards of a cluster, one range after the other, by CLUSTER MIGRATESLOTS.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::Connection;
-use kvorum_testkit::client::{cluster_slots, migrate_slots};
-use kvorum_testkit::random::Random;
 use tokio::task::JoinHandle;
+
+use crate::client::connection::Connection;
+use crate::client::{cluster_slots, migrate_slots};
+use crate::random::Random;
 
 /// Time for one reply.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -15,25 +18,42 @@ const MOVE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Moves slots until it is dropped.
-pub(crate) struct Resharder(JoinHandle<()>);
+#[derive(Debug)]
+pub struct Resharder {
+    task: JoinHandle<()>,
+    migrations: Arc<AtomicU64>,
+}
 
 impl Resharder {
     /// Returns when the first move has finished.
-    pub(crate) async fn start(addrs: Vec<String>, mut random: Random) -> Result<Resharder> {
+    ///
+    /// # Errors
+    /// When the first move fails.
+    pub async fn start(addrs: Vec<String>, mut random: Random) -> Result<Resharder> {
         move_slots(&addrs, &mut random).await?;
-        Ok(Resharder(tokio::spawn(async move {
+        let migrations = Arc::new(AtomicU64::new(0));
+        let finished = Arc::clone(&migrations);
+        let task = tokio::spawn(async move {
             loop {
                 // Other faults make requests fail.
-                let _ = move_slots(&addrs, &mut random).await;
+                if move_slots(&addrs, &mut random).await.is_ok() {
+                    finished.fetch_add(1, Ordering::Relaxed);
+                }
                 tokio::time::sleep(PAUSE).await;
             }
-        })))
+        });
+        Ok(Resharder { task, migrations })
+    }
+
+    /// The migrations that were seen to finish since [`Resharder::start`] returned.
+    pub fn migrations(&self) -> u64 {
+        self.migrations.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Resharder {
     fn drop(&mut self) {
-        self.0.abort();
+        self.task.abort();
     }
 }
 

@@ -1,0 +1,37 @@
+//! The endpoint and `kvorum proxy`: one address for all shards, and failovers that plain clients do not notice.
+//!
+//! This module is the fixture. Tests use [`Connection`], which never retries, reconnects or follows a redirect.
+
+mod failover;
+
+use anyhow::{Context, Result};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::wait::TIMEOUT;
+use kvorum_testkit::{Cluster, Connection, Network, Shape, Value};
+
+/// Three servers with three shards.
+async fn sharded(settings: &[&str]) -> Result<Cluster> {
+    start(Shape { network: Network::Proxied, ..Shape::default() }, settings).await
+}
+
+/// Three servers in standalone mode.
+async fn standalone(settings: &[&str]) -> Result<Cluster> {
+    start(Shape { network: Network::Proxied, ..Shape::standalone(3, "quorum-fsync") }, settings).await
+}
+
+/// Starts a cluster with an endpoint port and a unix socket on each server. Unless `settings` override it,
+/// leaders stay where a test puts them, and commands are held through any stall of the machine.
+async fn start(mut shape: Shape, settings: &[&str]) -> Result<Cluster> {
+    shape.settings.extend(settings.iter().map(ToString::to_string));
+    for (name, value) in [("leader-balance", "false"), ("failover-hold-ms", "30000")] {
+        if !shape.settings.iter().any(|line| line.starts_with(name)) {
+            shape.settings.push(format!("{name} = {value}"));
+        }
+    }
+    Cluster::start(shape.with_leader_endpoints()).await
+}
+
+/// Sends a command whose arguments are separated by spaces, and returns its reply.
+async fn call(connection: &mut Connection, command: &str) -> Result<Value> {
+    connection.call_within(TIMEOUT, &words(command)).await.with_context(|| command.to_owned())
+}
