@@ -88,6 +88,8 @@ enum Bench {
     Sessions(scenario::sessions::Args),
     /// Pipelines that mix INCR with PUBLISH, WATCH and SELECT, and GET through a follower's leader port; fails above 3 and 2 times the plain cost
     Multiplexed(scenario::multiplexed::Args),
+    /// CPU time through an endpoint and a proxy, relative to a data port in the same run; fails above fixed limits
+    Endpoint(scenario::endpoint::Args),
     /// Hit rates of a cache before and after a failover, and the cost of eviction, compared with a redis-server in the same run
     Cache(scenario::cache::Args),
     /// The cost of a read on a follower in each mode, compared with a Redis replica in the same run
@@ -177,6 +179,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Distance(args)) => block_on(scenario::distance::run(&args)),
         Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),
         Task::Bench(Bench::Followers(args)) => block_on(scenario::followers::run(&args)),
+        Task::Bench(Bench::Endpoint(args)) => block_on(scenario::endpoint::run(&args)),
         Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),
         Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),

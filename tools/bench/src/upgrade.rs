@@ -17,6 +17,9 @@ pub(crate) struct Args {
     /// Kinds of faults between the steps; they need `--minutes 2` or more
     #[arg(long)]
     faults: Option<String>,
+    /// Run in standalone mode, with clients on the leader ports
+    #[arg(long)]
+    leader_ports: bool,
     /// Duration of each load, in minutes, without the time of the steps
     #[arg(long, default_value_t = 0.3)]
     minutes: f64,
@@ -36,6 +39,7 @@ fn upgrade_from(commit: &str, args: &Args) -> Result<()> {
         cargo::command(&["run", "-p", "kvorum-jepsen", "--", "test", "--workload", &args.workload]);
     test.args(["--minutes", &args.minutes.to_string(), "--upgrade-from"]).arg(earlier);
     test.args(args.faults.iter().flat_map(|faults| ["--faults", faults]));
+    test.args(args.leader_ports.then_some("--target=leader-ports"));
     ensure!(
         test.status().context("starting cargo")?.success(),
         "a promise was broken, or there is no verdict"

@@ -105,6 +105,12 @@ impl Subject {
         Subject { cluster: false, ..self }
     }
 
+    /// Sends all requests to an endpoint, or to a proxy whose CPU time then counts, too.
+    pub(crate) fn through(mut self, addr: &str, proxy_pid: Option<u32>) -> Result<Subject> {
+        self.pids.extend(proxy_pid);
+        Ok(Subject { addr: addr.parse()?, cluster: false, ..self })
+    }
+
     /// The current leaders, with the keys among `0..count` that belong to each.
     async fn targets(&self, prefix: &str, count: u32, connections: usize) -> Result<Vec<Target>> {
         if !self.cluster {

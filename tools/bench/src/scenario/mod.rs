@@ -5,6 +5,7 @@ pub(crate) mod cache;
 pub(crate) mod connections;
 pub(crate) mod console;
 pub(crate) mod distance;
+pub(crate) mod endpoint;
 pub(crate) mod followers;
 pub(crate) mod multiplexed;
 pub(crate) mod reshard;

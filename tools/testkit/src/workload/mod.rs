@@ -4,6 +4,7 @@ pub mod capacity;
 pub mod dataset;
 pub mod flood;
 pub mod mixed;
+pub mod session_store;
 pub mod storm;
 pub mod trial;
 

@@ -1,0 +1,171 @@
+//! `bench endpoint`: CPU time per request through an endpoint and a proxy, relative to the leader's data port.
+//!
+//! One standalone cluster serves all paths in alternating rounds. A ratio is the median of the rounds' ratios.
+
+mod overheads;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use kvorum_testkit::loadgen::template::Template;
+use kvorum_testkit::{Cluster, Proxy, Shape};
+
+use crate::harness::check_seconds;
+use crate::harness::figures::{Rounds, digits, geometric_mean};
+use crate::harness::program::Program;
+use crate::harness::report::Table;
+use crate::harness::workload::{CONNECTIONS, KEYS, Load, Subject, VALUES, closed, without_snapshots};
+
+const LEADER: u16 = 1;
+const FOLLOWER: u16 = 2;
+/// The columns of the result. The proxy's follows them.
+const DIRECT: usize = 0;
+const LOCAL: usize = 1;
+const REMOTE: usize = 2;
+/// The most CPU time that a data port may take, relative to the baseline binary.
+const BASELINE_LIMIT: f64 = 1.02;
+
+/// A row of the result.
+struct Case {
+    name: &'static str,
+    request: &'static str,
+    depth: usize,
+    /// The highest accepted ratios for a local and a remote leader.
+    limits: Option<[f64; 2]>,
+}
+
+const CASES: [Case; 5] = [
+    Case { name: "GET", request: "GET @key:", depth: 1, limits: Some([1.15, 1.8]) },
+    Case { name: "SET", request: "SET @key: #3", depth: 1, limits: Some([1.15, 1.4]) },
+    Case { name: "GET, pipeline 16", request: "GET @key:", depth: 16, limits: Some([1.15, 2.2]) },
+    Case { name: "SET, pipeline 16", request: "SET @key: #3", depth: 16, limits: Some([1.2, 1.6]) },
+    // Through an endpoint, reads that precede a write are logged, and run on every replica.
+    Case { name: "GET and SET, pipeline 16", request: "GET @key: ; SET =key: #3", depth: 8, limits: None },
+];
+
+/// Arguments of `cargo xtask bench endpoint`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of rounds; the result is their median
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Duration of each measurement, in seconds
+    #[arg(long, default_value_t = 0.5)]
+    seconds: f64,
+    /// Also compare the data port with that of this earlier binary
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    #[command(flatten)]
+    program: Program,
+}
+
+/// Runs the measurement and prints the result.
+pub(crate) async fn run(args: &Args) -> Result<()> {
+    check_seconds(args.seconds)?;
+    let program = args.program.get()?;
+    println!("{CONNECTIONS} clients, quorum-fsync, median of {} rounds; {}\n", args.rounds, args.program);
+    let mut exceeded = compare_paths(args, &program).await?;
+    if let Some(baseline) = &args.baseline {
+        exceeded.extend(compare_binaries(args, baseline, &program).await?);
+    }
+    println!("{}", overheads::session_log_bytes(&start(&program, standalone()).await?).await?);
+    println!("{}", overheads::round_latency(&start(&program, Shape::default()).await?).await?);
+    ensure!(exceeded.is_empty(), "too much CPU time:\n{}", exceeded.join("\n"));
+    Ok(())
+}
+
+/// Returns the limits that were exceeded.
+async fn compare_paths(args: &Args, program: &Path) -> Result<Vec<String>> {
+    let cluster = start(program, standalone()).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let subjects = [
+        loaded("data port", &cluster).await?,
+        Subject::ours("local leader", &cluster)?.through(&cluster.leader_port(LEADER), None)?,
+        Subject::ours("remote leader", &cluster)?.through(&cluster.leader_port(FOLLOWER), None)?,
+        Subject::ours("proxy", &cluster)?.through(&proxy.addr(), Some(proxy.pid()))?,
+    ];
+    let cpu_us = measure(args, &subjects).await?;
+    check_leader(&cluster).await?;
+    let mut exceeded = Vec::new();
+    for (row, case) in CASES.iter().enumerate() {
+        for (column, limit) in [LOCAL, REMOTE].into_iter().zip(case.limits.into_iter().flatten()) {
+            let ratio = cpu_us.ratio(row, column, DIRECT);
+            if ratio > limit {
+                exceeded.push(format!("{}, {}: {ratio:.2} > {limit}", case.name, subjects[column].name));
+            }
+        }
+    }
+    Ok(exceeded)
+}
+
+/// Returns the limit if it was exceeded. It applies to the mean, because a single row varies by more.
+async fn compare_binaries(args: &Args, baseline: &Path, program: &Path) -> Result<Option<String>> {
+    let before = start(baseline, standalone()).await?;
+    let after = start(program, standalone()).await?;
+    let cpu_us =
+        measure(args, &[loaded("baseline", &before).await?, loaded("data port", &after).await?]).await?;
+    check_leader(&before).await?;
+    check_leader(&after).await?;
+    let ratios: Vec<f64> = (0..CASES.len()).map(|row| cpu_us.ratio(row, 1, DIRECT)).collect();
+    let mean = geometric_mean(&ratios);
+    println!("data port relative to the baseline, geometric mean: {mean:.3}\n");
+    Ok((mean > BASELINE_LIMIT).then(|| format!("data port: {mean:.3} > {BASELINE_LIMIT}")))
+}
+
+/// Prints the CPU time per request without and with the load generator, and returns the latter.
+async fn measure(args: &Args, subjects: &[Subject]) -> Result<Rounds> {
+    let mut servers_us = Rounds::new(CASES.len(), subjects.len());
+    let mut all_us = servers_us.clone();
+    let mut order: Vec<_> = subjects.iter().enumerate().collect();
+    for round in 1..=args.rounds {
+        for (row, case) in CASES.iter().enumerate() {
+            for &(column, subject) in &order {
+                let load = Load::new(case.depth, closed(args.seconds));
+                let outcome = subject.measure(&Template::parse(case.request), "", load).await?;
+                servers_us.push(row, column, outcome.server_us);
+                all_us.push(row, column, outcome.server_us + outcome.load.cpu_ns() / 1e3);
+            }
+        }
+        order.reverse();
+        eprintln!("round {round} of {}", args.rounds);
+    }
+    println!("{}", table("CPU time of all processes", subjects, &all_us));
+    println!("{}", table("Without the load generator", subjects, &servers_us));
+    Ok(all_us)
+}
+
+fn table(title: &str, subjects: &[Subject], cpu_us: &Rounds) -> Table {
+    let mut table =
+        Table::new([title].into_iter().chain(subjects.iter().map(|subject| subject.name.as_str())));
+    for (row, case) in CASES.iter().enumerate() {
+        let direct = format!("{} µs", cpu_us.spread(row, DIRECT).shown(digits));
+        let ratios = (1..subjects.len()).map(|column| format!("{:.2}×", cpu_us.ratio(row, column, DIRECT)));
+        table.row([case.name.to_owned(), direct].into_iter().chain(ratios));
+    }
+    table
+}
+
+fn standalone() -> Shape {
+    Shape::standalone(3, "quorum-fsync")
+}
+
+/// Starts a cluster in which [`LEADER`] leads shard 0.
+async fn start(program: &Path, shape: Shape) -> Result<Cluster> {
+    let mut settings = without_snapshots().settings;
+    settings.extend(["leader-balance = false", "election-timeout-max-ms = 3000"].map(str::to_owned));
+    let cluster = Cluster::start_program(program, Shape { settings, leader_ports: true, ..shape }).await?;
+    cluster.transfer(0, LEADER).await?;
+    Ok(cluster)
+}
+
+async fn loaded(name: &str, cluster: &Cluster) -> Result<Subject> {
+    let subject = Subject::ours(name, cluster)?;
+    subject.load(VALUES[0], KEYS).await?;
+    Ok(subject)
+}
+
+/// Endpoints hide a failover, which would silently swap the local and the remote leader.
+async fn check_leader(cluster: &Cluster) -> Result<()> {
+    ensure!(cluster.leader_of(0).await? == LEADER, "the leader changed during the measurement");
+    Ok(())
+}
