@@ -1,7 +1,8 @@
-//! Exactly-once execution through failovers and slot migrations.
+//! Single failovers and link failures. The suite `exactly_once` injects series of them under load.
 
 use anyhow::Result;
-use kvorum_testkit::{Fault, Nemesis, Value};
+use kvorum_testkit::fault::SIDECAR;
+use kvorum_testkit::{Fault, Nemesis, Proxy, Value, wait};
 
 use super::{call, sharded, standalone};
 
@@ -19,6 +20,28 @@ async fn an_idle_connection_outlives_each_kind_of_failover() -> Result<()> {
             cluster.inflict(&fault)?;
             assert_eq!(call(&mut client, &increment).await?, Value::Integer(2 * round), "{fault:?}");
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reply_that_is_lost_with_its_link_is_recovered() -> Result<()> {
+    let mut cluster = standalone(&[]).await?;
+    let proxy = Proxy::start(&cluster, &["--failover-hold-ms=30000"]).await?;
+    for (party, mut client) in [(SIDECAR, proxy.connect().await?), (1, cluster.connect_endpoint(1).await?)] {
+        let key = format!("counter:{party}");
+        cluster.transfer(0, 2).await?;
+        assert_eq!(client.call(&["INCR", &key]).await?, Value::Integer(1));
+        let mut observer = cluster.connect(2, 0).await?;
+        cluster.inflict(&Fault::Cut(vec![(2, party)]))?;
+        client.send(&["INCR", &key]).await?;
+        let has_run =
+            async || observer.call(&["GET", &key]).await.is_ok_and(|value| value == Value::bulk("2"));
+        wait::until("the increment has run", has_run).await?;
+        cluster.inflict(&Fault::Reset)?;
+        cluster.heal()?;
+        assert_eq!(client.receive().await?, Value::Integer(2));
+        assert_eq!(client.call(&["INCR", &key]).await?, Value::Integer(3));
     }
     Ok(())
 }

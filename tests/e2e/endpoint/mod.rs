@@ -3,6 +3,7 @@
 //! This module is the fixture. Tests use [`Connection`], which never retries, reconnects or follows a redirect.
 
 mod failover;
+mod libraries;
 
 use anyhow::{Context, Result};
 use kvorum_testkit::client::connection::words;
