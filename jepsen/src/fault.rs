@@ -11,7 +11,7 @@ use kvorum_testkit::fault::reshard::Resharder;
 use kvorum_testkit::os::binary::target_dir;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::wait;
-use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Outcome};
+use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Outcome, Via};
 
 use crate::target::{Feature, System, Target};
 
@@ -193,6 +193,8 @@ pub(crate) struct FaultContext<'s> {
     /// The user's commands, and whether the fault that they cause lasts.
     commands: Option<&'s Commands>,
     is_injected: bool,
+    /// Set when clients must notice no fault: the number of their endpoint or proxy, which faults then spare.
+    pub(crate) hidden_from: Option<u16>,
     /// The servers that crashed.
     pub(crate) crashes: Vec<String>,
 }
@@ -201,6 +203,14 @@ impl Kind {
     /// Whether the cluster answers the fault with new replicas.
     pub(crate) fn replaces_replicas(&self) -> bool {
         ["wipe", "lost-file", "power", "in-copy", "members"].contains(&self.name)
+    }
+
+    /// Whether an endpoint or a proxy guarantees that its clients do not notice the fault.
+    pub(crate) fn is_hidden_by(&self, via: Via) -> bool {
+        // These two cannot spare the server of an endpoint.
+        let needs_proxy = ["restart", "in-write"].contains(&self.name);
+        ["kill", "pause", "partition", "reset", "transfer", "reshard"].contains(&self.name)
+            || (needs_proxy && via == Via::Proxy)
     }
 
     /// Causes the fault. It lasts until the scene is healed.
@@ -227,6 +237,7 @@ impl<'s> FaultContext<'s> {
             resharder: None,
             commands,
             is_injected: false,
+            hidden_from: None,
             crashes: Vec::new(),
         }
     }
@@ -274,8 +285,20 @@ impl<'s> FaultContext<'s> {
         wait::until("the replicas catch up", async || nemesis.settled()).await
     }
 
-    /// A server: in three of four cases one that leads something.
+    /// The server for a fault. If the choice falls on one that must be spared, another takes its place.
     async fn victim(&mut self) -> Result<u16> {
+        let server = self.likely_leader().await?;
+        if self.hidden_from != Some(server) {
+            return Ok(server);
+        }
+        let cluster = self.kvorum()?;
+        let substitute = server % cluster.shape().servers + 1;
+        cluster.transfer(0, substitute).await?;
+        Ok(substitute)
+    }
+
+    /// A server: in three of four cases one that leads something.
+    async fn likely_leader(&mut self) -> Result<u16> {
         let slots = self.system.slots().await.unwrap_or_default();
         let map = self.nemesis()?.map().clone();
         let leaders: Vec<u16> = slots.iter().map(|range| map.server_of(&range.leader)).collect();
@@ -328,7 +351,9 @@ async fn pause(scene: &mut FaultContext<'_>) -> Result<String> {
 async fn partition(scene: &mut FaultContext<'_>) -> Result<String> {
     let leader = scene.victim().await?;
     let members = scene.members();
-    let shape = scene.random.below(5);
+    // The first two shapes can separate an endpoint from a leader that stays in office.
+    let first_shape = if scene.hidden_from.is_some_and(|party| members.contains(&party)) { 2 } else { 0 };
+    let shape = first_shape + scene.random.below(5 - first_shape);
     let (few, many) = scene.parts();
     let map = scene.nemesis()?.map().clone();
     let (fault, what) = match shape {
@@ -378,7 +403,7 @@ async fn transfer(scene: &mut FaultContext<'_>) -> Result<String> {
     ensure!(!range.followers.is_empty(), "{} has no replica", range.leader);
     let replica = &range.followers[scene.random.below(range.followers.len() as u64) as usize];
     let (host, port) = replica.rsplit_once(':').context("an address has a port")?;
-    let (asked, request) = match scene.kvorum().is_ok_and(|cluster| cluster.shape().leader_ports) {
+    let (asked, request) = match scene.kvorum().is_ok_and(|cluster| cluster.shape().mode == "standalone") {
         true => (&range.leader, vec!["FAILOVER", "TO", host, port]),
         false => (replica, vec!["CLUSTER", "FAILOVER"]),
     };

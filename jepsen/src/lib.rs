@@ -7,6 +7,8 @@
 
 #![allow(clippy::print_stdout, reason = "a program that talks to the person who runs it")]
 
+mod entrance;
+mod exactly_once;
 pub mod fault;
 pub mod lifecycle;
 mod promise;
@@ -26,6 +28,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+pub use exactly_once::ExactlyOncePlan;
 pub use run::{Plan, test};
 pub use stage::ScenarioContext;
 pub use target::Target;

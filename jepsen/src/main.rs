@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, Subcommand};
 use kvorum_jepsen::{
-    Plan, Scenario, ScenarioOptions, Target, Verdict, all, fault, lifecycle, play, workload,
+    ExactlyOncePlan, Plan, Scenario, ScenarioOptions, Target, Verdict, all, fault, lifecycle, play, workload,
 };
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{cluster::image, os::binary};
+use kvorum_testkit::{Via, cluster::image, os::binary};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Loads clusters, causes faults in them, and reports whether they kept their promises.
@@ -29,6 +29,9 @@ enum Command {
     /// Load a cluster, cause random faults, and judge the history of all operations. The exit code is 0 when every promise was kept, 1
     /// when one was broken, 2 when there is no verdict
     Test(TestArgs),
+    /// Fail leaders during slot migrations, and check that clients without retries notice nothing. The exit
+    /// codes are those of `test`
+    ExactlyOnce(ExactlyOnceArgs),
     /// Send random operator commands while servers are dead, slow or wiped. The exit codes are those of `test`
     Lifecycle {
         /// Duration of the test
@@ -74,6 +77,12 @@ struct TestArgs {
     /// The cluster to start
     #[arg(long, value_enum, default_value_t = Started::Kvorum)]
     target: Started,
+    /// Connect all clients to one `endpoint` or to a `proxy`
+    #[arg(long, value_parser = via, conflicts_with_all = ["target", "addresses", "upgrade_from"])]
+    via: Option<Via>,
+    /// The mode of the cluster behind `--via` [default: cluster]
+    #[arg(long, value_enum, requires = "via")]
+    mode: Option<Mode>,
     /// Number of servers of Kvorum; in containers 3 or 5
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     servers: u16,
@@ -102,11 +111,51 @@ struct TestArgs {
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
     /// Begin with this program of an earlier version; upgrade the servers one by one, go back, upgrade again and finish
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "addresses"])]
+    #[arg(long, value_name = "FILE", conflicts_with = "addresses")]
     upgrade_from: Option<PathBuf>,
     /// The folder for the report; with several workloads, it gets a folder for each
     #[arg(long, value_name = "FOLDER")]
     report: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+struct ExactlyOnceArgs {
+    /// Where the clients connect; each value is a separate test
+    #[arg(long, value_parser = via, value_delimiter = ',', default_value = "proxy,endpoint")]
+    via: Vec<Via>,
+    /// The mode of the cluster; each value is a separate test
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "cluster,standalone")]
+    mode: Vec<Mode>,
+    /// Number of faults in each test
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(4..))]
+    faults: u32,
+    /// Also run all workloads of `test`, on the same cluster
+    #[arg(long)]
+    all_workloads: bool,
+    /// Override `failover-hold-ms`, for a busy machine
+    #[arg(long, value_name = "MS")]
+    failover_hold_ms: Option<u64>,
+    /// The seed of all random choices
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Test this binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    bin: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+enum Mode {
+    /// Three shards
+    Cluster,
+    /// One shard
+    Standalone,
+}
+
+fn via(name: &str) -> Result<Via> {
+    [Via::Endpoint, Via::Proxy]
+        .into_iter()
+        .find(|via| via.name() == name)
+        .context("expected `endpoint` or `proxy`")
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -127,6 +176,9 @@ fn main() -> Result<ExitCode> {
             let plans = args.plans()?;
             let runtime = tokio::runtime::Runtime::new().context("starting tokio")?;
             runtime.block_on(run_tests(&plans))
+        }
+        Command::ExactlyOnce(args) => {
+            tokio::runtime::Runtime::new().context("starting tokio")?.block_on(args.run())
         }
         Command::Lifecycle { minutes, memory_mb, seed, bin } => {
             if let Some(program) = bin {
@@ -162,6 +214,32 @@ fn main() -> Result<ExitCode> {
     }
 }
 
+impl ExactlyOnceArgs {
+    async fn run(&self) -> Result<ExitCode> {
+        if let Some(program) = &self.bin {
+            binary::choose(program)?;
+        }
+        let mut exit_code = 0;
+        for &via in &self.via {
+            for &mode in &self.mode {
+                let plan = ExactlyOncePlan {
+                    via,
+                    is_standalone: mode == Mode::Standalone,
+                    faults: self.faults,
+                    workloads: if self.all_workloads { workload::ALL } else { &[] },
+                    hold_ms: self.failover_hold_ms,
+                    seed: self.seed.unwrap_or_else(Random::new_seed),
+                    program: binary::kvorum().to_owned(),
+                };
+                let verdict = until_signal(plan.run()).await?;
+                println!("{} {}", verdict.word(), verdict.evidence().join("\n"));
+                exit_code = exit_code.max(verdict.exit_code());
+            }
+        }
+        Ok(exit_code.into())
+    }
+}
+
 impl TestArgs {
     /// A test for each workload.
     fn plans(self) -> Result<Vec<Plan>> {
@@ -187,11 +265,21 @@ impl TestArgs {
         };
         let target = match (self.addresses.is_empty(), self.target) {
             (false, _) => Target::Addresses(self.addresses),
-            (true, Started::Kvorum) => Target::Kvorum(self.servers),
+            (true, Started::Kvorum) => {
+                self.via.map_or(Target::Kvorum(self.servers), |via| Target::OneAddress {
+                    servers: self.servers,
+                    via,
+                    is_standalone: self.mode == Some(Mode::Standalone),
+                })
+            }
             (true, Started::LeaderPorts) => Target::LeaderPorts(self.servers),
             (true, Started::Containers) => Target::Containers(self.servers),
             (true, Started::RedisCluster) => Target::RedisCluster,
         };
+        ensure!(
+            self.upgrade_from.is_none() || matches!(target, Target::Kvorum(_) | Target::LeaderPorts(_)),
+            "--upgrade-from requires --target kvorum or leader-ports"
+        );
         let mut faults = if self.faults == ["any"] {
             fault::any(&target, &mut random)
         } else {
@@ -203,12 +291,10 @@ impl TestArgs {
         }
         ensure!((0.05..=10_000.0).contains(&self.minutes), "a test takes at least three seconds");
         let program = match (&target, self.bin) {
-            (Target::Kvorum(_) | Target::LeaderPorts(_), None) => binary::kvorum().to_owned(),
-            (Target::Containers(_), None) => image::build_static("e2e")?,
-            (Target::Kvorum(_) | Target::LeaderPorts(_) | Target::Containers(_), Some(program)) => {
-                program.canonicalize().with_context(|| format!("{}", program.display()))?
-            }
             (Target::RedisCluster | Target::Addresses(_), _) => PathBuf::new(),
+            (Target::Containers(_), None) => image::build_static("e2e")?,
+            (_, None) => binary::kvorum().to_owned(),
+            (_, Some(program)) => program.canonicalize().with_context(|| format!("{}", program.display()))?,
         };
         let report = |name: &str| match &self.report {
             Some(folder) if workloads.len() == 1 => folder.clone(),

@@ -8,6 +8,7 @@ use kvorum_testkit::client::Timeouts;
 use kvorum_testkit::random::Random;
 use tokio::time::Instant;
 
+use crate::entrance::Entrance;
 use crate::fault::{self, FaultContext};
 use crate::report;
 use crate::target::{Feature, System, Target};
@@ -54,6 +55,12 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Whether clients must see no error at all. Faults then come one at a time, so that a majority remains.
+    fn forbids_errors(&self) -> bool {
+        let Target::OneAddress { servers, via, .. } = self.target else { return false };
+        servers >= 3 && self.faults.iter().all(|fault| fault.is_hidden_by(via))
+    }
+
     /// The command that runs the same test again.
     pub(crate) fn command(&self) -> String {
         // The known bug that the servers contain, if the test looks for one.
@@ -76,6 +83,10 @@ impl Plan {
             Target::Kvorum(servers) => command.push_str(&format!(" --servers {servers}")),
             Target::LeaderPorts(servers) => {
                 command.push_str(&format!(" --target leader-ports --servers {servers}"));
+            }
+            Target::OneAddress { servers, via, is_standalone } => {
+                let mode = if *is_standalone { "standalone" } else { "cluster" };
+                command.push_str(&format!(" --via {} --mode {mode} --servers {servers}", via.name()));
             }
             Target::Containers(servers) => {
                 command.push_str(&format!(" --target containers --servers {servers}"));
@@ -121,6 +132,9 @@ pub async fn test(plan: &Plan) -> Result<Verdict> {
     let faults = if faults.is_empty() { "no faults".to_owned() } else { faults.join(", ") };
     println!("\n{} on {}, with {faults}", plan.workload.name, plan.target.name());
     println!("    load     {}", plan.workload.about);
+    if plan.forbids_errors() {
+        println!("    strict   clients do not retry, and any error is an anomaly");
+    }
     println!("    seed     {}\n", plan.seed);
     let verdict = match run(plan).await {
         Ok(record) => {
@@ -173,9 +187,15 @@ async fn run(plan: &Plan) -> Result<Record> {
     if plan.workload.needs_transactions {
         system.has_transactions().await?;
     }
+    let mut entrance = system.entrance(&plan.target).await?;
+    let connect = |system: &System| match &entrance {
+        Some(entrance) if plan.forbids_errors() => entrance.client(),
+        Some(entrance) => entrance.client().with_timeouts(TIMEOUT),
+        None => system.client().with_timeouts(TIMEOUT),
+    };
     let origin = Instant::now();
     say(origin, format_args!("{} serves; {} clients start.", plan.target.name(), plan.clients));
-    let clients = (0..plan.clients).map(|_| system.client().with_timeouts(TIMEOUT)).collect();
+    let clients = (0..plan.clients).map(|_| connect(&system)).collect();
     let pace = Duration::from_secs_f64(f64::from(plan.clients) / f64::from(plan.rate));
     // A cluster that runs already may hold the keys of an earlier test.
     let first_key = match &plan.target {
@@ -184,6 +204,7 @@ async fn run(plan: &Plan) -> Result<Record> {
     };
     let load = plan.workload.start(Start { first_key, clients, pace, origin, random: random.fork() });
     let mut scene = FaultContext::new(&mut system, plan.commands.as_ref(), random.fork());
+    scene.hidden_from = entrance.as_ref().filter(|_| plan.forbids_errors()).map(Entrance::party);
     let (episodes, replaced) = match &plan.upgrade_from {
         Some(earlier) => upgrade(&mut scene, plan, earlier, origin).await?,
         None => (disturb(&mut scene, &plan.faults, origin, plan.length).await?, None),
@@ -191,11 +212,17 @@ async fn run(plan: &Plan) -> Result<Record> {
     let mut crashes = std::mem::take(&mut scene.crashes);
     drop(scene);
     say(origin, "All faults have ended; the clients stop, and the final state is read.");
-    let client = system.client().with_timeouts(TIMEOUT);
-    let Ended { lines, mut judgement, unread } = load.finish(client, RECOVERY).await?;
+    let mut ended = load.finish(connect(&system), RECOVERY).await?;
+    if plan.forbids_errors() {
+        ended.forbid_errors();
+    }
+    let Ended { lines, mut judgement, unread } = ended;
     judgement.undecided.extend(unread);
     say(origin, format_args!("{} operations were judged.", lines.len()));
     crashes.extend(system.crashes());
+    if let Some(Entrance::Proxy(proxy)) = &mut entrance {
+        crashes.extend(proxy.exit_status().map(|status| format!("the proxy exited: {status}")));
+    }
     let crash = |why| Anomaly { name: "crash", why, operations: Vec::new() };
     judgement.anomalies.extend(crashes.into_iter().map(crash));
     judgement.anomalies.extend(replaced);
@@ -253,7 +280,8 @@ async fn disturb(
         tokio::time::sleep(pause).await;
         let first = episodes.len();
         // In every third round, a second fault begins while the first one lasts.
-        let count = if kinds.len() > 1 && scene.random.chance(33) { 2 } else { 1 };
+        let may_overlap = kinds.len() > 1 && scene.hidden_from.is_none();
+        let count = if may_overlap && scene.random.chance(33) { 2 } else { 1 };
         for _ in 0..count {
             scene.look();
             let kind = kinds[scene.random.below(kinds.len() as u64) as usize];
@@ -277,6 +305,9 @@ async fn disturb(
         scene.heal()?;
         let end_ns = now_ns();
         episodes[first..].iter_mut().for_each(|episode| episode.end_ns = end_ns);
+        if scene.hidden_from.is_some() {
+            scene.catches_up().await?;
+        }
     }
 }
 

@@ -8,12 +8,17 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::client::{SlotRange, cluster_slots};
 use kvorum_testkit::cluster::compose::Compose;
 use kvorum_testkit::redis::replicated::Redises;
-use kvorum_testkit::{Client, Cluster, Connection, Disks, Nemesis, Network, Shape, Value};
+use kvorum_testkit::{Client, Cluster, Connection, Disks, Nemesis, Network, Shape, Value, Via};
+
+use crate::entrance::Entrance;
 
 /// Size of the disk of a server that has its own. The disk is in memory.
 const DISK_BYTES: u64 = 1 << 30;
 /// Time for a server to tell the slots.
 const ANSWER: Duration = Duration::from_millis(500);
+
+/// `failover-hold-ms` of endpoints and proxies: longer than any fault, and than a stall of a busy machine.
+const HOLD_MS: u64 = 30_000;
 
 /// The kind of cluster to test.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,6 +27,15 @@ pub enum Target {
     Kvorum(u16),
     /// This many servers of Kvorum in standalone mode. Clients use only their leader ports.
     LeaderPorts(u16),
+    /// Kvorum with clients that know only one address.
+    OneAddress {
+        /// Number of servers.
+        servers: u16,
+        /// What listens on that address.
+        via: Via,
+        /// Standalone mode instead of three shards.
+        is_standalone: bool,
+    },
     /// Kvorum in containers: three servers or five.
     Containers(u16),
     /// A Redis Cluster of three masters with a replica each, started by the test.
@@ -36,6 +50,8 @@ impl Target {
         match self {
             Target::Kvorum(_) => "Kvorum",
             Target::LeaderPorts(_) => "Kvorum through leader ports",
+            Target::OneAddress { via: Via::Endpoint, .. } => "Kvorum through an endpoint",
+            Target::OneAddress { via: Via::Proxy, .. } => "Kvorum through a proxy",
             Target::Containers(_) => "Kvorum in containers",
             Target::RedisCluster => "Redis Cluster",
             Target::Addresses(_) => "the given cluster",
@@ -72,8 +88,10 @@ impl Target {
     /// Whether the test can start this cluster with the feature.
     pub(crate) fn has(&self, feature: Feature) -> bool {
         match self {
-            Target::Kvorum(_) => true,
-            Target::LeaderPorts(_) => feature != Feature::Slots,
+            // The server of the clients' endpoint must stay in the cluster.
+            Target::OneAddress { via: Via::Endpoint, .. } if feature == Feature::Members => false,
+            Target::Kvorum(_) | Target::OneAddress { is_standalone: false, .. } => true,
+            Target::LeaderPorts(_) | Target::OneAddress { .. } => feature != Feature::Slots,
             Target::Containers(_) => {
                 matches!(
                     feature,
@@ -106,7 +124,7 @@ impl System {
     ) -> Result<System> {
         let needs = |feature| features.contains(&feature);
         match target {
-            Target::Kvorum(servers) | Target::LeaderPorts(servers) => {
+            Target::Kvorum(servers) | Target::LeaderPorts(servers) | Target::OneAddress { servers, .. } => {
                 let network = match (needs(Feature::Losses), needs(Feature::Cuts)) {
                     (true, _) => Network::Namespaces,
                     (false, true) => Network::Proxied,
@@ -116,12 +134,17 @@ impl System {
                 let spares = u16::from(needs(Feature::Members));
                 let durability = if needs(Feature::Memory) { "quorum-memory" } else { "quorum-fsync" };
                 // More threads than the default on a small machine, so that the shards of a server live on several.
-                let settings = ["threads = 3"].into_iter().chain(setting).map(str::to_owned).collect();
+                let mut settings: Vec<String> =
+                    ["threads = 3"].into_iter().chain(setting).map(str::to_owned).collect();
+                if matches!(target, Target::OneAddress { .. }) {
+                    settings.push(format!("failover-hold-ms = {HOLD_MS}"));
+                }
                 let servers = *servers;
                 let shape = match target {
-                    Target::LeaderPorts(_) => {
+                    Target::LeaderPorts(_) | Target::OneAddress { is_standalone: true, .. } => {
                         Shape { leader_ports: true, ..Shape::standalone(servers, durability) }
                     }
+                    Target::OneAddress { .. } => Shape { leader_ports: true, ..Shape::default() },
                     _ => Shape::default(),
                 };
                 let shape = Shape { servers, network, disks, spares, durability, settings, ..shape };
@@ -148,10 +171,18 @@ impl System {
         }
     }
 
+    /// Opens the one address of the clients, if the target has one.
+    pub(crate) async fn entrance(&self, target: &Target) -> Result<Option<Entrance>> {
+        let (System::Kvorum(cluster), Target::OneAddress { via, .. }) = (self, target) else {
+            return Ok(None);
+        };
+        Entrance::open(cluster, *via, Some(HOLD_MS)).await.map(Some)
+    }
+
     /// The addresses for clients, `host:port`.
     pub(crate) fn addrs(&self) -> Vec<String> {
         match self {
-            System::Kvorum(cluster) if cluster.shape().leader_ports => {
+            System::Kvorum(cluster) if cluster.shape().mode == "standalone" => {
                 cluster.numbers().map(|number| cluster.leader_port(number)).collect()
             }
             System::Kvorum(cluster) => cluster.addrs(),
@@ -214,7 +245,7 @@ impl System {
     /// The slots, with the servers that lead them and their other replicas, as the first server that answers knows them.
     pub(crate) async fn slots(&self) -> Result<Vec<SlotRange>> {
         if let System::Kvorum(cluster) = self
-            && cluster.shape().leader_ports
+            && cluster.shape().mode == "standalone"
         {
             for number in cluster.map().numbers() {
                 if let Ok(Ok(ranges)) = tokio::time::timeout(ANSWER, cluster.map().ranges(&[number])).await {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvorum_jepsen::{Plan, ScenarioOptions, Target, Verdict, all, fault, lifecycle, play, test, workload};
 use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::repetitions;
+use kvorum_testkit::{Via, repetitions};
 
 async fn assert_hold(names: &[&str]) {
     for name in names {
@@ -55,6 +55,7 @@ async fn random_faults_cause_no_anomaly() {
         ("watch", "transfer", Target::Kvorum(3)),
         ("bank", "reshard", Target::Kvorum(3)),
         ("series", "reset", Target::Kvorum(3)),
+        ("ids", "restart", Target::OneAddress { servers: 3, via: Via::Proxy, is_standalone: false }),
     ] {
         let plan = Plan {
             workload: workload::ALL.iter().find(|workload| workload.name == name).expect(name),

@@ -22,6 +22,7 @@ mod dev_command;
 #[path = "../compat/differential.rs"]
 mod differential;
 mod endpoint;
+mod exactly_once;
 mod export;
 mod first_slice;
 mod full_disk;

@@ -18,20 +18,26 @@ const NEWEST_VERSION: &str = "Kvorum 0.3";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_write_is_lost_and_no_replica_is_replaced_from_level_1() -> Result<()> {
-    upgrade_under_load(1).await
+    upgrade_under_load(1, Target::Kvorum(3)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_write_is_lost_and_no_replica_is_replaced_from_level_2() -> Result<()> {
-    upgrade_under_load(2).await
+    upgrade_under_load(2, Target::Kvorum(3)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_write_through_a_leader_port_is_lost() -> Result<()> {
+    upgrade_under_load(2, Target::LeaderPorts(3)).await
 }
 
 /// Upgrades, rolls back, upgrades again and finishes.
-async fn upgrade_under_load(level: u16) -> Result<()> {
+async fn upgrade_under_load(level: u16, target: Target) -> Result<()> {
+    let mode = if target == Target::Kvorum(3) { "cluster" } else { "standalone" };
     let dir = tempfile::tempdir()?;
     let plan = Plan {
         workload: workload::ALL.iter().find(|workload| workload.name == "append").context("a workload")?,
-        target: Target::Kvorum(3),
+        target,
         faults: Vec::new(),
         commands: None,
         length: Duration::from_secs(3),
@@ -40,7 +46,7 @@ async fn upgrade_under_load(level: u16) -> Result<()> {
         seed: Random::for_run("upgrade").1,
         program: binary::kvorum().to_owned(),
         upgrade_from: Some(binary::at_level(dir.path(), level)?),
-        report: binary::target_dir().join(format!("jepsen/upgrade-from-{level}")),
+        report: binary::target_dir().join(format!("jepsen/upgrade-{mode}-from-{level}")),
     };
     assert_eq!(test(&plan).await?, Verdict::Held, "{}", plan.report.display());
     Ok(())

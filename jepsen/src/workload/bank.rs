@@ -156,7 +156,7 @@ impl<const SCRIPTS: bool> Workload for Bank<SCRIPTS> {
         let transaction = Transaction { before, commands: &commands };
         let outcome = client.transact(&account(bank, 0), &transaction).await;
         if outcome == Outcome::Ok(Value::Array(Vec::new())) {
-            return Ending::Fail("too little money".to_owned());
+            return Ending::Fail(super::OVERDRAWN.to_owned());
         }
         watched(outcome, |reply| match op {
             Op::Read { .. } => Some(Op::Read { bank, balances: balances(reply)? }),
@@ -203,7 +203,7 @@ async fn run_script<const SCRIPTS: bool>(op: Op<SCRIPTS>, client: &mut Client) -
     let outcome = client.call_on(&account(bank, 0), &argv).await;
     match op {
         Op::Transfer { .. } if outcome == Outcome::Ok(Value::Integer(0)) => {
-            Ending::Fail("too little money".to_owned())
+            Ending::Fail(super::OVERDRAWN.to_owned())
         }
         Op::Transfer { .. } => Ending::of(outcome, |reply| (*reply == Value::Integer(1)).then_some(op)),
         Op::Read { .. } => Ending::of(outcome, |reply| Some(Op::Read { bank, balances: balances(reply)? })),

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::{CheckResult, Ending, Op, Operation, Workload};
+use super::{Anomaly, CheckResult, Ending, OWN_FAILURES, Op, Operation, Workload};
 
 /// Pause between two attempts of a final read.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -77,6 +77,18 @@ impl Ended {
     /// All operations as texts, by start.
     pub fn operations(&self) -> impl ExactSizeIterator<Item = String> {
         self.lines.iter().map(Line::to_string)
+    }
+
+    /// Makes every error, timeout and disconnect an anomaly, for faults that an endpoint must hide.
+    pub(crate) fn forbid_errors(&mut self) {
+        let is_error = |line: &Line| {
+            line.entry.kind != "ok" && !OWN_FAILURES.iter().any(|why| line.reply.ends_with(why))
+        };
+        if let Some(first) = self.lines.iter().position(is_error) {
+            let count = self.lines.iter().filter(|line| is_error(line)).count();
+            let why = format!("{count} operations failed; the first: {}", self.lines[first].reply);
+            self.judgement.anomalies.push(Anomaly { name: "visible fault", why, operations: vec![first] });
+        }
     }
 
     /// The first anomaly with its operations, or else the final read that did not succeed.

@@ -129,6 +129,12 @@ pub(crate) trait Op: Clone + Display + Send + Sync + 'static {
     }
 }
 
+/// Why a workload itself gives up an operation. Every other failure is an error that a client has seen.
+const OVERDRAWN: &str = "too little money";
+const WATCH_CONFLICT: &str = "a watched key was changed";
+const EMPTY_TRANSACTION: &str = "nothing to do";
+const OWN_FAILURES: [&str; 3] = [OVERDRAWN, WATCH_CONFLICT, EMPTY_TRANSACTION];
+
 /// How an operation ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Ending<O> {

@@ -76,7 +76,7 @@ impl<const LISTS: bool> Workload for Transactions<LISTS> {
     }
 
     async fn run(op: Txn, client: &mut Client) -> Ending<Txn> {
-        let Some(access) = op.0.first() else { return Ending::Fail("nothing to do".to_owned()) };
+        let Some(access) = op.0.first() else { return Ending::Fail(super::EMPTY_TRANSACTION.to_owned()) };
         let commands = |_: &[Value]| op.commands().map(|command| words(&command)).collect();
         let transaction = Transaction { before: Vec::new(), commands: &commands };
         let outcome = client.transact(&name(access), &transaction).await;
@@ -135,7 +135,7 @@ impl Txn {
 /// The ending of a transaction with WATCH, which does not run when a watched key was changed.
 pub(super) fn watched<O>(outcome: Outcome, results: impl FnOnce(&Value) -> Option<O>) -> Ending<O> {
     match outcome {
-        Outcome::Ok(Value::Null) => Ending::Fail("a watched key was changed".to_owned()),
+        Outcome::Ok(Value::Null) => Ending::Fail(super::WATCH_CONFLICT.to_owned()),
         Outcome::Ok(Value::Error(refusal)) => Ending::Fail(refusal),
         outcome => Ending::of(outcome, results),
     }

@@ -56,6 +56,7 @@ const SUITES: &[Suite] = &[
     suite("operate", Concurrent, &[Redis, Python]),
     suite("scripts", Concurrent, &[Redis]),
     suite("sentinel", Concurrent, &[Redis, Python]),
+    suite("exactly_once", Concurrent, &[]),
     suite("released", Concurrent, &[]),
     suite("tls", Concurrent, &[Redis, Python]),
     suite("backup", Concurrent, &[]),

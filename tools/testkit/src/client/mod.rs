@@ -145,6 +145,8 @@ pub struct Client {
     refusals: BTreeMap<String, usize>,
     /// The Sentinels to ask for the master's address, and the master's name; empty in a cluster.
     sentinels: (Vec<String>, String),
+    /// Whether it asks the servers for the slots.
+    discovers: bool,
 }
 
 /// The words of a request.
@@ -260,6 +262,7 @@ impl Client {
             next_seed: 0,
             refusals: BTreeMap::new(),
             sentinels: Default::default(),
+            discovers: true,
         }
     }
 
@@ -272,6 +275,12 @@ impl Client {
     /// The same client, which asks these Sentinels for the address of the master whenever it does not know it.
     pub fn with_sentinels(mut self, sentinels: impl IntoIterator<Item = String>, master: &str) -> Client {
         self.sentinels = (sentinels.into_iter().collect(), master.to_owned());
+        self
+    }
+
+    /// The same client for endpoints and proxies: each seed serves all slots, and stands in for their followers.
+    pub fn without_discovery(mut self) -> Client {
+        self.discovers = false;
         self
     }
 
@@ -342,7 +351,12 @@ impl Client {
     /// Asks a server for the slots. One in standalone mode has all.
     async fn ask_slots(&mut self) -> Result<Vec<SlotRange>, String> {
         let seed = self.any_seed();
-        let learned = async { cluster_slots(&mut self.open(&seed).await?).await };
+        let learned = async {
+            if !self.discovers {
+                return Err(io::ErrorKind::Unsupported.into());
+            }
+            cluster_slots(&mut self.open(&seed).await?).await
+        };
         match tokio::time::timeout(self.timeout.reply, learned).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::Unsupported => {
                 Ok(vec![SlotRange { first: 0, last: SLOTS - 1, leader: seed, followers: self.seeds.clone() }])

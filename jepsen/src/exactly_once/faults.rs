@@ -1,0 +1,245 @@
+//! The faults of the exactly-once test: one at a time, each at the leader of a shard that migrates slots.
+//!
+//! Random timing rarely proves that a fault fell between a commit and its reply. So before every second kill,
+//! pause and partition, the network withholds the leader's replies until its data port shows that an INCR ran.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::slots::key_in;
+use kvorum_testkit::client::{SlotRange, migrate_slots};
+use kvorum_testkit::random::Random;
+use kvorum_testkit::wait::{self, TIMEOUT};
+use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Value};
+
+use super::client::Clients;
+use crate::entrance::Entrance;
+
+/// Migrations move aligned blocks of this many slots, so the slot map does not fragment.
+const BLOCK_SLOTS: u16 = 2048;
+/// The longest delay from the start of a migration to the fault.
+const MAX_DELAY: Duration = Duration::from_millis(100);
+/// How long to wait for the withheld INCR. It cannot run if the endpoint must first open a session.
+const COMMIT_WAIT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum FaultKind {
+    Kill,
+    Pause,
+    Partition,
+    Transfer,
+}
+
+const KINDS: [FaultKind; 4] = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::Transfer];
+
+/// What the faults of a test have covered.
+#[derive(Default)]
+pub(super) struct FaultCounts {
+    faults: BTreeMap<FaultKind, u32>,
+    migrations_planned: u32,
+    migrations_started: u32,
+    /// Those that were complete when the cluster had recovered from their fault.
+    migrations_finished: u32,
+    in_flight: usize,
+    withheld_replies: u32,
+}
+
+impl FaultCounts {
+    /// Why these faults prove too little, if they do.
+    pub(super) fn missing_coverage(&self) -> Option<&'static str> {
+        if self.withheld_replies == 0 {
+            return Some("no fault was seen to fall between a commit and its reply");
+        }
+        (self.migrations_planned > 0 && self.migrations_finished == 0).then_some("no slot migration finished")
+    }
+}
+
+impl fmt::Display for FaultCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [kills, pauses, partitions, transfers] = KINDS.map(|kind| *self.faults.get(&kind).unwrap_or(&0));
+        writeln!(
+            f,
+            "    kills: {kills}, pauses: {pauses}, partitions: {partitions}, transfers: {transfers}"
+        )?;
+        writeln!(
+            f,
+            "    slot migrations: {} started, {} finished",
+            self.migrations_started, self.migrations_finished
+        )?;
+        writeln!(f, "    requests in flight at a fault: {}", self.in_flight)?;
+        write!(f, "    faults verified to fall between a commit and its reply: {}", self.withheld_replies)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Migration {
+    source: u16,
+    target: u16,
+    slots: (u16, u16),
+}
+
+pub(super) struct FaultInjector<'a> {
+    cluster: &'a mut Cluster,
+    /// The clients' endpoint or proxy, as network faults number it.
+    party: u16,
+    clients: &'a Clients,
+    /// Sends the increments whose replies are withheld.
+    witness: Connection,
+    random: Random,
+    counts: FaultCounts,
+    last_fault: String,
+}
+
+impl<'a> FaultInjector<'a> {
+    pub(super) async fn new(
+        cluster: &'a mut Cluster,
+        entrance: &Entrance,
+        clients: &'a Clients,
+        random: Random,
+    ) -> Result<FaultInjector<'a>> {
+        Ok(FaultInjector {
+            cluster,
+            party: entrance.party(),
+            clients,
+            witness: Connection::open(&entrance.addr()).await?,
+            random,
+            counts: FaultCounts::default(),
+            last_fault: "before the first fault".to_owned(),
+        })
+    }
+
+    /// Describes the latest fault, for error messages.
+    pub(super) fn last_fault(&self) -> &str {
+        &self.last_fault
+    }
+
+    pub(super) async fn run(&mut self, faults: u32) -> Result<FaultCounts> {
+        let turns = [true, false].into_iter().flat_map(|withholds| KINDS.map(|kind| (kind, withholds)));
+        for (number, (kind, withholds)) in (1..=faults).zip(turns.cycle()) {
+            let withholds = withholds && kind != FaultKind::Transfer;
+            self.round(number, kind, withholds).await.with_context(|| self.last_fault.clone())?;
+        }
+        Ok(std::mem::take(&mut self.counts))
+    }
+
+    /// Injects one fault, waits until all clients work in spite of it, and heals it.
+    async fn round(&mut self, number: u32, kind: FaultKind, withholds: bool) -> Result<()> {
+        let migration = self.plan_migration().await?;
+        let hits_source = self.random.chance(50);
+        let shard = migration.map_or(0, |planned| if hits_source { planned.source } else { planned.target });
+        let mut leader = self.cluster.leader_of(shard).await?;
+        if leader == self.party && kind != FaultKind::Transfer {
+            leader = self.other_server(leader);
+            self.cluster.transfer(shard, leader).await?;
+        }
+        self.clients.make_progress().await?;
+        self.last_fault =
+            format!("fault {number} ({kind:?} of server {leader}, the leader of shard {shard})");
+        let key = self.cluster.key_on(shard, &format!("once:witness:{number}")).await?;
+        let has_committed = withholds && self.commit_without_reply(leader, shard, &key).await?;
+        if let Some(migration) = migration {
+            self.start_migration(migration, leader).await?;
+        }
+        tokio::time::sleep(self.random.between(Duration::ZERO, MAX_DELAY)).await;
+        let early_reply = self.witness.receive_within(Duration::ZERO).await?;
+        self.counts.withheld_replies += u32::from(has_committed && early_reply.is_none());
+        self.inject(kind, leader, shard).await?;
+        if withholds {
+            self.check_witness(&key, early_reply).await?;
+        }
+        self.cluster.leader_of(shard).await?;
+        self.clients.make_progress().await?;
+        self.cluster.heal()?;
+        self.cluster.ready().await?;
+        self.cluster.caught_up().await?;
+        if let Some(Migration { target, slots: (first, last), .. }) = migration {
+            let owner =
+                self.cluster.shard_of_key(&key_in("moved", 0, |slot| (first..=last).contains(&slot))).await?;
+            self.counts.migrations_finished += u32::from(owner == target);
+        }
+        Ok(())
+    }
+
+    async fn inject(&mut self, kind: FaultKind, leader: u16, shard: u16) -> Result<()> {
+        *self.counts.faults.entry(kind).or_default() += 1;
+        self.counts.in_flight += self.clients.in_flight();
+        match kind {
+            FaultKind::Kill => self.cluster.inflict(&Fault::Kill(leader)),
+            FaultKind::Pause => self.cluster.inflict(&Fault::Freeze(leader)),
+            FaultKind::Partition => self.cluster.inflict(&Fault::split(self.cluster.map(), &[leader])),
+            FaultKind::Transfer => {
+                let successor = self.other_server(leader);
+                self.cluster.transfer(shard, successor).await
+            }
+        }
+    }
+
+    /// Cuts the leader's replies, and raises a new counter to 2. Returns whether the leader shows that value.
+    async fn commit_without_reply(&mut self, leader: u16, shard: u16, key: &str) -> Result<bool> {
+        self.increment_witness(key, 1).await?;
+        let mut data_port = self.cluster.connect(leader, shard).await?;
+        self.cluster.inflict(&Fault::Cut(vec![(leader, self.party)]))?;
+        self.witness.send(&["INCR", key]).await?;
+        let began = Instant::now();
+        wait::until("the leader runs the increment", async || {
+            let has_run = data_port.call(&["GET", key]).await.is_ok_and(|value| value == Value::bulk("2"));
+            (has_run || began.elapsed() > COMMIT_WAIT).then_some(has_run)
+        })
+        .await
+    }
+
+    /// Checks that the withheld increment gets its true reply, and has run once.
+    async fn check_witness(&mut self, key: &str, early_reply: Option<Value>) -> Result<()> {
+        let reply = match early_reply {
+            Some(reply) => reply,
+            None => self.witness.receive_within(TIMEOUT).await?.context("the withheld INCR got no reply")?,
+        };
+        ensure!(reply == Value::Integer(2), "the withheld INCR {key} returned {reply}, expected 2");
+        self.increment_witness(key, 3).await
+    }
+
+    async fn increment_witness(&mut self, key: &str, expected: i64) -> Result<()> {
+        let reply = self.witness.call_within(TIMEOUT, &["INCR", key]).await?;
+        ensure!(reply == Value::Integer(expected), "INCR {key} returned {reply}, expected {expected}");
+        Ok(())
+    }
+
+    /// Chooses a block of the shard with the most slots, so that no shard becomes empty.
+    async fn plan_migration(&mut self) -> Result<Option<Migration>> {
+        let map = self.cluster.map();
+        if map.shards() == 1 {
+            return Ok(None);
+        }
+        let ranges = self.cluster.ranges().await?;
+        let of = |shard: u16| ranges.iter().filter(move |range| map.shard_of(&range.leader) == shard);
+        let slots = |shard: &u16| of(*shard).map(|range| range.last - range.first + 1).sum::<u16>();
+        let source = (0..map.shards()).max_by_key(slots).context("no shards")?;
+        let target = (source + 1 + self.random.below(u64::from(map.shards()) - 1) as u16) % map.shards();
+        let SlotRange { first, last, .. } =
+            *of(source).max_by_key(|_| self.random.next()).context("no shard has a leader")?;
+        let slot = first + self.random.below(u64::from(last - first) + 1) as u16;
+        let block = slot - slot % BLOCK_SLOTS;
+        Ok(Some(Migration { source, target, slots: (first.max(block), last.min(block + BLOCK_SLOTS - 1)) }))
+    }
+
+    /// The request can be rejected, for example while the previous migration is finishing.
+    async fn start_migration(&mut self, migration: Migration, asked: u16) -> Result<()> {
+        let map = self.cluster.map();
+        let ranges = map.ranges(&[asked]).await?;
+        let leader =
+            |shard| ranges.iter().map(|range| &range.leader).find(|addr| map.shard_of(addr) == shard);
+        self.counts.migrations_planned += 1;
+        if let (Some(source), Some(target)) = (leader(migration.source), leader(migration.target)) {
+            let started = migrate_slots(source, target, migration.slots).await;
+            self.counts.migrations_started += u32::from(started.is_ok());
+        }
+        Ok(())
+    }
+
+    fn other_server(&mut self, server: u16) -> u16 {
+        let servers = self.cluster.shape().servers;
+        (server + self.random.below(u64::from(servers) - 1) as u16) % servers + 1
+    }
+}
