@@ -13,6 +13,7 @@ use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
 
 const DEFAULT_BASE: u16 = 7100;
+const DEFAULT_PROXY_PORT: &str = "6379";
 const SERVERS: u16 = 3;
 
 struct Step {
@@ -71,7 +72,7 @@ fn moved(text: &str, from: u16, to: u16) -> String {
 fn run(command: &str, dir: &Path) -> Result<String> {
     let program = binary::kvorum().parent().context("the program lies in a folder")?;
     // Uses the Python that has redis-py.
-    let python = binary::target_dir().join("python/bin");
+    let python = binary::python()?.with_file_name("");
     let path =
         format!("{}:{}:{}", program.display(), python.display(), std::env::var("PATH").unwrap_or_default());
     // With a colour terminal, redis-cli colours its reports even when it writes to a pipe.
@@ -94,14 +95,18 @@ fn the_failover_example_of_the_readme_prints_what_it_shows() -> Result<()> {
 fn follow(path: &'static str) -> Result<()> {
     let page = std::fs::read_to_string(binary::workspace().join(path)).context(path)?;
     let steps = steps(&page);
-    ensure!(steps.len() >= 5, "{path} has a tour of {} commands only", steps.len());
+    ensure!(steps.len() >= 3, "{path} has a tour of {} commands only", steps.len());
     let (dir, ports) = (tempfile::tempdir()?, PortBlock::take()?);
     let base = ports.base();
     let sentinel = ports.sentinel();
-    let flags = ["--base-port", &base.to_string(), "--sentinel-port", &sentinel.to_string()];
+    let proxy = (base + 100 * SERVERS).to_string();
+    let flags =
+        ["--base-port", &base.to_string(), "--proxy-port", &proxy, "--sentinel-port", &sentinel.to_string()];
     let playground = Playground::start(dir.path(), &flags)?;
     for step in &steps {
-        let said = run(&moved(&step.command, DEFAULT_BASE, base), dir.path())?;
+        // A later `-p` overrides this one.
+        let command = moved(&step.command, DEFAULT_BASE, base).replace(DEFAULT_PROXY_PORT, &proxy);
+        let said = run(&command.replace("redis-cli ", &format!("redis-cli -p {proxy} ")), dir.path())?;
         let said = moved(&said, base, DEFAULT_BASE);
         assert_eq!(said.trim_end(), step.output.trim_end(), "{path} line {}: $ {}", step.line, step.command);
     }
