@@ -3,23 +3,43 @@
 //!
 //! `cargo xtask fuzz differential` runs more of them. `KVORUM_SEED=n` repeats a run.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use kvorum_testkit::differential::{self, Pair};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::redis::oracle::Redis;
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::wait::Fatal;
+use kvorum_testkit::{Cluster, Proxy, Shape, repetitions};
 
 const COMMANDS: u64 = 20_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_commands_are_answered_as_redis_does() -> Result<()> {
-    let (_, seed) = Random::for_run("differential");
     let cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
-    let redis = Redis::start(&[])?;
-    let pair = Pair { ours: cluster.leader(0).await?, redis: redis.addr() };
     let runtime = tokio::runtime::Handle::current();
-    let leader = || tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0)));
-    let found = tokio::task::block_in_place(|| differential::run(pair, seed, COMMANDS, 5, leader))?;
+    compare_commands(COMMANDS, || tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0))))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_commands_go_through_an_endpoint_and_the_proxy() -> Result<()> {
+    let cluster = super::with_steady_endpoints().await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    for (name, addr) in
+        [("endpoint", cluster.leader_port(cluster.follower_of(0).await?)), ("proxy", proxy.addr())]
+    {
+        // A second lookup means that an error has revealed a failover.
+        let mut addr = Some(addr);
+        let find = || addr.take().context("a command found no leader").context(Fatal);
+        compare_commands(repetitions(COMMANDS / 2, COMMANDS), find).context(name)?;
+    }
+    Ok(())
+}
+
+/// `leader` returns the address to test, at first and after each failover.
+fn compare_commands(count: u64, mut leader: impl FnMut() -> Result<String>) -> Result<()> {
+    let (_, seed) = Random::for_run("differential");
+    let redis = Redis::start(&[])?;
+    let pair = Pair { ours: leader()?, redis: redis.addr() };
+    let found = tokio::task::block_in_place(|| differential::run(pair, seed, count, 5, leader))?;
     eprintln!(
         "{} commands, {} exchanged dumps, {} interrupted",
         found.commands, found.dumps, found.interrupted
@@ -57,11 +77,10 @@ async fn random_conversations_go_as_with_redis() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_conversations_go_through_leader_ports_and_the_unix_socket() -> Result<()> {
-    let settings = ["leader-balance = false", "election-timeout-max-ms = 3000"].map(str::to_owned).into();
-    let shape = Shape { settings, ..Shape::standalone(3, "quorum-memory") };
-    let cluster = Cluster::start(shape.with_leader_endpoints()).await?;
-    converse_on(&cluster.leader_endpoints().await?, 8)
+async fn random_conversations_go_through_endpoints_and_the_proxy() -> Result<()> {
+    let cluster = super::with_steady_endpoints().await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    converse_on(&[&cluster.leader_endpoints().await?[..], &[proxy.addr()]].concat(), 8)
 }
 
 #[test]

@@ -11,7 +11,7 @@ use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::golden::play_on_both;
 use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::redis::oracle::Redis;
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::{Cluster, Proxy, Shape};
 
 fn port_of(addr: &str) -> &str {
     addr.rsplit_once(':').map_or(addr, |(_, port)| port)
@@ -64,10 +64,37 @@ async fn with_three_servers_that_look_like_one_redis() -> Result<()> {
     let redis = Redis::start(&[])?;
     let leader = cluster.leader(0).await?;
     play_on_both(&["tests/handshakes/standalone"], &leader, &redis.addr())?;
+    plain_clients(&leader)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn through_an_endpoint_and_the_proxy() -> Result<()> {
+    let redis = Redis::start(&[])?;
+    let standalone = super::with_steady_endpoints().await?;
+    let sharded = Cluster::start(Shape { leader_ports: true, ..Shape::default() }).await?;
+    for cluster in [standalone, sharded] {
+        let mode = cluster.shape().mode;
+        let proxy = Proxy::start(&cluster, &[]).await?;
+        for (name, addr) in
+            [("endpoint", cluster.leader_port(cluster.follower_of(0).await?)), ("proxy", proxy.addr())]
+        {
+            let context = format!("{name}, {mode} mode");
+            // The recordings expect either sixteen databases or the topology of data ports.
+            if mode == "standalone" {
+                play_on_both(&["tests/handshakes/standalone"], &addr, &redis.addr())
+                    .context(context.clone())?;
+            }
+            plain_clients(&addr).context(context)?;
+        }
+    }
+    Ok(())
+}
+
+fn plain_clients(addr: &str) -> Result<()> {
     tokio::task::block_in_place(|| {
-        redis_py(&leader)?;
-        redis_cli(&leader)?;
-        redis_rs(&leader)
+        redis_py(addr)?;
+        redis_cli(addr)?;
+        redis_rs(addr)
     })
 }
 
@@ -77,12 +104,8 @@ async fn with_a_cluster() -> Result<()> {
     let nodes = Redis::cluster()?;
     let leader = cluster.leader(0).await?;
     play_on_both(&["tests/handshakes/cluster"], &leader, &nodes[0].addr())?;
-    tokio::task::block_in_place(|| {
-        redis_py(&leader)?;
-        redis_cli(&leader)?;
-        redis_rs(&leader)?;
-        redis_rs_cluster(&cluster)
-    })
+    plain_clients(&leader)?;
+    tokio::task::block_in_place(|| redis_rs_cluster(&cluster))
 }
 
 /// redis-rs's cluster client: single commands over all slots, a pipeline, several keys of one slot, reads from replicas.

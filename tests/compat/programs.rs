@@ -15,7 +15,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::repetitions;
 use kvorum_testkit::wait::{self, Fatal};
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::{Cluster, Proxy, Shape};
 use rustix::process::{Pid, Signal};
 
 /// Number of lines that are shown of a program that failed.
@@ -235,7 +235,6 @@ fn queue_python(cluster: &Cluster, arguments: &[&str]) -> Result<Command> {
         .current_dir(&folder)
         .env("PYTHONPATH", &folder)
         .env("PYTHONDONTWRITEBYTECODE", "1");
-    python.env("URL", format!("redis://{}", balancer_addr(cluster)));
     python.env("SENTINELS", sentinels(cluster).join(",")).env("RAN", cluster.dir().join("ran"));
     Ok(python)
 }
@@ -276,7 +275,7 @@ async fn every_job_of_celery_runs() -> Result<()> {
 
 /// A port of the cluster's block that no server uses.
 fn balancer_addr(cluster: &Cluster) -> String {
-    format!("127.0.0.1:{}", cluster.base_port(1) + 950)
+    format!("127.0.0.1:{}", cluster.base_port(1) + 910)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -287,20 +286,45 @@ async fn a_plain_url_behind_haproxy_outlives_leaders() -> Result<()> {
     haproxy.env("LISTEN", balancer_addr(&cluster));
     haproxy.envs(cluster.numbers().map(|number| (format!("SERVER_{number}"), cluster.leader_port(number))));
     let _haproxy = Program::start("HAProxy", haproxy)?;
-    let url = format!("redis://{}", balancer_addr(&cluster));
-    let celery =
-        ["-m", "celery", "-A", "plain_url", "worker", "--without-mingle", "--without-gossip", "-c", "1"];
-    let rq = ["-m", "rq.cli", "worker", "--url", &url, "--worker-class", "rq.SimpleWorker", "jobs"];
-    let _celery = Workers::start(&queue_python(&cluster, &celery)?, cluster.dir().join("celery.log"))?;
-    let _rq = Workers::start(&queue_python(&cluster, &rq)?, cluster.dir().join("rq.log"))?;
-    let mut program = Program::start("plain URL", queue_python(&cluster, &["plain_url.py"])?)?;
-    program.survives("start").await?;
+    let (mut program, _workers) = plain_url(&cluster, &balancer_addr(&cluster), &[]).await?;
     cluster.kill(cluster.server_of(&cluster.leader(0).await?))?;
     program.survives("kill -9").await?;
     let said = program.ends().await?;
     ensure!(said.ends_with(": ok"), "{said}");
     eprintln!("programs: plain URL: {said}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn celery_and_rq_notice_no_failover_through_the_proxy() -> Result<()> {
+    let mut cluster = start(Shape::standalone(3, "quorum-fsync")).await?;
+    let proxy = Proxy::start(&cluster, &["--failover-hold-ms=30000"]).await?;
+    let (mut program, _workers) = plain_url(&cluster, &proxy.addr(), &["--exactly-once"]).await?;
+    lose_leaders(&mut cluster, async |step| program.survives(step).await).await?;
+    let said = program.ends().await?;
+    ensure!(said.ends_with(": ok"), "{said}");
+    eprintln!("programs: proxy: {said}");
+    Ok(())
+}
+
+/// Starts Celery, RQ and django-redis with nothing but this address, and waits until they work.
+async fn plain_url(cluster: &Cluster, addr: &str, flags: &[&str]) -> Result<(Program, [Workers; 2])> {
+    let url = format!("redis://{addr}");
+    let python = |arguments: &[&str]| {
+        let mut python = queue_python(cluster, arguments)?;
+        python.env("URL", &url);
+        anyhow::Ok(python)
+    };
+    let celery =
+        ["-m", "celery", "-A", "plain_url", "worker", "--without-mingle", "--without-gossip", "-c", "1"];
+    let rq = ["-m", "rq.cli", "worker", "--url", &url, "--worker-class", "rq.SimpleWorker", "jobs"];
+    let workers = [
+        Workers::start(&python(&celery)?, cluster.dir().join("celery.log"))?,
+        Workers::start(&python(&rq)?, cluster.dir().join("rq.log"))?,
+    ];
+    let mut program = Program::start("plain URL", python(&[&["plain_url.py"], flags].concat())?)?;
+    program.survives("start").await?;
+    Ok((program, workers))
 }
 
 /// Fills a queue with `KVORUM_BACKLOG` jobs, starts its workers, and kills the leader when they have run a part.

@@ -6,16 +6,17 @@
 //! | `tests/scripts/connection`, `…/server`, `…/transactions`, `…/blocking`, `…/pubsub` | the same | the same |
 //! | `tests/scripts/cluster` | the leader of the first of two shards | the first of two nodes of a cluster |
 //!
-//! The scripts of standalone mode also run through a local and a relayed leader port and a unix socket, in RESP2.
+//! The scripts of standalone mode also run through a follower's endpoint and a proxy, and in RESP2 through the
+//! leader's endpoint and a unix socket. Those of a cluster do not: they describe the redirects of data ports.
 //!
 //! In RESP2 both servers must give the replies of the script. In RESP3 Kvorum must give the same replies as Redis, with the same types.
 //! `KVORUM_SCRIPT=part-of-a-name` plays only some scripts. `UPDATE_SCRIPTS=1` writes Redis's replies into the scripts below `tests/scripts`, except
 //! for replies that are marked as different.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kvorum_testkit::golden::{play_on, play_on_both};
 use kvorum_testkit::redis::oracle::Redis;
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::{Cluster, Proxy, Shape};
 
 const STANDALONE: [&str; 6] = [
     "crates/keyspace/tests/scripts",
@@ -43,17 +44,25 @@ async fn scripts_hold_on_a_cluster() -> Result<()> {
 
 /// The scripts mostly wait, so each endpoint gets its own cluster and all run at the same time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scripts_hold_through_leader_ports_and_the_unix_socket() -> Result<()> {
+async fn scripts_hold_through_endpoints_and_the_proxy() -> Result<()> {
     let mut clusters = Vec::new();
-    for _ in 0..3 {
-        let settings = ["leader-balance = false", "election-timeout-max-ms = 3000"].map(str::to_owned).into();
-        let shape = Shape { settings, ..Shape::standalone(3, "quorum-memory") };
-        clusters.push(Cluster::start(shape.with_leader_endpoints()).await?);
+    for _ in 0..4 {
+        clusters.push(super::with_steady_endpoints().await?);
     }
+    let [local, _, _] = clusters[0].leader_endpoints().await?;
+    let [_, remote, _] = clusters[1].leader_endpoints().await?;
+    let [_, _, socket] = clusters[2].leader_endpoints().await?;
+    let proxy = Proxy::start(&clusters[3], &[]).await?;
     let mut runs = tokio::task::JoinSet::new();
-    for (n, cluster) in clusters.iter().enumerate() {
-        let endpoint = cluster.leader_endpoints().await?[n].clone();
-        runs.spawn_blocking(move || play_on(&STANDALONE, &endpoint).context(endpoint));
+    for (name, addr) in [("the leader's endpoint", local), ("the unix socket", socket)] {
+        runs.spawn_blocking(move || play_on(&STANDALONE, &addr).context(name));
     }
-    runs.join_all().await.into_iter().collect()
+    for (name, addr) in [("a follower's endpoint", remote), ("the proxy", proxy.addr())] {
+        let redis = Redis::start(&[])?;
+        runs.spawn_blocking(move || play_on_both(&STANDALONE, &addr, &redis.addr()).context(name));
+    }
+    let errors = runs.join_all().await.into_iter().filter_map(Result::err);
+    let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n\n"));
+    Ok(())
 }

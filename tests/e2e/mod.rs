@@ -64,5 +64,14 @@ mod torn_and_flipped;
 mod transfer;
 mod upgrade;
 
+use kvorum_testkit::{Cluster, Shape};
+
 /// For tests whose leader must stay, even when the machine stalls for a second.
 const LONG_LEASE: &str = "election-timeout-max-ms = 2000";
+
+/// Three servers in standalone mode with endpoints and unix sockets, whose leader stays.
+async fn with_steady_endpoints() -> anyhow::Result<Cluster> {
+    let settings = ["leader-balance = false", "election-timeout-max-ms = 3000"].map(str::to_owned).into();
+    let shape = Shape { settings, ..Shape::standalone(3, "quorum-memory") };
+    Cluster::start(shape.with_leader_endpoints()).await
+}

@@ -2,7 +2,7 @@
 
 As a module, this is the application of the workers. As a program, it sends jobs and writes to the cache, each in a thread. For each line on
 standard input it prints how long each library has gone without success since the last line. When standard input ends, it checks that nothing
-that was acknowledged is lost.
+that was acknowledged is lost. With `--exactly-once`, no library may see an error, and every job must run once.
 """
 
 import collections
@@ -22,6 +22,7 @@ from rq import Queue
 from waiting import wait
 
 URL = os.environ["URL"]
+EXACTLY_ONCE = "--exactly-once" in sys.argv
 PACE = 0.02
 ROUNDS = 3
 # Most jobs that wait. On a busy machine a sender is faster than its worker, and each step would take longer than the one before.
@@ -37,9 +38,13 @@ def note(name: str) -> None:
         file.write(f"{name}\n")
 
 
-def ran() -> set[str]:
+def runs() -> list[str]:
     with open(os.environ["RAN"], encoding="ascii") as file:
-        return set(file.read().split())
+        return file.read().split()
+
+
+def ran() -> set[str]:
+    return set(runs())
 
 
 celery_note = app.task(name="note", ignore_result=True)(note)
@@ -94,6 +99,7 @@ def main() -> None:
         wait(f"all libraries after {line.strip()}", all_work)
         pauses = ", ".join(f"{library.name} {library.longest:.2f} s" for library in libraries)
         errors = {library.name: dict(library.errors) for library in libraries if library.errors}
+        assert not (EXACTLY_ONCE and errors), errors
         print(f"{line.strip()}: longest pauses: {pauses}; errors: {errors or 'none'}", flush=True)
         for library in libraries:
             library.longest = 0
@@ -107,6 +113,9 @@ def main() -> None:
     wait("the markers", lambda: {"celery-marker", "rq-marker"} <= ran())
     wait("empty queues", lambda: connection.llen("celery") + queue.count == 0)
     celery, rq, cached = (set(library.accepted) - library.done(library.accepted) for library in libraries)
+    if EXACTLY_ONCE:
+        assert not celery | rq | cached, f"missing: {celery | rq | cached}"
+        assert len(runs()) == len(ran()), "a job ran twice"
     # A worker that dies with a job leaves it stored, until the queue's own time-out.
     stored = b"".join(connection.hvals("unacked"))
     waiting = {name for name in celery if f"'{name}'".encode() in stored} | {name for name in rq if queue.fetch_job(name)}

@@ -620,18 +620,27 @@ fn clean(addr: &str, resp3: bool) -> Result<Clients> {
 fn compare(path: &Path, script: &Script, ours: &str, redis: &str) -> Result<Vec<String>> {
     let label = |who: &'static str| move |fault: String| format!("{who}: {fault}");
     let mut faults = Vec::new();
-    let played = script.play(&mut clean(redis, false)?, true);
     if std::env::var_os("UPDATE_SCRIPTS").is_some() {
+        let played = script.play(&mut clean(redis, false)?, true);
         std::fs::write(path, &played.updated)?;
         eprintln!("{}", played.faults.join("\n"));
         return Ok(faults);
     }
-    faults.extend(played.faults.into_iter().map(label("Redis, RESP2")));
-    let in_resp2 = script.play(&mut clean(ours, false)?, false).faults;
+    // Scripts mostly wait, so both servers run them at the same time.
+    let play_both = |resp3| {
+        let mut oracle = clean(redis, resp3)?;
+        std::thread::scope(|scope| {
+            let theirs = scope.spawn(|| script.play(&mut oracle, true));
+            let played = script.play(&mut clean(ours, resp3)?, false);
+            anyhow::Ok((played, theirs.join().expect("scripts do not panic")))
+        })
+    };
+    let (played, theirs) = play_both(false)?;
+    faults.extend(theirs.faults.into_iter().map(label("Redis, RESP2")));
+    let in_resp2 = played.faults;
     faults.extend(in_resp2.iter().cloned().map(label("RESP2")));
     if !script.is_resp2_only() {
-        let theirs = script.play(&mut clean(redis, true)?, true);
-        let played = script.play(&mut clean(ours, true)?, false);
+        let (played, theirs) = play_both(true)?;
         faults.extend(played.differences(script, &theirs).into_iter().map(label("RESP3")));
         // The replies marked `@differs` are compared only with the script. Their text is the same in both protocols.
         let new: Vec<String> = played.faults.into_iter().filter(|fault| !in_resp2.contains(fault)).collect();

@@ -409,7 +409,7 @@ impl Cluster {
     }
 
     /// The ways to the leader besides its data port: its own leader port, the leader port of the next server,
-    /// which relays, and its unix socket.
+    /// which is a follower, and its unix socket.
     ///
     /// # Errors
     /// When there is no leader.
