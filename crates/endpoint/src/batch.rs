@@ -51,7 +51,7 @@ pub struct BatchOptions {
 pub struct ShardBatch {
     /// The settings of all commands.
     pub options: BatchOptions,
-    packed: Vec<u8>,
+    pub(crate) packed: Vec<u8>,
     items: Vec<Item>,
     has_writes: bool,
 }
@@ -147,6 +147,16 @@ impl ShardBatch {
         let start = index.checked_sub(1).map_or(0, |previous| self.items[previous].end);
         let Item { command, db, slot, end } = self.items[index];
         BatchCommand { command, db, slot, packed: &self.packed[start..end] }
+    }
+
+    pub(crate) fn databases(&self) -> impl Iterator<Item = u16> {
+        self.items.iter().map(|item| item.db)
+    }
+
+    /// Whether `owned` has all slots that the batch needs.
+    pub(crate) fn is_within(&self, owned: &SlotSet) -> bool {
+        self.items.iter().filter_map(|item| item.slot).all(|slot| owned.contains(slot))
+            && self.options.slots.as_ref().is_none_or(|slots| owned.with(slots) == *owned)
     }
 
     /// The commands in order.

@@ -5,11 +5,23 @@
 //! The simulation runs this crate, so it uses only tokio's clock, and has no entropy and no sockets.
 
 mod batch;
+mod link;
 mod replies;
+mod router;
 mod routes;
+mod stats;
+mod transport;
 mod view;
+mod view_link;
+pub mod wire;
 
 pub use batch::{BatchCommand, BatchOptions, Caller, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, ShardBatch};
+pub use link::Retry;
 pub use replies::{Message, Outcome, Replies, reply_len};
+pub use router::{PendingBatch, Router};
 pub use routes::Routes;
+pub use stats::LinkStats;
+pub use transport::{ConnectError, PushListener, Transport};
 pub use view::{ClusterView, LeaderView, ShardView, Views};
+pub use view_link::{SizeLimit, watch_views};
+pub use wire::{ByteStream, LINK_VERSION, LinkError, LinkStream};

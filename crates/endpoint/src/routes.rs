@@ -36,6 +36,10 @@ impl Routes {
         range.contains(&slot).then_some(*shard)
     }
 
+    pub(crate) fn slots_of(&self, shard: ShardId) -> Option<&SlotSet> {
+        self.shards.iter().find(|(id, _)| *id == shard).map(|(_, slots)| slots)
+    }
+
     /// All shards in ascending order, including those without slots.
     pub fn shards(&self) -> &[(ShardId, SlotSet)] {
         &self.shards

@@ -1,0 +1,133 @@
+//! Queues, sends, cancels and completes batches.
+
+use super::{Connection, Event, Flight, Hold, Interest, Kind, Session, ShardLink};
+use crate::replies::Outcome;
+use crate::routes::Routes;
+use crate::stats::increment;
+use crate::wire::{Request, Tag};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A batch that leaders return more often than this fails after the hold time, even though sessions open.
+const RETURNS: u32 = 8;
+const TOO_MANY: &str = "ERR too many commands are waiting for this shard";
+
+impl ShardLink {
+    /// Accepts a batch, and returns its lane and ticket.
+    pub(crate) fn submit(&mut self, mut flight: Flight, routes: &Routes) -> Option<(u32, u64)> {
+        if self.lanes.is_full() {
+            self.events.push(Event::Done(flight, Outcome::Refused(TOO_MANY.to_owned())));
+            return None;
+        }
+        self.counter += 1;
+        let ticket = self.counter;
+        flight.ticket = ticket;
+        let lane = self.lanes.insert(flight);
+        // In an open session, only a slot without an owner keeps a batch queued. That starts a hold.
+        self.needs_dispatch |= !self.dispatch(lane, routes) && self.claim().is_some() && !self.seeks_owner();
+        Some((lane, ticket))
+    }
+
+    /// A cancelled command is still sent, because it may not have to block.
+    pub(crate) fn cancel(&mut self, (lane, ticket): (u32, u64), interest: Interest) {
+        let Some(flight) = self.lanes.get_mut(lane) else { return };
+        if flight.ticket != ticket || flight.interest == interest {
+            return;
+        }
+        flight.interest = interest;
+        if interest == Interest::Abandoned && flight.number.is_none() {
+            self.finish(lane, Outcome::Cancelled);
+        } else if matches!(self.connection, Connection::Up(_)) {
+            self.send_cancellation(lane);
+        }
+    }
+
+    pub(super) fn send_cancellation(&mut self, lane: u32) {
+        let Some(&mut Flight { interest, number: Some(number), .. }) = self.lanes.get_mut(lane) else {
+            return;
+        };
+        match interest {
+            Interest::Waiting => {}
+            Interest::Cancelled => Request::Cancel(Tag { lane, number }).encode(&mut self.out),
+            Interest::Abandoned => Request::Abandon(Tag { lane, number }).encode(&mut self.out),
+        }
+    }
+
+    pub(super) fn dispatch_queue(&mut self, routes: &Routes, now: Instant, hold: Duration) {
+        for lane in std::mem::take(&mut self.queue).into_values() {
+            let returned = self.lanes.get_mut(lane).and_then(|flight| flight.returned);
+            if returned.is_some_and(|(since, times)| times > RETURNS && since + hold <= now) {
+                self.finish(lane, Outcome::Unavailable);
+            } else {
+                self.dispatch(lane, routes);
+            }
+        }
+        let lacks_slots = self.claim().is_some() && !self.queue.is_empty();
+        match self.migration {
+            Hold::Inactive if lacks_slots => self.migration = Hold::Since(now),
+            Hold::Since(_) if !lacks_slots => self.migration = Hold::Inactive,
+            _ => {}
+        }
+    }
+
+    /// Sends or completes a batch. Returns `false` if it is queued instead.
+    fn dispatch(&mut self, lane: u32, routes: &Routes) -> bool {
+        let Some(flight) = self.lanes.get_mut(lane) else { return true };
+        let can_send = match &self.session {
+            Session::Open(slots) => flight.batch.is_within(slots),
+            _ => flight.kind == Kind::Kill && matches!(self.connection, Connection::Up(_)),
+        };
+        if can_send {
+            self.counter += 1;
+            flight.number = Some(self.counter);
+            self.sent_writes += usize::from(flight.kind == Kind::Write);
+            let session = self.key.map_or(0, |key| key.id);
+            Request::Batch(flight.request(Tag { lane, number: self.counter }, session)).encode(&mut self.out);
+            increment(&self.stats.batches);
+            self.send_cancellation(lane);
+        } else if !routes.slots_of(self.shard).is_some_and(|slots| flight.batch.is_within(slots)) {
+            self.finish(lane, Outcome::Reroute);
+        } else if self.outage == Hold::Expired {
+            self.finish(lane, Outcome::Unavailable);
+        } else {
+            self.queue.insert(flight.ticket, lane);
+            return false;
+        }
+        true
+    }
+
+    /// Queues a sent batch again. It must be repeatable, or known not to have run.
+    pub(super) fn requeue(&mut self, lane: u32, now: Instant) {
+        let Some(flight) = self.lanes.get_mut(lane) else { return };
+        if flight.interest == Interest::Abandoned {
+            return self.finish(lane, Outcome::Cancelled);
+        }
+        flight.number = None;
+        self.sent_writes -= usize::from(flight.kind == Kind::Write);
+        // A blocked command may outlive any number of sessions.
+        let may_block = flight.batch.is_blocking() || matches!(flight.kind, Kind::Call { .. });
+        if !may_block || flight.interest == Interest::Cancelled {
+            flight.returned.get_or_insert((now, 0)).1 += 1;
+        }
+        self.queue.insert(flight.ticket, lane);
+        increment(&self.stats.resent);
+    }
+
+    pub(super) fn finish(&mut self, lane: u32, outcome: Outcome) {
+        let Some(flight) = self.lanes.remove(lane) else { return };
+        self.queue.remove(&flight.ticket);
+        self.sent_writes -= usize::from(flight.kind == Kind::Write && flight.number.is_some());
+        match outcome {
+            Outcome::Unknown => increment(&self.stats.unknown),
+            Outcome::Unavailable => increment(&self.stats.unavailable),
+            _ => {}
+        }
+        self.events.push(Event::Done(flight, outcome));
+    }
+
+    pub(super) fn finish_queue(&mut self, outcome: &Outcome) {
+        while let Some((_, lane)) = self.queue.pop_first() {
+            self.finish(lane, outcome.clone());
+        }
+    }
+}

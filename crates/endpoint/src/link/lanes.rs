@@ -1,0 +1,143 @@
+//! The batches that a router has accepted for one shard. Each keeps its lane until it has an outcome.
+
+use crate::batch::ShardBatch;
+use crate::replies::Outcome;
+use crate::wire::{BatchRequest, Tag};
+use bytes::Bytes;
+use kvorum_cluster::SESSION_LANES;
+use smallvec::smallvec;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// A larger table is freed when it becomes empty.
+const KEPT_LANES: usize = 256;
+
+/// Whether a server command may run again after its reply was lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Retry {
+    /// It is idempotent.
+    Always,
+    /// It ends with [`Outcome::Unknown`] instead.
+    Never,
+}
+
+/// Decides how a batch is recovered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    Read,
+    Write,
+    /// SCRIPT KILL or FUNCTION KILL. It needs no session, because opening one waits for the script.
+    Kill,
+    Call {
+        db: u16,
+        retry: Retry,
+    },
+}
+
+/// Whether the client still waits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Interest {
+    Waiting,
+    Cancelled,
+    Abandoned,
+}
+
+/// A batch without an outcome.
+#[derive(Debug)]
+pub(crate) struct Flight {
+    /// Without its packed commands, which the link shares.
+    pub(super) batch: ShardBatch,
+    packed: Bytes,
+    pub(super) kind: Kind,
+    pub(super) interest: Interest,
+    /// The position in the order of arrival.
+    pub(super) ticket: u64,
+    /// The number that it was sent with; `None` while it is queued.
+    pub(super) number: Option<u64>,
+    /// When it first came back without having run, and how often it has since.
+    pub(super) returned: Option<(Instant, u32)>,
+    done: oneshot::Sender<(ShardBatch, Outcome)>,
+}
+
+impl Flight {
+    pub(crate) fn new(
+        mut batch: ShardBatch,
+        kind: Kind,
+    ) -> (Flight, oneshot::Receiver<(ShardBatch, Outcome)>) {
+        let packed = std::mem::take(&mut batch.packed).into();
+        let (done, outcome) = oneshot::channel();
+        let interest = Interest::Waiting;
+        (Flight { batch, packed, kind, interest, ticket: 0, number: None, returned: None, done }, outcome)
+    }
+
+    /// Whether it may be sent again without proof that it did not run.
+    pub(super) fn is_repeatable(&self) -> bool {
+        matches!(self.kind, Kind::Read | Kind::Call { retry: Retry::Always, .. })
+    }
+
+    pub(super) fn request(&self, tag: Tag, session: u64) -> BatchRequest<'_> {
+        let (is_call, databases) = match self.kind {
+            Kind::Call { db, .. } => (true, smallvec![db]),
+            _ => (false, self.batch.databases().collect()),
+        };
+        let packed = self.packed.clone();
+        BatchRequest { tag, session, is_call, databases, packed, ..BatchRequest::new(&self.batch.options) }
+    }
+
+    /// Hands the outcome to the client, or returns it if the client has left.
+    pub(crate) fn deliver(mut self, outcome: Outcome) -> Option<Outcome> {
+        if !self.batch.is_empty() {
+            self.batch.packed = self.packed.into();
+        }
+        self.done.send((self.batch, outcome)).err().map(|(_, outcome)| outcome)
+    }
+}
+
+/// The lanes of a shard. The lowest free one is used first, which keeps the replicated table small.
+#[derive(Debug, Default)]
+pub(super) struct Lanes {
+    flights: Vec<Option<Flight>>,
+    free: BinaryHeap<Reverse<u32>>,
+}
+
+impl Lanes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.flights.len() == self.free.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.free.is_empty() && self.flights.len() >= SESSION_LANES as usize
+    }
+
+    pub(super) fn insert(&mut self, flight: Flight) -> u32 {
+        let Some(Reverse(lane)) = self.free.pop() else {
+            self.flights.push(Some(flight));
+            return self.flights.len() as u32 - 1;
+        };
+        self.flights[lane as usize] = Some(flight);
+        lane
+    }
+
+    pub(super) fn get_mut(&mut self, lane: u32) -> Option<&mut Flight> {
+        self.flights.get_mut(lane as usize)?.as_mut()
+    }
+
+    pub(super) fn remove(&mut self, lane: u32) -> Option<Flight> {
+        let flight = self.flights.get_mut(lane as usize)?.take()?;
+        self.free.push(Reverse(lane));
+        if self.is_empty() && self.flights.len() > KEPT_LANES {
+            *self = Lanes::default();
+        }
+        Some(flight)
+    }
+
+    /// The tags of the matching batches that were sent, in ascending order of lanes.
+    pub(super) fn sent(&self, matches: impl Fn(&Flight) -> bool) -> Vec<Tag> {
+        let tag = |(lane, flight): (u32, &Option<Flight>)| {
+            Some(Tag { lane, number: flight.as_ref().filter(|flight| matches(flight))?.number? })
+        };
+        (0..).zip(&self.flights).filter_map(tag).collect()
+    }
+}

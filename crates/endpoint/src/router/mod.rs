@@ -1,0 +1,143 @@
+//! Sends batches to shard leaders, and hides connecting, holding and recovery from its callers.
+//!
+//! A caller encodes its batch into the link's queue under one short lock. One task per shard does all I/O
+//! and timing, and delivers the outcomes.
+
+mod pending;
+mod state;
+mod task;
+
+pub use pending::PendingBatch;
+
+use crate::batch::{BatchOptions, ShardBatch};
+use crate::link::{Flight, Kind, Retry, Subscription};
+use crate::replies::Outcome;
+use crate::routes::Routes;
+use crate::stats::LinkStats;
+use crate::transport::{PushListener, Transport};
+use crate::view::Views;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kvorum_cluster::{Feature, FeatureLevel, ShardId, needs_upgrade};
+use kvorum_keyspace::{Args, argv};
+use state::Shared;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The links of one thread or user. They start on demand, on the caller's runtime, and end with the last
+/// clone and the last pending batch.
+#[derive(Clone)]
+pub struct Router(Arc<Owner>);
+
+struct Owner {
+    id: u64,
+    shared: Arc<Shared>,
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.shared.state.lock().close();
+    }
+}
+
+impl std::fmt::Debug for Router {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Router({})", self.id())
+    }
+}
+
+impl Router {
+    /// A router without links.
+    pub fn new(transport: Arc<dyn Transport>, views: Views, stats: Arc<LinkStats>) -> Router {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        Router(Arc::new(Owner { id, shared: Arc::new(Shared::new(transport, views, stats)) }))
+    }
+
+    /// Distinguishes the routers of a process.
+    pub fn id(&self) -> u64 {
+        self.0.id
+    }
+
+    /// The current routes; `None` before the first view.
+    pub fn routes(&self) -> Option<Arc<Routes>> {
+        self.0.shared.current().routes.clone()
+    }
+
+    /// Sends a batch at once, or holds it until the shard has a session. Batches that are pending at the same
+    /// time may run in any order.
+    pub fn send(&self, shard: ShardId, batch: ShardBatch) -> PendingBatch {
+        if batch.has_writes() {
+            return self.submit(shard, batch, Kind::Write);
+        }
+        if batch.len() == 1 && batch.get(0).command.kills_scripts() {
+            return self.submit(shard, batch, Kind::Kill);
+        }
+        let shared = &self.0.shared;
+        // An open session proves that earlier writes are fenced. Only a link checks slots that no key names.
+        let may_bypass = batch.options.slots.is_none() && shared.state.lock().has_session(shard);
+        match may_bypass.then(|| shared.transport.read_locally(shard, &batch)).flatten() {
+            Some(outcome) => PendingBatch::ready(batch, outcome),
+            None => self.submit(shard, batch, Kind::Read),
+        }
+    }
+
+    /// Runs one server command on the leader's data port, as the caller's user.
+    pub fn call(
+        &self,
+        shard: ShardId,
+        options: BatchOptions,
+        db: u16,
+        args: Args<'_>,
+        retry: Retry,
+    ) -> PendingBatch {
+        let mut batch = ShardBatch::new(options);
+        argv::pack(&mut batch.packed, args.iter().copied());
+        self.submit(shard, batch, Kind::Call { db, retry })
+    }
+
+    fn submit(&self, shard: ShardId, batch: ShardBatch, kind: Kind) -> PendingBatch {
+        let shared = &self.0.shared;
+        let mut state = shared.current();
+        let Some(routes) = state.routes.clone() else {
+            return PendingBatch::ready(batch, Outcome::Unavailable);
+        };
+        if !routes.level.supports(Feature::Sessions) {
+            return PendingBatch::ready(batch, Outcome::Refused(needs_upgrade(Feature::Sessions.level())));
+        }
+        let Some(entry) = state.start(shard, shared) else {
+            return PendingBatch::ready(batch, Outcome::Reroute);
+        };
+        let (flight, outcome) = Flight::new(batch, kind);
+        let place = entry.link.submit(flight, &routes);
+        entry.wake();
+        PendingBatch::waiting(self.clone(), shard, place, outcome)
+    }
+
+    /// Replaces the subscription at once. While there is one, the router keeps a session with every shard, and
+    /// sends the request ahead of each session's batches. The future resolves when each leader has acknowledged
+    /// it, or has been unreachable for the hold time.
+    pub fn subscribe(&self, subscription: Option<(Bytes, Arc<dyn PushListener>)>) -> BoxFuture<'static, ()> {
+        let shared = Arc::clone(&self.0.shared);
+        let (request, listener) = subscription.unzip();
+        let mut state = shared.current();
+        if request.is_some() {
+            state.start_all(&shared);
+        }
+        let number = state.subscription.number + 1;
+        state.subscribe(Subscription { number, request });
+        let previous = std::mem::replace(&mut state.listener, listener);
+        drop(state);
+        drop(previous);
+        shared.subscribed.notify_waiters();
+        Box::pin(async move {
+            loop {
+                let changed = shared.subscribed.notified();
+                if shared.state.lock().links.values().all(|entry| entry.link.has_subscribed(number)) {
+                    return;
+                }
+                changed.await;
+            }
+        })
+    }
+}

@@ -1,0 +1,85 @@
+//! The future of a batch.
+
+use super::Router;
+use crate::batch::ShardBatch;
+use crate::link::Interest;
+use crate::replies::Outcome;
+use kvorum_cluster::ShardId;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::sync::oneshot;
+
+/// Resolves to the batch and its outcome.
+///
+/// When it is dropped, an unsent or paused batch never runs, and a blocked command stops waiting.
+#[derive(Debug)]
+#[must_use = "dropping it abandons the batch"]
+pub struct PendingBatch {
+    ready: Option<(ShardBatch, Outcome)>,
+    waiting: Option<Waiting>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    router: Router,
+    shard: ShardId,
+    /// The lane and the ticket.
+    place: Option<(u32, u64)>,
+    outcome: oneshot::Receiver<(ShardBatch, Outcome)>,
+}
+
+impl PendingBatch {
+    pub(super) fn ready(batch: ShardBatch, outcome: Outcome) -> PendingBatch {
+        PendingBatch { ready: Some((batch, outcome)), waiting: None }
+    }
+
+    pub(super) fn waiting(
+        router: Router,
+        shard: ShardId,
+        place: Option<(u32, u64)>,
+        outcome: oneshot::Receiver<(ShardBatch, Outcome)>,
+    ) -> PendingBatch {
+        PendingBatch { ready: None, waiting: Some(Waiting { router, shard, place, outcome }) }
+    }
+
+    /// Ends the wait of a blocked command. The outcome is [`Outcome::Cancelled`] unless the command was served
+    /// first. A server command gives the reply of a timeout.
+    pub fn cancel(&self) {
+        self.set_interest(Interest::Cancelled);
+    }
+
+    fn set_interest(&self, interest: Interest) {
+        let Some(Waiting { router, shard, place: Some(place), .. }) = &self.waiting else { return };
+        let mut state = router.0.shared.state.lock();
+        if let Some(entry) = state.links.get_mut(shard) {
+            entry.link.cancel(*place, interest);
+            entry.wake();
+        }
+    }
+}
+
+impl Future for PendingBatch {
+    type Output = (ShardBatch, Outcome);
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(waiting) = &mut self.waiting else {
+            return Poll::Ready(self.ready.take().expect("a completed future is not polled again"));
+        };
+        let outcome = ready!(Pin::new(&mut waiting.outcome).poll(cx));
+        self.waiting = None;
+        // The sender is dropped only when the runtime shuts down.
+        Poll::Ready(outcome.unwrap_or_else(|_| (ShardBatch::default(), Outcome::Unknown)))
+    }
+}
+
+impl Drop for PendingBatch {
+    fn drop(&mut self) {
+        self.set_interest(Interest::Abandoned);
+        if let Some(waiting) = &mut self.waiting {
+            waiting.outcome.close();
+            if let Ok((_, outcome)) = waiting.outcome.try_recv() {
+                waiting.router.0.shared.discard(outcome);
+            }
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The state that a router shares with its tasks: the view, the links, and the routes that follow from both.
+
+use super::task;
+use crate::link::{ShardLink, Subscription};
+use crate::replies::Outcome;
+use crate::routes::Routes;
+use crate::stats::LinkStats;
+use crate::transport::{PushListener, Transport};
+use crate::view::{ClusterView, Views};
+use kvorum_cluster::{ShardId, SlotSet};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::Waker;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+pub(super) struct Shared {
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) stats: Arc<LinkStats>,
+    pub(super) state: Mutex<State>,
+    pub(super) subscribed: Notify,
+}
+
+pub(super) struct State {
+    views: Views,
+    view: Option<Arc<ClusterView>>,
+    pub(super) routes: Option<Arc<Routes>>,
+    /// Each entry has a task, and only that task removes it.
+    pub(super) links: BTreeMap<ShardId, Entry>,
+    pub(super) subscription: Subscription,
+    pub(super) listener: Option<Arc<dyn PushListener>>,
+    is_closed: bool,
+}
+
+pub(super) struct Entry {
+    pub(super) link: ShardLink,
+    /// Taken by whoever wakes the task.
+    pub(super) waker: Option<Waker>,
+}
+
+impl Entry {
+    pub(super) fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+impl Shared {
+    pub(super) fn new(transport: Arc<dyn Transport>, views: Views, stats: Arc<LinkStats>) -> Shared {
+        let state = State {
+            views,
+            view: None,
+            routes: None,
+            links: BTreeMap::new(),
+            subscription: Subscription::default(),
+            listener: None,
+            is_closed: false,
+        };
+        Shared { transport, stats, state: Mutex::new(state), subscribed: Notify::new() }
+    }
+
+    /// Locks the state, and applies the latest view.
+    pub(super) fn current(self: &Arc<Self>) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        if state.view.is_none() || state.views.has_changed().unwrap_or(false) {
+            state.follow_view(self);
+        }
+        state
+    }
+
+    /// Handles the outcome of a batch whose client has left.
+    pub(super) fn discard(&self, outcome: Outcome) {
+        if let Outcome::Replies(replies) = outcome
+            && !replies.messages.is_empty()
+        {
+            self.transport.publish(replies.messages);
+        }
+    }
+}
+
+impl State {
+    fn follow_view(&mut self, shared: &Arc<Shared>) {
+        let Some(view) = self.views.borrow_and_update().clone() else { return };
+        for (shard, entry) in &mut self.links {
+            if let Some(shard) = view.shard(*shard) {
+                entry.link.on_view(shard, Instant::now());
+            }
+            entry.wake();
+        }
+        self.view = Some(view);
+        self.update_routes();
+        if self.subscription.request.is_some() {
+            self.start_all(shared);
+        }
+    }
+
+    /// Whether the task of this shard should go on.
+    pub(super) fn serves(&self, shard: ShardId) -> bool {
+        !self.is_closed && self.view.as_ref().is_some_and(|view| view.shard(shard).is_some())
+    }
+
+    pub(super) fn has_session(&self, shard: ShardId) -> bool {
+        self.links.get(&shard).is_some_and(|entry| entry.link.claim().is_some())
+    }
+
+    /// The link to a shard, which is started if necessary; `None` if there is no such shard.
+    pub(super) fn start(&mut self, shard: ShardId, shared: &Arc<Shared>) -> Option<&mut Entry> {
+        let view = self.view.as_ref().filter(|_| !self.is_closed)?.shard(shard)?;
+        Some(self.links.entry(shard).or_insert_with(|| {
+            tokio::spawn(task::run(Arc::clone(shared), shard, self.views.clone()));
+            Entry {
+                link: ShardLink::new(view, self.subscription.clone(), Arc::clone(&shared.stats)),
+                waker: None,
+            }
+        }))
+    }
+
+    pub(super) fn start_all(&mut self, shared: &Arc<Shared>) {
+        let Some(view) = self.view.clone() else { return };
+        for shard in &view.shards {
+            self.start(shard.id, shared);
+        }
+    }
+
+    pub(super) fn subscribe(&mut self, subscription: Subscription) {
+        for entry in self.links.values_mut() {
+            entry.link.subscribe(subscription.clone());
+            entry.wake();
+        }
+        self.subscription = subscription;
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+        for entry in self.links.values_mut() {
+            entry.wake();
+        }
+    }
+
+    /// Open sessions override the topology. A released slot stays with its old shard, where batches wait,
+    /// until its new owner is known or the hold time is over.
+    pub(super) fn update_routes(&mut self) {
+        let Some(view) = &self.view else { return };
+        let mut shards: Vec<_> = view.shards.iter().map(|shard| (shard.id, shard.slots.clone())).collect();
+        for (index, shard) in view.shards.iter().enumerate() {
+            let claim = self.links.get(&shard.id).and_then(|entry| entry.link.claim());
+            let Some(claim) = claim.filter(|claim| *claim.slots != shard.slots) else { continue };
+            for (_, slots) in &mut shards {
+                *slots = slots.without(claim.slots);
+            }
+            let slots: &mut SlotSet = &mut shards[index].1;
+            *slots = if claim.is_exclusive { claim.slots.clone() } else { slots.with(claim.slots) };
+        }
+        let routes = Routes::new(view.mode, view.databases, view.level, shards);
+        if self.routes.as_deref() != Some(&routes) {
+            self.routes = Some(Arc::new(routes));
+            for entry in self.links.values_mut() {
+                entry.link.on_new_routes();
+                entry.wake();
+            }
+        }
+    }
+}

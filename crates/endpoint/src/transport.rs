@@ -1,0 +1,55 @@
+//! What a router needs from the process that runs it.
+
+use crate::batch::ShardBatch;
+use crate::replies::{Message, Outcome};
+use crate::view::LeaderView;
+use crate::wire::LinkStream;
+use futures::future::BoxFuture;
+use kvorum_cluster::ShardId;
+use kvorum_resp::BufferMeter;
+use std::time::Duration;
+
+/// Connects a router to leaders, and provides its limits. No method may call the router.
+pub trait Transport: Send + Sync + 'static {
+    /// Connects and authenticates. The router applies a timeout.
+    fn connect(
+        &self,
+        shard: ShardId,
+        leader: &LeaderView,
+    ) -> BoxFuture<'static, Result<LinkStream, ConnectError>>;
+
+    /// How long batches wait for a leader.
+    fn hold_time(&self) -> Duration;
+
+    /// A meter for one large reply. Dropping it must release its memory.
+    fn meter(&self) -> Box<dyn BufferMeter>;
+
+    /// Publishes the messages of a batch whose client has left.
+    fn publish(&self, messages: Vec<Message>);
+
+    /// Runs a read-only batch if this process leads the shard, and nothing has to wait.
+    fn read_locally(&self, _shard: ShardId, _batch: &ShardBatch) -> Option<Outcome> {
+        None
+    }
+}
+
+/// Why a link could not be connected.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// The router tries again.
+    #[error(transparent)]
+    Unreachable(#[from] std::io::Error),
+    /// The waiting batches get this error reply.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Receives the pushes of a subscription. It is called before any later reply of the same link is delivered,
+/// and must not block.
+pub trait PushListener: Send + Sync {
+    /// A leader has pushed this payload.
+    fn push(&self, payload: &[u8]);
+
+    /// Pushes may have been lost. Called when a session ends, and again when the subscription is restored.
+    fn lost(&self);
+}

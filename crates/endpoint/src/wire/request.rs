@@ -1,0 +1,192 @@
+//! Messages from a router to a leader.
+
+use super::fields::{Decoder, Encoder};
+use super::{Frame, FrameWriter, LinkError, Tag};
+use crate::batch::{BatchOptions, MAX_BATCH_COMMANDS};
+use bytes::Bytes;
+use kvorum_cluster::{SESSION_LANES, SessionKey};
+use kvorum_resp::Protocol;
+use smallvec::SmallVec;
+
+const BATCH: u8 = 1;
+const OPEN: u8 = 2;
+const FORGET: u8 = 3;
+const CANCEL: u8 = 4;
+const ABANDON: u8 = 5;
+const PING: u8 = 6;
+const SUBSCRIBE: u8 = 7;
+const WATCH_VIEWS: u8 = 8;
+
+/// The maximum length of a client's address and name. Longer ones are cut.
+const LABEL_BYTES: usize = 256;
+
+/// A message from a router.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Request<'a> {
+    /// Runs commands. It gets one reply.
+    Batch(BatchRequest<'a>),
+    /// Closes a session and opens the next. Only one may be outstanding.
+    Open {
+        /// The session to close.
+        previous: Option<SessionKey>,
+        /// Its writes without a known outcome, in ascending order of lanes. Each gets a reply.
+        unanswered: Vec<Tag>,
+    },
+    /// The router will never ask about this session again.
+    Forget(SessionKey),
+    /// Ends the wait of a blocked command.
+    Cancel(Tag),
+    /// The client has left: like `Cancel`, and a paused batch does not run.
+    Abandon(Tag),
+    /// Asks for a sign of life.
+    Ping,
+    /// Replaces or ends the link's subscription to pushes. The acknowledgement repeats the number.
+    Subscribe(u64, Option<&'a [u8]>),
+    /// Asks for the current view and all later ones.
+    WatchViews,
+}
+
+/// A batch as it travels. See [`BatchOptions`] and [`Caller`](crate::Caller).
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BatchRequest<'a> {
+    /// The lane and the number.
+    pub tag: Tag,
+    /// The ID of the session.
+    pub session: u64,
+    /// The batch is one server command.
+    pub is_call: bool,
+    /// The encoding of the replies.
+    pub protocol: Protocol,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// CLIENT TRACKING.
+    pub tracking: bool,
+    /// Run nothing if a script is missing.
+    pub checks_scripts: bool,
+    /// The client is local to its server.
+    pub is_local: bool,
+    /// The maximum size of the replies.
+    pub reply_limit: Option<usize>,
+    /// The client's ID.
+    pub client: u64,
+    /// The client's user.
+    pub user: &'a [u8],
+    /// The client's address.
+    pub address: &'a [u8],
+    /// The client's name.
+    pub name: &'a [u8],
+    /// The database of each command.
+    pub databases: SmallVec<[u16; 16]>,
+    /// The packed commands.
+    pub packed: Bytes,
+}
+
+impl<'a> Request<'a> {
+    /// Queues the message.
+    pub fn encode(&self, out: &mut FrameWriter) {
+        let body = if let Request::Batch(batch) = self { Some(&batch.packed) } else { None };
+        out.push(body, |out| {
+            match self {
+                Request::Batch(batch) => batch.encode(out.number(BATCH)),
+                Request::Open { previous, unanswered } => out
+                    .number(OPEN)
+                    .list(previous.iter().copied(), Encoder::key)
+                    .list(unanswered.iter().copied(), Encoder::tag),
+                Request::Forget(key) => out.number(FORGET).key(*key),
+                Request::Cancel(tag) => out.number(CANCEL).tag(*tag),
+                Request::Abandon(tag) => out.number(ABANDON).tag(*tag),
+                Request::Ping => out.number(PING),
+                Request::Subscribe(number, request) => {
+                    out.number(SUBSCRIBE).number(*number).list(request.iter(), Encoder::bytes)
+                }
+                Request::WatchViews => out.number(WATCH_VIEWS),
+            };
+        });
+    }
+
+    /// Decodes a message. A truncated batch keeps only its tag.
+    pub fn decode(frame: &'a Frame) -> Result<Request<'a>, LinkError> {
+        if frame.is_truncated {
+            return Ok(Request::Batch(BatchRequest {
+                tag: frame.truncated_tag(BATCH)?,
+                ..Default::default()
+            }));
+        }
+        let mut fields = Decoder(&frame.bytes);
+        let request = match fields.number()? {
+            BATCH => Request::Batch(BatchRequest::decode(&mut fields, &frame.bytes)?),
+            OPEN => {
+                let previous = fields.optional(Decoder::key)?;
+                let unanswered: Vec<Tag> = fields.list(SESSION_LANES as usize, Decoder::tag)?;
+                // A repeated lane would multiply its cached reply.
+                if !unanswered.is_sorted_by(|a, b| a.lane < b.lane) {
+                    return Err(LinkError::Invalid("lane order"));
+                }
+                Request::Open { previous, unanswered }
+            }
+            FORGET => Request::Forget(fields.key()?),
+            CANCEL => Request::Cancel(fields.tag()?),
+            ABANDON => Request::Abandon(fields.tag()?),
+            PING => Request::Ping,
+            SUBSCRIBE => Request::Subscribe(fields.number()?, fields.optional(Decoder::bytes)?),
+            WATCH_VIEWS => Request::WatchViews,
+            _ => return Err(LinkError::Invalid("message kind")),
+        };
+        fields.finish(request)
+    }
+}
+
+impl<'a> BatchRequest<'a> {
+    /// A request with these options, and without a tag, a session or commands.
+    pub fn new(options: &'a BatchOptions) -> BatchRequest<'a> {
+        BatchRequest {
+            protocol: options.protocol,
+            no_touch: options.no_touch,
+            tracking: options.tracking,
+            checks_scripts: options.checks_scripts,
+            is_local: options.caller.is_local,
+            reply_limit: options.reply_limit,
+            client: options.caller.id,
+            user: &options.caller.user,
+            address: label(options.caller.address.as_bytes()),
+            name: label(&options.caller.name),
+            ..BatchRequest::default()
+        }
+    }
+
+    fn encode<'b, 'c>(&self, out: &'b mut Encoder<'c>) -> &'b mut Encoder<'c> {
+        out.tag(self.tag).number(self.session);
+        let is_resp3 = self.protocol == Protocol::Resp3;
+        for flag in [self.is_call, is_resp3, self.no_touch, self.tracking, self.checks_scripts, self.is_local]
+        {
+            out.number(flag);
+        }
+        out.list(self.reply_limit.into_iter(), Encoder::size);
+        out.number(self.client).bytes(self.user).bytes(self.address).bytes(self.name);
+        out.list(self.databases.iter().copied(), Encoder::number)
+    }
+
+    fn decode(fields: &mut Decoder<'a>, message: &Bytes) -> Result<BatchRequest<'a>, LinkError> {
+        Ok(BatchRequest {
+            tag: fields.tag()?,
+            session: fields.number()?,
+            is_call: fields.flag()?,
+            protocol: if fields.flag()? { Protocol::Resp3 } else { Protocol::Resp2 },
+            no_touch: fields.flag()?,
+            tracking: fields.flag()?,
+            checks_scripts: fields.flag()?,
+            is_local: fields.flag()?,
+            reply_limit: fields.optional(Decoder::number)?,
+            client: fields.number()?,
+            user: fields.bytes()?,
+            address: label(fields.bytes()?),
+            name: label(fields.bytes()?),
+            databases: fields.list(MAX_BATCH_COMMANDS, Decoder::number::<u16>)?,
+            packed: message.slice_ref(fields.rest()),
+        })
+    }
+}
+
+fn label(text: &[u8]) -> &[u8] {
+    text.get(..LABEL_BYTES).unwrap_or(text)
+}

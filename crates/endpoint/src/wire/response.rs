@@ -1,0 +1,175 @@
+//! Messages from a leader to a router.
+
+use super::fields::{Decoder, Encoder};
+use super::{Frame, FrameWriter, LinkError, Tag};
+use crate::replies::{Message, Outcome, Replies};
+use crate::view::ClusterView;
+use bytes::Bytes;
+use kvorum_cluster::{SessionKey, SlotSet};
+use kvorum_keyspace::Watched;
+
+const REPLY: u8 = 1;
+const OPENED: u8 = 2;
+const NOT_OPENED: u8 = 3;
+const CLOSED: u8 = 4;
+const BUSY: u8 = 5;
+const PONG: u8 = 6;
+const SUBSCRIBED: u8 = 7;
+const VIEW: u8 = 8;
+const PUSH: u8 = 9;
+
+const REPLIES: u8 = 0;
+const NOT_RUN: u8 = 1;
+const IN_DOUBT: u8 = 2;
+const UNKNOWN: u8 = 3;
+const CANCELLED: u8 = 4;
+const MISSING_SCRIPT: u8 = 5;
+const REFUSED: u8 = 6;
+const TOO_LARGE: u8 = 7;
+
+/// A message from a leader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Response {
+    /// The answer to a batch, or the verdict on one that `Open` asked about.
+    Reply(Tag, Status),
+    /// The new session and its slots. Large verdicts may still follow.
+    Opened(SessionKey, SlotSet),
+    /// `Open` failed, with an error for the waiting clients unless they should wait for a leader.
+    NotOpened(Option<String>),
+    /// The session with this ID must no longer be used.
+    Closed(u64),
+    /// `Open` waits behind a long script. Has the error for the waiting clients once they should get BUSY.
+    Busy(Option<String>),
+    /// A sign of life.
+    Pong,
+    /// The subscription with this number is in effect.
+    Subscribed(u64),
+    /// The server's view.
+    View(ClusterView),
+    /// Data for the subscriber.
+    Push(Bytes),
+}
+
+/// What a leader knows about a batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Status {
+    /// The final outcome.
+    Done(Outcome),
+    /// The batch did not run and never will, so it may be resent.
+    NotRun,
+    /// The batch may have run or may still run. Only closing its session decides that.
+    InDoubt,
+}
+
+impl Response {
+    /// Queues the message.
+    pub fn encode(&self, out: &mut FrameWriter) {
+        let body = match self {
+            Response::Reply(_, Status::Done(Outcome::Replies(replies))) => Some(&replies.encoded),
+            _ => None,
+        };
+        out.push(body, |out| {
+            match self {
+                Response::Reply(tag, status) => status.encode(out.number(REPLY).tag(*tag)),
+                Response::Opened(key, slots) => out.number(OPENED).key(*key).bytes(slots.to_string()),
+                Response::NotOpened(error) => out.number(NOT_OPENED).list(error.iter(), Encoder::bytes),
+                Response::Closed(session) => out.number(CLOSED).number(*session),
+                Response::Busy(error) => out.number(BUSY).list(error.iter(), Encoder::bytes),
+                Response::Pong => out.number(PONG),
+                Response::Subscribed(number) => out.number(SUBSCRIBED).number(*number),
+                Response::View(view) => {
+                    out.number(VIEW).bytes(serde_json::to_vec(view).expect("a view is plain data"))
+                }
+                Response::Push(payload) => out.number(PUSH).bytes(payload),
+            };
+        });
+    }
+
+    /// Decodes a message. A truncated reply becomes [`Outcome::TooLarge`].
+    pub fn decode(frame: &Frame) -> Result<Response, LinkError> {
+        if frame.is_truncated {
+            return Ok(Response::Reply(frame.truncated_tag(REPLY)?, Status::Done(Outcome::TooLarge)));
+        }
+        let mut fields = Decoder(&frame.bytes);
+        let response = match fields.number()? {
+            REPLY => Response::Reply(fields.tag()?, Status::decode(&mut fields, &frame.bytes)?),
+            OPENED => {
+                let key = fields.key()?;
+                Response::Opened(key, fields.text()?.parse().map_err(|_| LinkError::Invalid("slot set"))?)
+            }
+            NOT_OPENED => Response::NotOpened(fields.optional(Decoder::text)?),
+            CLOSED => Response::Closed(fields.number()?),
+            BUSY => Response::Busy(fields.optional(Decoder::text)?),
+            PONG => Response::Pong,
+            SUBSCRIBED => Response::Subscribed(fields.number()?),
+            VIEW => Response::View(
+                serde_json::from_slice(fields.bytes()?).map_err(|_| LinkError::Invalid("view"))?,
+            ),
+            PUSH => Response::Push(frame.bytes.slice_ref(fields.bytes()?)),
+            _ => return Err(LinkError::Invalid("message kind")),
+        };
+        fields.finish(response)
+    }
+}
+
+impl Status {
+    fn encode<'a, 'b>(&self, out: &'a mut Encoder<'b>) -> &'a mut Encoder<'b> {
+        match self {
+            Status::Done(Outcome::Replies(replies)) => {
+                out.number(REPLIES).size(replies.count);
+                out.list(replies.errors.iter(), |out, &(index, offset)| out.size(index).size(offset));
+                out.size(replies.watched.len());
+                for watched in &replies.watched {
+                    watched.pack(out.0);
+                }
+                out.list(replies.messages.iter(), |out, Message { channel, message, sharded }| {
+                    out.bytes(channel).bytes(message).number(*sharded)
+                })
+            }
+            // Only a router decides where and whether a batch is sent again.
+            Status::NotRun | Status::Done(Outcome::Reroute | Outcome::Unavailable) => out.number(NOT_RUN),
+            Status::InDoubt => out.number(IN_DOUBT),
+            Status::Done(Outcome::Unknown) => out.number(UNKNOWN),
+            Status::Done(Outcome::Cancelled) => out.number(CANCELLED),
+            Status::Done(Outcome::MissingScript) => out.number(MISSING_SCRIPT),
+            Status::Done(Outcome::Refused(error)) => out.number(REFUSED).bytes(error),
+            Status::Done(Outcome::TooLarge) => out.number(TOO_LARGE),
+        }
+    }
+
+    fn decode(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Status, LinkError> {
+        Ok(Status::Done(match fields.number()? {
+            REPLIES => Outcome::Replies(decode_replies(fields, message)?),
+            NOT_RUN => return Ok(Status::NotRun),
+            IN_DOUBT => return Ok(Status::InDoubt),
+            UNKNOWN => Outcome::Unknown,
+            CANCELLED => Outcome::Cancelled,
+            MISSING_SCRIPT => Outcome::MissingScript,
+            REFUSED => Outcome::Refused(fields.text()?),
+            TOO_LARGE => Outcome::TooLarge,
+            _ => return Err(LinkError::Invalid("reply status")),
+        }))
+    }
+}
+
+fn decode_replies(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Replies, LinkError> {
+    let count = fields.number()?;
+    let replies = Replies {
+        count,
+        errors: fields.list(count, |fields| Ok((fields.number()?, fields.number()?)))?,
+        watched: fields.list(message.len(), |fields| {
+            Watched::unpack(&mut fields.0).map_err(|_| LinkError::Invalid("watched key"))
+        })?,
+        messages: fields.list(message.len(), |fields| {
+            Ok(Message {
+                channel: Bytes::copy_from_slice(fields.bytes()?),
+                message: Bytes::copy_from_slice(fields.bytes()?),
+                sharded: fields.flag()?,
+            })
+        })?,
+        encoded: message.slice_ref(fields.rest()),
+    };
+    let is_valid =
+        replies.errors.iter().all(|&(index, offset)| index < count && offset < replies.encoded.len());
+    if is_valid { Ok(replies) } else { Err(LinkError::Invalid("error position")) }
+}
