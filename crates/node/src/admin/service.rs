@@ -285,6 +285,13 @@ impl Admin for AdminService {
         Ok(Response::new(self.node.0.console.answer_console_request(&request.into_inner())?))
     }
 
+    async fn presence(
+        &self,
+        request: Request<rpc::PresenceRequest>,
+    ) -> Result<Response<rpc::PresenceReply>, Status> {
+        Ok(Response::new(self.node.0.presence.answer(request.into_inner()).await?))
+    }
+
     async fn r#move(&self, request: Request<rpc::MoveRequest>) -> Result<Response<rpc::MoveReply>, Status> {
         Ok(Response::new(self.node.0.moves.answer(request.into_inner()).await?))
     }
@@ -387,6 +394,7 @@ impl Node {
                 PeerCall::Publish(call) => {
                     call.complete(|it| ready(Ok(node.publisher.answer_publish(it)))).await
                 }
+                PeerCall::Presence(call) => call.complete(|it| node.presence.answer(it)).await,
                 PeerCall::Move(call) => call.complete(|it| node.moves.answer(it)).await,
                 PeerCall::Console(call) => {
                     call.complete(|it| ready(node.console.answer_console_request(&it))).await

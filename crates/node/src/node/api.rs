@@ -16,6 +16,7 @@ use crate::membership::users::UsersError;
 use crate::moves::{ReshardPlan, ReshardRequest};
 use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
+use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::{EndpointEvent, EventSender, Publication};
 use crate::peer::relay::ClientAddresses;
 use crate::shard::Shard;
@@ -198,6 +199,11 @@ impl Node {
     /// Sets what takes such connections from other servers. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream. Only the first call has an effect.
     pub fn on_relay(&self, take: impl Fn(Stream, ClientAddresses) + Send + Sync + 'static) {
         let _ = self.0.relays.handler.set(Box::new(take));
+    }
+
+    /// The transport between the endpoints of the servers.
+    pub fn presence(&self) -> &Arc<PresenceTransport> {
+        &self.0.presence
     }
 
     /// Sets what answers the console's questions of other servers. Only the first call has an effect.

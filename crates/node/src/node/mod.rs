@@ -35,6 +35,7 @@ use crate::peer::foreign::ForeignClusters;
 use crate::peer::forward::Forwarder;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
+use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::Publisher;
 use crate::peer::relay::Relays;
 use crate::shard::clock::WallClocks;
@@ -78,6 +79,7 @@ pub(crate) struct Inner {
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) relays: Arc<Relays>,
     pub(crate) console: Arc<Console>,
+    pub(crate) presence: Arc<PresenceTransport>,
     pub(crate) moves: Arc<Moves>,
     /// `None` when the caller owns the runtime.
     runtimes: Mutex<Option<Runtimes>>,

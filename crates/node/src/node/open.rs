@@ -29,6 +29,7 @@ use crate::peer::foreign::ForeignClusters;
 use crate::peer::forward::Forwarder;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
+use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::Publisher;
 use crate::peer::relay::Relays;
 use crate::platform::Platform;
@@ -196,6 +197,14 @@ impl Node {
         ));
         let relays = Arc::new(Relays::new(local.config()));
         let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
+        let presence = Arc::new(PresenceTransport {
+            local: Arc::clone(&local),
+            running: Arc::clone(&running),
+            views: Arc::clone(&views),
+            peers: Arc::clone(&peers),
+            host: host.clone(),
+            handler: Default::default(),
+        });
         let moves = Arc::new(Moves {
             local: Arc::clone(&local),
             views: Arc::clone(&views),
@@ -239,6 +248,7 @@ impl Node {
             forwarder,
             relays,
             console,
+            presence,
             moves,
             runtimes: Mutex::new(None),
         })))

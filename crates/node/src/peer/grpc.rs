@@ -20,6 +20,9 @@ use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+/// The limit for a server's part of a reply such as CLIENT LIST.
+const PRESENCE_REPLY_BYTES: usize = 256 << 20;
+
 /// A channel that starts a request's [`Cancellation`] when the connection begins to write the request's
 /// content.
 #[derive(Clone)]
@@ -141,6 +144,10 @@ async fn dispatch(mut client: AdminClient<CancellableChannel>, call: PeerCall) -
         PeerCall::Publish(call) => call.complete(|it| client.publish(it).map_ok(Response::into_inner)).await,
         PeerCall::Console(call) => call.complete(|it| client.console(it).map_ok(Response::into_inner)).await,
         PeerCall::Move(call) => call.complete(|it| client.r#move(it).map_ok(Response::into_inner)).await,
+        PeerCall::Presence(call) => {
+            let mut client = client.max_decoding_message_size(PRESENCE_REPLY_BYTES);
+            call.complete(|it| client.presence(it).map_ok(Response::into_inner)).await
+        }
         PeerCall::Forward(call) => {
             // Replies can be as large as values.
             let mut client = client.max_decoding_message_size(usize::MAX);

@@ -9,6 +9,7 @@ pub(crate) mod forward;
 pub(crate) mod grpc;
 pub(crate) mod handshake;
 pub(crate) mod liveness;
+pub(crate) mod presence;
 pub(crate) mod publish;
 pub(crate) mod relay;
 pub(crate) mod rpc;

@@ -112,6 +112,8 @@ peer_calls! {
     Publish(rpc::PublishRequest) -> rpc::PublishReply,
     /// A request of the web console.
     Console(rpc::ConsoleRequest) -> rpc::ConsoleReply,
+    /// A request of another server's endpoint.
+    Presence(rpc::PresenceRequest) -> rpc::PresenceReply,
     /// A request about slot migrations.
     Move(rpc::MoveRequest) -> rpc::MoveReply,
 }
