@@ -11,6 +11,7 @@
 //! | `serve` | opens and closes the ports; reloads the configuration |
 //! | `sentinel`, `status` | the Sentinel port; snapshots for monitoring |
 //! | `connection` | sockets, pipelining and batching |
+//! | `link` | the leader's end of the links from endpoints |
 //! | `command` | sessions, and the commands that do not run in the keyspace |
 //! | `port` | the state of a port and of the server; the replica behind a port |
 //! | `auth` | logins, and changes to users |
@@ -25,6 +26,7 @@ mod client;
 mod command;
 mod connection;
 mod limits;
+mod link;
 mod memory;
 mod port;
 mod route;

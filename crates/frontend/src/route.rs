@@ -10,7 +10,7 @@ pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
 /// The slot has no shard.
 pub(crate) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 /// The keys are in different slots.
-const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write on a follower, in standalone mode.
 pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 /// A former leader cannot pass a command on: it is too large, or the leader rejects the request.

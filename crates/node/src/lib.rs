@@ -59,6 +59,7 @@ pub use moves::{MovesStatus, PlannedMove, Progress, Reshard, ReshardPlan, Reshar
 pub use node::Node;
 pub use peer::console::AnswersConsole;
 pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
+pub use peer::link::LinkGreeting;
 pub use peer::presence::PresenceTransport;
 pub use peer::publish::{EndpointEvent, EventSender, Publication};
 pub use peer::relay::ClientAddresses;

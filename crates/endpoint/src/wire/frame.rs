@@ -5,7 +5,6 @@
 
 use super::fields::{Decoder, Encoder};
 use super::{LinkError, Tag};
-use crate::replies::decimal;
 use bytes::{Buf, Bytes, buf::Chain};
 use kvorum_resp::BufferMeter;
 use std::collections::{BTreeMap, VecDeque};
@@ -222,6 +221,14 @@ fn split_frame(bytes: &[u8]) -> Result<Option<Split<'_>>, LinkError> {
         Some((_, [_, _, ..])) => Err(LinkError::Invalid("frame terminator")),
         _ => Ok(None),
     }
+}
+
+/// Parses the length in a RESP header.
+fn decimal(digits: &[u8]) -> Option<usize> {
+    digits.first()?;
+    digits.iter().try_fold(0usize, |number, &digit| {
+        number.checked_mul(10)?.checked_add(char::from(digit).to_digit(10)? as usize)
+    })
 }
 
 /// Bytes that keep the meter which counts them until their last reference is dropped.

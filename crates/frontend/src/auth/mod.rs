@@ -110,8 +110,12 @@ impl Users {
 
     /// The user with this name.
     pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<User>> {
-        let known = self.state.read().current().get(name).cloned();
-        known.or_else(|| (name == DEFAULT).then(|| self.own_default()))
+        self.stored(name).or_else(|| (name == DEFAULT).then(|| self.own_default()))
+    }
+
+    /// The same, without a `default` user that is derived from `requirepass`.
+    pub(crate) fn stored(&self, name: &[u8]) -> Option<Arc<User>> {
+        self.state.read().current().get(name).cloned()
     }
 
     /// All users.

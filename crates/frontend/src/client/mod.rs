@@ -61,6 +61,8 @@ pub(crate) struct Client {
     pub(crate) needs_leader: Flag,
     /// That port is on another machine.
     pub(crate) is_remote: Flag,
+    /// It sent KVORUM LINK.
+    pub(crate) is_link: Flag,
     /// Its connection has TLS.
     pub(crate) is_encrypted: Flag,
     login: Mutex<Login>,
@@ -198,6 +200,7 @@ impl Clients {
             monitors: Flag::default(),
             needs_leader: Flag::default(),
             is_remote: Flag::default(),
+            is_link: Flag::default(),
             is_encrypted: Flag::default(),
             login: Mutex::default(),
             is_restricted: AtomicBool::new(false),

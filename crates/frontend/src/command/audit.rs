@@ -12,10 +12,15 @@ const ARGUMENT_BYTES: usize = 128;
 /// Logs a command that is about to run, if it is such an act. Passwords are left out.
 #[inline]
 pub(crate) fn audit(client: &Client, command: &Command, args: Args<'_>) {
-    let flags = command.flags;
-    if flags.has(Flags::AUDITED) || flags.has(Flags::ADMIN) && !flags.has(Flags::INSPECTS) {
+    if is_audited(command) {
         log(client, command, args);
     }
+}
+
+#[inline]
+pub(crate) fn is_audited(command: &Command) -> bool {
+    let flags = command.flags;
+    flags.has(Flags::AUDITED) || flags.has(Flags::ADMIN) && !flags.has(Flags::INSPECTS)
 }
 
 #[cold]

@@ -15,6 +15,7 @@ mod failover;
 pub(crate) mod info;
 mod introspection;
 mod latency;
+mod link;
 mod memory;
 mod migrate;
 mod persistence;
@@ -32,7 +33,7 @@ mod sync;
 mod tests;
 mod transaction;
 
-pub(crate) use audit::audit;
+pub(crate) use audit::{audit, is_audited};
 pub(crate) use client::check_name;
 pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use deferred_reply::{DeferredReply, Reply, UNBLOCKED, reply};
@@ -146,6 +147,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         info::COMMANDS,
         introspection::COMMANDS,
         latency::COMMANDS,
+        link::COMMANDS,
         memory::COMMANDS,
         migrate::COMMANDS,
         persistence::COMMANDS,

@@ -340,7 +340,7 @@ impl Drop for Registration<'_> {
 fn end_idle(port: &Port, now: Instant) {
     let Some(timeout) = port.settings.idle_timeout() else { return };
     for client in port.clients.all() {
-        if client.idle(now) < timeout || client.is_blocked() {
+        if client.idle(now) < timeout || client.is_blocked() || client.is_link.is_on() {
             continue;
         }
         // As in Redis, a client that waits for commands or messages of others is not idle.

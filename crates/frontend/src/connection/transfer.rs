@@ -14,6 +14,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let Connection { shared, client, wire, decoder, session, .. } = self;
         let mut socket = wire.into_socket();
         match to {
+            Transfer::Link if decoder.pending_bytes() > 0 => {
+                let error = b"-ERR Protocol error: data sent before the reply to KVORUM LINK\r\n";
+                let _ = tokio::time::timeout(wire::GOODBYE_TIMEOUT, socket.write_all(error)).await;
+            }
+            Transfer::Link => crate::link::serve(shared, Box::new(socket), Some(client)).await,
             Transfer::Endpoint => match admit(&shared.port, &client) {
                 Ok((endpoint, attached)) => attach(endpoint, attached, &session, socket, decoder),
                 Err(error) => {

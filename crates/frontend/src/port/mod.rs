@@ -7,6 +7,7 @@ pub(crate) mod backend;
 pub(crate) mod client_memory;
 pub(crate) mod forwarded;
 pub(crate) mod last_led;
+pub(crate) mod links;
 pub(crate) mod moves;
 mod notify;
 pub(crate) mod outcome;
@@ -237,6 +238,9 @@ impl ChangeListener for Port {
 /// An open port, for those who outlast a turn of a connection.
 pub(crate) trait OpenPort: Send + Sync {
     fn port(&self) -> &Port;
+
+    /// Whether the port is closing.
+    fn is_draining(&self) -> bool;
 
     /// The replica behind it now.
     fn backend(&self) -> Option<Arc<dyn Backend>>;

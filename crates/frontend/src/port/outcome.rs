@@ -68,6 +68,8 @@ pub(crate) struct BatchOutcome {
     denials: Vec<Denied>,
     /// Set when the command waits for a key.
     waiter: Option<Waiter>,
+    /// The batch came over a link, so its endpoint publishes its messages.
+    pub(crate) is_for_endpoint: bool,
 }
 
 impl BatchOutcome {
@@ -84,6 +86,11 @@ impl BatchOutcome {
     /// Takes the slow commands noted so far.
     pub(crate) fn take_slow(&mut self) -> Vec<SlowCommand> {
         std::mem::take(&mut self.slow)
+    }
+
+    /// Takes the denials of scripts, for a caller that knows their client.
+    pub(crate) fn take_denials(&mut self) -> Vec<Denied> {
+        std::mem::take(&mut self.denials)
     }
 
     /// Takes the keys that WATCH has named.
@@ -349,6 +356,10 @@ impl Sink for BatchOutcome {
         Some(self.user.clone()?.readable_keys(args))
     }
 
+    fn expects_all_shards(&self) -> bool {
+        self.is_for_endpoint
+    }
+
     fn is_resp3(&self) -> bool {
         self.sink.is_resp3()
     }
@@ -450,6 +461,7 @@ impl ReplySink for BatchOutcome {
             author,
             commands: self.commands,
             user: self.user.clone(),
+            is_for_endpoint: self.is_for_endpoint,
             wants_misses: self.wants_misses,
             changes_before: self.changes_before,
             ..BatchOutcome::default()
@@ -473,8 +485,9 @@ impl ReplySink for BatchOutcome {
         let Some(open) = self.port.as_deref().filter(|_| has_messages) else { return };
         let replica = open.backend();
         let context = open.context(replica.as_deref());
-        let mut places = self.places.drain(..);
-        let mut publications = self.publications.drain(..);
+        let sent = if self.is_for_endpoint { 0 } else { self.publications.len() };
+        let mut places = self.places.drain(..).take(sent);
+        let mut publications = self.publications.drain(..sent);
         let mut misses = self.misses.drain(..).peekable();
         loop {
             let effects = places.next().unwrap_or(usize::MAX);

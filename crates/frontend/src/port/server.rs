@@ -33,6 +33,7 @@ pub(crate) struct ServerContext {
     pub(crate) all_ports: AllPorts,
     /// The file descriptors and memory that all clients together may use.
     pub(crate) allowance: Arc<Allowance>,
+    pub(crate) links: super::links::Links,
     /// Passes SHUTDOWN on to the process.
     pub(crate) control: Control,
     /// Why this server's last scheduled backup failed.

@@ -74,6 +74,10 @@ impl<R: Backend> OpenPort for PortState<R> {
         &self.port
     }
 
+    fn is_draining(&self) -> bool {
+        self.draining.load(std::sync::atomic::Ordering::Acquire)
+    }
+
     fn backend(&self) -> Option<Arc<dyn Backend>> {
         self.replica().map(|replica| replica as Arc<dyn Backend>)
     }

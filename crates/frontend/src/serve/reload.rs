@@ -74,6 +74,7 @@ impl LiveSettings {
             tls: Arc::clone(&self.tls),
             cluster_config: self.cluster_config.subscribe(),
             channels: Channels::default(),
+            links: Default::default(),
             all_ports: AllPorts::default(),
             allowance: Arc::new(Allowance::new(pool)),
             control,

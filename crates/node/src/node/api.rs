@@ -16,6 +16,7 @@ use crate::membership::users::UsersError;
 use crate::moves::{ReshardPlan, ReshardRequest};
 use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
+use crate::peer::link::LinkGreeting;
 use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::{EndpointEvent, EventSender, Publication};
 use crate::peer::relay::ClientAddresses;
@@ -204,6 +205,20 @@ impl Node {
     /// The transport between the endpoints of the servers.
     pub fn presence(&self) -> &Arc<PresenceTransport> {
         &self.0.presence
+    }
+
+    /// Opens a link to a replica on another server.
+    ///
+    /// # Errors
+    /// When that server cannot be reached, or has no such replica.
+    pub async fn open_link(&self, server: ServerId, greeting: LinkGreeting) -> io::Result<Stream> {
+        let view = self.view().ok_or(io::ErrorKind::NotConnected)?;
+        self.0.relays.open_link(&view.topology, server, greeting).await
+    }
+
+    /// Like [`Node::on_relay`], for links.
+    pub fn on_link(&self, handler: impl Fn(Stream, LinkGreeting) + Send + Sync + 'static) {
+        let _ = self.0.relays.link_handler.set(Box::new(handler));
     }
 
     /// Sets what answers the console's questions of other servers. Only the first call has an effect.

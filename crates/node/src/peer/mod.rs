@@ -8,6 +8,7 @@ pub(crate) mod foreign;
 pub(crate) mod forward;
 pub(crate) mod grpc;
 pub(crate) mod handshake;
+pub(crate) mod link;
 pub(crate) mod liveness;
 pub(crate) mod presence;
 pub(crate) mod publish;

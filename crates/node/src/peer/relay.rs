@@ -30,12 +30,23 @@ pub(crate) struct Relays {
     connector: Connector,
     book: AddressBook,
     pub(crate) handler: OnceLock<TakesRelays>,
+    pub(crate) link_handler: OnceLock<super::link::LinkHandler>,
 }
 
 impl Relays {
     pub(crate) fn new(config: &NodeConfig) -> Relays {
         let connector = config.connector(TcpConfig::default().connect_timeout);
-        Relays { connector, book: config.address_book.clone(), handler: OnceLock::new() }
+        Relays {
+            connector,
+            book: config.address_book.clone(),
+            handler: OnceLock::new(),
+            link_handler: OnceLock::new(),
+        }
+    }
+
+    pub(super) async fn connect(&self, topology: &Topology, server: ServerId) -> io::Result<Stream> {
+        let server = topology.server(server).ok_or(io::ErrorKind::NotFound)?;
+        self.connector.connect(&self.book.address_of(server.id.0, &server.peer_addr())).await
     }
 
     pub(crate) async fn open(
@@ -44,9 +55,7 @@ impl Relays {
         server: ServerId,
         addresses: ClientAddresses,
     ) -> io::Result<Stream> {
-        let server = topology.server(server).ok_or(io::ErrorKind::NotFound)?;
-        let mut stream =
-            self.connector.connect(&self.book.address_of(server.id.0, &server.peer_addr())).await?;
+        let mut stream = self.connect(topology, server).await?;
         let relay = Relay {
             cluster: topology.cluster_id.clone(),
             client: addresses.client.to_string(),
@@ -61,9 +70,13 @@ impl Relays {
 
     /// Passes a relay to the handler, unless it is meant for another cluster.
     pub(crate) fn accept(&self, topology: &Topology, stream: Stream, relay: &Relay) {
-        if relay.cluster == topology.cluster_id
-            && let (Ok(client), Ok(local), Some(take)) =
-                (relay.client.parse(), relay.local.parse(), self.handler.get())
+        if relay.cluster != topology.cluster_id {
+            return;
+        }
+        if relay.link_version > 0 {
+            self.accept_link(stream, relay);
+        } else if let (Ok(client), Ok(local), Some(take)) =
+            (relay.client.parse(), relay.local.parse(), self.handler.get())
         {
             take(
                 stream,

@@ -63,6 +63,8 @@ pub(crate) struct Session {
 pub(crate) enum Transfer {
     /// The endpoint of this server.
     Endpoint,
+    /// The handler of links.
+    Link,
 }
 
 /// The commands that wait for EXEC.
@@ -431,7 +433,7 @@ impl Session {
 
 /// Refuses a write beyond a lowered `proto-max-bulk-len`. The keyspace checks only the default, because the setting is one server's.
 #[inline]
-fn check_offset(command: &Command, args: Args<'_>, limit: u64) -> Outcome {
+pub(crate) fn check_offset(command: &Command, args: Args<'_>, limit: u64) -> Outcome {
     if limit >= MAX_STRING_BYTES as u64 {
         return Ok(());
     }

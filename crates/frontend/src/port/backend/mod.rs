@@ -117,23 +117,26 @@ pub(crate) async fn submit(
     batch: Batch,
     out: Box<BatchOutcome>,
 ) -> Result<Box<BatchOutcome>, Failure> {
-    let refused = |text: &'static str| Err(Failure::Refused(text.into()));
-    match shard.submit(batch, out).await {
-        Ok(out) => Ok(own(out)),
-        Err(SubmitError::NotLeader(batch, _)) => Err(Failure::NotLeader(batch)),
-        Err(SubmitError::Unknown) => Err(Failure::Unknown),
-        // The same error as after the hold time: no command ran.
-        Err(SubmitError::TimedOut | SubmitError::SessionClosed) => refused(route::CLUSTER_DOWN),
-        Err(SubmitError::TooLarge) => refused("ERR the command is larger than 1 GiB"),
-        Err(SubmitError::NeedsUpgrade(level)) => {
-            Err(Failure::Refused(kvorum_cluster::needs_upgrade(level).into()))
-        }
-        Err(SubmitError::OutOfMemory) => {
-            refused("OOM command not allowed when used memory would be > 'server-memory'.")
-        }
-        Err(SubmitError::Busy(text)) => refused(text),
-        Err(SubmitError::NoSpace) => {
-            refused("MISCONF The disk is full, and so is the reserve for commands that free space.")
+    Ok(own(shard.submit(batch, out).await?))
+}
+
+impl From<SubmitError> for Failure {
+    fn from(error: SubmitError) -> Failure {
+        let refused = |text: &'static str| Failure::Refused(text.into());
+        match error {
+            SubmitError::NotLeader(batch, _) => Failure::NotLeader(batch),
+            SubmitError::Unknown => Failure::Unknown,
+            // The same error as after the hold time: no command ran.
+            SubmitError::TimedOut | SubmitError::SessionClosed => refused(route::CLUSTER_DOWN),
+            SubmitError::TooLarge => refused("ERR the command is larger than 1 GiB"),
+            SubmitError::NeedsUpgrade(level) => Failure::Refused(kvorum_cluster::needs_upgrade(level).into()),
+            SubmitError::OutOfMemory => {
+                refused("OOM command not allowed when used memory would be > 'server-memory'.")
+            }
+            SubmitError::Busy(text) => refused(text),
+            SubmitError::NoSpace => {
+                refused("MISCONF The disk is full, and so is the reserve for commands that free space.")
+            }
         }
     }
 }

@@ -1,0 +1,234 @@
+//! Runs one batch of a link, from its validation to its status.
+
+use super::in_flight::Cancellation;
+use super::origin::{Origin, READ_REPLY_BYTES};
+use super::validate::{self, Checked, Rejection, Validator};
+use super::{Link, call};
+use crate::acl::User;
+use crate::command;
+use crate::port::backend::{Failure, own};
+use crate::port::outcome::BatchOutcome;
+use crate::stats::clock;
+use kvorum_cluster::Mode;
+use kvorum_endpoint::Outcome;
+use kvorum_endpoint::wire::{BatchRequest, Frame, Request, Status};
+use kvorum_keyspace::command::{routed, transaction};
+use kvorum_keyspace::{Command, Error, Sink};
+use kvorum_node::{Batch, Served, Shard, ShardSession, SubmitError, Waiter};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+const UNKNOWN_USER: Error = Error::new("NOPERM the user of this connection no longer exists");
+/// The interval between attempts to end a wait, for example while a script keeps the shard busy.
+const STOP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A batch and the link that it arrived on.
+pub(super) struct Job<'a> {
+    pub(super) link: &'a Link,
+    pub(super) request: &'a BatchRequest<'a>,
+    shard: &'a Shard,
+    /// Weak, because the session closes when the handler drops it.
+    pub(super) session: Weak<ShardSession>,
+}
+
+/// Runs the batch in a frame.
+pub(super) async fn run(link: Arc<Link>, session: Weak<ShardSession>, frame: Frame) -> Status {
+    let (Ok(Request::Batch(request)), Some(shard)) = (Request::decode(&frame), &link.shard) else {
+        return Status::NotRun;
+    };
+    let job = Job { link: &link, request: &request, shard, session };
+    let ended = if request.is_call { Box::pin(call::run(&job)).await } else { job.run().await };
+    ended.map_or_else(|stop| stop.into(), Status::Done)
+}
+
+/// Why a batch has no replies.
+pub(super) enum Stop {
+    NotRun,
+    InDoubt,
+    Cancelled,
+    Refused(Error),
+}
+
+impl From<Stop> for Status {
+    fn from(stop: Stop) -> Status {
+        match stop {
+            Stop::NotRun => Status::NotRun,
+            Stop::InDoubt => Status::InDoubt,
+            Stop::Cancelled => Status::Done(Outcome::Cancelled),
+            Stop::Refused(error) => {
+                Status::Done(Outcome::Refused(String::from_utf8_lossy(error.text()).into()))
+            }
+        }
+    }
+}
+
+impl<'a> Job<'a> {
+    async fn run(&self) -> Result<Outcome, Stop> {
+        let (origin, mut checked) = loop {
+            let origin = self.origin().await?;
+            let checked = self.check(&origin)?;
+            // Permissions may change during a pause.
+            match self.paused_until(&checked) {
+                Some(until) => Box::pin(self.pause(until)).await?,
+                None => break (origin, checked),
+            }
+        };
+        if checked.batch.is_empty() {
+            return Ok(self.reject(&origin, checked.rejections));
+        }
+        if self.request.checks_scripts && self.lacks_script(&checked.batch) {
+            return Ok(Outcome::MissingScript);
+        }
+        self.prepare(&origin, &mut checked)?;
+        let mut since = clock::now();
+        let mut out = self.execute(checked.batch, self.sink(&origin)).await?;
+        if let Some(waiter) = out.take_waiter() {
+            let served = Box::pin(self.wait(waiter)).await?;
+            since = clock::now();
+            let Some(served) = served else {
+                // The endpoint writes the reply. This one only makes the command count.
+                out.null_array();
+                origin.finish(&checked.commands, &mut out, since);
+                return Err(Stop::Cancelled);
+            };
+            (**out).append_draft(&served);
+        }
+        Ok(origin.finish(&checked.commands, &mut out, since))
+    }
+
+    pub(super) async fn origin(&self) -> Result<Origin<'a>, Stop> {
+        let find = || Origin::new(self.link.port(), self.request, self.link.client.as_deref());
+        if let Some(origin) = find() {
+            return Ok(origin);
+        }
+        // The other server may have learned of a new user first.
+        Box::pin(self.link.node.refresh_users()).await.map_err(|_| Stop::NotRun)?;
+        find().ok_or(Stop::Refused(UNKNOWN_USER))
+    }
+
+    pub(super) fn sink(&self, origin: &Origin<'_>) -> Box<BatchOutcome> {
+        origin.sink(&self.link.open, self.link.feed.author(self.request.client))
+    }
+
+    pub(super) async fn cancelled(&self, level: Cancellation) {
+        self.link.in_flight.cancelled(self.request.tag, self.request.session, level).await;
+    }
+
+    /// Waits until CLIENT PAUSE should be checked again.
+    pub(super) async fn pause(&self, until: Instant) -> Result<(), Stop> {
+        tokio::select! {
+            biased;
+            () = self.cancelled(Cancellation::Abandon) => Err(Stop::Cancelled),
+            () = self.link.port().pause.changed(until) => Ok(()),
+        }
+    }
+
+    fn paused_until(&self, checked: &Checked) -> Option<Instant> {
+        checked.commands.iter().find_map(|command| self.link.port().pause.holds(Some(command)))
+    }
+
+    fn check(&self, origin: &Origin<'_>) -> Result<Checked, Stop> {
+        let session = self.session.upgrade();
+        let slots = session.as_deref().filter(|_| self.link.mode == Mode::Cluster).map(ShardSession::slots);
+        Validator { origin, databases: self.link.databases, slots }.check().map_err(Stop::Refused)
+    }
+
+    fn reject(&self, origin: &Origin<'_>, rejections: Vec<(&'static Command, Rejection)>) -> Outcome {
+        let mut out = self.sink(origin);
+        for (command, Rejection { error, denied }) in rejections {
+            if let Some(denied) = denied {
+                origin.port.record_denial(denied, Some(&origin.client()));
+            }
+            origin.count_rejection(command);
+            out.error(&transaction::refused(command, error.text()));
+        }
+        origin.finish(&[], &mut out, clock::now())
+    }
+
+    fn lacks_script(&self, batch: &Batch) -> bool {
+        batch.runs_lua()
+            && self.shard.with_keyspace(|keyspace| {
+                batch.commands().any(|(command, _, args)| routed::lacks_script(keyspace, command, &args))
+            })
+    }
+
+    /// Binds the batch to its session, and shows it to the audit log, tracking and monitors.
+    fn prepare(&self, origin: &Origin<'_>, checked: &mut Checked) -> Result<(), Stop> {
+        let BatchRequest { tag, protocol, tracking, .. } = *self.request;
+        checked.batch.comes_next();
+        if !checked.commands[0].kills_scripts() {
+            let session =
+                self.session.upgrade().filter(|session| !session.is_closed()).ok_or(Stop::NotRun)?;
+            session.tag(&mut checked.batch, tag.lane, tag.number, protocol);
+        }
+        validate::audit(origin, checked);
+        if tracking && origin.proxy.and(origin.restricted_user()).is_none_or(|user| may_track(user)) {
+            origin.port.tracking.feed_runs(&self.link.feed, &checked.batch);
+        }
+        origin.port.show_link_batch(&checked.batch, origin, origin.proxy.is_some());
+        Ok(())
+    }
+
+    /// Scripts and long reads keep the task that starts them busy, so they get their own.
+    async fn execute(&self, batch: Batch, mut out: Box<BatchOutcome>) -> Result<Box<BatchOutcome>, Stop> {
+        let is_read = batch.writes() == 0;
+        if is_read {
+            out.take_at_most(Some(READ_REPLY_BYTES));
+        }
+        if !batch.runs_lua() {
+            if !is_read {
+                return write(self.shard, batch, out).await;
+            }
+            if self.shard.try_read(&batch, &mut *out) {
+                return Ok(out);
+            }
+        }
+        let shard = self.shard.clone();
+        let task = tokio::spawn(async move {
+            if !is_read {
+                return write(&shard, batch, out).await;
+            }
+            shard.read(&batch, &mut *out).await.map(|()| out).map_err(|_| Stop::NotRun)
+        });
+        task.await.unwrap_or(Err(Stop::InDoubt))
+    }
+
+    /// The reply of a blocked command; `None` if the log ended its wait first.
+    async fn wait(&self, Waiter { id, served, .. }: Waiter) -> Result<Option<Box<BatchOutcome>>, Stop> {
+        let mut served = served;
+        let mut ended = tokio::select! {
+            biased;
+            served = &mut served => Some(served),
+            () = self.cancelled(Cancellation::StopBlocking) => None,
+        };
+        // Closing the session ends the wait too.
+        while ended.is_none() && self.session.strong_count() > 0 {
+            if self.shard.stop_waiting(id).await {
+                return Ok(None);
+            }
+            ended = tokio::time::timeout(STOP_INTERVAL, &mut served).await.ok();
+        }
+        match ended {
+            Some(Ok(Served::Reply(sink))) => Ok(Some(own(sink))),
+            Some(Ok(Served::Not)) => Err(Stop::NotRun),
+            Some(Err(_)) | None => Err(Stop::InDoubt),
+        }
+    }
+}
+
+async fn write(shard: &Shard, batch: Batch, out: Box<BatchOutcome>) -> Result<Box<BatchOutcome>, Stop> {
+    shard.submit(batch, out).await.map(own).map_err(|error| match error {
+        SubmitError::TimedOut | SubmitError::SessionClosed => Stop::NotRun,
+        error => match Failure::from(error) {
+            Failure::NotLeader(_) => Stop::NotRun,
+            Failure::Unknown => Stop::InDoubt,
+            Failure::Refused(text) => Stop::Refused(Error::owned(text.into_owned())),
+        },
+    })
+}
+
+/// Whether a proxy's user may learn which keys change.
+pub(super) fn may_track(user: &User) -> bool {
+    let row = command::lookup(b"client").and_then(|client| client.subcommand(b"tracking"));
+    row.is_some_and(|row| user.check(row, &[b"client", b"tracking", b"on"]).is_ok())
+}

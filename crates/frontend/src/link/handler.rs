@@ -1,0 +1,315 @@
+//! The task of one link: reads requests, starts their batches, and writes the responses as they become ready.
+
+use super::in_flight::Cancellation;
+use super::session::LinkSession;
+use super::validate::request_limit;
+use super::{Link, batch};
+use crate::limits::allowance::Charge;
+use crate::stats::clock;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
+use kvorum_endpoint::wire::{
+    BatchRequest, Frame, FrameReader, FrameWriter, LinkError, LinkSocket, PART_BYTES, Request, Response,
+    Status, Tag,
+};
+use kvorum_endpoint::{ClusterView, LinkStream, Outcome};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::time::{Sleep, sleep, timeout};
+use tracing::debug;
+
+/// Above this backlog of responses, the link takes no requests, pushes or views.
+const BACKLOG_BYTES: usize = 2 << 20;
+/// A link may use this much even when the memory for clients is exhausted.
+const GUARANTEED_BYTES: usize = 1 << 20;
+/// The approximate memory of a running batch, apart from its commands.
+const BATCH_OVERHEAD_BYTES: usize = 4 << 10;
+/// A link ends when it takes no bytes for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that a link gets for its running batches when its port closes, and again for its last bytes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const NO_MEMORY: &str =
+    "OOM the request exceeds the leader's client-query-buffer-limit or its memory for clients";
+
+pub(super) async fn run(link: Arc<Link>, stream: LinkStream) {
+    let mut handler = Handler::new(Arc::clone(&link), stream);
+    let ended = loop {
+        // The handler looks at the state of its client and port in every turn.
+        tokio::select! {
+            biased;
+            ended = poll_fn(|cx| handler.poll(cx)) => break ended,
+            Some(()) = async { link.client.as_ref()?.notified().await; Some(()) } => {}
+        }
+    };
+    handler.session = LinkSession::default();
+    handler.running.clear();
+    if let Err(error) = &ended {
+        debug!(port = link.port().number, %error, "link ended");
+        handler.out.fail(error);
+    }
+    if !matches!(ended, Err(LinkError::Io(_))) {
+        let _ = timeout(CLOSE_TIMEOUT, handler.socket.flush(&mut handler.out)).await;
+    }
+}
+
+struct Handler {
+    link: Arc<Link>,
+    socket: LinkSocket,
+    out: FrameWriter,
+    session: LinkSession,
+    running: FuturesUnordered<BoxFuture<'static, Finished>>,
+    running_bytes: usize,
+    memory: Charge,
+    /// Yields when the tracking feed has a push.
+    pushes: Option<BoxStream<'static, ()>>,
+    views: Option<BoxStream<'static, ClusterView>>,
+    stall_timer: Option<Pin<Box<Sleep>>>,
+    drain_timer: Option<Pin<Box<Sleep>>>,
+}
+
+struct Finished {
+    tag: Tag,
+    session: u64,
+    bytes: usize,
+    status: Status,
+}
+
+impl Drop for Handler {
+    fn drop(&mut self) {
+        self.link.in_flight.abandon_all();
+        self.link.port().tracking.remove_feed(&self.link.feed);
+    }
+}
+
+impl Handler {
+    fn new(link: Arc<Link>, stream: LinkStream) -> Handler {
+        let allowance = Arc::clone(&link.port().server.allowance);
+        let mut memory = Charge::default();
+        memory.against(&allowance);
+        Handler {
+            link,
+            socket: LinkSocket::new(stream, FrameReader::new(move || allowance.meter())),
+            out: FrameWriter::default(),
+            session: LinkSession::default(),
+            running: FuturesUnordered::new(),
+            running_bytes: 0,
+            memory,
+            pushes: None,
+            views: None,
+            stall_timer: None,
+            drain_timer: None,
+        }
+    }
+
+    /// Takes one turn, and schedules the next one behind other tasks if there may be more to do.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
+        if self.link.client.as_ref().is_some_and(|client| client.is_killed()) {
+            return Poll::Ready(Err(LinkError::Io(std::io::ErrorKind::ConnectionAborted.into())));
+        }
+        if self.pushes.is_some() && !self.may_track() {
+            // Ending the link makes the proxy invalidate its clients' caches.
+            return Poll::Ready(Ok(()));
+        }
+        self.collect(cx);
+        let has_read = self.receive(cx)?;
+        self.session.poll(cx, &self.link, &mut self.out);
+        self.push(cx);
+        if self.link.open.is_draining() {
+            self.session.close(&mut self.out);
+            if self.running.is_empty() || expires(&mut self.drain_timer, CLOSE_TIMEOUT, cx) {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        let was_full = !self.has_room();
+        let is_flushed = self.send(cx)?;
+        self.record_memory()?;
+        if has_read || is_flushed && !self.out.is_empty() || was_full && self.has_room() {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.out.backlog_bytes() + self.socket.unsent_bytes()
+    }
+
+    fn has_room(&self) -> bool {
+        self.backlog_bytes() < BACKLOG_BYTES
+    }
+
+    fn may_track(&self) -> bool {
+        let client = self.link.client.as_ref();
+        client.and_then(|client| client.if_restricted(|user| batch::may_track(user))).unwrap_or(true)
+    }
+
+    /// Handles the buffered requests and those of one read. Returns whether it has read.
+    fn receive(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
+        let limit = request_limit(self.link.port());
+        let mut has_read = false;
+        while self.has_room() {
+            if let Some(frame) = self.socket.reader.next(limit)? {
+                self.on_frame(&frame, cx)?;
+            } else if !has_read && let Poll::Ready(bytes) = self.socket.poll_read(cx)? {
+                has_read = true;
+                if let Some(client) = &self.link.client {
+                    client.record_active(clock::now());
+                    client.record_uses(1);
+                    client.meters.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+                    self.link.port().stats.input_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+                }
+            } else {
+                break;
+            }
+        }
+        // On a slow network, pings wait behind the parts of a large batch.
+        if has_read && self.out.is_empty() && self.socket.reader.partial_bytes() > 0 {
+            Response::Pong.encode(&mut self.out);
+        }
+        Ok(has_read)
+    }
+
+    fn on_frame(&mut self, frame: &Frame, cx: &mut Context<'_>) -> Result<(), LinkError> {
+        let link = &self.link;
+        match Request::decode(frame)? {
+            Request::Batch(request) => {
+                self.start(&request, frame)?;
+                self.collect(cx);
+            }
+            Request::Open { previous, unanswered } => {
+                self.session.open(link, previous, unanswered, &mut self.out)?
+            }
+            Request::Forget(key) => {
+                if let Some(shard) = &link.shard {
+                    shard.forget_session(key);
+                }
+            }
+            Request::Cancel(tag) => link.in_flight.cancel(tag, Cancellation::StopBlocking),
+            Request::Abandon(tag) => link.in_flight.cancel(tag, Cancellation::Abandon),
+            Request::Ping => self.session.on_ping(link, &mut self.out),
+            Request::Subscribe(number, request) => {
+                self.subscribe(request.filter(|_| self.may_track()))?;
+                Response::Subscribed(number).encode(&mut self.out);
+            }
+            Request::WatchViews => self.views = Some(super::node::views(&link.node)),
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, request: &BatchRequest<'_>, frame: &Frame) -> Result<(), LinkError> {
+        let BatchRequest { tag, session, is_call, .. } = *request;
+        // The frame and its copy for the log. A large frame has its own meter.
+        let bytes = BATCH_OVERHEAD_BYTES + frame.bytes.len() + frame.bytes.len().min(PART_BYTES);
+        let total = self.running_bytes + bytes;
+        if frame.is_truncated || total > GUARANTEED_BYTES && !self.memory.set(total + self.backlog_bytes()) {
+            Response::Reply(tag, Status::Done(Outcome::Refused(NO_MEMORY.to_owned()))).encode(&mut self.out);
+            return Ok(());
+        }
+        self.link.in_flight.insert(tag, session)?;
+        self.running_bytes = total;
+        let job = batch::run(Arc::clone(&self.link), self.session.get(session), frame.clone());
+        let finished = move |status| Finished { tag, session, bytes, status };
+        self.running.push(if is_call || frame.bytes.len() > PART_BYTES {
+            tokio::spawn(job).map(move |status| finished(status.unwrap_or(Status::InDoubt))).boxed()
+        } else {
+            job.map(finished).boxed()
+        });
+        Ok(())
+    }
+
+    /// Queues the replies that are ready.
+    fn collect(&mut self, cx: &mut Context<'_>) {
+        while let Poll::Ready(Some(Finished { tag, session, bytes, status })) =
+            self.running.poll_next_unpin(cx)
+        {
+            self.link.in_flight.remove(tag, session);
+            self.running_bytes -= bytes;
+            let is_deposed = || !self.link.shard.as_ref().is_some_and(|shard| shard.serves_for_sure());
+            if matches!(status, Status::NotRun) && is_deposed() {
+                self.session.close(&mut self.out);
+            }
+            self.push_changes();
+            Response::Reply(tag, status).encode(&mut self.out);
+        }
+    }
+
+    fn subscribe(&mut self, request: Option<&[u8]>) -> Result<(), LinkError> {
+        let tracking = &self.link.port().tracking;
+        let feed = &self.link.feed;
+        match request {
+            Some(request) => {
+                tracking.subscribe_feed(feed, request).map_err(|_| LinkError::Invalid("subscription"))?
+            }
+            None => tracking.remove_feed(feed),
+        }
+        self.pushes = request.map(|_| {
+            let next = |feed: Arc<super::TrackingFeed>| async {
+                feed.ready().await;
+                Some(((), feed))
+            };
+            stream::unfold(Arc::clone(feed), next).boxed()
+        });
+        Ok(())
+    }
+
+    fn push(&mut self, cx: &mut Context<'_>) {
+        while self.has_room()
+            && self.pushes.as_mut().is_some_and(|pushes| pushes.poll_next_unpin(cx).is_ready())
+        {
+            self.push_changes();
+        }
+        while self.has_room()
+            && let Some(Poll::Ready(Some(view))) = self.views.as_mut().map(|views| views.poll_next_unpin(cx))
+        {
+            Response::View(view).encode(&mut self.out);
+        }
+    }
+
+    fn push_changes(&mut self) {
+        if let Some(payload) = self.link.feed.take() {
+            Response::Push(payload.into()).encode(&mut self.out);
+        }
+    }
+
+    /// Returns whether the socket has taken everything that was offered to it.
+    fn send(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
+        self.socket.refill(&mut self.out);
+        let before = self.socket.unsent_bytes();
+        let is_flushed = self.socket.poll_write(cx)?.is_ready();
+        let written = (before - self.socket.unsent_bytes()) as u64;
+        if let Some(client) = self.link.client.as_ref().filter(|_| written > 0) {
+            client.meters.written_bytes.fetch_add(written, Ordering::Relaxed);
+            self.link.port().stats.output_bytes.fetch_add(written, Ordering::Relaxed);
+        }
+        if is_flushed || written > 0 {
+            self.stall_timer = None;
+        }
+        if !is_flushed && expires(&mut self.stall_timer, STALL_TIMEOUT, cx) {
+            return Err(LinkError::Timeout);
+        }
+        Ok(is_flushed)
+    }
+
+    /// A proxy's link also shows its buffers in CLIENT LIST, and can be evicted for them.
+    fn record_memory(&mut self) -> Result<(), LinkError> {
+        if let Some(client) = &self.link.client {
+            let meters = &client.meters;
+            meters.input_bytes.store(self.socket.reader.partial_bytes(), Ordering::Relaxed);
+            meters.argument_bytes.store(self.running_bytes, Ordering::Relaxed);
+            meters.output_bytes.store(self.out.size_bytes() + self.socket.unsent_bytes(), Ordering::Relaxed);
+        }
+        let backlog = self.backlog_bytes();
+        let fits = self.memory.set(self.running_bytes + backlog);
+        if fits || backlog <= 2 * BACKLOG_BYTES { Ok(()) } else { Err(LinkError::OutOfMemory) }
+    }
+}
+
+/// Starts the timer unless it is running, and returns whether it has expired.
+fn expires(timer: &mut Option<Pin<Box<Sleep>>>, duration: Duration, cx: &mut Context<'_>) -> bool {
+    timer.get_or_insert_with(|| Box::pin(sleep(duration))).as_mut().poll(cx).is_ready()
+}

@@ -1,0 +1,74 @@
+//! The leader's end of links. One handler serves this server's own endpoint, other servers and proxies.
+//!
+//! Contract: nothing from a link reaches the log before `validate` has accepted it. A link on a data port
+//! runs only as the user that logged in. Nothing that can take long runs in the handler's task.
+
+mod batch;
+mod call;
+mod handler;
+mod in_flight;
+mod node;
+mod origin;
+mod session;
+pub(crate) mod validate;
+
+pub(crate) use node::NodeLinks;
+
+use crate::client::Client;
+use crate::client::tracking::TrackingFeed;
+use crate::port::{OpenPort, Port};
+use in_flight::InFlight;
+use kvorum_cluster::Mode;
+use kvorum_endpoint::LinkStream;
+use kvorum_node::{Node, Shard};
+use std::sync::Arc;
+
+/// What the handler of a link shares with its batches.
+struct Link {
+    open: Arc<dyn OpenPort>,
+    node: Node,
+    /// `None` on a port without a replica, where a link only gets views.
+    shard: Option<Shard>,
+    mode: Mode,
+    databases: u16,
+    /// The connection of a proxy; `None` for a server.
+    client: Option<Arc<Client>>,
+    feed: Arc<TrackingFeed>,
+    in_flight: InFlight,
+}
+
+impl Link {
+    fn port(&self) -> &Port {
+        self.open.port()
+    }
+
+    /// Whether the replica that the link started with is still behind the port.
+    fn has_current_shard(&self) -> bool {
+        let backend = self.open.backend();
+        self.shard.as_ref().zip(backend).is_some_and(|(shard, backend)| shard.replica() == backend.id())
+    }
+}
+
+/// Serves a link until it ends. `client` is the connection that sent KVORUM LINK; a server has none.
+pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: Option<Arc<Client>>) {
+    if let Some(client) = &client {
+        client.is_link.set(true);
+        client.is_remote.set(true);
+    }
+    let link = {
+        let backend = open.backend();
+        let context = open.context(backend.as_deref());
+        let Some(node) = context.node.cloned() else { return };
+        Link {
+            node,
+            shard: context.shard(),
+            mode: context.mode(),
+            databases: context.databases(),
+            open: Arc::clone(&open),
+            client,
+            feed: TrackingFeed::new(),
+            in_flight: InFlight::default(),
+        }
+    };
+    handler::run(Arc::new(link), stream).await;
+}

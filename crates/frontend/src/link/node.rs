@@ -1,0 +1,192 @@
+//! The links of a server: in-process to its own replicas, and over the peer port to other servers.
+
+use super::origin::{Origin, READ_REPLY_BYTES};
+use crate::command::is_audited;
+use crate::port::state::OpenPorts;
+use crate::port::{OpenPort, ServerContext};
+use crate::stats::clock;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use kvorum_cluster::{ServerId, ShardId};
+use kvorum_endpoint::wire::{BatchRequest, PART_BYTES};
+use kvorum_endpoint::{
+    ClusterView, ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Outcome, Router, ShardBatch,
+    Transport, Views,
+};
+use kvorum_node::{Batch, LinkGreeting, Node, Publication, RELAY_TAKEN, Shard};
+use kvorum_resp::BufferMeter;
+use kvorum_tls::Stream;
+use smallvec::SmallVec;
+use socket2::{SockRef, TcpKeepalive};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// An idle link has no pings, so TCP has to notice that the other machine is gone.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(5))
+    .with_interval(Duration::from_secs(1))
+    .with_retries(5);
+
+/// Finds the data port of a shard on this server.
+pub(crate) type FindPort = Box<dyn Fn(ShardId) -> Option<Arc<dyn OpenPort>> + Send + Sync>;
+/// Connects to the replica of a shard on another server.
+pub(crate) type Dial =
+    Box<dyn Fn(ServerId, ShardId) -> BoxFuture<'static, io::Result<LinkStream>> + Send + Sync>;
+
+/// Creates a server's routers. Links from other servers are accepted while a clone or a router exists.
+#[derive(Clone)]
+pub(crate) struct NodeLinks(Arc<NodeTransport>);
+
+struct NodeTransport {
+    node: Node,
+    server: Arc<ServerContext>,
+    views: Views,
+    find_port: FindPort,
+    dial: Dial,
+}
+
+impl NodeLinks {
+    /// Links over the peer port.
+    pub(crate) fn start(node: &Node, server: &Arc<ServerContext>, ports: OpenPorts) -> NodeLinks {
+        let find_port: FindPort = Box::new(move |shard| Some(Arc::clone(ports.read().get(&shard)?) as _));
+        let dialer = node.clone();
+        let dial: Dial = Box::new(move |server, shard| dial_peer(dialer.clone(), server, shard).boxed());
+        let links = NodeLinks::with_dialer(node, server, find_port, dial);
+        let transport = Arc::downgrade(&links.0);
+        node.on_link(move |stream, LinkGreeting { shard, version }| {
+            if let Some(transport) = transport.upgrade().filter(|_| version == LINK_VERSION) {
+                // Dropping the stream tells the other server.
+                let _ = transport.serve(shard, || accept_peer(stream));
+            }
+        });
+        links
+    }
+
+    /// Links over any byte streams. The other end of a dialled stream belongs to [`serve`](super::serve).
+    pub(crate) fn with_dialer(
+        node: &Node,
+        server: &Arc<ServerContext>,
+        find_port: FindPort,
+        dial: Dial,
+    ) -> NodeLinks {
+        let (sender, receiver) = watch::channel(node.view().map(|view| Arc::new(ClusterView::of(&view))));
+        let mut views = views(node);
+        tokio::spawn(async move {
+            while let Some(view) = views.next().await
+                && sender.send(Some(Arc::new(view))).is_ok()
+            {}
+        });
+        let server = Arc::clone(server);
+        NodeLinks(Arc::new(NodeTransport { node: node.clone(), server, views: receiver, find_port, dial }))
+    }
+
+    /// A new router.
+    pub(crate) fn router(&self) -> Router {
+        Router::new(Arc::clone(&self.0) as _, self.0.views.clone(), Arc::clone(&self.0.server.links.stats))
+    }
+}
+
+impl NodeTransport {
+    /// Serves a link on the runtime of the shard, where it also calls `stream`.
+    fn serve(&self, shard: ShardId, stream: impl FnOnce() -> io::Result<LinkStream>) -> io::Result<()> {
+        let port = (self.find_port)(shard).filter(|port| !port.is_draining());
+        let (port, shard) = port.zip(self.node.shard(shard)).ok_or(io::ErrorKind::ConnectionRefused)?;
+        let _there = shard.runtime().enter();
+        tokio::spawn(super::serve(port, stream()?, None));
+        Ok(())
+    }
+}
+
+impl Transport for NodeTransport {
+    fn connect(
+        &self,
+        shard: ShardId,
+        leader: &LeaderView,
+    ) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
+        if self.node.server().server_id != Some(leader.server) {
+            return (self.dial)(leader.server, shard).map(|stream| Ok(stream?)).boxed();
+        }
+        let (near, far) = tokio::io::duplex(2 * PART_BYTES);
+        let served = self.serve(shard, || Ok(Box::new(far)));
+        std::future::ready(served.map(|()| Box::new(near) as LinkStream).map_err(ConnectError::from)).boxed()
+    }
+
+    fn hold_time(&self) -> Duration {
+        self.server.settings.failover_hold()
+    }
+
+    fn meter(&self) -> Box<dyn BufferMeter> {
+        self.server.allowance.meter()
+    }
+
+    fn publish(&self, messages: Vec<Message>) {
+        let Some(endpoint) = self.server.all_ports.endpoint() else { return };
+        let backend = endpoint.backend();
+        for Message { channel, message, sharded } in messages {
+            endpoint.context(backend.as_deref()).publish(&Publication { channel, message, sharded });
+        }
+    }
+
+    /// This server has already validated and authorized the commands.
+    fn read_locally(&self, shard: ShardId, reads: &ShardBatch) -> Option<Outcome> {
+        if reads.options.tracking {
+            return None;
+        }
+        let replica = self.node.shard(shard).filter(Shard::serves)?;
+        let open = (self.find_port)(shard)?;
+        let port = open.port();
+        let mut batch = Batch::new();
+        batch.leave_untouched(reads.options.no_touch);
+        batch.reserve(reads.size_bytes());
+        let mut commands = SmallVec::<[_; 16]>::new();
+        for read in reads.iter() {
+            let command = read.command;
+            if command.transaction || is_audited(command) || port.pause.holds(Some(command)).is_some() {
+                return None;
+            }
+            batch.push_packed(command, read.db, read.packed);
+            commands.push(command);
+        }
+        let request = BatchRequest::new(&reads.options);
+        let origin = Origin::new(port, &request, None).filter(|_| !batch.runs_lua())?;
+        let mut out = origin.sink(&open, 0);
+        out.take_at_most(Some(READ_REPLY_BYTES));
+        let since = clock::now();
+        if !replica.try_read(&batch, &mut *out) || out.has_unserved() {
+            return None;
+        }
+        port.show_link_batch(&batch, &origin, false);
+        Some(origin.finish(&commands, &mut out, since))
+    }
+}
+
+async fn dial_peer(node: Node, server: ServerId, shard: ShardId) -> io::Result<LinkStream> {
+    let stream = node.open_link(server, LinkGreeting { shard, version: LINK_VERSION }).await?;
+    SockRef::from(stream.tcp()).set_tcp_keepalive(&KEEPALIVE)?;
+    Ok(Box::new(stream))
+}
+
+/// Moves the stream to the current runtime, and confirms the link.
+fn accept_peer(stream: Stream) -> io::Result<LinkStream> {
+    let stream = stream.park()?.resume()?;
+    SockRef::from(stream.tcp()).set_tcp_keepalive(&KEEPALIVE)?;
+    stream.write_now(&[RELAY_TAKEN])?;
+    Ok(Box::new(stream))
+}
+
+/// The node's current view, and each later one that differs for an endpoint.
+pub(super) fn views(node: &Node) -> BoxStream<'static, ClusterView> {
+    let changes = stream::unfold((node.views(), None), |(mut views, last)| async move {
+        loop {
+            let view = views.borrow_and_update().as_deref().map(ClusterView::of);
+            if let Some(view) = view.filter(|view| Some(view) != last.as_ref()) {
+                return Some((view.clone(), (views, Some(view))));
+            }
+            views.changed().await.ok()?;
+        }
+    });
+    changes.fuse().boxed()
+}

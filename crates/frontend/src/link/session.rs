@@ -1,0 +1,144 @@
+//! The session of a link: opens it, reports the verdicts on the previous one, and announces its end.
+
+use super::Link;
+use super::origin::{charged, messages};
+use crate::port::links::SessionPermit;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use kvorum_cluster::SessionKey;
+use kvorum_endpoint::wire::{FrameWriter, LinkError, Response, Status, Tag};
+use kvorum_endpoint::{Outcome, Replies};
+use kvorum_node::{BatchVerdict, SessionError, Shard, ShardSession};
+use ring::rand::{SystemRandom, generate};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// A session ends after this many pings in a row that found the leader without a lease.
+const UNLEASED_PINGS: u32 = 2;
+
+/// The one session that a link may hold. Dropping this closes it.
+#[derive(Default)]
+pub(super) struct LinkSession {
+    /// With the future of its closure.
+    current: Option<(Arc<ShardSession>, BoxFuture<'static, ()>)>,
+    opening: Option<Opening>,
+    permit: Option<SessionPermit>,
+    unleased_pings: u32,
+}
+
+struct Opening {
+    token: u128,
+    unanswered: Vec<Tag>,
+    result: BoxFuture<'static, Result<(ShardSession, Vec<BatchVerdict>), SessionError>>,
+}
+
+impl LinkSession {
+    /// The session with this ID, if it is the current one.
+    pub(super) fn get(&self, id: u64) -> Weak<ShardSession> {
+        let current = self.current.as_ref().filter(|(session, _)| session.id() == id);
+        current.map(|(session, _)| Arc::downgrade(session)).unwrap_or_default()
+    }
+
+    pub(super) fn open(
+        &mut self,
+        link: &Link,
+        previous: Option<SessionKey>,
+        unanswered: Vec<Tag>,
+        out: &mut FrameWriter,
+    ) -> Result<(), LinkError> {
+        if self.opening.is_some() {
+            return Err(LinkError::Invalid("message order"));
+        }
+        if !link.has_current_shard() {
+            return Err(LinkError::Invalid("target: this port has no replica"));
+        }
+        let shard = match self.admit(link) {
+            Ok(shard) => shard.clone(),
+            Err(error) => {
+                Response::NotOpened(error).encode(out);
+                return Ok(());
+            }
+        };
+        let token = generate(&SystemRandom::new()).map_err(|_| std::io::Error::other("no random numbers"))?;
+        let token = u128::from_le_bytes(token.expose());
+        let lanes: Vec<_> = unanswered.iter().map(|tag| (tag.lane, tag.number)).collect();
+        let result = async move { shard.open_session(token, previous, &lanes).await }.boxed();
+        self.opening = Some(Opening { token, unanswered, result });
+        Ok(())
+    }
+
+    /// Fails with the error for the waiting clients, or with `None` if they should wait for a leader.
+    fn admit<'a>(&mut self, link: &'a Link) -> Result<&'a Shard, Option<String>> {
+        let shard =
+            link.shard.as_ref().filter(|shard| shard.serves() && !link.open.is_draining()).ok_or(None)?;
+        if let (Some(client), None) = (&link.client, &self.permit) {
+            self.permit = Some(link.port().server.links.admit(shard.id(), client.login().name())?);
+        }
+        Ok(shard)
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, link: &Link, out: &mut FrameWriter) {
+        if let Some(Poll::Ready(result)) = self.opening.as_mut().map(|opening| opening.result.poll_unpin(cx))
+            && let Some(Opening { token, unanswered, .. }) = self.opening.take()
+        {
+            match result {
+                Ok((session, verdicts)) => {
+                    for (tag, verdict) in unanswered.into_iter().zip(verdicts) {
+                        Response::Reply(tag, status(link, verdict)).encode(out);
+                    }
+                    Response::Opened(SessionKey { id: session.id(), token }, session.slots().clone())
+                        .encode(out);
+                    let closed = session.closed().boxed();
+                    self.current = Some((Arc::new(session), closed));
+                }
+                // A shard follows the cluster's level after a moment.
+                Err(SessionError::NotLeader | SessionError::NeedsUpgrade(_)) => {
+                    Response::NotOpened(None).encode(out)
+                }
+                Err(error) => Response::NotOpened(Some(error.to_string())).encode(out),
+            }
+        }
+        if self.current.as_mut().is_some_and(|(_, closed)| closed.poll_unpin(cx).is_ready()) {
+            self.close(out);
+        }
+    }
+
+    /// A leader that is cut off from its followers still answers pings, so it has to say that it cannot serve.
+    pub(super) fn on_ping(&mut self, link: &Link, out: &mut FrameWriter) {
+        let leader = link.shard.as_ref().filter(|shard| shard.serves_for_sure());
+        self.unleased_pings = if leader.is_some() { 0 } else { self.unleased_pings.saturating_add(1) };
+        if self.unleased_pings >= UNLEASED_PINGS {
+            self.close(out);
+        }
+        match leader.filter(|shard| self.opening.is_some() && shard.busy(0, Duration::ZERO).is_some()) {
+            Some(shard) => {
+                Response::Busy(shard.busy(0, link.port().settings.busy_after()).map(str::to_owned))
+            }
+            None => Response::Pong,
+        }
+        .encode(out);
+    }
+
+    pub(super) fn close(&mut self, out: &mut FrameWriter) {
+        if let Some((session, _)) = self.current.take() {
+            Response::Closed(session.id()).encode(out);
+        }
+    }
+}
+
+fn status(link: &Link, verdict: BatchVerdict) -> Status {
+    let recovered = match verdict {
+        BatchVerdict::NotRun => return Status::NotRun,
+        BatchVerdict::Unknown => return Status::Done(Outcome::Unknown),
+        BatchVerdict::Replies(recovered) => recovered,
+    };
+    let replies = Replies::parse(charged(link.port(), recovered.encoded)).filter(|replies| replies.count > 0);
+    Status::Done(replies.map_or(Outcome::Unknown, |replies| {
+        Outcome::Replies(Replies {
+            watched: recovered.watched,
+            messages: messages(recovered.publications),
+            ..replies
+        })
+    }))
+}

@@ -1,0 +1,270 @@
+//! Checks the commands of a link like those of a client. A malformed entry would stop every replica.
+//!
+//! A batch that no endpoint would send is refused as a whole. A command that a client could have sent, but
+//! that may not run, gets its own error.
+
+use super::origin::Origin;
+use crate::acl::{self, Context, Denied};
+use crate::command::session::check_offset;
+use crate::command::{self, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, is_audited, refused_in_multi};
+use crate::route;
+use kvorum_cluster::SlotSet;
+use kvorum_endpoint::{MAX_BATCH_BYTES, reply_len};
+use kvorum_keyspace::command::routed;
+use kvorum_keyspace::command::transaction::{self, Part};
+use kvorum_keyspace::{ArgVec, Args, Command, Error, Flags, Watched, argv, slot_of, unknown_command};
+use kvorum_node::Batch;
+use smallvec::SmallVec;
+
+const MALFORMED: Error = Error::new("ERR Protocol error: malformed command in a link batch");
+const BAD_TRANSACTION: Error = Error::new("ERR Protocol error: malformed transaction in a link batch");
+const NOT_DATA: Error = Error::new("ERR Protocol error: a link batch may hold only data commands");
+const NOT_ALONE: Error =
+    Error::new("ERR Protocol error: a blocking or KILL command must be alone in its batch");
+const OVERSIZED: Error = Error::new("ERR Protocol error: a link batch exceeds 1 MiB before its last command");
+const TOO_MANY_ARGUMENTS: Error = Error::new("ERR Protocol error: invalid multibulk length");
+const LONG_ARGUMENT: Error = Error::new("ERR Protocol error: invalid bulk length");
+pub(super) const BAD_DATABASE: Error = Error::new("ERR DB index is out of range");
+
+/// The memory of an unpacked argument, which may take only one byte in a batch.
+const ARGUMENT_BYTES: usize = size_of::<&[u8]>();
+
+/// Checks the batch of a client.
+pub(crate) struct Validator<'a> {
+    pub(crate) origin: &'a Origin<'a>,
+    pub(crate) databases: u16,
+    /// The slots of the session, in cluster mode.
+    pub(crate) slots: Option<&'a SlotSet>,
+}
+
+/// The first commands of a batch: either all of them may run, or none. The router sends the rest again.
+#[derive(Default)]
+pub(crate) struct Checked {
+    pub(crate) batch: Batch,
+    pub(super) commands: SmallVec<[&'static Command; 16]>,
+    pub(super) rejections: Vec<(&'static Command, Rejection)>,
+}
+
+/// Why a well-formed command may not run.
+pub(super) struct Rejection {
+    pub(super) error: Error,
+    /// The entry for ACL LOG.
+    pub(super) denied: Option<Denied>,
+}
+
+enum Fault {
+    Malformed(Error),
+    Rejected(Box<Rejection>),
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Fault {
+        Fault::Malformed(error)
+    }
+}
+
+fn rejected(error: Error) -> Fault {
+    Fault::Rejected(Box::new(Rejection { error, denied: None }))
+}
+
+impl Validator<'_> {
+    /// Has no side effects. Fails if the batch is malformed.
+    pub(crate) fn check(&self) -> Result<Checked, Error> {
+        let request = self.origin.request;
+        let limit = request_limit(self.origin.port);
+        let mut checked = Checked::default();
+        checked.batch.leave_untouched(request.no_touch);
+        checked.batch.reserve(request.packed.len());
+        let mut rest = &request.packed[..];
+        for (index, &db) in request.databases.iter().enumerate() {
+            if request.packed.len() - rest.len() > MAX_BATCH_BYTES {
+                return Err(OVERSIZED);
+            }
+            let start = rest;
+            let args = unpack(&mut rest, limit)?;
+            let (command, verdict) = self.check_request(db, &args)?;
+            if request.databases.len() > 1 && (command.flags.has(Flags::BLOCKING) || command.kills_scripts())
+            {
+                return Err(NOT_ALONE);
+            }
+            match verdict.and_then(|()| self.check_slots(command, &args)) {
+                Err(Fault::Malformed(error)) => return Err(error),
+                Ok(()) if checked.commands.len() == index => {
+                    checked.batch.push_packed(command, db, &start[..start.len() - rest.len()]);
+                    checked.commands.push(command);
+                }
+                Err(Fault::Rejected(why)) if checked.rejections.len() == index => {
+                    checked.rejections.push((command, *why));
+                }
+                _ => {}
+            }
+        }
+        if rest.is_empty() && !request.databases.is_empty() { Ok(checked) } else { Err(MALFORMED) }
+    }
+
+    /// Of the commands that clients cannot name, only transactions and routed commands are accepted.
+    fn check_request(&self, db: u16, args: Args<'_>) -> Result<(&'static Command, Result<(), Fault>), Error> {
+        if db >= self.databases {
+            return Err(BAD_DATABASE);
+        }
+        if let Some(top) = command::lookup(args[0]) {
+            let command = data_command(top, args)?;
+            return Ok((command, self.check_command(top, command, args, Context::Request)));
+        }
+        match kvorum_keyspace::lookup(args[0]) {
+            Some(row) if row.transaction => Ok((row, self.check_transaction(row, args))),
+            Some(row) if row.flags.has(Flags::ROUTED) => {
+                Ok((row, self.check_nested(routed::inner(row, args).ok_or(MALFORMED)?, Context::Request)))
+            }
+            _ => Err(unknown_command(args)),
+        }
+    }
+
+    fn check_transaction(&self, row: &Command, args: Args<'_>) -> Result<(), Fault> {
+        let [_, watched, parts @ ..] = args else { return Err(BAD_TRANSACTION.into()) };
+        let mut watched = *watched;
+        while !watched.is_empty() {
+            let key = Watched::unpack(&mut watched).map_err(|_| BAD_TRANSACTION)?.key;
+            // Otherwise the outcome of EXEC would tell whether any key exists.
+            self.check_nested(&[b"watch", &key], Context::Queue)?;
+        }
+        let limit = request_limit(self.origin.port);
+        let mut writes = false;
+        let mut grows = false;
+        for part in parts {
+            if part_arguments(part) > (limit / ARGUMENT_BYTES) as u64 {
+                return Err(TOO_MANY_ARGUMENTS.into());
+            }
+            match transaction::part(part).map_err(|_| BAD_TRANSACTION)? {
+                Part::Data(_, db, _) if db >= self.databases => return Err(BAD_DATABASE.into()),
+                Part::Data(command, ..)
+                    if command.flags.has(Flags::NO_MULTI) || refused_in_multi(command).is_some() =>
+                {
+                    return Err(NOT_INSIDE_MULTI.into());
+                }
+                Part::Data(command, _, args) => {
+                    self.check_nested(&args, Context::Queue)?;
+                    writes |= command.is_write();
+                    grows |= command.is_write() && command.flags.has(Flags::DENYOOM);
+                }
+                Part::Encoded(reply) if is_one_reply(reply) => {}
+                Part::Encoded(_) => return Err(BAD_TRANSACTION.into()),
+                Part::Message(message, sharded) => {
+                    let name: &[u8] = if sharded { b"spublish" } else { b"publish" };
+                    let top = command::lookup(name).ok_or(BAD_TRANSACTION)?;
+                    self.check_command(top, top, &[name, message[0], message[1]], Context::Queue)?;
+                }
+            }
+        }
+        // The name decides whether the transaction is logged, and whether memory limits apply to it.
+        let fits_name = writes == row.is_write() && grows == row.flags.has(Flags::DENYOOM);
+        if fits_name { Ok(()) } else { Err(BAD_TRANSACTION.into()) }
+    }
+
+    fn check_nested(&self, args: Args<'_>, context: Context) -> Result<(), Fault> {
+        let top = command::lookup(args[0]).ok_or_else(|| unknown_command(args))?;
+        self.check_command(top, data_command(top, args)?, args, context)
+    }
+
+    fn check_command(
+        &self,
+        top: &'static Command,
+        command: &Command,
+        args: Args<'_>,
+        context: Context,
+    ) -> Result<(), Fault> {
+        let settings = &self.origin.port.settings;
+        let bulk_limit = settings.proto_max_bulk_len.get().0;
+        if args.iter().any(|arg| arg.len() as u64 > bulk_limit) {
+            return Err(rejected(LONG_ARGUMENT));
+        }
+        if top.flags.has(Flags::PROTECTED)
+            && !settings.start.enable_debug_command.allows(self.origin.is_local())
+        {
+            return Err(rejected(DEBUG_NOT_ALLOWED));
+        }
+        if let Some(user) = self.origin.restricted_user() {
+            let named = acl::named(top, args);
+            if let Err(denial) = user.check(named, args) {
+                let denied = denial
+                    .object(named, args)
+                    .map(|(reason, object)| Denied::new(reason, context, object, &user.name));
+                return Err(Fault::Rejected(Box::new(Rejection {
+                    error: denial.error(named, context),
+                    denied,
+                })));
+            }
+        }
+        if let Some(error) =
+            self.slots.and(command.refused_in_cluster).and_then(|check| check(args, self.databases))
+        {
+            return Err(rejected(error));
+        }
+        check_offset(command, args, bulk_limit).map_err(rejected)
+    }
+
+    fn check_slots(&self, command: &Command, args: Args<'_>) -> Result<(), Fault> {
+        let Some(owned) = self.slots else { return Ok(()) };
+        let mut first = None;
+        let mut is_cross_slot = false;
+        command.for_each_key(args, &mut |key| {
+            let slot = slot_of(key);
+            is_cross_slot |= *first.get_or_insert(slot) != slot;
+        });
+        match first {
+            _ if is_cross_slot => Err(rejected(Error::new(route::CROSS_SLOT))),
+            Some(slot) if !owned.contains(slot) => Err(rejected(Error::new(route::NOT_SERVED))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// An upper bound of a part's argument count, which is its third number.
+fn part_arguments(part: &[u8]) -> u64 {
+    let mut rest = part;
+    std::iter::from_fn(|| argv::take_varint(&mut rest).ok()).nth(2).unwrap_or(0).min(part.len() as u64)
+}
+
+/// CLIENT REPLY inside a transaction leaves an empty reply.
+fn is_one_reply(encoded: &[u8]) -> bool {
+    encoded.is_empty() || reply_len(encoded) == Some(encoded.len())
+}
+
+fn data_command(top: &'static Command, args: Args<'_>) -> Result<&'static Command, Error> {
+    let command = top.resolve(args)?;
+    command.check_arity(args)?;
+    if command.is_read() || command.is_write() { Ok(command) } else { Err(NOT_DATA) }
+}
+
+/// The maximum size of a batch, and of the list of one command's arguments.
+pub(super) fn request_limit(port: &crate::port::Port) -> usize {
+    let limit = port.settings.client_query_buffer_limit.get().0.min(port.server.allowance.request_bytes());
+    usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(MAX_BATCH_BYTES)
+}
+
+/// Takes a command off the front, unless the list of its arguments would exceed `limit` bytes.
+pub(super) fn unpack<'a>(packed: &mut &'a [u8], limit: usize) -> Result<ArgVec<'a>, Error> {
+    if argv::take_varint(&mut { *packed }).is_ok_and(|count| count > (limit / ARGUMENT_BYTES) as u64) {
+        return Err(TOO_MANY_ARGUMENTS);
+    }
+    argv::unpack(packed).map_err(|_| MALFORMED)
+}
+
+/// Writes the audit records of a batch that is about to run.
+pub(super) fn audit(origin: &Origin<'_>, checked: &Checked) {
+    if !checked.commands.iter().any(|command| command.transaction || is_audited(command)) {
+        return;
+    }
+    let mut record = |command: &Command, args: Args<'_>| {
+        if is_audited(command) {
+            command::audit(&origin.client(), command, routed::inner(command, args).unwrap_or(args));
+        }
+    };
+    for (command, _, args) in checked.batch.commands() {
+        if command.transaction {
+            transaction::for_each_command(&args, &mut record);
+        } else {
+            record(command, &args);
+        }
+    }
+}
