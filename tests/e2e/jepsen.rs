@@ -44,10 +44,10 @@ async fn scenarios_that_need_root_hold() {
 }
 
 /// Each workload has one kind of fault, so that a short run covers every kind.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_faults_cause_no_anomaly() {
+#[test]
+fn random_faults_cause_no_anomaly() {
     let (mut random, _) = Random::for_run("jepsen");
-    for (name, fault, target) in [
+    let plans = [
         ("register", "pause", Target::Kvorum(3)),
         ("set", "kill", Target::LeaderPorts(3)),
         ("append", "partition", Target::Kvorum(3)),
@@ -56,23 +56,32 @@ async fn random_faults_cause_no_anomaly() {
         ("bank", "reshard", Target::Kvorum(3)),
         ("series", "reset", Target::Kvorum(3)),
         ("ids", "restart", Target::OneAddress { servers: 3, via: Via::Proxy, is_standalone: false }),
-    ] {
-        let plan = Plan {
-            workload: workload::ALL.iter().find(|workload| workload.name == name).expect(name),
-            target,
-            faults: vec![fault::ALL.iter().find(|kind| kind.name == fault).expect(fault)],
-            commands: None,
-            length: Duration::from_secs(repetitions(8, 30)),
-            clients: 12,
-            rate: 1000,
-            seed: random.next(),
-            program: binary::kvorum().to_owned(),
-            upgrade_from: None,
-            report: binary::target_dir().join("jepsen").join(name),
-        };
-        let verdict = test(&plan).await.expect("the report can be written");
-        assert_eq!(verdict, Verdict::Held, "{}", plan.report.display());
-    }
+    ]
+    .map(|(name, fault, target)| Plan {
+        workload: workload::ALL.iter().find(|workload| workload.name == name).expect(name),
+        target,
+        faults: vec![fault::ALL.iter().find(|kind| kind.name == fault).expect(fault)],
+        commands: None,
+        length: Duration::from_secs(repetitions(8, 30)),
+        clients: 12,
+        rate: 1000,
+        seed: random.next(),
+        program: binary::kvorum().to_owned(),
+        upgrade_from: None,
+        report: binary::target_dir().join("jepsen").join(name),
+    });
+    // The loads have a fixed rate and mostly wait, so two run at a time.
+    std::thread::scope(|scope| {
+        for half in plans.chunks(plans.len().div_ceil(2)) {
+            scope.spawn(move || {
+                let runtime = tokio::runtime::Runtime::new().expect("tokio starts");
+                for plan in half {
+                    let verdict = runtime.block_on(test(plan)).expect("the report can be written");
+                    assert_eq!(verdict, Verdict::Held, "{}", plan.report.display());
+                }
+            });
+        }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
