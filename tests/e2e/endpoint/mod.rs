@@ -4,6 +4,7 @@
 
 mod failover;
 mod libraries;
+mod one_keyspace;
 
 use anyhow::{Context, Result};
 use kvorum_testkit::client::connection::words;
