@@ -225,7 +225,12 @@ fn tracking(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             }
             (b"redirect", [id, rest @ ..]) => {
                 let id = u64::try_from(integer(id)?).unwrap_or(0);
-                wishes.redirect = Some(tracking::receiver(&context.port.clients, id)?);
+                let client = context
+                    .port
+                    .clients
+                    .get(id)
+                    .ok_or(Error::new("ERR The client ID you want redirect to does not exist"))?;
+                wishes.redirect = Some(tracking::Receiver::local(&client));
                 options = rest;
             }
             _ => return Err(Error::SYNTAX),

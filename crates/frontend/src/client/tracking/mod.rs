@@ -13,19 +13,26 @@
 //! carry the reads.
 
 mod feed;
+mod redirect;
+mod source;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 pub(crate) use feed::TrackingFeed;
+pub(crate) use redirect::{Receiver, deliver_redirected};
 
-use crate::client::{Client, Clients, Flag};
+use self::redirect::Place;
+use self::source::{Source, SourceId};
+use crate::client::{Client, Flag};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Effect, Error, Flags, Sink, Slot, slot_of};
 use kvorum_node::{MemoryPool, MemoryUse, Reservation};
 use kvorum_resp::{Protocol, RespSink};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 
 /// What a client wants to be told.
 #[derive(Clone, Debug, Default)]
@@ -45,13 +52,6 @@ pub(crate) struct Wishes {
     pub(crate) is_broken: bool,
 }
 
-/// A connection that gets the messages of another one.
-#[derive(Clone, Debug)]
-pub(crate) struct Receiver {
-    pub(crate) id: u64,
-    client: Weak<Client>,
-}
-
 /// The state of a client that is being told of changes.
 #[derive(Debug, Default)]
 pub(crate) struct Tracked {
@@ -59,6 +59,8 @@ pub(crate) struct Tracked {
     wishes: Mutex<Option<Wishes>>,
     /// Whether there are wishes.
     is_on: Flag,
+    /// Its [`SourceId`].
+    source: AtomicU64,
     /// Whether scripts are pending whose reads are tracked.
     runs_scripts: Flag,
     /// A copy of the invalidations in its outbox that its own writes have caused.
@@ -114,7 +116,7 @@ pub(crate) struct Tracking {
     count: AtomicUsize,
     /// The current [`ChangeCount`]. It grows under the lock of the table.
     changes: AtomicU64,
-    table: Mutex<Table>,
+    table: Arc<Mutex<Table>>,
 }
 
 #[derive(Debug, Default)]
@@ -136,6 +138,10 @@ struct Table {
     feeds: BTreeMap<u32, feed::Interest>,
     /// Their memory at the last [`Tracking::shrink`].
     feed_bytes: usize,
+    /// The routers of an endpoint that have tracking clients.
+    sources: BTreeMap<SourceId, Source>,
+    /// `tracking-table-max-keys` as of the last read.
+    max_keys: usize,
 }
 
 /// Bytes of messages that may wait for a client; the default for subscribers.
@@ -167,7 +173,7 @@ impl Tracking {
     /// A table that takes its memory from a pool.
     pub(crate) fn new(pool: &MemoryPool) -> Tracking {
         let table = Table { memory: Some(pool.reservation(MemoryUse::Tracking)), ..Table::default() };
-        Tracking { table: Mutex::new(table), ..Tracking::default() }
+        Tracking { table: Arc::new(Mutex::new(table)), ..Tracking::default() }
     }
 
     /// Returns unused memory to the pool, and invalidates keys while tracking exceeds its limit. Must be called regularly.
@@ -239,6 +245,7 @@ impl Tracking {
             return;
         }
         let mut table = self.table.lock();
+        table.leave_source(client);
         table.clients.remove(&client.id);
         table.broadcast.remove(&client.id);
         client.tracked.take_own_invalidations();
@@ -262,12 +269,13 @@ impl Tracking {
         }
         client.tracked.reads.fetch_add(1, Ordering::AcqRel);
         let mut table = self.table.lock();
+        table.max_keys = max_keys;
         if command.flags.has(Flags::RUNS_SCRIPT) {
             client.tracked.runs_scripts.set(true);
             table.last_changes.get_or_insert_default();
         }
         command.for_each_key(args, &mut |key| {
-            table.remember(key, client.id, max_keys);
+            table.remember(key, client.id);
         });
     }
 
@@ -290,12 +298,11 @@ impl Tracking {
         }
         let mut table = self.table.lock();
         table.feed_script_reads(client, command, args, seen);
-        let client = table.clients.get(&client).filter(|client| client.tracked.runs_scripts.is_on());
-        let Some(client) = client.cloned() else { return };
+        let Some(client) = table.clients.get(&client).cloned() else { return };
+        table.max_keys = max_keys;
         command.for_each_key(args, &mut |key| {
-            if table.remember(key, client.id, max_keys) && table.may_have_changed(key, seen) {
-                send(&client, Some(&[key]), Cause::Other);
-            }
+            let is_stale = table.may_have_changed(key, seen);
+            table.script_reads(&client, key, is_stale);
         });
     }
 
@@ -339,21 +346,14 @@ impl Tracking {
             last_changes.extend(effects.iter().map(|effect| (slot_of(&effect.key), count)));
         }
         table.feed_changes(effects);
-        let mut flushes = effects.iter().filter(|effect| effect.is_of_database());
-        for effects in effects.split(Effect::is_of_database) {
-            table.notify_readers(effects);
-            table.broadcast(effects);
-            if let Some(flush) = flushes.next() {
-                table.forget(Some(flush));
-            }
-        }
+        table.apply(effects, SourceId::REPLICA);
     }
 
     /// Tells all clients to forget everything.
     pub(crate) fn lost(&self) {
         if !self.is_empty() {
             let mut table = self.table.lock();
-            table.forget(None);
+            table.forget(None, SourceId::REPLICA);
             for interest in table.feeds.values() {
                 interest.report_loss();
             }
@@ -386,8 +386,8 @@ impl Table {
     }
 
     /// Adds a reader of a key, and returns whether it is new. Evicts other keys if the table is full.
-    fn remember(&mut self, key: &[u8], reader: u64, max_keys: usize) -> bool {
-        while self.readers.len() >= max_keys && !self.readers.contains_key(key) || !self.reserve() {
+    fn remember(&mut self, key: &[u8], reader: u64) -> bool {
+        while self.readers.len() >= self.max_keys && !self.readers.contains_key(key) || !self.reserve() {
             if !self.evict() {
                 break;
             }
@@ -407,18 +407,42 @@ impl Table {
         last.is_some_and(|last| *last > seen)
     }
 
-    fn notify_readers(&mut self, effects: &[Effect]) {
+    /// Remembers a key that a script reads, and invalidates it if it may have changed since.
+    fn script_reads(&mut self, client: &Arc<Client>, key: &[u8], is_stale: bool) {
+        if client.tracked.runs_scripts.is_on() && self.remember(key, client.id) && is_stale {
+            send(client, Some(&[key]), Cause::Other);
+        }
+    }
+
+    /// Sends the invalidations for changes to the clients of their source.
+    fn apply(&mut self, effects: &[Effect], source: SourceId) {
+        let mut flushes = effects.iter().filter(|effect| effect.is_of_database());
+        for effects in effects.split(Effect::is_of_database) {
+            if !effects.is_empty() {
+                self.notify_readers(effects, source);
+                self.broadcast(effects, source);
+            }
+            if let Some(flush) = flushes.next() {
+                self.forget(Some(flush), source);
+            }
+        }
+    }
+
+    fn client_of(&self, source: SourceId, id: u64) -> Option<&Arc<Client>> {
+        self.clients.get(&id).filter(|client| SourceId::of(client) == source)
+    }
+
+    fn notify_readers(&mut self, effects: &[Effect], source: SourceId) {
         // Another event follows each `new`.
         for effect in effects.iter().filter(|effect| effect.event != "new") {
             let Some((key, mut readers)) = self.readers.remove_entry(&effect.key) else { continue };
             self.forget_entry(&key, &readers);
-            for client in readers.iter().filter_map(|id| self.clients.get(id)) {
+            for client in readers.iter().filter_map(|id| self.client_of(source, *id)) {
                 if !is_suppressed(effect, client) {
                     send(client, Some(&[&key]), Cause::of(effect, client));
                 }
             }
-            // A read that is on its way may return the new value, and the next change concerns it.
-            readers.retain(|id| self.is_reading(*id));
+            readers.retain(|id| self.stays_reader(*id, source));
             if !readers.is_empty() {
                 self.key_bytes += key.len();
                 self.items += readers.len();
@@ -428,8 +452,8 @@ impl Table {
     }
 
     /// Sends each client in BCAST mode one message for each of its prefixes with changed keys.
-    fn broadcast(&self, effects: &[Effect]) {
-        for client in self.broadcast.iter().filter_map(|id| self.clients.get(id)) {
+    fn broadcast(&self, effects: &[Effect], source: SourceId) {
+        for client in self.broadcast.iter().filter_map(|id| self.client_of(source, *id)) {
             let Some(wishes) = client.tracked.wishes() else { continue };
             let mut changed: BTreeMap<&[u8], BTreeSet<&[u8]>> = BTreeMap::new();
             let mut cause = Cause::Other;
@@ -454,23 +478,26 @@ impl Table {
     }
 
     /// Invalidates all keys, because of a change of a whole database or because changes may have been missed.
-    fn forget(&mut self, flush: Option<&Effect>) {
+    fn forget(&mut self, flush: Option<&Effect>, source: SourceId) {
         let mut readers = std::mem::take(&mut self.readers);
         readers.retain(|_, readers| {
-            readers.retain(|id| self.is_reading(*id));
+            readers.retain(|id| self.stays_reader(*id, source));
             !readers.is_empty()
         });
         self.key_bytes = readers.keys().map(Vec::len).sum();
         self.items = readers.values().map(BTreeSet::len).sum();
         self.readers = readers;
-        for client in self.clients.values() {
+        for client in self.clients.values().filter(|client| SourceId::of(client) == source) {
             send(client, None, flush.map_or(Cause::Other, |flush| Cause::of(flush, client)));
         }
     }
 
-    /// Whether reads of a client are on their way.
-    fn is_reading(&self, id: u64) -> bool {
-        self.clients.get(&id).is_some_and(|client| client.tracked.reads.load(Ordering::Acquire) > 0)
+    /// Whether a client still tracks a key that `source` has invalidated. A pending read may return the new
+    /// value, so the next change concerns it.
+    fn stays_reader(&self, id: u64, source: SourceId) -> bool {
+        self.clients.get(&id).is_some_and(|client| {
+            SourceId::of(client) != source || client.tracked.reads.load(Ordering::Acquire) > 0
+        })
     }
 }
 
@@ -491,13 +518,28 @@ fn send(client: &Arc<Client>, keys: Option<&[&[u8]]>, cause: Cause) {
     let is_redirected = redirect.is_some();
     let receiver = match redirect {
         None => Arc::clone(client),
-        Some(Receiver { id, client: receiver }) => {
+        Some(Receiver { id, place: Place::Local(receiver) }) => {
             match receiver.upgrade().filter(|receiver| !receiver.is_killed()) {
                 Some(receiver) => receiver,
                 None => return broken(client, id),
             }
         }
+        Some(Receiver { id, place: Place::Remote(receiver) }) => {
+            if !receiver.send(keys) {
+                broken(client, id);
+            }
+            return;
+        }
     };
+    let Some(out) = invalidation(&receiver, keys, is_redirected) else { return };
+    if cause == Cause::Own && receiver.id == client.id && !client.is_killed() {
+        client.tracked.own_invalidations.lock().extend_from_slice(out.bytes());
+    }
+    push(&receiver, &out);
+}
+
+/// The message that invalidates keys, in the protocol of its receiver.
+fn invalidation(receiver: &Client, keys: Option<&[&[u8]]>, is_redirected: bool) -> Option<RespSink> {
     let mut out = RespSink::new(receiver.protocol());
     match receiver.protocol() {
         Protocol::Resp3 => {
@@ -510,7 +552,7 @@ fn send(client: &Arc<Client>, keys: Option<&[&[u8]]>, cause: Cause) {
             out.bulk(b"__redis__:invalidate");
         }
         // There is no way to tell it.
-        Protocol::Resp2 => return,
+        Protocol::Resp2 => return None,
     }
     match keys {
         Some(keys) => {
@@ -519,10 +561,7 @@ fn send(client: &Arc<Client>, keys: Option<&[&[u8]]>, cause: Cause) {
         }
         None => out.null(),
     }
-    if cause == Cause::Own && receiver.id == client.id && !client.is_killed() {
-        client.tracked.own_invalidations.lock().extend_from_slice(out.bytes());
-    }
-    push(&receiver, &out);
+    Some(out)
 }
 
 /// Tells a client that the connection which got its messages has closed.
@@ -576,13 +615,6 @@ pub(crate) fn overlapping(new: &[u8], what: &str, old: &[u8]) -> Error {
     Error::one_line(format!(
         "ERR Prefix '{new}' overlaps with {what} '{old}'. Prefixes for a single client must not overlap."
     ))
-}
-
-/// The client with this number, for REDIRECT.
-pub(crate) fn receiver(clients: &Clients, id: u64) -> Result<Receiver, Error> {
-    let client =
-        clients.get(id).ok_or(Error::new("ERR The client ID you want redirect to does not exist"))?;
-    Ok(Receiver { id, client: Arc::downgrade(&client) })
 }
 
 /// The number of the connection that gets the messages: 0 for the client's own, -1 when there are none.

@@ -73,10 +73,18 @@ pub(super) struct Prefixes(Vec<Vec<u8>>);
 
 impl Prefixes {
     /// Covers the same keys as `prefixes`, or all keys if they exceed the limits of one connection.
-    pub(super) fn new(mut prefixes: Vec<Vec<u8>>) -> Prefixes {
-        prefixes.sort_unstable();
+    fn new(mut prefixes: Vec<Vec<u8>>) -> Prefixes {
+        prefixes.sort();
         prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
         Prefixes(if check_prefixes(prefixes.iter()).is_ok() { prefixes } else { vec![Vec::new()] })
+    }
+
+    /// The prefixes of several clients. Merging them one at a time keeps the memory within the limits.
+    pub(super) fn union(lists: impl Iterator<Item = Vec<Vec<u8>>>) -> Prefixes {
+        lists.filter(|list| !list.is_empty()).fold(Prefixes::default(), |Prefixes(mut all), list| {
+            all.extend(list);
+            Prefixes::new(all)
+        })
     }
 
     pub(super) fn matches(&self, key: &[u8]) -> bool {

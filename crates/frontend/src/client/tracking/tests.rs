@@ -1,0 +1,201 @@
+//! A leader's table and an endpoint's table, connected by feeds.
+
+use super::wire::Prefixes;
+use super::*;
+use crate::client::Clients;
+use crate::limits::allowance::Allowance;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kvorum_cluster::ShardId;
+use kvorum_endpoint::{ConnectError, LeaderView, LinkStream, Message, PushListener, Router, Transport};
+use kvorum_keyspace::lookup;
+use kvorum_node::Batch;
+use kvorum_resp::BufferMeter;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// The transport of a router that never gets a view.
+struct Offline;
+
+impl Transport for Offline {
+    fn connect(&self, _: ShardId, _: &LeaderView) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
+        Box::pin(std::future::pending())
+    }
+
+    fn hold_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn meter(&self) -> Box<dyn BufferMeter> {
+        Arc::new(Allowance::default()).meter()
+    }
+
+    fn publish(&self, _: Vec<Message>) {}
+}
+
+fn router() -> Router {
+    Router::new(Arc::new(Offline), watch::channel(None).1, Arc::default())
+}
+
+#[derive(Default)]
+struct Tables {
+    leader: Tracking,
+    endpoint: Tracking,
+    clients: Clients,
+}
+
+/// A client with a router and a link of its own.
+struct Reader {
+    client: Arc<Client>,
+    feed: Arc<TrackingFeed>,
+}
+
+impl Reader {
+    fn author(&self) -> u64 {
+        self.feed.author(self.client.id)
+    }
+}
+
+impl Tables {
+    fn reader(&self, wishes: Wishes) -> Reader {
+        let address = "127.0.0.1:1".parse().unwrap();
+        let client = self.clients.enter(address, address, 3);
+        client.set_protocol(Protocol::Resp3);
+        let feed = TrackingFeed::new();
+        let prefixes = Prefixes::union([wishes.prefixes.clone()].into_iter());
+        self.leader.subscribe_feed(&feed, &prefixes.encode()).unwrap();
+        self.endpoint.start(&client, wishes).unwrap();
+        self.endpoint.follow(&client, &router());
+        Reader { client, feed }
+    }
+
+    fn dispatch(&self, reader: &Reader, args: Args<'_>) {
+        let command = lookup(args[0]).unwrap();
+        self.endpoint.runs(&reader.client, command, args, false, 100);
+        let mut batch = Batch::new();
+        batch.push(command, 0, args);
+        self.leader.feed_runs(&reader.feed, &batch);
+    }
+
+    fn get(&self, reader: &Reader, key: &str) {
+        self.dispatch(reader, &[b"GET", key.as_bytes()]);
+        reader.client.tracked.settled();
+    }
+
+    fn change(&self, event: &'static str, key: &str, author: u64) {
+        self.leader.changed(&[Effect { db: 0, event, key: key.into(), author }]);
+    }
+
+    /// Delivers the pending push, and returns the invalidated keys; `_` stands for all.
+    fn invalidated(&self, Reader { client, feed }: &Reader) -> String {
+        self.endpoint.listener_of(client).push(&feed.take().unwrap_or_default());
+        let messages = String::from_utf8(client.outbox.take()).unwrap();
+        let keys =
+            messages.lines().filter(|line| !line.starts_with(['>', '$', '*']) && *line != "invalidate");
+        keys.collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn broadcast(prefixes: &[&str]) -> Wishes {
+    let prefixes = prefixes.iter().map(|prefix| prefix.as_bytes().to_vec()).collect();
+    Wishes { broadcast: true, prefixes, ..Wishes::default() }
+}
+
+#[test]
+fn a_client_hears_of_a_change_once_and_only_over_its_own_link() {
+    let tables = Tables::default();
+    let readers = [Wishes::default(), Wishes::default(), broadcast(&["z", "k"])].map(|it| tables.reader(it));
+    for reader in &readers {
+        tables.get(reader, "key");
+    }
+    tables.change("set", "other", 0);
+    assert!(readers.iter().all(|reader| reader.feed.take().is_none()));
+    tables.change("set", "key", 0);
+    for reader in &readers {
+        assert_eq!(reader.client.outbox.len(), 0);
+        assert_eq!(tables.invalidated(reader), "key");
+    }
+    tables.endpoint.listener_of(&readers[0].client).lost();
+    assert_eq!(readers.each_ref().map(|reader| tables.invalidated(reader)), ["_", "", ""]);
+    for Reader { client, feed } in &readers {
+        tables.endpoint.stop(client);
+        tables.leader.remove_feed(feed);
+    }
+    assert!(tables.endpoint.is_empty() && tables.leader.is_empty());
+}
+
+#[test]
+fn noloop_hides_neither_expirations_nor_the_same_id_on_another_link() {
+    let tables = Tables::default();
+    let reader = tables.reader(Wishes { no_loop: true, ..broadcast(&[""]) });
+    tables.change("set", "own", reader.author());
+    tables.change("expired", "expired", reader.author());
+    tables.change("set", "foreign", TrackingFeed::new().author(reader.client.id));
+    assert_eq!(tables.invalidated(&reader), "expired foreign");
+}
+
+#[test]
+fn undeclared_reads_of_a_script_are_tracked_even_if_they_race_with_a_write() {
+    let tables = Tables::default();
+    let reader = tables.reader(Wishes::default());
+    tables.dispatch(&reader, &[b"EVAL_RO", b"", b"0"]);
+    let seen = tables.leader.changes();
+    tables.change("set", "raced", 0);
+    for key in [b"raced", b"quiet"] {
+        tables.leader.script_runs(reader.author(), lookup(b"get").unwrap(), &[b"GET", key], seen, 100);
+    }
+    assert_eq!(tables.invalidated(&reader), "raced");
+    reader.client.tracked.settled();
+    tables.change("set", "quiet", 0);
+    assert_eq!(tables.invalidated(&reader), "quiet");
+}
+
+#[test]
+fn whatever_may_lose_a_change_invalidates_all_keys() {
+    let tables = Tables::default();
+    let reader = tables.reader(broadcast(&[""]));
+    for key in ["a", "b"] {
+        tables.change("set", &key.repeat(feed::PENDING_BYTES / 2), 0);
+    }
+    assert_eq!(tables.invalidated(&reader), "_", "overflow");
+    tables.leader.lost();
+    assert_eq!(tables.invalidated(&reader), "_", "lost lease");
+    tables.endpoint.follow(&reader.client, &router());
+    assert_eq!(tables.invalidated(&reader), "_", "another user");
+    for malformed in [&[9][..], &[1, 0], &[1, 0, 0, 0, 0, 255, 255, 255, 255, 1]] {
+        tables.endpoint.listener_of(&reader.client).push(malformed);
+        assert_eq!(tables.invalidated(&reader), "_", "{malformed:?}");
+    }
+}
+
+#[test]
+fn subscriptions_are_validated_and_bounded() {
+    let too_many = [vec![1], vec![0; 4 * (PREFIXES + 1)]].concat();
+    for request in [&[][..], &[2], &[1, 0, 0, 0, 1], &too_many] {
+        assert!(Prefixes::decode(request).is_err());
+    }
+    let nested = Prefixes::union([vec![b"ab".to_vec()], vec![b"a".to_vec()]].into_iter());
+    assert!(nested.matches(b"ac") && !nested.matches(b"b"));
+    let large = Prefixes::union([b'a', b'b'].into_iter().map(|byte| vec![vec![byte; PREFIX_BYTES]]));
+    assert!(Prefixes::decode(&large.encode()).unwrap().matches(b"c"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_remote_receiver_drops_all_keys_after_a_failure_or_an_overflow() {
+    let (sender, mut requests) = mpsc::unbounded_channel();
+    let receiver = Receiver::remote(7, &Arc::default(), move |keys: Option<Vec<Bytes>>| {
+        let arrives = keys.as_ref().is_none_or(|keys| keys[0] != "lost");
+        sender.send(keys).unwrap();
+        std::future::ready(arrives)
+    });
+    let Place::Remote(remote) = receiver.place else { panic!("a local receiver") };
+    assert!(remote.send(Some(&[b"lost"])));
+    assert_eq!(requests.recv().await, Some(Some(vec!["lost".into()])));
+    assert!(!remote.send(Some(&[b"next"])), "the redirection is broken");
+    assert_eq!(requests.recv().await, Some(None));
+    assert_eq!(requests.recv().await, Some(Some(vec!["next".into()])));
+    assert!(remote.send(Some(&[&vec![0; redirect::QUEUE_BYTES]])));
+    assert_eq!(requests.recv().await, Some(None));
+    drop(remote);
+    assert_eq!(requests.recv().await, None, "the task ends");
+}
