@@ -7,6 +7,7 @@
 mod batch;
 mod link;
 mod replies;
+pub mod round;
 mod router;
 mod routes;
 mod stats;

@@ -1,0 +1,99 @@
+//! The slot rules of cluster mode, and which commands are signals.
+
+use super::job::JobKind;
+use super::{CROSS_SLOT, split};
+use crate::Routes;
+use kvorum_cluster::{Mode, ShardId};
+use kvorum_keyspace::command::routed;
+use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, slot_of};
+
+/// The slot of commands without keys.
+pub(super) const KEYLESS_SLOT: Slot = Slot::new(0).expect("0 is a slot");
+
+/// The slots of some keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum KeySlots {
+    None,
+    One(Slot),
+    Several,
+}
+
+impl KeySlots {
+    pub(super) fn of(command: &Command, args: Args<'_>) -> KeySlots {
+        let mut slots = KeySlots::None;
+        command.for_each_key(args, &mut |key| slots = slots.with(key));
+        slots
+    }
+
+    pub(super) fn with(self, key: &[u8]) -> KeySlots {
+        match self {
+            KeySlots::None => KeySlots::One(slot_of(key)),
+            KeySlots::One(slot) if slot == slot_of(key) => self,
+            _ => KeySlots::Several,
+        }
+    }
+}
+
+/// Whether a command gets [`CROSS_SLOT`] in cluster mode, whichever shards own its slots.
+pub fn crosses_slots(command: &Command, args: Args<'_>, in_multi: bool) -> bool {
+    !command.flags.has(Flags::PUBSUB)
+        && KeySlots::of(command, args) == KeySlots::Several
+        && (in_multi || split::Layout::of(command, args).is_none())
+}
+
+/// Checks a keyspace command that is to be queued in a transaction.
+pub fn check_queued(routes: &Routes, command: &Command, args: Args<'_>) -> Result<(), Error> {
+    if routes.mode != Mode::Cluster {
+        return Ok(());
+    }
+    if crosses_slots(command, args, true) {
+        return Err(CROSS_SLOT);
+    }
+    check_cluster_mode(routes, command, args)?;
+    if needs_all_slots(command) && !has_one_owner(routes) { Err(routed::SPANS_SHARDS) } else { Ok(()) }
+}
+
+/// Rejects what an endpoint does not run in cluster mode, apart from CROSSSLOT.
+pub(super) fn check_cluster_mode(routes: &Routes, command: &Command, args: Args<'_>) -> Result<(), Error> {
+    if command.name.starts_with("debug|") {
+        return Err(Error::new("ERR DEBUG is not allowed on the endpoint in cluster mode; use a data port"));
+    }
+    command.refused_in_cluster.and_then(|check| check(args, routes.databases)).map_or(Ok(()), Err)
+}
+
+/// Whether a command in a transaction would have a partial result on one of several shards. Other shards find
+/// a script that only one has loaded.
+pub(super) fn needs_all_slots(command: &Command) -> bool {
+    routed::covers_all_keys(command) || JobKind::of(command).is_some_and(|kind| kind != JobKind::LoadScript)
+}
+
+/// The shard for a part. In standalone mode, parts have no slot.
+#[inline]
+pub(super) fn owner(routes: &Routes, slot: Option<Slot>) -> Option<ShardId> {
+    match slot {
+        Some(slot) => routes.shard_of(slot),
+        None => routes.shards().first().map(|(shard, _)| *shard),
+    }
+}
+
+/// Whether one shard owns all slots.
+pub(super) fn has_one_owner(routes: &Routes) -> bool {
+    routes.shards().iter().any(|(_, slots)| slots.len() == usize::from(SLOTS))
+}
+
+/// Whether a command typically wakes another client, which may then read what this one wrote before.
+pub(super) fn is_signal(command: &Command) -> bool {
+    matches!(
+        command.name,
+        "lpush"
+            | "rpush"
+            | "lpushx"
+            | "rpushx"
+            | "lmove"
+            | "rpoplpush"
+            | "blmove"
+            | "brpoplpush"
+            | "xadd"
+            | "zadd"
+    )
+}

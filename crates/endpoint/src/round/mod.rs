@@ -1,0 +1,280 @@
+//! Runs the keyspace commands of one connection on the shards, and returns their replies in request order.
+//!
+//! A *round* is one batch per shard, sent in parallel. `classify` and `split` turn a command into parts with
+//! one slot each. `queue` decides synchronously which parts form the next round, and merges the replies. A
+//! command that needs several steps or all shards is a `job`, and runs alone.
+//! `docs/internals/rounds.md` has the rules.
+//!
+//! Out of scope: authorization, and everything that makes a batch run exactly once.
+
+mod classify;
+mod job;
+mod queue;
+mod reply;
+mod split;
+#[cfg(test)]
+mod tests;
+mod wait;
+
+pub use classify::{check_queued, crosses_slots};
+pub use reply::{CLUSTER_DOWN, CROSS_SLOT, NOT_SERVED, UNBLOCKED, UNKNOWN};
+pub use wait::{Wait, wait};
+
+use crate::{BatchOptions, Message, Outcome, PendingBatch, Router, Routes, ShardBatch};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use job::{Job, JobResult};
+use kvorum_cluster::ShardId;
+use kvorum_keyspace::command::{blocking, transaction::Transaction};
+use kvorum_keyspace::{Args, Command, Flags, Watched};
+use queue::{Queue, Ticket};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::time::Sleep;
+
+/// The maximum number of commands that are planned together.
+const MAX_COMMANDS: usize = 1024;
+
+/// Which commands wait for the connection's earlier commands on other shards: `endpoint-order`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Order {
+    /// Those that can wake another client.
+    #[default]
+    Signals,
+    /// All.
+    Strict,
+    /// None.
+    Slot,
+}
+
+/// Settings that the commands between two calls of [`Rounds::begin`] share.
+#[derive(Clone, Debug, Default)]
+pub struct RoundOptions {
+    /// The settings of each batch.
+    pub batch: BatchOptions,
+    /// The order across shards.
+    pub order: Order,
+    /// In cluster mode: commands without keys run unchanged on this shard only.
+    pub keyless_shard: Option<ShardId>,
+}
+
+/// Receives the replies and effects of commands.
+pub trait Output {
+    /// The reply to the next command. `ran` is false if it was rejected before it reached a shard's data.
+    fn reply(&mut self, command: &'static Command, encoded: &[u8], ran: bool);
+    /// WATCH has read a version on this shard. Its reply follows.
+    fn watched(&mut self, shard: ShardId, watched: Watched);
+    /// A transaction or script has published a message.
+    fn publish(&mut self, message: Message);
+    /// A write may have run on this shard.
+    fn wrote(&mut self, shard: ShardId);
+    /// Whether a round after the first may start. If not, the caller must poll again when there is room.
+    fn has_room(&self) -> bool;
+    /// A reply has exceeded its limit, so the connection must close.
+    fn overflow(&mut self);
+}
+
+/// Access to the shards: a [`Router`], or a model of one in tests.
+pub trait Shards: Clone + Send + Sync + 'static {
+    /// A batch in flight.
+    type Pending: Future<Output = (ShardBatch, Outcome)> + Unpin + Send;
+    /// See [`Router::routes`].
+    fn routes(&self) -> Option<Arc<Routes>>;
+    /// See [`Router::send`].
+    fn send(&self, shard: ShardId, batch: ShardBatch) -> Self::Pending;
+    /// See [`PendingBatch::cancel`].
+    fn cancel(pending: &Self::Pending);
+}
+
+impl Shards for Router {
+    type Pending = PendingBatch;
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        Router::routes(self)
+    }
+
+    fn send(&self, shard: ShardId, batch: ShardBatch) -> PendingBatch {
+        Router::send(self, shard, batch)
+    }
+
+    fn cancel(pending: &PendingBatch) {
+        pending.cancel();
+    }
+}
+
+/// The unanswered keyspace commands of one connection.
+///
+/// Call [`begin`](Self::begin), push commands while it [accepts](Self::accepts) them, and then
+/// [poll](Self::poll) it until it is empty again. Dropping it cancels a blocked command.
+pub struct Rounds<S: Shards = Router> {
+    shards: Option<S>,
+    queue: Queue,
+    flights: Vec<(Ticket, S::Pending)>,
+    job: Option<BoxFuture<'static, JobResult>>,
+    blocked: Option<Blocked>,
+    /// No further command may join.
+    is_closed: bool,
+    has_started: bool,
+}
+
+/// The wait of a blocking command. It outlasts resubmissions, so they get only the remaining time.
+enum Blocked {
+    Forever,
+    Until(Pin<Box<Sleep>>),
+    Cancelled { with_error: bool },
+}
+
+impl<S: Shards> Default for Rounds<S> {
+    fn default() -> Self {
+        Rounds {
+            shards: None,
+            queue: Queue::default(),
+            flights: Vec::new(),
+            job: None,
+            blocked: None,
+            is_closed: false,
+            has_started: false,
+        }
+    }
+}
+
+impl Rounds {
+    /// Whether all batches in flight are unsent, because their shards have no reachable leader.
+    pub fn is_held(&self) -> bool {
+        !self.flights.is_empty() && self.flights.iter().all(|(_, pending)| pending.is_held())
+    }
+}
+
+impl<S: Shards> Rounds<S> {
+    /// Sets the router and the options for the next commands. There must be no unanswered command.
+    pub fn begin(&mut self, shards: &S, options: RoundOptions) {
+        debug_assert!(self.is_empty(), "options apply to all unanswered commands");
+        self.queue.begin(shards.routes(), options);
+        self.shards = Some(shards.clone());
+    }
+
+    /// Whether a command may be pushed now. Always true while there is no unanswered command.
+    #[inline]
+    pub fn accepts(&self, command: &Command) -> bool {
+        self.is_empty()
+            || !self.is_closed && !runs_alone(command) && self.len() < MAX_COMMANDS && !self.queue.is_full()
+    }
+
+    /// Adds an authorized command whose arity is valid. A rejection, such as CROSSSLOT, becomes its reply.
+    pub fn push(&mut self, command: &'static Command, db: u16, args: Args<'_>) {
+        self.is_closed |= runs_alone(command);
+        if command.flags.has(Flags::BLOCKING) {
+            self.blocked = Some(match blocking::timeout(command, args) {
+                Some(timeout) => Blocked::Until(Box::pin(tokio::time::sleep(timeout))),
+                None => Blocked::Forever,
+            });
+        }
+        self.queue.push(command, db, args);
+    }
+
+    /// Adds a transaction. `watched_on` has the shards that answered its WATCH commands. The replies that it
+    /// already holds may contain secrets, and are not sent to the shard.
+    pub fn push_transaction(&mut self, transaction: &Transaction, db: u16, watched_on: &[ShardId]) {
+        self.queue.push_transaction(transaction, db, watched_on);
+    }
+
+    /// Runs the commands, and passes on each reply as soon as it is next in order. Ready when none is left.
+    pub fn poll(&mut self, cx: &mut Context<'_>, out: &mut impl Output) -> Poll<()> {
+        self.is_closed = true;
+        if let Some(Blocked::Until(timer)) = &mut self.blocked
+            && timer.poll_unpin(cx).is_ready()
+        {
+            self.unblock(false);
+        }
+        loop {
+            self.take_outcomes(cx, out);
+            self.queue.deliver(out);
+            if self.is_empty() {
+                self.queue.clear();
+                self.blocked = None;
+                self.is_closed = false;
+                self.has_started = false;
+                return Poll::Ready(());
+            }
+            if !self.queue.needs_round() || self.has_started && !out.has_room() {
+                return Poll::Pending;
+            }
+            self.start_round();
+        }
+    }
+
+    fn take_outcomes(&mut self, cx: &mut Context<'_>, out: &mut impl Output) {
+        let wants_error = matches!(self.blocked, Some(Blocked::Cancelled { with_error: true }));
+        self.flights.retain_mut(|(ticket, pending)| {
+            let Poll::Ready((batch, outcome)) = pending.poll_unpin(cx) else { return true };
+            let outcome = match outcome {
+                Outcome::Cancelled if wants_error => Outcome::Refused(UNBLOCKED.to_owned()),
+                outcome => outcome,
+            };
+            self.queue.settle(ticket, batch, outcome, out);
+            false
+        });
+        if let Some(Poll::Ready(result)) = self.job.as_mut().map(|job| job.poll_unpin(cx)) {
+            self.job = None;
+            self.queue.finish_job(result, out);
+        }
+    }
+
+    fn start_round(&mut self) {
+        let shards = self.shards.as_ref().expect("`begin` precedes the first command");
+        if std::mem::replace(&mut self.has_started, true) {
+            self.queue.reroute(shards.routes());
+        }
+        if let Some((kind, command, options)) = self.queue.start_job() {
+            self.job = Some(Job::new(shards.clone(), command, options).run(kind).boxed());
+            return;
+        }
+        self.queue.plan(&mut |ticket, batch| {
+            let pending = shards.send(ticket.shard, batch);
+            if matches!(self.blocked, Some(Blocked::Cancelled { .. })) {
+                S::cancel(&pending);
+            }
+            self.flights.push((ticket, pending));
+        });
+    }
+
+    /// CLIENT UNBLOCK: ends the wait of a blocking command, unless it is served first.
+    pub fn unblock(&mut self, with_error: bool) {
+        if let Some(blocked @ (Blocked::Forever | Blocked::Until(_))) = &mut self.blocked {
+            *blocked = Blocked::Cancelled { with_error };
+            for (_, pending) in &self.flights {
+                S::cancel(pending);
+            }
+        }
+    }
+
+    /// The number of unanswered commands.
+    pub fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Whether every command has its reply.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether the unanswered command may wait for a key.
+    pub fn is_blocking(&self) -> bool {
+        self.blocked.is_some()
+    }
+
+    /// The memory of the commands, including their copies in flight.
+    pub fn request_bytes(&self) -> usize {
+        self.queue.request_bytes()
+    }
+
+    /// The size of the replies that wait for earlier ones.
+    pub fn reply_bytes(&self) -> usize {
+        self.queue.reply_bytes()
+    }
+}
+
+fn runs_alone(command: &Command) -> bool {
+    command.flags.has(Flags::BLOCKING) || command.kills_scripts()
+}

@@ -1,0 +1,310 @@
+//! The unanswered commands of a connection, as a synchronous state machine.
+//!
+//! A command consists of one or more parts. A part waits, is sent, and then either has a reply or waits again.
+//! `push` adds parts, `plan` sends them, and this file takes their outcomes and delivers the replies.
+
+mod plan;
+mod push;
+
+use super::job::{JobKind, JobResult};
+use super::reply::Reply;
+use super::split::Merge;
+use super::{Output, RoundOptions, classify};
+use crate::{BatchCommand, MAX_BATCH_BYTES, Outcome, Replies, Routes, ShardBatch};
+use kvorum_cluster::ShardId;
+use kvorum_keyspace::{ArgVec, Command, argv};
+use smallvec::SmallVec;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A larger command may be logged in chunks, so it must be the last of its batch.
+const LARGE_BYTES: usize = 256 << 10;
+/// Larger buffers are freed when the queue is empty.
+const KEPT_BYTES: usize = 16 << 10;
+/// How often a script is fetched for one command. Only a flush or a failover in between needs a repetition.
+const MAX_FETCHES: u8 = 8;
+
+#[derive(Default)]
+pub(super) struct Queue {
+    options: RoundOptions,
+    routes: Option<Arc<Routes>>,
+    requests: Vec<Request>,
+    /// The number of requests that are answered.
+    answered: usize,
+    parts: Vec<Part>,
+    /// The first part without a reply.
+    head: usize,
+    /// The command of each part. Empty while it is in flight as a whole.
+    commands: ShardBatch,
+    /// Set if all parts can go to this shard as one batch, without planning or copying.
+    sole_shard: Option<ShardId>,
+    ends_in_large: bool,
+    request_bytes: usize,
+    reply_bytes: usize,
+}
+
+/// A client's command.
+struct Request {
+    command: &'static Command,
+    parts: Range<usize>,
+    merge: Merge,
+}
+
+#[derive(Default)]
+struct Part {
+    state: State,
+    /// The index of its request.
+    request: usize,
+    is_signal: bool,
+    /// It names a script, so its batch must not run on a shard that lacks the script.
+    checks_script: bool,
+    fetches: u8,
+    /// For a transaction: the shard whose versions it watches.
+    watched_on: Option<ShardId>,
+    /// For a transaction: it may run only on a shard that owns all slots.
+    needs_all_slots: bool,
+}
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Waiting,
+    /// It waits for a job, which starts when all earlier parts have replies.
+    NeedsJob(JobKind),
+    Sent,
+    Done(Reply),
+}
+
+/// Identifies a batch in flight.
+pub(super) struct Ticket {
+    pub(super) shard: ShardId,
+    /// The index of each part; `None` if the batch is [`Queue::commands`] itself.
+    parts: Option<Vec<usize>>,
+}
+
+impl Ticket {
+    fn part(&self, position: usize) -> usize {
+        self.parts.as_ref().map_or(position, |parts| parts[position])
+    }
+}
+
+impl Queue {
+    pub(super) fn begin(&mut self, routes: Option<Arc<Routes>>, options: RoundOptions) {
+        self.routes = routes;
+        self.options = options;
+    }
+
+    pub(super) fn reroute(&mut self, routes: Option<Arc<Routes>>) {
+        self.routes = routes;
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.requests.len() - self.answered
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.ends_in_large || self.request_bytes >= MAX_BATCH_BYTES
+    }
+
+    pub(super) fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
+    pub(super) fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
+    /// Whether the first part without a reply is not in flight. The queue must not be empty.
+    pub(super) fn needs_round(&self) -> bool {
+        !matches!(self.parts[self.head].state, State::Sent)
+    }
+
+    /// Forgets the requests, all of which are answered.
+    pub(super) fn clear(&mut self) {
+        if self.request_bytes > KEPT_BYTES {
+            self.requests = Vec::new();
+            self.parts = Vec::new();
+            self.commands = ShardBatch::default();
+        }
+        self.requests.clear();
+        self.parts.clear();
+        self.commands.clear();
+        self.answered = 0;
+        self.head = 0;
+        self.request_bytes = 0;
+    }
+
+    /// Takes the outcome of a batch.
+    pub(super) fn settle(
+        &mut self,
+        ticket: &Ticket,
+        batch: ShardBatch,
+        outcome: Outcome,
+        out: &mut impl Output,
+    ) {
+        let len = batch.len();
+        let checked_scripts = batch.options.checks_scripts;
+        if batch.has_writes() && matches!(outcome, Outcome::Replies(_) | Outcome::Unknown) {
+            out.wrote(ticket.shard);
+        }
+        match ticket.parts {
+            Some(_) => self.request_bytes -= batch.size_bytes(),
+            None => self.commands = batch,
+        }
+        let indexes = (0..len).map(|position| ticket.part(position));
+        for index in indexes.clone() {
+            self.parts[index].state = State::Waiting;
+        }
+        match outcome {
+            Outcome::Replies(replies) => self.take_replies(ticket.shard, indexes, replies, out),
+            Outcome::MissingScript if checked_scripts => {
+                for index in indexes {
+                    if self.parts[index].checks_script {
+                        self.parts[index].state = State::NeedsJob(JobKind::FetchScripts);
+                    }
+                }
+            }
+            failure => {
+                if failure == Outcome::TooLarge {
+                    out.overflow();
+                }
+                let Some(reply) = Reply::of(failure, self.options.batch.protocol) else { return };
+                for index in indexes {
+                    self.complete(index, reply.clone());
+                }
+            }
+        }
+    }
+
+    fn take_replies(
+        &mut self,
+        shard: ShardId,
+        indexes: impl Iterator<Item = usize>,
+        mut replies: Replies,
+        out: &mut impl Output,
+    ) {
+        for watched in std::mem::take(&mut replies.watched) {
+            out.watched(shard, watched);
+        }
+        for message in std::mem::take(&mut replies.messages) {
+            out.publish(message);
+        }
+        let mut encoded = replies.iter();
+        for index in indexes.take(replies.count.max(1)) {
+            let next = &self.requests[self.answered];
+            match encoded.next() {
+                Some(reply) if next.parts.start == index && matches!(next.merge, Merge::Whole) => {
+                    out.reply(next.command, reply, true);
+                    self.answered += 1;
+                    self.head = index + 1;
+                }
+                Some(reply) => self.complete(index, Reply::new(replies.encoded.slice_ref(reply))),
+                // It has run, so it must not be sent again.
+                None => self.complete(index, Reply::unexpected()),
+            }
+        }
+    }
+
+    fn complete(&mut self, index: usize, reply: Reply) {
+        self.reply_bytes += reply.encoded.len();
+        self.parts[index].state = State::Done(reply);
+    }
+
+    /// Passes on the replies that are complete and next in order.
+    pub(super) fn deliver(&mut self, out: &mut impl Output) {
+        self.limit_split_reply(out);
+        while self.parts.get(self.head).is_some_and(|part| matches!(part.state, State::Done(_))) {
+            self.head += 1;
+        }
+        while let Some(request) = self.requests.get(self.answered).filter(|next| next.parts.end <= self.head)
+        {
+            let mut replies = SmallVec::<[Reply; 1]>::new();
+            for part in &mut self.parts[request.parts.clone()] {
+                if let State::Done(reply) = std::mem::take(&mut part.state) {
+                    self.reply_bytes -= reply.encoded.len();
+                    replies.push(reply);
+                }
+            }
+            let reply = request.merge.apply(request.command, &replies);
+            drop(replies);
+            out.reply(request.command, &reply.encoded, reply.ran);
+            self.answered += 1;
+        }
+    }
+
+    /// Fails the next command if the replies to its parts together exceed the limit.
+    fn limit_split_reply(&mut self, out: &mut impl Output) {
+        let Some(limit) = self.options.batch.reply_limit.filter(|limit| self.reply_bytes > *limit) else {
+            return;
+        };
+        let parts = self.requests[self.answered].parts.clone();
+        let size = |part: &Part| if let State::Done(reply) = &part.state { reply.encoded.len() } else { 0 };
+        if self.parts[parts.clone()].iter().map(size).sum::<usize>() <= limit {
+            return;
+        }
+        out.overflow();
+        let reply = Reply::too_large();
+        for index in parts {
+            if !matches!(self.parts[index].state, State::Sent) {
+                self.reply_bytes -= size(&self.parts[index]);
+                self.complete(index, reply.clone());
+            }
+        }
+    }
+
+    /// Starts the job of the first part without a reply, if it needs one.
+    pub(super) fn start_job(&mut self) -> Option<(JobKind, BatchCommand<'_>, &RoundOptions)> {
+        let State::NeedsJob(kind) = self.parts[self.head].state else { return None };
+        self.parts[self.head].state = State::Sent;
+        Some((kind, self.commands.get(self.head), &self.options))
+    }
+
+    /// Takes the result of that job.
+    pub(super) fn finish_job(&mut self, result: JobResult, out: &mut impl Output) {
+        let command = self.commands.get(self.head);
+        let part = &mut self.parts[self.head];
+        part.state = State::Waiting;
+        match result {
+            JobResult::Done(reply) => {
+                let shards = self.routes.iter().flat_map(|routes| routes.shards());
+                for (shard, _) in shards.filter(|_| reply.ran && command.command.is_write()) {
+                    out.wrote(*shard);
+                }
+                self.complete(self.head, reply);
+            }
+            JobResult::Resolved(args) => {
+                // A blocking command is alone in the queue.
+                let BatchCommand { command, db, slot, .. } = command;
+                self.commands.clear();
+                self.commands.push(
+                    command,
+                    db,
+                    &args.iter().map(Vec::as_slice).collect::<ArgVec<'_>>(),
+                    slot,
+                );
+            }
+            JobResult::Fetched { has_all } => {
+                part.fetches += 1;
+                part.checks_script = has_all && part.fetches < MAX_FETCHES;
+                if has_all && !command.command.transaction {
+                    self.skip_same_fetches();
+                }
+            }
+        }
+    }
+
+    /// Later calls of the script that was just fetched need no fetch of their own on the same shard.
+    fn skip_same_fetches(&mut self) {
+        let Some(routes) = &self.routes else { return };
+        let target = |index| {
+            let command = self.commands.get(index);
+            (classify::owner(routes, command.slot), argv::argument(command.packed, 1))
+        };
+        let fetched = target(self.head);
+        for (index, part) in self.parts.iter_mut().enumerate().skip(self.head) {
+            if matches!(part.state, State::NeedsJob(JobKind::FetchScripts)) && target(index) == fetched {
+                part.state = State::Waiting;
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Splits a multi-key command by slot, and builds a command's reply from those of its parts.
+//!
+//! Splitting by shard would corrupt a slot migration, which assigns a write to the slot of its first key.
+
+use super::reply::{self, Reply};
+use kvorum_keyspace::command::integer;
+use kvorum_keyspace::{Args, Command, Error, Slot, slot_of};
+use std::ops::Range;
+
+/// Where a command that may be split has its keys.
+pub(super) struct Layout {
+    /// The keys with their values. A count may precede them, and options may follow.
+    items: Range<usize>,
+    /// Arguments per key.
+    step: usize,
+}
+
+/// How the replies to the parts of a command become one.
+#[derive(Debug, Default)]
+pub(super) enum Merge {
+    /// There is one part.
+    #[default]
+    Whole,
+    /// All are equal.
+    Same,
+    Sum,
+    /// For each element of the result, the part whose next element it is.
+    Interleave(Vec<u16>),
+    /// There is one part, a transaction. These replies replace its elements with these indexes.
+    Splice(Vec<(usize, Vec<u8>)>),
+}
+
+impl Layout {
+    /// `None` for a command that must run as a whole.
+    pub(super) fn of(command: &Command, args: Args<'_>) -> Option<Layout> {
+        match command.name {
+            "mget" | "del" | "unlink" | "exists" | "touch" => Some(Layout { items: 1..args.len(), step: 1 }),
+            "mset" => Some(Layout { items: 1..args.len(), step: 2 }),
+            "msetex" => {
+                let keys = usize::try_from(integer(args[1]).ok()?).ok()?;
+                let end = keys.checked_add(1)?.checked_mul(2)?;
+                let is_condition = |option: &&[u8]| {
+                    option.get(..2).is_some_and(|start| {
+                        [b"nx", b"xx"].iter().any(|word| start.eq_ignore_ascii_case(*word))
+                    })
+                };
+                (!args.get(end..)?.iter().any(is_condition)).then_some(Layout { items: 2..end, step: 2 })
+            }
+            _ => None,
+        }
+    }
+
+    /// Calls `part` with the command for each slot. Keys of one slot keep their order, duplicates included.
+    pub(super) fn split(
+        &self,
+        command: &Command,
+        args: Args<'_>,
+        mut part: impl FnMut(Slot, Args<'_>),
+    ) -> Result<Merge, Error> {
+        /// Each part repeats the options, so their size is limited. Valid ones are much shorter.
+        const MAX_OPTION_BYTES: usize = 256;
+        if !self.items.len().is_multiple_of(self.step) {
+            return Err(Error::wrong_arity(command.name));
+        }
+        let options = &args[self.items.end..];
+        if options.iter().map(|option| 1 + option.len()).sum::<usize>() > MAX_OPTION_BYTES {
+            return Err(Error::SYNTAX);
+        }
+        let mut keys: Vec<(Slot, usize)> =
+            self.items.clone().step_by(self.step).map(|at| (slot_of(args[at]), at)).collect();
+        keys.sort_unstable();
+        let mut merge = match command.name {
+            "mget" => Merge::Interleave(vec![0; keys.len()]),
+            "mset" | "msetex" => Merge::Same,
+            _ => Merge::Sum,
+        };
+        for (number, group) in (0..).zip(keys.chunk_by(|a, b| a.0 == b.0)) {
+            let mut digits = itoa::Buffer::new();
+            let head = [args[0], digits.format(group.len()).as_bytes()];
+            let mut own = kvorum_keyspace::ArgVec::from_slice(&head[..self.items.start]);
+            for &(_, at) in group {
+                own.extend_from_slice(&args[at..at + self.step]);
+                if let Merge::Interleave(sources) = &mut merge {
+                    sources[at - self.items.start] = number;
+                }
+            }
+            own.extend_from_slice(options);
+            part(group[0].0, &own);
+        }
+        Ok(merge)
+    }
+}
+
+impl Merge {
+    /// The reply to the whole command.
+    pub(super) fn apply(&self, command: &Command, parts: &[Reply]) -> Reply {
+        reply::combine(parts, command.is_write(), |parts| match self {
+            Merge::Whole | Merge::Same => reply::first(parts),
+            Merge::Sum => reply::sum(parts),
+            Merge::Interleave(sources) => interleave(sources, parts),
+            // An aborted transaction has no elements.
+            Merge::Splice(kept) => splice(kept, &parts.first()?.encoded).or_else(|| reply::first(parts)),
+        })
+    }
+
+    /// Its memory.
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            Merge::Whole | Merge::Same | Merge::Sum => 0,
+            Merge::Interleave(sources) => size_of_val(&sources[..]),
+            Merge::Splice(kept) => kept.iter().map(|item| size_of_val(item) + item.1.len()).sum(),
+        }
+    }
+}
+
+fn interleave(sources: &[u16], parts: &[Reply]) -> Option<Reply> {
+    let mut arrays: Vec<_> =
+        parts.iter().map(|part| reply::elements(&part.encoded)).collect::<Option<_>>()?;
+    let mut out = format!("*{}\r\n", sources.len()).into_bytes();
+    out.reserve_exact(reply::size_bytes(parts));
+    for &source in sources {
+        out.extend_from_slice(arrays[usize::from(source)].next()?);
+    }
+    Some(Reply::new(out))
+}
+
+fn splice(kept: &[(usize, Vec<u8>)], array: &[u8]) -> Option<Reply> {
+    let mut out = format!("*{}\r\n", reply::header(b'*', array)?.0).into_bytes();
+    let mut kept = kept.iter().peekable();
+    for (index, element) in reply::elements(array)?.enumerate() {
+        out.extend_from_slice(kept.next_if(|(at, _)| *at == index).map_or(element, |(_, reply)| reply));
+    }
+    Some(Reply::new(out))
+}

@@ -1,0 +1,204 @@
+//! Single behaviours. The keys `b`, `c` and `a` are on shards 0, 1 and 2.
+
+use super::*;
+use kvorum_keyspace::command::routed;
+use kvorum_keyspace::{NullSink, Run};
+use std::time::Duration;
+
+fn cluster() -> Client {
+    Client::new(Mode::Cluster, 1)
+}
+
+#[test]
+fn only_cluster_mode_has_slot_limits() {
+    // `b` and `f` are on the same shard.
+    let lines = [
+        "MSETNX b 1 f 2",
+        "MSETEX 2 b 1 f 2 XX",
+        "RENAME b f",
+        "GET b; GET f",
+        "WATCH b; GET f",
+        "MGET b f; +OK",
+    ];
+    for line in lines {
+        assert!(cluster().call(line).starts_with("-CROSSSLOT"), "{line}");
+    }
+    assert!(parsed("MGET b f", |command, args| crosses_slots(command, args, true)));
+    assert!(!parsed("MGET b f", |command, args| crosses_slots(command, args, false)));
+    assert_eq!(cluster().call("SWAPDB 0 0"), "-ERR SWAPDB is not allowed in cluster mode");
+    assert!(cluster().call("GET b; DBSIZE").contains("covers all shards"));
+
+    let mut standalone = Client::new(Mode::Standalone, 1);
+    standalone.push("MGET a b c");
+    standalone.push("DBSIZE");
+    assert!(standalone.pipeline(&lines).iter().all(|reply| !reply.starts_with('-')));
+    assert_eq!(standalone.world().log.iter().map(ShardBatch::len).collect::<Vec<_>>(), [8]);
+}
+
+#[test]
+fn writes_and_pushes_to_one_queue_take_two_rounds() {
+    let mut client = cluster();
+    for n in 0..100 {
+        client.push(&format!("SET k{n} v"));
+        client.push("LPUSH queue v");
+    }
+    for batches in [3, 1] {
+        assert!(!client.poll());
+        assert_eq!(client.world().flights.len(), batches);
+        for _ in 0..batches {
+            client.world().step();
+        }
+    }
+    assert!(client.poll());
+}
+
+#[test]
+fn a_partly_executed_write_is_unknown() {
+    let mut client = cluster();
+    client.world().broken = Some((0, Some(Outcome::Unavailable)));
+    let replies =
+        client.pipeline(&["MSET a 1 b 2", "MSET b 1 f 2", "MGET a b", "INCR a", "DBSIZE", "FLUSHALL"]);
+    let codes: Vec<_> = replies.iter().filter_map(|reply| reply.split(' ').next()).collect();
+    assert_eq!(codes, ["-UNKNOWN", "-CLUSTERDOWN", "-CLUSTERDOWN", ":2", "-CLUSTERDOWN", "-UNKNOWN"]);
+}
+
+#[test]
+fn earlier_replies_do_not_wait_for_a_dead_shard() {
+    let mut client = cluster();
+    client.world().broken = Some((0, None));
+    assert_eq!(client.pipeline(&["INCR a", "LPUSH c v", "INCR b", "INCR a"]), [":1", ":1"]);
+    client.world().broken = None;
+    assert_eq!(client.replies(), [":1", ":2"]);
+}
+
+#[test]
+fn large_commands_and_replies_are_limited() {
+    let mut client = cluster();
+    let value = "v".repeat(300 << 10);
+    assert_eq!(client.call(&format!("MSET b {value} f {value}")), "+OK");
+    assert_eq!(client.world().log.len(), 2, "a large write ends its batch");
+
+    client.out.is_full = true;
+    assert_eq!(client.pipeline(&["INCR a", "LPUSH c v"]), [":1"]);
+    client.out.is_full = false;
+    assert_eq!(client.replies(), [":1"]);
+
+    client.options.batch.reply_limit = Some(500 << 10);
+    assert!(client.call("MGET a b f").contains("exceeds"));
+    assert!(client.out.has_overflowed);
+}
+
+#[test]
+fn encoded_replies_stay_at_the_endpoint() {
+    let mut client = cluster();
+    assert_eq!(client.call("+secret; INCR b; +secret2"), "*3 +secret :1 +secret2");
+    assert!(!String::from_utf8_lossy(client.world().log[0].get(0).packed).contains("secret"));
+    assert_eq!(client.call("WATCH b; +secret"), "*-1");
+}
+
+#[test]
+fn a_migration_aborts_a_watched_transaction() {
+    let mut client = cluster();
+    assert_eq!(client.call("WATCH b; INCR {b}n"), "*1 :1");
+    client.migrate_b(1);
+    assert_eq!(client.call("WATCH b; INCR {b}n"), "*-1");
+}
+
+#[test]
+fn a_flush_covers_a_migrating_slot_only_once() {
+    let mut client = cluster();
+    client.call("MSET b old c old");
+    client.world().broken = Some((1, None));
+    assert_eq!(client.call("FLUSHALL"), "");
+    Client::of(client.model.clone()).call("SET b new");
+    client.migrate_b(1);
+    client.world().broken = None;
+    assert_eq!(client.replies(), ["+OK"]);
+    assert_eq!(client.call("MGET b c"), "*2 $3 new $-1");
+}
+
+#[test]
+fn a_trial_takes_back_a_flush_of_some_slots() {
+    let mut client = cluster();
+    client.call("MSETEX 3 b 1 {b}2 2 f 3 EX 100");
+    let mut world = client.world();
+    let keyspace = &mut world.shards[0].0;
+    let before = (keyspace.dump(), keyspace.used_memory());
+    keyspace.begin_trial(1);
+    for line in ["SET b 4", "flushall-slots 3300 FLUSHALL", "SET b 5 EX 5", "SET {b}3 6", "DEL f"] {
+        parsed(line, |command, args| {
+            let Run::Write(run) = command.run else { panic!("not a write") };
+            run(&mut keyspace.writer(0, 1, 0), args, &mut NullSink).unwrap();
+        });
+    }
+    assert_eq!(keyspace.len(0), 2);
+    keyspace.take_back();
+    assert_eq!((keyspace.dump(), keyspace.used_memory()), before);
+    assert_eq!(keyspace.expire_due(200_000, 10), 3);
+}
+
+#[test]
+fn internal_commands_grant_no_more_than_their_inner_command() {
+    let mut client = Client::new(Mode::Standalone, 1);
+    assert!(parsed("flushall-slots 0-16383 GET a", |command, args| routed::inner(command, args).is_none()));
+    assert_eq!(client.call("flushall-slots 0-16383 GET a"), "-ERR syntax error");
+    assert_eq!(client.call("dbsize-slots 0-9~5 DBSIZE"), "-ERR invalid slot filter");
+    assert!(client.call(&format!("script-import 00000000{SCRIPT} EVALSHA {SHA} 0")).contains("not exported"));
+    client.call(&format!("SCRIPT LOAD {SCRIPT}"));
+    let sealed = client.call(&format!("script-export - EVALSHA {SHA} 0"));
+    assert!(sealed.starts_with('$') && !sealed.contains("redis.call"));
+}
+
+#[test]
+fn a_known_script_costs_no_extra_batch() {
+    let mut client = cluster();
+    let lines = [format!("EVAL {SCRIPT} 1 a"), format!("EVALSHA {SHA} 1 b"), "INCR b".to_owned()];
+    assert_eq!(client.pipeline(&lines), ["$-1", "$-1", ":1"]);
+    client.world().flights.clear();
+    client.world().log.clear();
+    assert_eq!(client.pipeline(&lines), ["$-1", "$1 1", ":2"]);
+    assert_eq!(client.world().log.len(), 2);
+}
+
+#[test]
+fn randomkey_and_a_short_scan_reach_every_shard() {
+    let mut client = cluster();
+    assert_eq!(client.call("RANDOMKEY"), "$-1");
+    client.call("MSET a 1 c 1");
+    let keys: std::collections::BTreeSet<String> = (0..30).map(|_| client.call("RANDOMKEY")).collect();
+    assert_eq!(Vec::from_iter(keys), ["$1 a", "$1 c"]);
+    assert_eq!(client.call("SCAN 0"), "*2 $1 0 *2 $1 c $1 a");
+}
+
+#[test]
+fn a_resubmitted_read_skips_nothing() {
+    for (read, writes) in [
+        ("XREAD BLOCK 0 STREAMS b $", ["XADD b 1 old v", "XADD b 77 f v", "XADD b 88 f v"]),
+        ("XREAD BLOCK 0 STREAMS b +", ["DEL b", "XADD b 77 f v", "XADD b 88 f v"]),
+        ("TS.READ b $ BLOCK 0 1", ["TS.ADD b 1 1", "TS.ADD b 77 1", "TS.ADD b 88 1"]),
+    ] {
+        let mut reader = cluster();
+        let mut writer = Client::of(reader.model.clone());
+        writer.call(writes[0]);
+        assert_eq!(reader.call(read), "");
+        reader.migrate_b(1);
+        writer.pipeline(&writes[1..]);
+        let reply = reader.replies().concat();
+        assert!(reply.contains("77") && !reply.contains("old"), "{read}: {reply}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resubmitted_command_keeps_its_timeout_and_can_be_unblocked() {
+    let mut client = cluster();
+    assert_eq!(client.call("BLPOP b 10"), "");
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    client.migrate_b(1);
+    assert!(client.replies().is_empty());
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(client.replies(), ["*-1"]);
+
+    assert_eq!(client.call("BLPOP b 0"), "");
+    client.rounds.unblock(true);
+    assert_eq!(client.replies(), [format!("-{UNBLOCKED}")]);
+}

@@ -1,0 +1,137 @@
+//! Tests of rounds. This file has the client, `properties` the seeded tests, and `cases` the others.
+
+mod cases;
+mod model;
+mod properties;
+
+use super::*;
+use kvorum_cluster::Mode;
+use kvorum_keyspace::{Seen, lookup};
+use model::Model;
+
+/// A script, and its SHA-1.
+const SCRIPT: &str = "return~redis.call('get',KEYS[1])";
+const SHA: &str = "fd758d1589d044dd850a6f05d52f2eefd27f033f";
+
+struct Client {
+    model: Model,
+    rounds: Rounds<Model>,
+    options: RoundOptions,
+    out: Collected,
+}
+
+#[derive(Default)]
+struct Collected {
+    /// With spaces for line breaks.
+    replies: Vec<String>,
+    is_full: bool,
+    has_overflowed: bool,
+}
+
+impl Output for Collected {
+    fn reply(&mut self, _: &'static Command, encoded: &[u8], _: bool) {
+        assert_eq!(crate::reply_len(encoded), Some(encoded.len()));
+        self.replies.push(String::from_utf8_lossy(encoded).trim_end().replace("\r\n", " "));
+    }
+
+    fn watched(&mut self, _: ShardId, _: Watched) {}
+
+    fn publish(&mut self, _: Message) {}
+
+    fn wrote(&mut self, _: ShardId) {}
+
+    fn has_room(&self) -> bool {
+        !self.is_full
+    }
+
+    fn overflow(&mut self) {
+        self.has_overflowed = true;
+    }
+}
+
+/// Parses a command. `~` stands for a space within an argument.
+fn parsed<T>(line: &str, take: impl FnOnce(&'static Command, Args<'_>) -> T) -> T {
+    let words: Vec<String> = line.split(' ').map(|word| word.replace('~', " ")).collect();
+    let args: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+    take(lookup(args[0]).unwrap().resolve(&args).unwrap(), &args)
+}
+
+impl Client {
+    fn new(mode: Mode, seed: u64) -> Client {
+        Client::of(Model::new(mode, seed))
+    }
+
+    fn of(model: Model) -> Client {
+        Client {
+            model,
+            rounds: Rounds::default(),
+            options: RoundOptions::default(),
+            out: Collected::default(),
+        }
+    }
+
+    fn world(&self) -> parking_lot::MutexGuard<'_, model::World> {
+        self.model.0.lock()
+    }
+
+    /// Adds a command, or a transaction if the line has several that are separated by `; `. There, `WATCH key`
+    /// stands for an absent key that was watched on shard 0, and `+text` for an encoded reply.
+    fn push(&mut self, line: &str) {
+        if self.rounds.is_empty() {
+            self.rounds.begin(&self.model, self.options.clone());
+        }
+        if !line.contains("; ") {
+            return parsed(line, |command, args| {
+                assert!(self.rounds.accepts(command));
+                self.rounds.push(command, 0, args);
+            });
+        }
+        let mut transaction = Transaction::default();
+        let mut watched_on = Vec::new();
+        for line in line.split("; ") {
+            if let Some(key) = line.strip_prefix("WATCH ") {
+                transaction.watch(&Watched { db: 0, key: key.into(), seen: Seen::Absent(1000) });
+                watched_on.push(ShardId(0));
+            } else if line.starts_with('+') {
+                transaction.push_reply(format!("{line}\r\n").as_bytes());
+            } else {
+                parsed(line, |command, args| transaction.push(command, 0, args));
+            }
+        }
+        self.rounds.push_transaction(&transaction, 0, &watched_on);
+    }
+
+    fn poll(&mut self) -> bool {
+        self.rounds.poll(&mut Context::from_waker(std::task::Waker::noop()), &mut self.out).is_ready()
+    }
+
+    /// Sends a pipeline, and returns the replies that arrive.
+    fn pipeline(&mut self, lines: &[impl AsRef<str>]) -> Vec<String> {
+        for line in lines {
+            self.push(line.as_ref());
+        }
+        self.replies()
+    }
+
+    fn replies(&mut self) -> Vec<String> {
+        for _ in 0..2000 {
+            if self.poll() {
+                assert_eq!((self.rounds.request_bytes(), self.rounds.reply_bytes()), (0, 0));
+                break;
+            }
+            self.world().step();
+        }
+        std::mem::take(&mut self.out.replies)
+    }
+
+    /// The reply to one command; empty if none arrives.
+    fn call(&mut self, line: &str) -> String {
+        self.pipeline(&[line]).concat()
+    }
+
+    /// Moves the slot of `{b}` from shard 0.
+    fn migrate_b(&self, to: usize) {
+        self.world().begin_migration(0, to, "3300".parse().unwrap());
+        self.world().finish_migration();
+    }
+}

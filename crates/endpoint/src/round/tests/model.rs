@@ -1,0 +1,247 @@
+//! Real keyspaces behind a model of the router: batches run in any order, routes lag, and slots migrate.
+
+use crate::round::Shards;
+use crate::{Outcome, Replies, Routes, ShardBatch};
+use futures::FutureExt;
+use kvorum_cluster::{Mode, ShardId, SlotSet};
+use kvorum_keyspace::command::routed;
+use kvorum_keyspace::{
+    Context, FEATURE_LEVEL, Halt, Keyspace, NullSink, Run, SLOTS, Settings, Sink, Slot, SplitMix64, Staging,
+    Supervisor, Surroundings, slot_of,
+};
+use kvorum_resp::RespSink;
+use parking_lot::Mutex;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use tokio::sync::oneshot;
+
+#[derive(Clone)]
+pub(super) struct Model(pub(super) Arc<Mutex<World>>);
+
+pub(super) struct World {
+    pub(super) shards: Vec<(Keyspace, SlotSet)>,
+    routes: Arc<Routes>,
+    pub(super) flights: Vec<Flight>,
+    migration: Option<Migration>,
+    random: SplitMix64,
+    /// Enables random migrations, rejections and reply prefixes.
+    pub(super) is_hostile: bool,
+    /// The outcome of all batches for one shard. With `None`, they stay pending.
+    pub(super) broken: Option<(u16, Option<Outcome>)>,
+    /// The batches that have run completely.
+    pub(super) log: Vec<ShardBatch>,
+}
+
+pub(super) struct Flight {
+    shard: ShardId,
+    batch: ShardBatch,
+    outcome: oneshot::Sender<(ShardBatch, Outcome)>,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+struct Migration {
+    from: usize,
+    to: usize,
+    slots: SlotSet,
+    staging: Staging,
+}
+
+pub(super) struct Pending(oneshot::Receiver<(ShardBatch, Outcome)>, Arc<AtomicBool>);
+
+impl Future for Pending {
+    type Output = (ShardBatch, Outcome);
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<Self::Output> {
+        tokio::task::unconstrained(&mut self.0).poll_unpin(cx).map(Result::unwrap)
+    }
+}
+
+impl Shards for Model {
+    type Pending = Pending;
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        Some(Arc::clone(&self.0.lock().routes))
+    }
+
+    fn send(&self, shard: ShardId, batch: ShardBatch) -> Pending {
+        let (outcome, receiver) = oneshot::channel();
+        let is_cancelled = Arc::default();
+        self.0.lock().flights.push(Flight { shard, batch, outcome, is_cancelled: Arc::clone(&is_cancelled) });
+        Pending(receiver, is_cancelled)
+    }
+
+    fn cancel(pending: &Pending) {
+        pending.1.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Model {
+    /// One shard in standalone mode. Otherwise `{b}`, `{c}` and `{a}` are on shards 0 to 2, and shard 3 is empty.
+    pub(super) fn new(mode: Mode, seed: u64) -> Model {
+        let slots: &[&str] =
+            if mode == Mode::Cluster { &["0-5460", "5461-10922", "10923-16383", ""] } else { &["0-16383"] };
+        let shard = |slots: &&str| {
+            let mut keyspace = Keyspace::new(Settings { databases: 1, hash_seed: [7; 16] });
+            keyspace.set_level(FEATURE_LEVEL);
+            (keyspace, slots.parse().unwrap())
+        };
+        let shards: Vec<_> = slots.iter().map(shard).collect();
+        Model(Arc::new(Mutex::new(World {
+            routes: routes_of(mode, &shards),
+            shards,
+            flights: Vec::new(),
+            migration: None,
+            random: SplitMix64::new(seed),
+            is_hostile: false,
+            broken: None,
+            log: Vec::new(),
+        })))
+    }
+
+    pub(super) fn below(&self, bound: usize) -> usize {
+        self.0.lock().below(bound)
+    }
+}
+
+fn routes_of(mode: Mode, shards: &[(Keyspace, SlotSet)]) -> Arc<Routes> {
+    let shards = (0..).map(ShardId).zip(shards.iter().map(|(_, slots)| slots.clone()));
+    Arc::new(Routes::new(mode, 1, FEATURE_LEVEL, shards.collect()))
+}
+
+impl World {
+    fn below(&mut self, bound: usize) -> usize {
+        self.random.draw() as usize % bound
+    }
+
+    fn misbehaves(&mut self, one_in: usize) -> bool {
+        self.is_hostile && self.below(one_in) == 0
+    }
+
+    /// Runs one random batch.
+    pub(super) fn step(&mut self) {
+        if self.misbehaves(12) {
+            self.migrate_randomly();
+        }
+        if self.flights.is_empty() {
+            return;
+        }
+        let index = self.below(self.flights.len());
+        let flight = self.flights.remove(index);
+        let cancelled = flight.is_cancelled.load(Ordering::Relaxed).then_some(Outcome::Cancelled);
+        match self.run(flight.shard, &flight.batch).or(cancelled) {
+            Some(outcome) => drop(flight.outcome.send((flight.batch, outcome))),
+            None => self.flights.push(flight),
+        }
+    }
+
+    /// `None` if the batch stays pending.
+    fn run(&mut self, shard: ShardId, batch: &ShardBatch) -> Option<Outcome> {
+        if let Some((_, outcome)) = self.broken.as_ref().filter(|(broken, _)| *broken == shard.0) {
+            return outcome.clone();
+        }
+        let is_rejected = self.misbehaves(8);
+        let len =
+            if !batch.has_writes() && self.misbehaves(3) { 1 + self.below(batch.len()) } else { batch.len() };
+        let (keyspace, owned) = &mut self.shards[usize::from(shard.0)];
+        if is_rejected
+            || batch.iter().filter_map(|command| command.slot).any(|slot| !owned.contains(slot))
+            || batch.options.slots.as_ref().is_some_and(|slots| owned.with(slots) != *owned)
+        {
+            self.routes = routes_of(self.routes.mode, &self.shards);
+            return Some(Outcome::Reroute);
+        }
+        if batch.options.checks_scripts
+            && batch.iter().any(|command| routed::lacks_script(keyspace, command.command, &command.args()))
+        {
+            return Some(Outcome::MissingScript);
+        }
+        let mut out = RespSink::new(batch.options.protocol);
+        for item in batch.iter().take(len) {
+            let args = item.args();
+            item.command.for_each_key(&args, &mut |key| {
+                assert_eq!(item.slot, (self.routes.mode == Mode::Cluster).then(|| slot_of(key)));
+            });
+            let supervisor = item.command.runs_lua(&args).then(|| Supervisor::new(Leader));
+            let context = Context {
+                may_wait: batch.is_blocking(),
+                supervisor: supervisor.as_ref(),
+                ..Context::default()
+            };
+            let result = match item.command.run {
+                Run::Read(run) => run(&keyspace.reader(0, 1, 1).within(context), &args, &mut out),
+                Run::Write(run) => {
+                    keyspace.writer(0, 1, 0).within(context).run((item.command, run), &args, &mut out)
+                }
+                _ => panic!("not a keyspace command"),
+            };
+            if let Err(error) = result {
+                out.error(error.text());
+            }
+        }
+        let replies = Replies::parse(out.bytes().to_vec().into()).unwrap();
+        self.log.extend((replies.count == batch.len()).then(|| batch.clone()));
+        (replies.count > 0).then_some(Outcome::Replies(replies))
+    }
+
+    fn migrate_randomly(&mut self) {
+        if self.migration.is_some() {
+            return self.finish_migration();
+        }
+        let from = self.below(4);
+        let to = (from + 1 + self.below(3)) % 4;
+        let start = self.below(SLOTS.into());
+        let owned = &self.shards[from].1;
+        self.begin_migration(from, to, owned.iter().skip(start % owned.len().max(1)).take(1500).collect());
+    }
+
+    pub(super) fn begin_migration(&mut self, from: usize, to: usize, slots: SlotSet) {
+        let [(source, _), (target, _)] = self.shards.get_disjoint_mut([from, to]).unwrap();
+        let mut staging = Staging::new(target, *source.limits());
+        source.begin_redo();
+        let export = source.export(&slots.iter().collect::<Vec<Slot>>());
+        let mut stage = |bytes: &[u8]| staging.stage(target, false, bytes, Context::default());
+        export.write(&mut |piece| stage(&piece.bytes).map_err(std::io::Error::other)).unwrap();
+        self.migration = Some(Migration { from, to, slots, staging });
+    }
+
+    pub(super) fn finish_migration(&mut self) {
+        let Migration { from, to, slots, mut staging } = self.migration.take().unwrap();
+        let [(source, kept), (target, owned)] = self.shards.get_disjoint_mut([from, to]).unwrap();
+        assert!(staging.flushed_databases(target).is_empty(), "a flush has aborted the migration");
+        for piece in source.take_redo().unwrap() {
+            staging.stage(target, false, &piece.bytes, Context::default()).unwrap();
+        }
+        let list: Vec<Slot> = slots.iter().collect();
+        source.release(&list, &mut NullSink);
+        source.end_redo();
+        staging.activate(target, &list);
+        *kept = kept.without(&slots);
+        *owned = owned.with(&slots);
+    }
+}
+
+struct Leader;
+
+impl Surroundings for Leader {
+    fn check(&self, _: u64) -> Result<(), Halt> {
+        Ok(())
+    }
+
+    fn now_us(&self) -> u64 {
+        0
+    }
+
+    fn holds_lock(&self) -> bool {
+        false
+    }
+
+    fn leads(&self) -> bool {
+        true
+    }
+
+    fn is_stale(&self) -> bool {
+        false
+    }
+}
