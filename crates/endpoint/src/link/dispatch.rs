@@ -28,6 +28,11 @@ impl ShardLink {
         Some((lane, ticket))
     }
 
+    /// Whether a batch is unsent because no leader is known, or the last attempt to reach it has failed.
+    pub(crate) fn holds(&self, ticket: u64) -> bool {
+        self.queue.contains_key(&ticket) && (!self.has_leader || self.backoff > super::MIN_BACKOFF)
+    }
+
     /// A cancelled command is still sent, because it may not have to block.
     pub(crate) fn cancel(&mut self, (lane, ticket): (u32, u64), interest: Interest) {
         let Some(flight) = self.lanes.get_mut(lane) else { return };

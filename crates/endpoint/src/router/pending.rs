@@ -48,6 +48,14 @@ impl PendingBatch {
         self.set_interest(Interest::Cancelled);
     }
 
+    /// Whether the batch is unsent because its shard has no reachable leader.
+    pub fn is_held(&self) -> bool {
+        let Some(Waiting { router, shard, place: Some((_, ticket)), .. }) = &self.waiting else {
+            return false;
+        };
+        router.0.shared.state.lock().links.get(shard).is_some_and(|entry| entry.link.holds(*ticket))
+    }
+
     fn set_interest(&self, interest: Interest) {
         let Some(Waiting { router, shard, place: Some(place), .. }) = &self.waiting else { return };
         let mut state = router.0.shared.state.lock();
