@@ -63,6 +63,10 @@ pub(crate) struct Client {
     pub(crate) is_remote: Flag,
     /// It sent KVORUM LINK.
     pub(crate) is_link: Flag,
+    /// It reached the endpoint through a base port that has no replica.
+    pub(crate) uses_base_port: Flag,
+    /// Its connection finishes the requests that it has received, and closes.
+    pub(crate) is_draining: Flag,
     /// Its connection has TLS.
     pub(crate) is_encrypted: Flag,
     login: Mutex<Login>,
@@ -201,6 +205,8 @@ impl Clients {
             needs_leader: Flag::default(),
             is_remote: Flag::default(),
             is_link: Flag::default(),
+            uses_base_port: Flag::default(),
+            is_draining: Flag::default(),
             is_encrypted: Flag::default(),
             login: Mutex::default(),
             is_restricted: AtomicBool::new(false),

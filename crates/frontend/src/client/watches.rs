@@ -3,7 +3,9 @@
 //! Contract: a key counts from the moment at which the client asks for it. If WATCH then fails in any way, the next transaction does not run,
 //! because many clients do not look at the reply of WATCH.
 
+use kvorum_cluster::ShardId;
 use kvorum_keyspace::{Args, Error, Outcome, Seen, Watched};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -18,6 +20,8 @@ const KEY_BYTES: usize = 96;
 pub(crate) struct Watches {
     keys: BTreeMap<(u16, Vec<u8>), Watch>,
     bytes: usize,
+    /// The shards that have answered WATCH over a link. A version has a meaning only on its own shard.
+    shards: SmallVec<[ShardId; 2]>,
     /// Some keys were too many to be kept.
     is_overfull: bool,
 }
@@ -66,6 +70,18 @@ impl Watches {
         if let Some(known) = self.keys.get_mut(&(db, key)) {
             known.seen.get_or_insert(seen);
         }
+    }
+
+    /// Like [`Watches::note`], for a WATCH that was routed to this shard.
+    pub(crate) fn note_on(&mut self, shard: ShardId, watched: Watched) {
+        if !self.shards.contains(&shard) {
+            self.shards.push(shard);
+        }
+        self.note(watched);
+    }
+
+    pub(crate) fn shards(&self) -> SmallVec<[ShardId; 2]> {
+        self.shards.clone()
     }
 
     /// Whether the client has sent no WATCH.

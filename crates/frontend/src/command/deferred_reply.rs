@@ -36,6 +36,10 @@ pub(crate) struct DeferredReply {
     pub(super) changes_cluster: bool,
     /// The command starts only after [`Author::confirm`].
     pub(super) confirms_author: bool,
+    /// The command counts in the statistics of a leader's data port, and not in those of this port.
+    pub(crate) is_counted_by_leader: bool,
+    /// The reply comes from other servers. EXEC waits for it.
+    pub(crate) is_remote: bool,
 }
 
 impl DeferredReply {
@@ -51,6 +55,8 @@ impl DeferredReply {
             is_optional: false,
             changes_cluster: false,
             confirms_author: false,
+            is_counted_by_leader: false,
+            is_remote: false,
         }
     }
 
@@ -67,6 +73,11 @@ impl DeferredReply {
             is_idle: true,
             ..DeferredReply::new(reply)
         }
+    }
+
+    /// A reply from other servers. The command starts when it is polled, and later ones wait for it.
+    pub(crate) fn remote(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+        DeferredReply { is_remote: true, ..DeferredReply::new(reply).before_next() }
     }
 
     /// The reply to a change of the cluster's settings or users. Nothing behind it runs before.

@@ -41,13 +41,12 @@ pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use pubsub::not_for_subscribers;
 pub(crate) use secrets::of_sentinel_set;
 pub(crate) use sync::Export;
-pub(crate) use transaction::{NOT_INSIDE_MULTI, refused_in_multi};
+pub(crate) use transaction::{NOT_INSIDE_MULTI, Prepared, refused_in_multi};
 
 use crate::auth::Author;
 use crate::command::session::Session;
 use crate::port::PortContext;
 use kvorum_cluster::Mode;
-use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::command::{Table, data};
 use kvorum_keyspace::{Args, Command, Error, Flags, Run};
 use kvorum_resp::RespSink;
@@ -78,7 +77,7 @@ pub(crate) enum Next {
     /// The reply comes later.
     Later(Box<DeferredReply>),
     /// The reply is that of this transaction.
-    Run(Box<Transaction>),
+    Run(Box<Prepared>),
 }
 
 /// The function of a command, and when it runs.

@@ -4,7 +4,11 @@ use super::deferred_reply::Reply;
 use super::{Answer, Call, DONE, DeferredReply, at_once, in_order, integer, observing, reply, serve};
 use crate::command::session::Session;
 use crate::port::PortContext;
-use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View};
+use futures::FutureExt;
+use kvorum_cluster::{
+    Feature, FeatureLevel, Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View,
+};
+use kvorum_endpoint::round::{self, Wait};
 use kvorum_keyspace::{Command, Error, Sink};
 use kvorum_node::{Node, ReplicaCount, WaitKind};
 use std::time::Duration;
@@ -95,7 +99,7 @@ pub(super) fn others<'a>(
 
 fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let forwarded = forwarded_to(session, context);
-    if forwarded.is_none() && !context.is_master() {
+    if forwarded.is_none() && !context.port.is_endpoint() && !context.is_master() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured \
              to be writable (which is not the default) writes to replicas are just local and are not propagated.",
@@ -104,9 +108,13 @@ fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[1])?;
     let replicas = usize::try_from(replicas).unwrap_or(0);
     let timeout = parse_timeout(args[2])?;
+    if let Some(answer) = wait_over_links(session, context, Wait::Replicas(replicas), timeout) {
+        return answer;
+    }
     if let Some(leader) = forwarded {
         let wanted = ReplicaCount { followers: replicas, leader_disk: false };
-        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::Applied, wanted, timeout));
+        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::Applied, wanted, timeout))
+            .answer();
     }
     let Some(replica) = context.replica else {
         out.int(0);
@@ -119,7 +127,7 @@ fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             reply(move |out| out.count(count))
         }
     };
-    until(timeout, count)
+    until(timeout, count).answer()
 }
 
 fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
@@ -130,9 +138,13 @@ fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[2]).ok().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or(Error::new("ERR value is out of range, must be positive"))?;
     let timeout = parse_timeout(args[3])?;
+    if let Some(answer) = wait_over_links(session, context, Wait::OnDisk { local, replicas }, timeout) {
+        return answer;
+    }
     if let Some(leader) = forwarded_to(session, context) {
         let wanted = ReplicaCount { followers: replicas, leader_disk: local };
-        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::OnDisk, wanted, timeout));
+        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::OnDisk, wanted, timeout))
+            .answer();
     }
     if !context.is_master() {
         return Err(Error::new(
@@ -157,7 +169,25 @@ fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             })
         }
     };
-    until(timeout, count)
+    until(timeout, count).answer()
+}
+
+/// At the endpoint and on a former leader: asks the leaders of the shards that the client has written.
+fn wait_over_links(
+    session: &Session,
+    context: PortContext<'_>,
+    what: Wait,
+    timeout: Option<Duration>,
+) -> Option<Answer> {
+    let has_links = || context.replica.is_some_and(|it| it.view().topology.level.supports(Feature::Sessions));
+    let uses_links = context.port.is_endpoint() || session.is_forwarded && has_links();
+    let router = uses_links.then(|| context.router(&session.client))??;
+    let count = |timeout| {
+        let shards = session.written_shards.clone();
+        round::wait(router.clone(), session.batch_options(), shards, what, timeout)
+            .map(|encoded| reply(move |out| out.encoded(&encoded)))
+    };
+    Some(DeferredReply { is_remote: true, ..until(timeout, count) }.answer())
 }
 
 /// The node and the shard, if a former leader forwards this client's writes.
@@ -186,9 +216,9 @@ async fn wait_at_leader(
 fn until<F: Future<Output = Reply> + Send + 'static>(
     timeout: Option<Duration>,
     count: impl Fn(Option<Duration>) -> F,
-) -> Answer {
+) -> DeferredReply {
     let later = DeferredReply::new(count(timeout)).unblocked_with(count(Some(Duration::ZERO)));
-    DeferredReply { ends_with_client: timeout.is_none(), ..later }.answer()
+    DeferredReply { ends_with_client: timeout.is_none(), ..later }
 }
 
 /// Parses a time-out in milliseconds; 0 for none.

@@ -64,7 +64,11 @@ fn sync(Call { session, context, .. }: Call<'_>) -> Answer {
     if session.export.is_replica {
         return Err(NO_REPLICA);
     }
-    let shard = context.replica.and_then(|replica| Some((context.shard()?.id(), replica.view())));
+    let shard = context.replica.map(|replica| replica.view()).and_then(|view| {
+        let id =
+            if context.port.is_endpoint() { view.topology.shards.first()?.id } else { context.shard()?.id() };
+        Some((id, view))
+    });
     let (id, view) = shard.ok_or(Error::new("ERR this port has no replica"))?;
     if view.topology.moves.queue.iter().any(|it| it.transfer.concerns(id)) {
         return Err(MOVING);
@@ -74,6 +78,15 @@ fn sync(Call { session, context, .. }: Call<'_>) -> Answer {
 }
 
 impl Export {
+    /// The options as another server receives them.
+    pub(crate) fn to_bits(self) -> u32 {
+        u32::from(self.has_mark) | u32::from(self.only_functions) << 1
+    }
+
+    pub(crate) fn from_bits(bits: u32) -> Export {
+        Export { has_mark: bits & 1 != 0, only_functions: bits & 2 != 0, ..Export::default() }
+    }
+
     /// The reply to SYNC.
     pub(crate) async fn reply(self, shard: &Shard) -> Result<CopyStream, CopyError> {
         let mark = crate::port::random_hex();

@@ -2,13 +2,14 @@
 //!
 //! The commands after MULTI wait in the session. EXEC makes one command of those about data. The others run at once, before it, and their
 //! replies take their places. A change of the cluster takes time, so EXEC waits for it, and refuses it beside commands on data.
+//! EXEC also waits for the replies that the endpoint gets from other servers.
 
-use super::{Answer, Call, DONE, DeferredReply, Next, Reply, at_once, audit, lookup, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, Next, at_once, audit, lookup, reply, serve};
 use crate::acl::Context;
 use crate::command::session::Multi;
 use futures::FutureExt;
 use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_keyspace::{Command, Error, Flags, Run, Sink};
+use kvorum_keyspace::{ArgVec, Command, Error, Flags, Run, Sink};
 use kvorum_resp::RespSink;
 
 pub(super) static COMMANDS: &[Command] = &[
@@ -32,6 +33,7 @@ const ABORTED: Error = Error::new("EXECABORT Transaction discarded because of pr
 /// The reply to a command that cannot answer at once.
 pub(crate) const NOT_INSIDE_MULTI: Error = Error::new("ERR Command not allowed inside a transaction");
 
+const TOO_LARGE: &[u8] = b"OOM the reply exceeds the output buffer limit; the transaction was interrupted";
 const BESIDE_DATA: Error = Error::new(
     "ERR Users and cluster-wide settings cannot be changed in a transaction that uses keys or channels",
 );
@@ -70,48 +72,55 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         matches!(command.run, Run::Read(_) | Run::Write(_)) || command.flags.has(Flags::PUBLISHES)
     };
     let needs_data = !watched.is_empty() || multi.commands.iter().any(|(command, _)| uses_data(command));
-    session.replies_are_logged = multi.commands.iter().any(|(command, _)| command.is_write());
-    let mut replies = Vec::new();
+    // The endpoint keeps these replies to itself.
+    session.replies_are_logged =
+        !context.port.is_endpoint() && multi.commands.iter().any(|(command, _)| command.is_write());
+    let mut parts = Vec::with_capacity(multi.commands.len());
     for (command, args) in &multi.commands {
-        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let args: ArgVec<'_> = args.iter().map(Vec::as_slice).collect();
         let permitted =
             session.permit(lookup(args[0]).unwrap_or(command), &args, Context::Exec, context.port);
         if permitted.is_ok() && command.flags.has(Flags::PUBLISHES) {
-            transaction.publish(args[1], args[2], command.flags.has(Flags::SHARDED));
+            parts.push(Part::Message);
             continue;
         }
         if permitted.is_ok() && uses_data(command) {
-            audit(&session.client, command, &args);
+            if !context.port.is_endpoint() {
+                audit(&session.client, command, &args);
+            }
             session.track(command, &args, context.port);
-            transaction.push(command, session.client.db(), &args);
+            parts.push(Part::Data { db: session.client.db() });
             continue;
         }
-        let mut sink = RespSink::new(session.client.protocol());
+        let mut sink = Box::new(RespSink::new(session.client.protocol()));
         let next = permitted
             .and_then(|()| super::run(Call { session, command, args: &args, context, out: &mut sink }));
-        let change = settle(next, needs_data, &mut sink);
+        let pending = settle(next, needs_data, &mut sink);
         // Each of these replies is held twice.
         reply_bytes += 2 * sink.bytes().len();
         if !out.admits(reply_bytes) {
             return DONE;
         }
-        transaction.push_reply(sink.bytes());
-        replies.push((sink, change));
+        parts.push(Part::Reply(sink, pending));
     }
+    let mut prepared = Prepared { transaction, multi, parts };
     if needs_data {
-        return Ok(Next::Run(Box::new(transaction)));
+        return Ok(Next::Run(Box::new(prepared)));
     }
-    if replies.iter().any(|(_, change)| change.is_some()) {
-        // Each change confirms its author itself.
-        return DeferredReply { confirms_author: false, ..DeferredReply::of_change(await_changes(replies)) }
-            .answer();
+    if !prepared.is_pending() {
+        prepared.write_replies(out);
+        return DONE;
     }
-    out.array(replies.len());
-    replies.iter().for_each(|(sink, _)| out.encoded(sink.bytes()));
-    DONE
+    let mut budget = out.draft(None);
+    let replies = async move {
+        let fits = prepared.await_replies(&mut budget).await;
+        reply(move |out| if fits { prepared.write_replies(out) } else { out.error(TOO_LARGE) })
+    };
+    // Each change confirms its author itself.
+    DeferredReply { confirms_author: false, ..DeferredReply::of_change(replies) }.answer()
 }
 
-/// Completes the reply of a command that is not about data. Returns it if it is a change of the cluster that is still to be made.
+/// Completes the reply of a command that is not about data. Returns it if EXEC has to wait for it.
 fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<DeferredReply>> {
     match next {
         Ok(Next::Later(later)) if later.changes_cluster && needs_data => out.error(BESIDE_DATA.text()),
@@ -119,6 +128,9 @@ fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<Defe
         Ok(Next::Later(mut later)) => {
             // The reply of a command whose time is over: a transaction waits for nothing.
             later.unblock(false);
+            if later.is_remote {
+                return Some(later);
+            }
             match later.reply.now_or_never() {
                 Some(reply) => reply(out),
                 None => out.error(NOT_INSIDE_MULTI.text()),
@@ -130,19 +142,68 @@ fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<Defe
     None
 }
 
-/// Makes the changes of the cluster one after the other, and returns the reply of EXEC.
-async fn await_changes(replies: Vec<(RespSink, Option<Box<DeferredReply>>)>) -> Reply {
-    let mut done = Vec::new();
-    for (sink, change) in replies {
-        done.push(match change {
-            Some(change) => change.reply.await,
-            None => reply(move |out| out.encoded(sink.bytes())),
-        });
+/// A transaction whose commands without keys have started.
+pub(crate) struct Prepared {
+    /// Has only the watched keys so far.
+    transaction: Transaction,
+    multi: Multi,
+    /// One for each command.
+    parts: Vec<Part>,
+}
+
+enum Part {
+    Data {
+        db: u16,
+    },
+    Message,
+    /// The reply, and the future that will write it if it is not there yet.
+    Reply(Box<RespSink>, Option<Box<DeferredReply>>),
+}
+
+impl Prepared {
+    pub(crate) fn is_pending(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::Reply(_, Some(_))))
     }
-    reply(move |out| {
-        out.array(done.len());
-        done.into_iter().for_each(|reply| reply(out));
-    })
+
+    /// Runs the pending commands in order. Returns false as soon as the replies exceed the limit of `out`.
+    pub(crate) async fn await_replies(&mut self, out: &mut RespSink) -> bool {
+        let mut bytes = 0;
+        for part in &mut self.parts {
+            let Part::Reply(sink, pending) = part else { continue };
+            if let Some(pending) = pending.take() {
+                pending.reply.await(sink);
+            }
+            bytes += 2 * sink.bytes().len();
+            if !out.admits(bytes) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// No reply may be pending.
+    pub(crate) fn into_transaction(self) -> Transaction {
+        let mut transaction = self.transaction;
+        for ((command, args), part) in self.multi.commands.into_iter().zip(self.parts) {
+            let args: ArgVec<'_> = args.iter().map(Vec::as_slice).collect();
+            match part {
+                Part::Data { db } => transaction.push(command, db, &args),
+                Part::Message => transaction.publish(args[1], args[2], command.flags.has(Flags::SHARDED)),
+                Part::Reply(sink, _) => transaction.push_reply(sink.bytes()),
+            }
+        }
+        transaction
+    }
+
+    /// The reply to an EXEC that needs no data.
+    fn write_replies(&self, out: &mut RespSink) {
+        out.array(self.parts.len());
+        for part in &self.parts {
+            if let Part::Reply(sink, _) = part {
+                out.encoded(sink.bytes());
+            }
+        }
+    }
 }
 
 fn discard(Call { session, out, .. }: Call<'_>) -> Answer {

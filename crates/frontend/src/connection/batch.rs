@@ -139,9 +139,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 || open.batch.len() >= limit
                 || open.batch.size_bytes() + bytes > BATCH_BYTES
         });
-        if full {
+        if full || self.pipeline.round().is_some() {
             self.close_batch().await;
-            if self.pipeline.has_deferred() {
+            if self.pipeline.has_deferred() || self.pipeline.round().is_some() {
                 return self.defer_command(command, args, options);
             }
         }
@@ -166,6 +166,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Whether a batch is being filled whose replies will not be there at once, so that replies of the session can stand in it.
     pub(super) fn batch_takes_replies(&self) -> bool {
+        if let Some(round) = self.pipeline.open_round() {
+            return !round.order.is_full();
+        }
         self.pipeline.open_batch().is_some_and(|open| {
             let is_submitted = match open.options.executor {
                 Executor::Leads => open.batch.writes() > 0 || self.pipeline.has_dispatched(),
@@ -176,8 +179,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         })
     }
 
-    /// Dispatches the batch that is being filled, if there is one.
+    /// Dispatches the batch or round that is being filled, if there is one.
     pub(super) async fn close_batch(&mut self) {
+        if self.pipeline.round().is_some_and(|round| !round.has_started()) {
+            poll_fn(|cx| Poll::Ready(self.poll_round(cx))).await;
+        }
         let Some(open) = self.pipeline.take_open_batch() else { return };
         // `arrived` already belongs to a later request.
         let arrived = std::mem::replace(&mut self.arrived, open.arrived);
@@ -294,7 +300,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Polls pending outcomes from the oldest batch on, which is also the order in which batches enter the log.
     pub(super) fn poll_running(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut progress = false;
+        let mut progress = self.poll_round(cx);
         for index in 0..self.pipeline.dispatched().len() {
             let Some(running) = self.pipeline.running_mut(index) else { continue };
             let outcome = match &mut running.work {
@@ -324,7 +330,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// CLIENT UNBLOCK: ends the wait of the first command that it can reach.
     pub(super) fn unblock(&mut self, how: Unblock) {
-        if let Some(later) = self.pipeline.first_unblockable_mut() {
+        if let Some(round) = self.pipeline.round_mut().filter(|round| round.commands.is_blocking()) {
+            round.commands.unblock(how == Unblock::Error);
+        } else if let Some(later) = self.pipeline.first_unblockable_mut() {
             later.unblock(how == Unblock::Error);
         }
     }

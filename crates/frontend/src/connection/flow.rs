@@ -43,7 +43,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
-        let allowed = if self.has_unsent() { self.unread_allowed() } else { READ_AHEAD_BYTES };
+        let allowed = if self.has_unsent() { self.unread_allowed() } else { self.read_ahead_bytes() };
         let ahead = !self.may_handle_request() && self.unread < allowed;
         if self.read_closed || self.finishing || !(self.wants_bytes || ahead) || self.waits_for_memory() {
             if self.decoder.capacity() > kvorum_node::CHUNK_BYTES {
@@ -81,6 +81,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.client.record_active(now);
         self.permit.heard(now);
         Ok(true)
+    }
+
+    /// Rounds do not overlap, so the whole next one should arrive while the current one runs.
+    fn read_ahead_bytes(&self) -> usize {
+        let is_bulk = self.pipeline.round().is_some() && self.shared.port.server.allowance.is_mostly_free();
+        if is_bulk { kvorum_endpoint::MAX_BATCH_BYTES } else { READ_AHEAD_BYTES }
     }
 
     /// While memory for clients is scarce, a pipeline stays in its socket until the batches in flight are done.

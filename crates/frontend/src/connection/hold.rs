@@ -24,8 +24,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let is_alone = self.pipeline.is_empty();
         if let Some(node) = context(&self.shared, &self.replica).node.filter(|_| is_alone) {
             let _ = tokio::time::timeout(SUCCESSOR_TIMEOUT, node.dead_leaders_replaced()).await;
-            self.view = self.replica.as_deref().map(Backend::view);
-            self.record_leader();
+            self.refresh_view();
         }
     }
 
@@ -80,7 +79,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 }
             }
         }
-        self.close_batch().await;
+        // A round stays open for the next requests, which would otherwise have to wait for it.
+        if !rest.is_empty() || self.pipeline.open_round().is_none() {
+            self.close_batch().await;
+        }
         self.pipeline.restore_deferred(rest);
         if self.retry.is_some() && (self.draining || self.has_timed_out()) {
             self.give_up_hold();

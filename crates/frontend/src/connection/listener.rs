@@ -5,7 +5,8 @@
 
 use crate::client::Client;
 use crate::connection;
-use crate::limits::admission::Refusal;
+use crate::connection::socket::ClientSocket;
+use crate::limits::admission::{Refusal, Rules};
 use crate::port::backend::Backend;
 use crate::port::state::{Handed, PortState};
 use crate::port::{Port, ServerContext};
@@ -42,7 +43,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// How often a port without connections is sampled.
 const EMPTY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the log reports that clients are refused.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Refused clients of all ports that get a handshake at a time, so that they can read the reason, and how long that may take.
 static REFUSING: Semaphore = Semaphore::const_new(16);
@@ -85,7 +86,8 @@ pub(crate) async fn listen<R: Backend>(
         }
     };
     let state = Arc::clone(&shared);
-    let serve = move |stream, client| connection::serve(Arc::clone(&state), stream, client);
+    let serve =
+        move |stream, client| connection::serve(Arc::clone(&state), ClientSocket::Tcp(stream), client);
     let (hand, handed) = mpsc::channel(BACKLOG as usize);
     shared.hand.get_or_init(|| hand);
     accept_until((listener, Some(handed), stopped), &shared.port, &shared.draining, serve, on_tick).await;
@@ -204,7 +206,7 @@ pub(crate) async fn drain<R>(shared: &PortState<R>) {
 }
 
 /// Logs how many clients were refused since the last time.
-fn report_refusals(port: &Port, reported: &mut u64) {
+pub(super) fn report_refusals(port: &Port, reported: &mut u64) {
     let counts: Vec<(Refusal, u64)> = port.limits.refused().filter(|(_, count)| *count > 0).collect();
     let total = counts.iter().map(|(_, count)| count).sum();
     if total > *reported {
@@ -221,7 +223,7 @@ fn report_refusals(port: &Port, reported: &mut u64) {
 }
 
 /// Admits a client, unless a limit is reached or `protected-mode` refuses it.
-fn admit(
+pub(super) fn admit(
     port: &Port,
     stream: &TcpStream,
     peer: SocketAddr,
@@ -235,16 +237,31 @@ fn admit(
 
 /// Applies `protected-mode` and the connection limits, and counts a rejection.
 pub(super) fn check_admission(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
-    let is_open = port.settings.protected_mode.get() && !port.server.users.needs_login();
-    let admitted = match is_open && !peer.ip().to_canonical().is_loopback() {
+    let admitted = match is_protected(port) && !peer.ip().to_canonical().is_loopback() {
         true => Err(DENIED),
         false => port.admit(peer.ip(), clock::now()).map_err(Refusal::text),
     };
     admitted.inspect_err(|_| _ = port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed))
 }
 
+/// Like [`check_admission`], for the client of a proxy, which is neither local nor trusted.
+pub(super) fn check_proxied(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
+    let admitted = match is_protected(port) {
+        true => Err(DENIED),
+        false => {
+            port.admit_by(&Rules::untrusted(&port.settings), peer.ip(), clock::now()).map_err(Refusal::text)
+        }
+    };
+    admitted.inspect_err(|_| _ = port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Whether `protected-mode` admits only local clients.
+fn is_protected(port: &Port) -> bool {
+    port.settings.protected_mode.get() && !port.server.users.needs_login()
+}
+
 /// The stream of an admitted client on a port with TLS. `None` when it is refused or disconnected, or the port closes.
-async fn open_stream(
+pub(super) async fn open_stream(
     tcp: TcpStream,
     port: &Port,
     client: &Client,

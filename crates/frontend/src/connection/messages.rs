@@ -16,8 +16,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         // Messages precede requests that were not handled yet: one of them may end the subscription.
         let handled = self.pipeline.handled_deferred();
         let is_settled = !self.pipeline.has_dispatched() && handled == 0;
-        let is_blocked = self.pipeline.dispatched().len() == 1
-            && self.pipeline.waiting_commands().any(|later| later.is_last || handled == 0);
+        let is_blocked = match self.pipeline.round() {
+            Some(_) => self.pipeline.has_blocked_round(),
+            None => {
+                self.pipeline.dispatched().len() == 1
+                    && self.pipeline.waiting_commands().any(|later| later.is_last || handled == 0)
+            }
+        };
         let is_next = is_settled || is_blocked;
 
         let has_new_replies = std::mem::take(&mut self.has_new_replies);

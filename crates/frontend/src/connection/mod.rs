@@ -7,6 +7,7 @@
 //! - A batch that finds no leader has not run. It is deferred with everything behind it, and routed again
 //!   until there is a leader or the hold times out. If a later batch has run meanwhile, it fails instead.
 //! - A batch with an indefinite outcome gets `-UNKNOWN` and is never retried. No later write overtakes it.
+//! - At the endpoint and on a former leader, keyspace commands form rounds instead (`rounds`).
 //! - CLIENT PAUSE also defers commands, until the pause ends.
 //! - Many clients write a whole pipeline before they read, so reading continues while replies are unsent.
 //!   Requests take less memory than their replies, so they are buffered and run as the client reads. They run
@@ -20,17 +21,21 @@
 mod arrivals;
 mod batch;
 mod blocking;
+mod endpoint;
+pub(crate) mod endpoint_listener;
 mod export;
 mod flow;
 mod forwarding;
 mod hold;
 mod interleaved;
-pub(crate) mod leader_port;
 pub(crate) mod listener;
 mod messages;
 mod pipeline;
 mod promotion;
+pub(crate) mod relay;
 mod request;
+mod round;
+mod rounds;
 pub(crate) mod socket;
 mod transaction;
 mod transfer;
@@ -47,11 +52,12 @@ use self::interleaved::Interleaved;
 use self::listener::Registration;
 use self::pipeline::{Deferred, Dispatched, Pipeline};
 use self::promotion::Promotion;
+use self::rounds::Uplink;
 use self::socket::Socket;
 use self::wire::Wire;
 use crate::client::Client;
 use crate::command::session::{Action, Session, Transfer};
-use crate::command::{DeferredReply, Next, Timing};
+use crate::command::{DeferredReply, Next, Prepared, Timing};
 use crate::limits::allowance::Charge;
 use crate::limits::throttle::{self, ThrottlePermit};
 use crate::limits::turns::ReceiveTurn;
@@ -63,7 +69,6 @@ use crate::route::{self, Decision, Executor};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock, count_error};
 use kvorum_cluster::{ExpectedRole, Mode, View};
-use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
 use kvorum_node::{Batch, ReadError, ReplySink};
 use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
@@ -131,6 +136,8 @@ struct Connection<R, S> {
     view: Option<Arc<View>>,
     affinity: LeaderAffinity,
     pipeline: Pipeline,
+    /// Set by the first command that travels over a link.
+    uplink: Option<Uplink>,
     /// Why the deferred requests have to wait.
     held: Option<Hold>,
     /// Resolves when held commands should be routed again.
@@ -185,6 +192,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             view: None,
             affinity: LeaderAffinity::new(client.needs_leader.is_on()),
             pipeline: Pipeline::new(now),
+            uplink: None,
             held: None,
             retry: None,
             spare: Vec::new(),
@@ -280,7 +288,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             if let Some(how) = client.take_unblock() {
                 self.unblock(how);
             }
-            if self.shared.draining.load(Ordering::Acquire) {
+            if self.shared.draining.load(Ordering::Acquire) || client.is_draining.is_on() {
                 self.draining = true;
                 self.read_closed = true;
                 // A held client gets an error before the connection closes.
@@ -344,8 +352,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let most_bytes = self.wire.sent().saturating_add(self.reply_limit());
         self.out.limit(most_bytes, || self.shared.port.server.allowance.meter());
-        self.view = self.replica.as_deref().map(Backend::view);
-        self.record_leader();
+        self.refresh_view();
         self.advance();
         self.take_up_deferred().await;
         if self.pipeline.is_empty() {
@@ -396,6 +403,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.advance();
         self.take_outbox();
         !self.wants_bytes && self.may_handle_request() || self.may_take_up_deferred()
+    }
+
+    fn refresh_view(&mut self) {
+        self.view = self.replica.as_deref().map(Backend::view);
+        if self.shared.port.is_endpoint() { self.follow_cluster() } else { self.record_leader() }
     }
 
     /// Notes whether this replica leads. In standalone mode, that decides how the client is served.
@@ -504,7 +516,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether there is nothing left to do but to write finished replies. A client that closed only its sending half
     /// may read its replies as slowly as it likes, unless the port closes.
     fn is_over(&self) -> bool {
-        if self.read_closed && !self.draining && self.retry.is_some() && !self.pipeline.has_dispatched() {
+        let is_held = || match self.pipeline.round() {
+            Some(round) => round.commands.is_held(),
+            None => self.retry.is_some() && !self.pipeline.has_dispatched(),
+        };
+        if self.read_closed && !self.draining && is_held() {
             // The held commands were not proposed, and the client does not wait for them any more.
             return true;
         }
@@ -529,10 +545,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !command.is_empty() {
             self.client.update(|profile| profile.command = command);
         }
-        let deferred = self.pipeline.deferred_bytes();
-        let waits = self.pipeline.waiting_commands().any(DeferredReply::can_be_unblocked);
-        let is_blocked =
-            self.pipeline.waiting_commands().next().is_some() || matches!(self.held, Some(Hold::Pause));
+        let deferred = self.pipeline.deferred_bytes()
+            + self.pipeline.round().map_or(0, |round| round.commands.reply_bytes());
+        let waits = self.pipeline.has_blocked_round()
+            || self.pipeline.waiting_commands().any(DeferredReply::can_be_unblocked);
+        let is_blocked = waits
+            || self.pipeline.waiting_commands().next().is_some()
+            || matches!(self.held, Some(Hold::Pause));
         let meters = &self.client.meters;
         meters.commands.fetch_add(commands, Ordering::Relaxed);
         meters.argument_bytes.store(deferred + self.pipeline.bytes_in_flight(), Ordering::Relaxed);

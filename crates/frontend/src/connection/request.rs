@@ -12,6 +12,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if let Some(until) = self.shared.port.pause.holds(None) {
             return self.hold_request(args, until).await;
         }
+        if self.lacks_cluster_for(args) && !Box::pin(self.await_cluster()).await {
+            return;
+        }
         let action = self.session.on_request(args, &self.shared.port);
         if let Action::Run(command) | Action::Serve { command, .. } = &action
             && let Some(until) = self.shared.port.pause.holds(Some(self.session.heaviest(command)))
@@ -63,14 +66,18 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     pub(super) fn is_in_cluster(&self) -> bool {
-        self.view.as_ref().is_some_and(|view| view.topology.mode == Mode::Cluster)
+        self.session.checks_slots
+            || self.view.as_ref().is_some_and(|view| view.topology.mode == Mode::Cluster)
     }
 
     /// Handles a command on data.
     async fn take_command(&mut self, command: &'static Command, args: Args<'_>) {
         let options = self.options();
         self.last_command = command.name;
-        crate::command::audit(&self.client, command, args);
+        // The leader audits the commands of a link.
+        if !self.shared.port.is_endpoint() {
+            crate::command::audit(&self.client, command, args);
+        }
         self.session.track(command, args, &self.shared.port);
         // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
         if !self.shared.port.monitors.is_empty()
@@ -86,7 +93,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if crate::command::names_leaders(command) {
             Box::pin(self.await_successors()).await;
         }
-        let waits = timing != Timing::AtOnce || self.waits_for_watch(command);
+        if timing == Timing::Observing && self.observe_in_round(command, args) {
+            return;
+        }
+        let waits =
+            timing != Timing::AtOnce || self.waits_for_watch(command) || self.waits_for_round(command);
         if !self.may_answer(waits).await {
             if timing != Timing::Observing || self.pipeline.has_deferred() {
                 return self.defer_request(args);
@@ -100,9 +111,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             // The command may change which messages the client gets, or their form.
             self.take_outbox();
         }
+        let watched_on = self.session.watches.shards();
         if let Some(transaction) = self.serve_command(command, args) {
-            let (command, args) = transaction.command();
-            self.run_command(command, &args, self.options()).await;
+            self.run_transaction(transaction, &watched_on).await;
         }
     }
 
@@ -153,7 +164,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Answers a request with an error.
     pub(super) fn refuse_request(&mut self, command: Option<&'static Command>, error: &Error) {
         if let Some(command) = command {
-            self.tally.reject(command);
+            self.record_rejection(command, error.text());
         }
         self.session.record_refusal(command);
         let is_exec = command.is_some_and(|command| command.flags.has(Flags::RUNS_TRANSACTION));
@@ -169,6 +180,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !self.session.is_muted() {
             self.reply(|_, _, out| out.error(error.text()));
         }
+    }
+
+    /// Counts a command that did not run.
+    pub(super) fn record_rejection(&mut self, command: &'static Command, error: &[u8]) {
+        self.tally.reject(command);
     }
 
     /// Counts the error of a keyspace command. If a former leader cannot serve its client, it answers the
@@ -195,6 +211,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         args: Args<'_>,
         options: BatchOptions,
     ) -> Option<Decision> {
+        if self.shared.port.is_endpoint() {
+            return Some(self.decide_at_endpoint(command, args));
+        }
         let (replica, view) = (self.replica.as_ref()?, self.view.as_ref()?);
         Some(route::decide(view, replica.id(), command, args, self.expected_role(options)))
     }
@@ -232,6 +251,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
             Decision::Run(Executor::Forward) if command.flags.has(Flags::PUBLISHES) => {
                 return self.publish_in_turn(args, options.muted).await;
+            }
+            Decision::Run(Executor::Forward) if self.uses_links(options) => {
+                return self.add_to_round(command, args, options).await;
             }
             // The reply of a command that waits would come too late for a call between servers.
             Decision::Run(Executor::Forward) if command.flags.has(Flags::BLOCKING) => {
@@ -277,8 +299,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         &mut self,
         command: &'static Command,
         args: Args<'_>,
-    ) -> Option<Box<Transaction>> {
+    ) -> Option<Box<Prepared>> {
         let since = clock::now();
+        if let Some(uplink) = &mut self.uplink {
+            uplink.is_stale = true;
+        }
         self.promotion.serves(command, context(&self.shared, &self.replica));
         self.publishes |= command.flags.has(Flags::PUBLISHES);
         self.uses += u64::from(command.flags.has(Flags::PUBLISHES));
@@ -376,13 +401,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let mark = out.bytes().len();
             (write(session, context, out), out.bytes().len().saturating_sub(mark))
         };
-        let (result, bytes) = if self.pipeline.open_batch().is_some() {
+        let (result, bytes) = if self.pipeline.open_batch().is_some() || self.pipeline.open_round().is_some()
+        {
             let mut out = self.sink(protocol);
             let written = write(&mut self.session, context(&self.shared, &self.replica), &mut out);
             if out.is_cut() {
                 self.out.append(&mut out);
             } else if let Some(open) = self.pipeline.open_batch_mut() {
                 open.between.push(open.batch.len(), out.bytes());
+            } else if let Some(round) = self.pipeline.open_round_mut() {
+                round.order.push_replies(out.bytes());
             }
             self.recycle(out);
             written

@@ -2,9 +2,11 @@
 
 use kvorum_tls::Stream;
 use std::io;
+use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::UnixStream;
 
 /// A stream of bytes between a client and this server.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
@@ -22,6 +24,64 @@ impl Socket for Stream {
 
     fn since_last_bytes(&self) -> Duration {
         kvorum_platform::net::since_last_data(self.tcp()).unwrap_or_default()
+    }
+}
+
+/// Either kind of socket, so that the connection code is compiled once.
+pub(crate) enum ClientSocket {
+    Tcp(Stream),
+    Unix(UnixStream),
+}
+
+impl Socket for ClientSocket {
+    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            ClientSocket::Tcp(stream) => stream.poll_readable(cx),
+            ClientSocket::Unix(stream) => stream.poll_read_ready(cx),
+        }
+    }
+
+    fn since_last_bytes(&self) -> Duration {
+        match self {
+            ClientSocket::Tcp(stream) => stream.since_last_bytes(),
+            ClientSocket::Unix(_) => Duration::ZERO,
+        }
+    }
+}
+
+impl AsyncRead for ClientSocket {
+    #[inline]
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            ClientSocket::Tcp(stream) => Pin::new(stream).poll_read(cx, into),
+            ClientSocket::Unix(stream) => Pin::new(stream).poll_read(cx, into),
+        }
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    #[inline]
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            ClientSocket::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
+            ClientSocket::Unix(stream) => Pin::new(stream).poll_write(cx, bytes),
+        }
+    }
+
+    #[inline]
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            ClientSocket::Tcp(stream) => Pin::new(stream).poll_flush(cx),
+            ClientSocket::Unix(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    #[inline]
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            ClientSocket::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
+            ClientSocket::Unix(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
     }
 }
 

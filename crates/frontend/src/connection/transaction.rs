@@ -25,6 +25,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn queue_command(&mut self, command: &'static Command, args: Args<'_>, lacks_memory: bool) {
         let waiting = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
         let is_data = matches!(command.run, Run::Read(_) | Run::Write(_));
+        if is_data && let Some(error) = self.rejected_in_transaction(command, args) {
+            return self.refuse_request(Some(command), &error);
+        }
         let refusal = match is_data.then(|| self.decide(command, args, self.options())).flatten() {
             _ if waiting as u64 > self.request_limit() => {
                 let by_setting = self.request_limit() < self.shared.port.server.allowance.request_bytes();
@@ -62,7 +65,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Dispatched::Returned { .. } => true,
             _ => false,
         };
-        if self.pipeline.dispatched().any(is_watching) {
+        if self.pipeline.dispatched().any(is_watching)
+            || self.pipeline.round().is_some_and(|round| round.order.has_watch())
+        {
             return true;
         }
         let takes_replies = self.batch_takes_replies();

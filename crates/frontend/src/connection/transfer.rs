@@ -4,7 +4,6 @@ use super::listener::Registration;
 use super::*;
 use crate::auth::login;
 use crate::command::session::Transfer;
-use crate::limits::admission::Rules;
 use crate::port::backend::vacancy::PortBackend;
 use tokio::io::AsyncWriteExt;
 
@@ -40,10 +39,7 @@ fn admit(
     let endpoint = endpoint.filter(|endpoint| !endpoint.draining.load(Ordering::Acquire));
     let endpoint = endpoint.ok_or(route::CLUSTER_DOWN)?;
     let port = &endpoint.port;
-    if let Err(refusal) = port.admit_by(&Rules::untrusted(&port.settings), client.peer.ip(), clock::now()) {
-        port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
-        return Err(refusal.text());
-    }
+    listener::check_proxied(port, client.peer)?;
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
     let attached = port.clients.enter(client.peer, client.local, client.fd);
     attached.is_remote.set(true);

@@ -12,6 +12,7 @@ pub(crate) mod moves;
 mod notify;
 pub(crate) mod outcome;
 pub(crate) mod pause;
+pub(crate) mod routers;
 mod saves;
 mod server;
 pub(crate) mod state;
@@ -32,6 +33,7 @@ use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
 use kvorum_cluster::{Mode, ShownRole};
 use kvorum_config::{OutputLimit, Settings};
+use kvorum_endpoint::Router;
 use kvorum_keyspace::{Effect, Flags, slot_of};
 use kvorum_node::{ChangeListener, Node, Publication, Shard};
 use std::net::IpAddr;
@@ -281,12 +283,24 @@ impl PortContext<'_> {
 
     /// The mode of the cluster. A server without a cluster looks like an empty node of a Redis Cluster.
     pub(crate) fn mode(&self) -> Mode {
-        self.replica.map_or(Mode::Cluster, |replica| replica.view().topology.mode)
+        self.layout().map_or(Mode::Cluster, |(mode, _)| mode)
     }
 
     /// Number of databases.
     pub(crate) fn databases(&self) -> u16 {
-        self.replica.map_or(1, |replica| replica.view().topology.databases)
+        self.layout().map_or(1, |(_, databases)| databases)
+    }
+
+    fn layout(&self) -> Option<(Mode, u16)> {
+        match self.replica.map(Backend::view) {
+            Some(view) => Some((view.topology.mode, view.topology.databases)),
+            None => self.port.server.all_ports.endpoint()?.routers()?.layout(),
+        }
+    }
+
+    /// The router through which a client reaches the shard leaders.
+    pub(crate) fn router(&self, client: &Client) -> Option<Router> {
+        self.port.server.all_ports.endpoint()?.routers()?.router(client)
     }
 
     /// The value of a setting of the whole cluster.

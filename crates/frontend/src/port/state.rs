@@ -4,6 +4,7 @@ use crate::port::all_ports::Occupant;
 use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::last_led::{LastLed, Noted};
+use crate::port::routers::Routers;
 use crate::port::{OpenPort, Port, PortContext};
 use kvorum_cluster::{ReplicaId, ShardId, View};
 use kvorum_node::{ClientAddresses, Node};
@@ -25,6 +26,8 @@ pub(crate) struct PortState<R> {
     pub(crate) last_led: LastLed,
     /// `None` for a scripted replica.
     node: Option<Node>,
+    /// Only the endpoint has them.
+    routers: OnceLock<Arc<dyn Routers>>,
     /// Takes the connections of leader ports, once the port listens.
     pub(crate) hand: OnceLock<tokio::sync::mpsc::Sender<Handed>>,
 }
@@ -38,8 +41,18 @@ impl<R> PortState<R> {
             draining: AtomicBool::new(false),
             last_led: LastLed::default(),
             node,
+            routers: OnceLock::new(),
             hand: OnceLock::new(),
         }
+    }
+
+    /// Gives the endpoint its routers. Only the first call has an effect.
+    pub(crate) fn set_routers(&self, routers: Arc<dyn Routers>) {
+        self.routers.get_or_init(|| routers);
+    }
+
+    pub(crate) fn routers(&self) -> Option<&dyn Routers> {
+        self.routers.get().map(|routers| &**routers)
     }
 
     /// The node of this server; `None` in a proxy.

@@ -8,8 +8,9 @@
 
 use super::ServeError;
 use crate::client::tracking::Tracking;
-use crate::connection::leader_port::LeaderPort;
-use crate::connection::listener::{listen, open_listener, sweep};
+use crate::connection::endpoint_listener::EndpointListener;
+use crate::connection::listener::{drain, listen, open_listener, sweep};
+use crate::connection::relay::LeaderRelay;
 use crate::limits::allowance::Resources;
 use crate::memory::monitor::MemoryMonitor;
 use crate::memory::process;
@@ -260,14 +261,15 @@ impl DataPorts {
         let _there = self.node.runtime_of_first_shard().enter();
         let address = SocketAddr::new(self.server.settings.start.bind, self.node.config().base_port);
         let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
-        let port = LeaderPort {
+        let relay = LeaderRelay {
             node: self.node.clone(),
             ports: Arc::clone(&self.shown),
             server: Arc::clone(&self.server),
             is_base_port: true,
         };
         let (stop, stopped) = watch::channel(());
-        self.stand_in = Some((stop, tokio::spawn(port.listen((Some(listener), None), stopped))));
+        let stand_in = EndpointListener::new(Arc::clone(&self.endpoint)).with_relay(relay);
+        self.stand_in = Some((stop, tokio::spawn(stand_in.listen(Some(listener), None, stopped))));
         info!(%address, "no replica on the base port; forwarding clients to the first shard's leader");
         Ok(())
     }
@@ -365,8 +367,16 @@ impl DataPorts {
     }
 
     pub(super) async fn close(mut self) {
+        self.close_stand_in().await;
+        // The endpoint's last commands may need the data ports, and may be endless scripts.
+        let mut drained = std::pin::pin!(drain(&self.endpoint));
+        while tokio::time::timeout(SCRIPTS_END_AFTER, &mut drained).await.is_err() {
+            for replica in self.open.values().filter_map(|port| port.shared.replica()) {
+                replica.kill_scripts();
+            }
+        }
         let ports = std::mem::take(&mut self.open).into_values().map(DataPort::close);
-        tokio::join!(futures::future::join_all(ports), self.close_stand_in());
+        futures::future::join_all(ports).await;
     }
 }
 

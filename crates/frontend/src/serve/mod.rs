@@ -11,8 +11,9 @@ use self::reload::LiveSettings;
 use crate::acl::Catalog;
 use crate::auth::login;
 use crate::command;
-use crate::connection::leader_port::{self, LeaderPort};
-use crate::connection::listener::{self, open_listener};
+use crate::connection::listener::open_listener;
+use crate::connection::relay::{self, LeaderRelay};
+use crate::link::NodeLinks;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::{OpenPorts, PortState};
 use crate::port::{CommandSet, Port, ServerContext, forwarded, outbox_limit};
@@ -21,7 +22,7 @@ use crate::shutdown::Control;
 use crate::stats::CommandIndex;
 use crate::stats::clock::process_start;
 use crate::status::ServerStatus;
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::BoxFuture;
 use kvorum_config::PEER_PORT_OFFSET;
 use kvorum_node::Node;
 use std::io;
@@ -71,8 +72,8 @@ pub struct Frontend {
     data_ports: DataPorts,
     endpoint: Arc<PortState<PortBackend>>,
     sentinel: Option<SentinelPort>,
-    /// Dropping the sender closes the leader port and the unix socket.
-    leader_port: Option<(watch::Sender<()>, JoinHandle<()>)>,
+    /// Dropping the sender closes the endpoint port and the unix socket.
+    endpoint_listener: Option<(watch::Sender<()>, JoinHandle<()>)>,
     /// Keep the users, the cluster-wide settings and the certificates current, until they are dropped.
     tasks: JoinSet<()>,
 }
@@ -102,6 +103,7 @@ impl Frontend {
         tasks.spawn(certificates::watch_files(Arc::clone(&server), node.config().peer_tls.clone()));
         let endpoint = endpoint::open_port(node, &server);
         let open_ports = OpenPorts::default();
+        endpoint::use_links(&endpoint, NodeLinks::start(node, &server, Arc::clone(&open_ports)));
         Frontend {
             node: node.clone(),
             data_ports: DataPorts::new(node, &endpoint, &open_ports),
@@ -109,7 +111,7 @@ impl Frontend {
             server,
             open_ports,
             sentinel: None,
-            leader_port: None,
+            endpoint_listener: None,
             tasks,
         }
     }
@@ -124,7 +126,7 @@ impl Frontend {
         self.server.backup_failure.clone()
     }
 
-    /// Opens the Sentinel port, the leader port and the unix socket, if they are configured, and accepts the
+    /// Opens the Sentinel port, the endpoint port and the unix socket, if they are configured, and accepts the
     /// clients, commands and messages that other servers pass on.
     ///
     /// # Errors
@@ -136,15 +138,15 @@ impl Frontend {
         }
         self.follow_users();
 
-        leader_port::take_relays(&self.node, &self.open_ports);
+        relay::take_relays(&self.node, &self.open_ports);
         let (stop, stopped) = watch::channel(());
-        let port = LeaderPort {
+        let relay = LeaderRelay {
             node: self.node.clone(),
             ports: Arc::clone(&self.open_ports),
             server: Arc::clone(&self.server),
             is_base_port: false,
         };
-        self.leader_port = Some((stop, open_leader_port(port, stopped)?));
+        self.endpoint_listener = Some((stop, endpoint::listen(&self.endpoint, relay, stopped)?));
 
         forwarded::run_forwarded(&self.node, &self.server);
         let server = Arc::clone(&self.server);
@@ -175,13 +177,11 @@ impl Frontend {
             if let Some(sentinel) = self.sentinel {
                 sentinel.close().await;
             }
-            let leader_port = self.leader_port.map(|(stop, task)| {
+            if let Some((stop, task)) = self.endpoint_listener {
                 drop(stop);
-                task
-            });
-            // First, because its commands may run on this server's data ports.
-            listener::drain(&self.endpoint).await;
-            let _ = tokio::join!(self.data_ports.close(), OptionFuture::from(leader_port));
+                let _ = task.await;
+            }
+            self.data_ports.close().await;
         })
     }
 
@@ -204,28 +204,6 @@ impl Frontend {
             }
         });
     }
-}
-
-/// Opens the leader port and the unix socket, as far as they are configured. They close when `stopped` does.
-fn open_leader_port(port: LeaderPort, stopped: watch::Receiver<()>) -> Result<JoinHandle<()>, ServeError> {
-    let runtime = port.node.runtime_of_first_shard().clone();
-    let _there = runtime.enter();
-    let config = &port.server.settings.start;
-    let address = SocketAddr::new(config.bind, config.endpoint_port);
-    let is_optional =
-        |error: &io::Error| config.endpoint_port_optional && error.kind() == io::ErrorKind::AddrInUse;
-    let tcp = match (config.endpoint_port > 0).then(|| open_listener(address)).transpose() {
-        Ok(tcp) => tcp.inspect(|_| info!(%address, "serving clients on the leader port")),
-        Err(source) if is_optional(&source) => {
-            warn!(%address, "the leader port is in use by another process; continuing without it");
-            None
-        }
-        Err(source) => return Err(ServeError::Listen { address, source }),
-    };
-    let mode = config.unix_socket_mode().filter(|_| !config.unixsocket.is_empty());
-    let unix = mode.map(|mode| leader_port::open_unix(config.unixsocket.as_ref(), mode)).transpose();
-    let unix = unix.map_err(|source| ServeError::UnixSocket { path: config.unixsocket.clone(), source })?;
-    Ok(tokio::spawn(port.listen((tcp, unix), stopped)))
 }
 
 /// Opens the Sentinel port and announces it to the other servers.

@@ -129,17 +129,19 @@ pub fn converse(bytes: &[u8]) -> Vec<u8> {
             }
             Action::Close => break,
         };
-        if let Next::Run(transaction) = &next {
+        // Commands that take time are answered later.
+        let later = matches!(next, Next::Later(_));
+        let closes = matches!(next, Next::Close);
+        if let Next::Run(prepared) = next {
+            let transaction = prepared.into_transaction();
             let (command, args) = transaction.command();
             run(command, &args, &mut keyspace, session.client.db(), &mut out);
         }
-        // Commands that take time are answered later.
-        let later = matches!(next, Next::Later(_));
         if !session.is_muted() && !later {
             check_reply(out.bytes(), session.client.protocol(), &args);
             replies.extend_from_slice(out.bytes());
         }
-        if matches!(next, Next::Close) {
+        if closes {
             break;
         }
     }

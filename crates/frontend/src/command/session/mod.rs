@@ -16,6 +16,9 @@ use crate::command::{
 use crate::limits::admission::Rules;
 use crate::port::{Port, PortContext};
 use crate::stats::clock;
+use kvorum_cluster::ShardId;
+use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
+use kvorum_endpoint::{BatchOptions, Caller};
 use kvorum_keyspace::command::Table;
 use kvorum_keyspace::{Args, Command, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink, unknown_command};
 use kvorum_resp::{Protocol, RespSink};
@@ -42,6 +45,10 @@ pub(crate) struct Session {
     pub(crate) replies_are_logged: bool,
     /// Its replica is a former leader, which forwards its commands.
     pub(crate) is_forwarded: bool,
+    /// It belongs to the endpoint, in cluster mode.
+    pub(crate) checks_slots: bool,
+    /// The shards that it has written over links, in ascending order.
+    pub(crate) written_shards: Vec<ShardId>,
     pub(crate) replies: Replies,
     /// Whether the client has to be disconnected, because too many others have the name that it chose.
     refused: bool,
@@ -128,6 +135,8 @@ impl Session {
             penalty: Duration::ZERO,
             replies_are_logged: false,
             is_forwarded: false,
+            checks_slots: false,
+            written_shards: Vec::new(),
             replies: Replies::On,
             refused: false,
             muted: false,
@@ -140,9 +149,27 @@ impl Session {
         }
     }
 
+    /// Whether it is a cluster client that reached the endpoint through a base port without a replica.
+    pub(crate) fn is_at_base_port(&self) -> bool {
+        self.checks_slots && self.client.uses_base_port.is_on()
+    }
+
     /// Whether the client wants no reply to the current request.
     pub(crate) fn is_muted(&self) -> bool {
         self.muted
+    }
+
+    /// The client's identity and protocol, for a command that travels over a link.
+    pub(crate) fn batch_options(&self) -> BatchOptions {
+        let client = &self.client;
+        let caller = Caller {
+            id: client.id,
+            user: client.login().name().to_vec(),
+            address: client.peer.to_string(),
+            name: client.name(),
+            is_local: client.is_local(),
+        };
+        BatchOptions { caller: Arc::new(caller), protocol: client.protocol(), ..BatchOptions::default() }
     }
 
     /// Whether the client wants an error reply to a malformed request.
@@ -234,6 +261,16 @@ impl Session {
                 DEBUG_NOT_ALLOWED
             }
             Ok(()) if context == Context::Queue && command.flags.has(Flags::NO_MULTI) => NOT_INSIDE_MULTI,
+            // Redisson probes with keys of its own, and groups its keys by slot only after CROSSSLOT.
+            Ok(())
+                if self.checks_slots
+                    && self
+                        .client
+                        .if_restricted(|_| crosses_slots(command, args, context == Context::Queue))
+                        == Some(true) =>
+            {
+                CROSS_SLOT
+            }
             Ok(()) => match self.permit(top, args, context, port) {
                 Ok(()) => return Ok(command),
                 Err(error) => error,

@@ -7,6 +7,9 @@
 //!    +-----> deferred <--- Returned -> Overtaken -> error reply
 //! ```
 //!
+//! Commands that travel over links form a *round* instead of batches. A round begins only in an empty
+//! pipeline, so it precedes everything else. No request is handled while it runs.
+//!
 //! Everything in the queue precedes the open batch and the deferred entries. Debug builds assert that:
 //! - No batch is open while entries are deferred.
 //! - Nothing enters the queue ahead of an open batch or a deferred entry.
@@ -17,6 +20,7 @@ mod tests;
 
 use super::batch::{BatchOptions, Commands, Observer, Open, Running, Work};
 use super::interleaved::Interleaved;
+use super::round::Round;
 use crate::command::DeferredReply;
 use crate::port::outcome::BatchOutcome;
 use crate::route::Executor;
@@ -34,6 +38,7 @@ const SHARED_SINK_BYTES: usize = 16 * 1024;
 
 /// The requests of one connection whose replies are not in its output buffer yet.
 pub(super) struct Pipeline {
+    round: Option<Box<Round>>,
     /// The batch that is being filled.
     open: Option<Open>,
     queue: VecDeque<Dispatched>,
@@ -90,6 +95,7 @@ enum WriteOrder {
 impl Pipeline {
     pub(super) fn new(now: Instant) -> Pipeline {
         Pipeline {
+            round: None,
             open: None,
             queue: VecDeque::new(),
             batches_in_flight: 0,
@@ -102,7 +108,7 @@ impl Pipeline {
 
     /// Whether all requests are answered.
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_none() && self.queue.is_empty() && self.deferred.is_empty()
+        self.round.is_none() && self.open.is_none() && self.queue.is_empty() && self.deferred.is_empty()
     }
 
     pub(super) fn accepts_requests(&self) -> bool {
@@ -144,6 +150,42 @@ impl Pipeline {
     }
 }
 
+/// The round.
+impl Pipeline {
+    pub(super) fn round(&self) -> Option<&Round> {
+        self.round.as_deref()
+    }
+
+    pub(super) fn round_mut(&mut self) -> Option<&mut Round> {
+        self.round.as_deref_mut()
+    }
+
+    /// The round, if it has not started and nothing is behind it.
+    pub(super) fn open_round(&self) -> Option<&Round> {
+        self.round().filter(|round| !round.has_started() && self.queue.is_empty() && self.deferred.is_empty())
+    }
+
+    pub(super) fn open_round_mut(&mut self) -> Option<&mut Round> {
+        self.open_round()?;
+        self.round_mut()
+    }
+
+    /// Whether the round is a blocking command that has started.
+    pub(super) fn has_blocked_round(&self) -> bool {
+        self.round().is_some_and(|round| round.has_started() && round.commands.is_blocking())
+    }
+
+    pub(super) fn take_round(&mut self) -> Option<Box<Round>> {
+        self.round.take()
+    }
+
+    /// Stores a new round, or one that was taken to be polled.
+    pub(super) fn set_round(&mut self, round: Box<Round>) {
+        debug_assert!(round.has_started() || self.is_empty(), "a round would overtake earlier requests");
+        self.round = Some(round);
+    }
+}
+
 /// The open batch.
 impl Pipeline {
     pub(super) fn open_batch(&self) -> Option<&Open> {
@@ -167,7 +209,7 @@ impl Pipeline {
 /// The queue.
 impl Pipeline {
     pub(super) fn has_dispatched(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() || self.round().is_some_and(Round::has_started)
     }
 
     /// The entries of the queue, oldest first.
@@ -176,7 +218,7 @@ impl Pipeline {
     }
 
     pub(super) fn bytes_in_flight(&self) -> usize {
-        self.bytes_in_flight
+        self.bytes_in_flight + self.round().filter(|round| round.has_started()).map_or(0, Round::size_bytes)
     }
 
     /// Size of the finished replies that wait for earlier ones.
@@ -191,6 +233,7 @@ impl Pipeline {
     /// Whether the last dispatched command must be answered before the next request is handled.
     pub(super) fn ends_with_barrier(&self) -> bool {
         match self.queue.back() {
+            _ if self.round().is_some_and(Round::has_started) => true,
             Some(Dispatched::Running(Running { work: Work::Later(later), .. })) => later.is_last,
             Some(Dispatched::Running(Running { commands, .. })) => {
                 commands.get(0).is_some_and(|command| command.flags.has(Flags::BLOCKING))
@@ -257,7 +300,11 @@ impl Pipeline {
     /// Removes the oldest entry if it can be answered: it is done, overtaken or an observer.
     pub(super) fn pop_ready(&mut self) -> Option<Dispatched> {
         self.queue.pop_front_if(|next| {
-            matches!(next, Dispatched::Done { .. } | Dispatched::Overtaken { .. } | Dispatched::Observer(_))
+            self.round.is_none()
+                && matches!(
+                    next,
+                    Dispatched::Done { .. } | Dispatched::Overtaken { .. } | Dispatched::Observer(_)
+                )
         })
     }
 

@@ -1,49 +1,45 @@
-//! The leader port and the unix socket: their connections reach the leader of a standalone cluster, on whichever server it is. The base port
-//! of a server that has no replica there reaches the first shard's leader in the same way, in both modes.
+//! Compatibility with clusters below feature level 3, which have no links: the standalone endpoint and the
+//! stand-in base port relay each connection to the first shard's leader, as version 0.2 does. A connection
+//! that was relayed before the upgrade finished stays relayed.
 //!
 //! Contract: the leader's data port serves such a connection from its first byte to its last, with the client's own address. Another server
 //! only copies the bytes. A client's TLS ends at the server that it has connected to, whose certificate it expects. Until a leader has
 //! taken the connection, none of its requests is read, so no command can run twice.
 
-use super::listener::{self, ACCEPT_PAUSE, BACKLOG};
+use super::export::send_to_endpoint;
+use super::listener;
+use crate::command::Export;
 use crate::limits::admission::{Refusal, Rules};
 use crate::limits::allowance::Allowance;
 use crate::port::ServerContext;
 use crate::port::backend::Backend;
-use crate::port::state::{Handed, OpenPorts};
+use crate::port::backend::vacancy::PortBackend;
+use crate::port::state::{Handed, OpenPorts, PortState};
 use crate::route::CLUSTER_DOWN;
 use crate::tls::{NEEDS_TLS, negotiate};
 use futures::FutureExt;
-use kvorum_cluster::{Mode, ServerId, View};
+use kvorum_cluster::{Feature, FeatureLevel, Mode, ServerId, View};
 use kvorum_node::{ClientAddresses, Node};
 use kvorum_tls::Stream;
 use socket2::SockRef;
-use std::fs::Permissions;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
-
-const NOT_STANDALONE: &str = "ERR leader-port and unixsocket need a cluster in standalone mode";
 
 /// Pause before a leader that has not taken a connection is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A former leader closes its connections between requests. One that sends nothing for this long probably hangs, and is left.
 const SILENCE: Duration = Duration::from_secs(1);
-/// How long the leader may take for the last replies when this server stops.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The buffer of each direction grows from the first size to the second while reads fill it.
 const BUFFER_BYTES: (usize, usize) = (1 << 10, 32 << 10);
 
-/// Everything that the connections of a leader port work with.
-pub(crate) struct LeaderPort {
+/// Relays the connections of one listener.
+pub(crate) struct LeaderRelay {
     pub(crate) node: Node,
     pub(crate) ports: OpenPorts,
     pub(crate) server: Arc<ServerContext>,
@@ -62,79 +58,48 @@ pub(crate) fn take_relays(node: &Node, ports: &OpenPorts) {
     // The ports hold the node.
     let ports = Arc::downgrade(ports);
     node.on_relay(move |stream, addresses| {
-        if let Some(place) = ports.upgrade().and_then(|ports| place_at_leader(&ports))
-            && let Ok(stream) = stream.park()
-        {
+        let (Some(ports), Ok(stream)) = (ports.upgrade(), stream.park()) else { return };
+        if let Some(options) = addresses.export {
+            let shard = leading_port(&ports).and_then(|port| super::context(&port, &port.replica()).shard());
+            if let Some(shard) = shard {
+                shard.runtime().spawn(send_to_endpoint(shard.clone(), Export::from_bits(options), stream));
+            }
+        } else if let Some(place) = place_at_leader(&ports) {
             place.send(Handed { stream, addresses, is_relayed: true });
         }
     });
 }
 
-/// A place in the queue of the first shard's data port, if its replica on this server leads.
+/// A place in the queue of the [`leading_port`].
 fn place_at_leader(ports: &OpenPorts) -> Option<mpsc::OwnedPermit<Handed>> {
+    leading_port(ports)?.hand.get()?.clone().try_reserve_owned().ok()
+}
+
+/// The first shard's data port, if its replica on this server leads.
+fn leading_port(ports: &OpenPorts) -> Option<Arc<PortState<PortBackend>>> {
     let port = ports.read().iter().find_map(|(shard, port)| {
         let is_first = port.replica()?.view().topology.shards[0].id == *shard;
         is_first.then(|| Arc::clone(port))
     })?;
     let replica = port.replica()?;
-    let leads = replica.view().leads(replica.id());
-    port.hand.get().filter(|_| leads)?.clone().try_reserve_owned().ok()
+    replica.view().leads(replica.id()).then_some(port)
 }
 
-fn leader_of(view: Option<&View>) -> Option<ServerId> {
+pub(super) fn leader_of(view: Option<&View>) -> Option<ServerId> {
     let view = view?;
     view.leader(view.topology.shards.first()?).map(|leader| leader.server)
 }
 
-/// Listens on a unix socket. It replaces a socket file on which nobody listens, and no other file.
-pub(crate) fn open_unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
-    let is_socket = path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
-    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    if is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(is_refused) {
-        std::fs::remove_file(path)?;
-    }
-    let socket = socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None)?;
-    socket.bind(&socket2::SockAddr::unix(path)?)?;
-    // No client can connect before the socket listens.
-    std::fs::set_permissions(path, Permissions::from_mode(mode))?;
-    socket.listen(BACKLOG.cast_signed())?;
-    socket.set_nonblocking(true)?;
-    UnixListener::from_std(std::os::fd::OwnedFd::from(socket).into())
-}
-
-impl LeaderPort {
-    /// Accepts connections until `stopped` closes, and then waits for the last replies.
-    pub(crate) async fn listen(
-        self,
-        (tcp, unix): (Option<TcpListener>, Option<UnixListener>),
-        mut stopped: watch::Receiver<()>,
-    ) {
-        let (port, mut connections) = (Arc::new(self), JoinSet::new());
-        loop {
-            let accepted = tokio::select! {
-                _ = stopped.changed() => break,
-                Some(_) = connections.join_next() => Ok(()),
-                Some(accepted) = async { Some(tcp.as_ref()?.accept().await) } => accepted.map(|(stream, client)| {
-                    connections.spawn(Arc::clone(&port).serve_tcp(stream, client, stopped.clone()));
-                }),
-                Some(accepted) = async { Some(unix.as_ref()?.accept().await) } => accepted.map(|(stream, _)| {
-                    connections.spawn(Arc::clone(&port).serve_unix(stream, stopped.clone()));
-                }),
-            };
-            if accepted.is_err() {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-        drop(tcp);
-        if unix.is_some() {
-            let _ = std::fs::remove_file(&port.server.settings.start.unixsocket);
-        }
-        drop(unix);
-        let drained = async { while connections.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+impl LeaderRelay {
+    /// Whether a new connection must be relayed, because the cluster has no links yet.
+    pub(super) fn is_needed(&self) -> bool {
+        self.node.view().is_some_and(|view| {
+            !view.topology.level.supports(Feature::Sessions)
+                && (self.is_base_port || view.topology.mode == Mode::Standalone)
+        })
     }
 
-    async fn serve_tcp(
+    pub(super) async fn serve_tcp(
         self: Arc<Self>,
         tcp: TcpStream,
         client: SocketAddr,
@@ -168,7 +133,7 @@ impl LeaderPort {
     }
 
     /// A data port serves only TCP, so this connection is relayed even when this server leads.
-    async fn serve_unix(self: Arc<Self>, mut stream: UnixStream, stopped: watch::Receiver<()>) {
+    pub(super) async fn serve_unix(self: Arc<Self>, mut stream: UnixStream, stopped: watch::Receiver<()>) {
         let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let (addresses, files) = (
             ClientAddresses { client: here, local: here, is_encrypted: false, export: None },
@@ -205,21 +170,17 @@ impl LeaderPort {
     ) -> Result<Way, &'static str> {
         let hold = Duration::from_millis(self.server.settings.failover_hold_ms.get()).max(SILENCE);
         tokio::select! {
-            way = self.find_way(addresses, is_tcp) => way,
+            way = self.find_way(addresses, is_tcp) => Ok(way),
             () = tokio::time::sleep(hold) => Err(CLUSTER_DOWN),
             _ = stopped.changed() => Err(CLUSTER_DOWN),
         }
     }
 
-    async fn find_way(&self, addresses: ClientAddresses, is_tcp: bool) -> Result<Way, &'static str> {
+    async fn find_way(&self, addresses: ClientAddresses, is_tcp: bool) -> Way {
         loop {
             let view = self.node.view();
-            if !self.is_base_port && view.as_ref().is_some_and(|view| view.topology.mode != Mode::Standalone)
-            {
-                return Err(NOT_STANDALONE);
-            }
             if let Some(place) = place_at_leader(&self.ports).filter(|_| is_tcp) {
-                return Ok(Way::Here(place));
+                return Way::Here(place);
             }
             let leader = leader_of(view.as_deref());
             let attempt = async {
@@ -233,21 +194,21 @@ impl LeaderPort {
                 relay.map(|stream| Way::Relay(server, stream))
             };
             tokio::select! {
-                way = attempt => if let Ok(way) = way { return Ok(way) },
-                () = self.leader_differs(leader) => {}
+                way = attempt => if let Ok(way) = way { return way },
+                () = self.await_view(|view| leader_of(view) != leader) => {}
             }
         }
     }
 
-    async fn leader_differs(&self, leader: Option<ServerId>) {
-        let has_stopped =
-            self.node.views().wait_for(|view| leader_of(view.as_deref()) != leader).await.is_err();
+    /// Resolves when the view meets a condition.
+    async fn await_view(&self, is_met: impl Fn(Option<&View>) -> bool) {
+        let has_stopped = self.node.views().wait_for(|view| is_met(view.as_deref())).await.is_err();
         if has_stopped {
             std::future::pending().await
         }
     }
 
-    /// Copies bytes both ways until the leader closes the connection, or is replaced and stays silent.
+    /// Copies bytes both ways until the leader closes the connection, or stays silent while replaced or unreachable.
     async fn relay(
         &self,
         (mut requests, mut replies): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
@@ -266,14 +227,15 @@ impl LeaderPort {
             let _ = to_leader.shutdown().await;
             std::future::pending().await
         };
+        let is_lost = |view: Option<&View>| {
+            leader_of(view) != Some(server) || view.is_some_and(|view| view.silent.contains(&server))
+        };
         let hangs = async {
             loop {
-                self.leader_differs(Some(server)).await;
+                self.await_view(is_lost).await;
                 has_replied.store(false, Ordering::Relaxed);
                 tokio::time::sleep(SILENCE).await;
-                if !has_replied.load(Ordering::Relaxed)
-                    && leader_of(self.node.view().as_deref()) != Some(server)
-                {
+                if !has_replied.load(Ordering::Relaxed) && is_lost(self.node.view().as_deref()) {
                     break;
                 }
             }

@@ -1,0 +1,111 @@
+//! What a connection to the endpoint decides differently from one to a data port.
+//!
+//! In cluster mode, a base port without a replica also leads here. Its clients are cluster clients, so it acts
+//! as the first shard's leader and redirects the keys of other shards.
+
+use super::hold::HOLD_INTERVAL;
+use super::*;
+use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_endpoint::round::{CROSS_SLOT, check_queued, crosses_slots};
+use kvorum_keyspace::Error;
+
+impl<R: Backend, S: Socket> Connection<R, S> {
+    /// Whether the request needs a cluster that this server has not joined yet.
+    pub(super) fn lacks_cluster_for(&self, args: Args<'_>) -> bool {
+        let needs_data =
+            |command: &Command| command.name == "select" || command.is_read() || command.is_write();
+        self.view.is_none()
+            && self.shared.port.is_endpoint()
+            && self.shared.node().is_some()
+            && (self.shared.port.server.users.are_unknown()
+                || crate::command::lookup(args[0])
+                    .and_then(|top| top.resolve(args).ok())
+                    .is_some_and(needs_data))
+    }
+
+    /// Waits up to the hold time for a cluster, and returns whether there is one. If not, it rejects the request
+    /// and ends the connection, so that no later command runs without its SELECT.
+    pub(super) async fn await_cluster(&mut self) -> bool {
+        let deadline = clock::now() + self.shared.port.settings.failover_hold();
+        while self.shared.replica().is_none()
+            && !self.client.is_killed()
+            && !self.shared.draining.load(Ordering::Acquire)
+            && clock::now() < deadline
+        {
+            tokio::time::sleep(HOLD_INTERVAL).await;
+        }
+        self.replica = self.shared.replica();
+        self.refresh_view();
+        if self.view.is_none() {
+            self.refuse_request(None, &Error::new(route::CLUSTER_DOWN));
+            self.finishing = true;
+        }
+        self.view.is_some()
+    }
+
+    /// Adapts to the cluster's mode and level, which may have been unknown when the client connected.
+    pub(super) fn follow_cluster(&mut self) {
+        let Some(view) = &self.view else {
+            self.session.checks_slots = context(&self.shared, &self.replica).mode() == Mode::Cluster;
+            return;
+        };
+        self.session.checks_slots = view.topology.mode == Mode::Cluster;
+        // The next connection of this client will be relayed.
+        self.read_closed |= !self.session.checks_slots
+            && !view.topology.level.supports(Feature::Sessions)
+            && !self.client.is_remote.is_on();
+    }
+
+    /// The view, if this is a cluster client on a base port without a replica.
+    pub(super) fn base_port_view(&self) -> Option<&View> {
+        self.view.as_deref().filter(|_| self.session.is_at_base_port())
+    }
+
+    pub(super) fn decide_at_endpoint(&self, command: &Command, args: Args<'_>) -> Decision {
+        let Some(view) = self.base_port_view() else { return Decision::Run(Executor::Forward) };
+        let Some(leader) = view.topology.shards.first().and_then(|shard| view.leader(shard)) else {
+            return Decision::Hold;
+        };
+        match route::decide(view, leader.id, command, args, ExpectedRole::Any) {
+            Decision::Run(_) => Decision::Run(Executor::Forward),
+            other => other,
+        }
+    }
+
+    /// Why a keyspace command cannot be part of a transaction at the endpoint.
+    pub(super) fn rejected_in_transaction(&mut self, command: &Command, args: Args<'_>) -> Option<Error> {
+        if !self.session.checks_slots || self.session.is_at_base_port() {
+            return None;
+        }
+        if crosses_slots(command, args, true) {
+            return Some(CROSS_SLOT);
+        }
+        check_queued(&*self.router()?.routes()?, command, args).err()
+    }
+
+    /// Whether EXEC has to wait for the earlier replies, because its transaction cannot join the open round.
+    pub(super) fn waits_for_round(&mut self, command: &Command) -> bool {
+        self.shared.port.is_endpoint()
+            && command.flags.has(Flags::RUNS_TRANSACTION)
+            && !(self.batch_takes_replies() && self.round_takes(command, self.options()))
+    }
+
+    /// Runs the transaction of an EXEC. `watched_on` has the shards that answered its WATCH commands.
+    pub(super) async fn run_transaction(&mut self, mut prepared: Box<Prepared>, watched_on: &[ShardId]) {
+        if prepared.is_pending() && !Box::pin(prepared.await_replies(&mut self.out)).await {
+            return;
+        }
+        let transaction = prepared.into_transaction();
+        let (command, args) = transaction.command();
+        let options = self.options();
+        if !self.shared.port.is_endpoint() {
+            return self.run_command(command, &args, options).await;
+        }
+        self.uses += 1;
+        if self.push_to_round(command, options, |round| {
+            round.push_transaction(&transaction, options.db, watched_on)
+        }) {
+            self.close_batch().await;
+        }
+    }
+}

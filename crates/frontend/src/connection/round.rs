@@ -1,0 +1,127 @@
+//! The commands that a connection sends over links, and the session's replies between them.
+
+use super::batch::{BATCH_BYTES, BatchOptions, Observer};
+use kvorum_endpoint::round::Rounds;
+use kvorum_keyspace::{Command, Flags};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Instant;
+
+/// Commands that were read together. Once started, it takes no more.
+pub(super) struct Round {
+    pub(super) commands: Rounds,
+    pub(super) order: ReplyOrder,
+    pub(super) options: BatchOptions,
+    pub(super) state: RoundState,
+    /// When the first command arrived.
+    pub(super) arrived: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RoundState {
+    Open,
+    /// It has not started, but the client's user, name or tracking has changed since it was opened.
+    Outdated,
+    Running,
+    /// Its blocking command is being cancelled, because the connection is closing.
+    Cancelling,
+}
+
+/// Where the session's replies belong among those of the commands.
+#[derive(Default)]
+pub(super) struct ReplyOrder {
+    pushed: usize,
+    answered: usize,
+    /// The numbers of the commands whose replies the client does not want.
+    muted: VecDeque<usize>,
+    /// Each entry with the number of commands before it.
+    between: VecDeque<(usize, Between)>,
+    replies: Vec<u8>,
+    observer_bytes: usize,
+    has_watch: bool,
+}
+
+/// What the session answers between two commands.
+pub(super) enum Between {
+    /// See [`ReplyOrder::replies`].
+    Replies(Range<usize>),
+    Observer(Observer),
+}
+
+impl Round {
+    pub(super) fn has_started(&self) -> bool {
+        matches!(self.state, RoundState::Running | RoundState::Cancelling)
+    }
+
+    /// Whether a command with these settings can join.
+    pub(super) fn takes(&self, command: &Command, options: BatchOptions) -> bool {
+        // The messages of a batch are published before its replies, so they would overtake a waiting PUBLISH.
+        let may_publish = || {
+            command.transaction
+                || command.flags.has(Flags::RUNS_SCRIPT)
+                || command.flags.has(Flags::RUNS_TRANSACTION)
+        };
+        self.state == RoundState::Open
+            && !(self.order.observer_bytes > 0 && may_publish())
+            && self.options.protocol == options.protocol
+            && self.options.no_touch == options.no_touch
+            && self.commands.accepts(command)
+    }
+
+    /// Size of the requests, and of the session's replies.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.commands.request_bytes() + self.order.size_bytes()
+    }
+}
+
+impl ReplyOrder {
+    pub(super) fn push_command(&mut self, command: &Command, muted: bool) {
+        if muted {
+            self.muted.push_back(self.pushed);
+        }
+        self.has_watch |= command.flags.has(Flags::WATCHES);
+        self.pushed += 1;
+    }
+
+    pub(super) fn push_replies(&mut self, replies: &[u8]) {
+        let start = self.replies.len();
+        self.replies.extend_from_slice(replies);
+        match self.between.back_mut() {
+            Some((before, Between::Replies(last))) if *before == self.pushed => last.end = self.replies.len(),
+            _ => self.between.push_back((self.pushed, Between::Replies(start..self.replies.len()))),
+        }
+    }
+
+    pub(super) fn push_observer(&mut self, observer: Observer) {
+        self.observer_bytes += observer.args.iter().map(Vec::len).sum::<usize>();
+        self.between.push_back((self.pushed, Between::Observer(observer)));
+    }
+
+    /// Records the reply to the next command. Returns whether the client wants it.
+    pub(super) fn answer(&mut self) -> bool {
+        let is_wanted = self.muted.pop_front_if(|muted| *muted == self.answered).is_none();
+        self.answered += 1;
+        is_wanted
+    }
+
+    /// The next entry that precedes all unanswered commands.
+    pub(super) fn pop_ready(&mut self) -> Option<Between> {
+        self.between.pop_front_if(|(before, _)| *before <= self.answered).map(|(_, entry)| entry)
+    }
+
+    pub(super) fn replies(&self, range: Range<usize>) -> &[u8] {
+        &self.replies[range]
+    }
+
+    pub(super) fn has_watch(&self) -> bool {
+        self.has_watch
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.size_bytes() >= BATCH_BYTES
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.replies.len() + self.observer_bytes
+    }
+}

@@ -1,0 +1,268 @@
+//! Sends keyspace commands over links: all those of the endpoint, and those that a former leader forwards.
+//!
+//! [`Rounds`] routes, orders and recovers the commands. The connection fills it, and writes its replies
+//! straight to the output buffer. Leaders count the commands that they run, so a server counts only rejections
+//! and unknown outcomes here.
+
+use super::round::{Between, ReplyOrder, Round, RoundState};
+use super::*;
+use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_config::EndpointOrder;
+use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds};
+use kvorum_endpoint::{Caller, Message, Router};
+use kvorum_keyspace::Watched;
+use kvorum_node::Publication;
+
+/// With this many replies, their average size replaces the estimate, so that the next round can be full.
+const SAMPLE_REPLIES: usize = 16;
+
+/// How a connection reaches the leaders, and as whom.
+pub(super) struct Uplink {
+    router: Router,
+    caller: Arc<Caller>,
+    tracks: bool,
+    /// A command of the session has run, which may have changed any of these.
+    pub(super) is_stale: bool,
+}
+
+impl<R: Backend, S: Socket> Connection<R, S> {
+    /// Whether a forwarded command travels over a link, and not by the `Forward` RPC.
+    pub(super) fn uses_links(&mut self, options: BatchOptions) -> bool {
+        // A follower has to apply a forwarded SCRIPT LOAD before it replies, which only the RPC provides.
+        self.shared.port.is_endpoint()
+            || self.expected_role(options) == ExpectedRole::Leader
+                && self.view.as_ref().is_some_and(|view| view.topology.level.supports(Feature::Sessions))
+                && self.router().is_some()
+    }
+
+    /// The router of this client; `None` if the port has none for it.
+    pub(super) fn router(&mut self) -> Option<&Router> {
+        if self.uplink.as_ref().is_none_or(|uplink| uplink.is_stale) {
+            let before = self.uplink.take();
+            let router = context(&self.shared, &self.replica).router(&self.client)?;
+            let tracks = self.shared.port.is_endpoint() && self.client.tracked.is_on();
+            let same = before.filter(|before| {
+                before.tracks == tracks
+                    && before.caller.user == self.client.login().name()
+                    && before.caller.name == self.client.name()
+            });
+            if let Some(round) = self.pipeline.open_round_mut().filter(|_| same.is_none()) {
+                round.state = RoundState::Outdated;
+            }
+            let caller = same.map_or_else(|| self.session.batch_options().caller, |same| same.caller);
+            self.uplink = Some(Uplink { router, caller, tracks, is_stale: false });
+        }
+        self.uplink.as_ref().map(|uplink| &uplink.router)
+    }
+
+    /// Whether the open round, if there is one, takes this command.
+    pub(super) fn round_takes(&mut self, command: &Command, options: BatchOptions) -> bool {
+        self.router().is_some()
+            && self.pipeline.open_round().is_some_and(|round| round.takes(command, options))
+    }
+
+    /// Adds a command to the open round, or to the next one.
+    pub(super) async fn add_to_round(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        options: BatchOptions,
+    ) {
+        if !self.round_takes(command, options) && !self.may_answer(true).await {
+            return self.defer_command(command, args, options);
+        }
+        if !self.shared.port.is_endpoint() {
+            self.shared.port.tracking.forwards(&self.client, command, args);
+        }
+        if self.push_to_round(command, options, |commands| commands.push(command, options.db, args)) {
+            self.close_batch().await;
+        }
+    }
+
+    /// Adds a command with `push`. The pipeline must be empty, or end with an open round that takes it.
+    /// Returns whether the round is full.
+    pub(super) fn push_to_round(
+        &mut self,
+        command: &'static Command,
+        options: BatchOptions,
+        push: impl FnOnce(&mut Rounds),
+    ) -> bool {
+        if self.pipeline.round().is_none() {
+            self.begin_round(options);
+        }
+        let Some(round) = self.pipeline.open_round_mut() else {
+            self.refuse_request(Some(command), &kvorum_keyspace::Error::new(route::CLUSTER_DOWN));
+            return false;
+        };
+        push(&mut round.commands);
+        round.order.push_command(command, options.muted);
+        !round.commands.accepts(command) || round.commands.len() * self.reply_bytes >= UNSENT_BYTES
+    }
+
+    fn begin_round(&mut self, options: BatchOptions) {
+        self.router();
+        let Some(uplink) = &self.uplink else { return };
+        let batch = kvorum_endpoint::BatchOptions {
+            caller: Arc::clone(&uplink.caller),
+            protocol: options.protocol,
+            no_touch: options.no_touch,
+            tracking: uplink.tracks,
+            reply_limit: Some(self.reply_limit()),
+            slots: None,
+            checks_scripts: false,
+        };
+        let order = match self.shared.port.settings.endpoint_order.get() {
+            EndpointOrder::Signals => Order::Signals,
+            EndpointOrder::Strict => Order::Strict,
+            EndpointOrder::Slot => Order::Slot,
+        };
+        let keyless_shard = self.base_port_view().and_then(|view| Some(view.topology.shards.first()?.id));
+        let mut round = Box::new(Round {
+            commands: Rounds::default(),
+            order: ReplyOrder::default(),
+            options,
+            state: RoundState::Open,
+            arrived: self.arrived,
+        });
+        round.commands.begin(&uplink.router, RoundOptions { batch, order, keyless_shard });
+        self.pipeline.set_round(round);
+    }
+
+    /// Lets an observer, such as PUBLISH, wait inside the open round. Returns whether it does.
+    pub(super) fn observe_in_round(&mut self, command: &'static Command, args: Args<'_>) -> bool {
+        let Some(round) = self.pipeline.open_round_mut() else { return false };
+        // The later commands of the round run before it.
+        if round.order.is_full() || self.shared.port.settings.endpoint_order.get() == EndpointOrder::Strict {
+            return false;
+        }
+        round.order.push_observer(Observer::new(command, args, self.session.is_muted()));
+        self.last_command = command.name;
+        true
+    }
+
+    /// Starts or continues the round. Returns whether there is progress.
+    pub(super) fn poll_round(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(mut round) = self.pipeline.take_round() else { return false };
+        if !round.has_started() {
+            round.state = RoundState::Running;
+        } else if self.read_closed && round.state == RoundState::Running && round.commands.is_blocking() {
+            // Not simply dropped: it may have taken an element, and the client may still read.
+            round.commands.unblock(false);
+            round.state = RoundState::Cancelling;
+        }
+        let mut output = RoundOutput {
+            latency: self.shared.node().is_none().then(|| clock::since(round.arrived)),
+            connection: self,
+            order: &mut round.order,
+            is_cancelling: round.state == RoundState::Cancelling,
+            replies: 0,
+            bytes: 0,
+        };
+        let is_done = round.commands.poll(cx, &mut output).is_ready();
+        let RoundOutput { replies, bytes, .. } = output;
+        if let Some(average) = bytes.checked_div(replies) {
+            self.has_new_replies = true;
+            self.has_leader();
+            if replies >= SAMPLE_REPLIES {
+                self.reply_bytes = average;
+            }
+            self.record_reply_bytes(average);
+            if self.shared.node().is_some() {
+                self.client.meters.commands.fetch_add(replies as u64, Ordering::Relaxed);
+            }
+        }
+        if !is_done {
+            self.pipeline.set_round(round);
+        } else if !self.shared.port.is_endpoint() {
+            self.arrivals.note_forwarded(clock::now());
+        }
+        is_done || replies > 0 || self.out.is_cut()
+    }
+}
+
+/// Receives the results of one poll of a round.
+struct RoundOutput<'a, R, S> {
+    connection: &'a mut Connection<R, S>,
+    order: &'a mut ReplyOrder,
+    is_cancelling: bool,
+    /// Set in a proxy, whose statistics are not added to those of the leaders.
+    latency: Option<Duration>,
+    replies: usize,
+    bytes: usize,
+}
+
+impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
+    fn count(&mut self, command: &'static Command, encoded: &[u8], ran: bool) {
+        let connection = &mut *self.connection;
+        if let Some(latency) = self.latency.filter(|_| ran) {
+            connection.tally.call(command, 1, Duration::ZERO);
+            if !command.flags.has(Flags::BLOCKING) {
+                connection.tally.latency(command, 1, latency);
+            }
+        }
+        let Some(error) = encoded.strip_prefix(b"-").map(<[u8]>::trim_ascii_end) else { return };
+        let is_unknown = error.starts_with(b"UNKNOWN ");
+        if is_unknown {
+            connection.shared.port.stats.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
+        }
+        if !ran {
+            connection.record_rejection(command, error);
+        } else if is_unknown || self.latency.is_some() {
+            connection.tally.fail(command);
+        } else {
+            return;
+        }
+        connection.record_error(error);
+    }
+}
+
+impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
+    fn reply(&mut self, command: &'static Command, encoded: &[u8], ran: bool) {
+        if self.is_cancelling && matches!(encoded, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n") {
+            // Its timeout has not expired, so there is no true reply, and nothing behind it may run.
+            self.connection.finishing = true;
+            return;
+        }
+        self.replies += 1;
+        self.bytes += encoded.len();
+        self.count(command, encoded, ran);
+        if self.order.answer() {
+            self.connection.out.append_raw(encoded);
+        }
+        while let Some(next) = self.order.pop_ready() {
+            match next {
+                Between::Replies(range) => self.connection.out.append_raw(self.order.replies(range)),
+                Between::Observer(observer) => self.connection.observe(observer),
+            }
+        }
+    }
+
+    fn watched(&mut self, shard: ShardId, watched: Watched) {
+        self.connection.session.watches.note_on(shard, watched);
+    }
+
+    fn publish(&mut self, Message { channel, message, sharded }: Message) {
+        let connection = &mut *self.connection;
+        connection.publishes = true;
+        context(&connection.shared, &connection.replica).publish(&Publication { channel, message, sharded });
+    }
+
+    fn wrote(&mut self, shard: ShardId) {
+        let written = &mut self.connection.session.written_shards;
+        if let Err(index) = written.binary_search(&shard) {
+            written.insert(index, shard);
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        // Replies that are queued behind the round cannot leave before it ends.
+        !self.connection.has_unsent() || self.connection.may_take_replies()
+    }
+
+    fn overflow(&mut self) {
+        let connection = &mut *self.connection;
+        // Cuts the buffer, which disconnects the client.
+        connection.out.limit(0, || connection.shared.port.server.allowance.meter());
+        connection.out.admits(1);
+    }
+}
