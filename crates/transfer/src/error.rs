@@ -76,6 +76,8 @@ pub(crate) enum ServerError {
     NoLeader(Address),
     #[error("not every slot has exactly one master")]
     SlotsNotCovered,
+    #[error("{0} is an endpoint or proxy, which hides the cluster's shards; use a server's base port")]
+    ClusterEndpoint(Address),
     #[error("no data received for {0:?}")]
     Silent(Duration),
     #[error("expected an integer in the reply")]

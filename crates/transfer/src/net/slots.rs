@@ -24,6 +24,9 @@ impl Slots {
     pub(crate) fn read(connection: &mut Connection) -> Result<Slots> {
         let asked = connection.address.clone();
         if connection.info("cluster", "cluster_enabled")?.as_deref() != Some("1") {
+            if connection.info("cluster", "kvorum_mode")?.as_deref() == Some("cluster") {
+                return Err(ServerError::ClusterEndpoint(asked).into());
+            }
             return Ok(Slots { is_cluster: false, nodes: vec![vec![asked]], owners: vec![0; SLOTS] });
         }
         let mut ranges = Vec::new();
