@@ -1,18 +1,28 @@
-//! Leader ports and the unix socket: every server's reaches the leader, with everything that a connection can do, through changes of leader.
+//! The relay that serves the endpoint port and the unix socket below feature level 3.
 
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::dev::{Playground, kvorum};
+use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::TIMEOUT;
-use kvorum_testkit::{Cluster, Connection, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Fault, Network, Shape, Value};
 use tokio::net::{TcpSocket, UnixStream};
 
+/// A cluster at level 2, because its last server runs an earlier version.
 async fn start(shape: Shape) -> Result<Cluster> {
     let settings = ["leader-balance = false", "failover-hold-ms = 60000"].map(str::to_owned).into();
-    Cluster::start(Shape { settings, ..shape.with_leader_endpoints() }).await
+    let mut cluster =
+        Cluster::prepare(binary::kvorum(), Shape { settings, ..shape.with_leader_endpoints() })?;
+    let earlier = binary::at_level(cluster.dir(), 2)?;
+    cluster.set_program(cluster.numbers().last().context("a server")?, &earlier);
+    cluster.spawn_founders().await?;
+    succeed(&mut cluster.create())?;
+    cluster.ready().await?;
+    Ok(cluster)
 }
 
 /// The servers of the leader and of a follower.
@@ -137,10 +147,44 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_relay_survives_the_upgrade_and_closes_in_a_partial_partition() -> Result<()> {
+    let mut cluster =
+        start(Shape { network: Network::Proxied, ..Shape::standalone(3, "quorum-memory") }).await?;
+    super::upgrade::restart_with_this_version(&mut cluster, 3).await?;
+    let (leader, follower) = roles(&cluster).await?;
+    let mut relayed = cluster.connect_endpoint(follower).await?;
+    relayed.call(&words("CLIENT SETNAME relayed")).await?;
+    let mut old_subscriber = cluster.connect_endpoint(follower).await?;
+    old_subscriber.call(&words("SUBSCRIBE room")).await?;
+    succeed(&mut cluster.kvorum(&[
+        "cluster",
+        "upgrade",
+        "--finish",
+        "--server",
+        &cluster.peer_addr(follower),
+    ]))?;
+
+    let mut new_subscriber = cluster.connect_endpoint(follower).await?;
+    new_subscriber.call(&words("SUBSCRIBE room")).await?;
+    let mut linked = cluster.connect_endpoint(follower).await?;
+    for (count, client) in (1..).zip([&mut relayed, &mut linked]) {
+        assert_eq!(client.call(&words("INCR n")).await?, Value::Integer(count));
+        assert_eq!(client.call(&words("PUBLISH room hi")).await?, Value::Integer(2));
+        let list = client.call(&words("CLIENT LIST")).await?.to_string();
+        assert_eq!((list.matches("name=relayed").count(), list.matches(" sub=1").count()), (1, 2), "{list}");
+    }
+
+    cluster.inflict(&Fault::Cut(vec![(leader, follower), (follower, leader)]))?;
+    relayed.send(&words("GET n")).await?;
+    ensure!(is_closed(&mut relayed).await);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_cluster_mode_the_port_says_why_it_does_not_work() -> Result<()> {
     let cluster = start(Shape { servers: 1, ..Shape::default() }).await?;
-    let refusal = Connection::open(&cluster.leader_port(1)).await?.receive().await?;
-    ensure!(refusal.error().is_some_and(|error| error.contains("standalone mode")), "{refusal}");
+    let refusal = Connection::open(&cluster.leader_port(1)).await?.call(&["GET", "k"]).await?;
+    ensure!(refusal.error().is_some_and(|error| error.contains("upgrade")), "{refusal}");
     Ok(())
 }
 

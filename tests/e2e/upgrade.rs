@@ -59,7 +59,7 @@ fn operate(cluster: &Cluster, words: &[&str]) -> Result<(bool, String)> {
     Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
 }
 
-async fn restart_with_this_version(cluster: &mut Cluster, server: u16) -> Result<()> {
+pub(super) async fn restart_with_this_version(cluster: &mut Cluster, server: u16) -> Result<()> {
     cluster.stop(server).await?;
     cluster.set_program(server, binary::kvorum());
     cluster.spawn(server)?;
