@@ -5,10 +5,8 @@ use kvorum_keyspace::{Args, Command, Keyspace, Run, Settings, Sink, Slot, slot_o
 use smallvec::SmallVec;
 use std::sync::LazyLock;
 
-/// No leader was found within the hold time.
-pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
-/// The slot has no shard.
-pub(crate) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
+pub(crate) use kvorum_endpoint::round::{CLUSTER_DOWN, NOT_SERVED, UNKNOWN};
+
 /// The keys are in different slots.
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write on a follower, in standalone mode.
@@ -16,9 +14,6 @@ pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only
 /// A former leader cannot pass a command on: it is too large, or the leader rejects the request.
 pub(crate) const NOT_FORWARDED: &str =
     "ERR this server is no longer the leader and could not forward the command; reconnect and retry";
-/// The one indefinite error.
-pub(crate) const UNKNOWN: &str = "UNKNOWN the outcome is not known: the leader changed or no majority answered \
-                                  in time, the command may or may not have run";
 
 /// How to handle a keyspace command.
 #[derive(Clone, PartialEq, Eq, Debug)]
