@@ -1,12 +1,16 @@
 //! The connections of one port, for CLIENT LIST, CLIENT KILL and the like.
 
+pub(crate) mod ids;
 pub(crate) mod leak;
 pub(crate) mod monitor;
+pub(crate) mod proxies;
 pub(crate) mod pubsub;
+pub(crate) mod query;
 pub(crate) mod tracking;
 pub(crate) mod watches;
 
 use crate::acl::{Login, User};
+use crate::client::ids::ClientIds;
 use crate::client::leak::Activity;
 use crate::client::monitor::Outbox;
 use crate::client::pubsub::Kind;
@@ -27,14 +31,15 @@ use tokio::sync::Notify;
 pub(crate) struct Clients {
     /// The number of the port.
     port: u16,
-    last_id: AtomicU64,
+    is_endpoint: bool,
+    ids: Arc<ClientIds>,
     live: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
 /// The state of one connection that others can see.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Number of the connection on this port. Numbers begin at 1 and are never used twice.
+    /// Unique in the cluster: see [`ids`].
     pub(crate) id: u64,
     /// The client's address.
     pub(crate) peer: SocketAddr,
@@ -42,6 +47,14 @@ pub(crate) struct Client {
     pub(crate) local: SocketAddr,
     /// The port that serves it. For a client of a leader port or unix socket, this is not the port of `local`.
     pub(crate) port: u16,
+    /// Whether that port is an endpoint.
+    pub(crate) is_endpoint: bool,
+    /// It is a proxy's link or attached connection.
+    pub(crate) is_internal: Flag,
+    /// The ID of the proxy's client whose command it runs; 0 for none.
+    pub(crate) acts_for: AtomicU64,
+    /// Its next replies wait until the other servers know its subscriptions.
+    pub(crate) has_unannounced: Flag,
     /// The file descriptor of its socket, for comparison with the system's tools.
     pub(crate) fd: i32,
     pub(crate) created: Instant,
@@ -163,7 +176,7 @@ pub(crate) struct Meters {
 }
 
 /// How CLIENT UNBLOCK ends a wait.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Unblock {
     /// As if the time-out had been reached.
     Timeout = 1,
@@ -183,17 +196,21 @@ impl Meters {
 }
 
 impl Clients {
-    pub(crate) fn of_port(port: u16) -> Clients {
-        Clients { port, ..Clients::default() }
+    pub(crate) fn of_port(port: u16, ids: Arc<ClientIds>, is_endpoint: bool) -> Clients {
+        Clients { port, is_endpoint, ids, live: Mutex::default() }
     }
 
     /// Registers a connection.
     pub(crate) fn enter(&self, peer: SocketAddr, local: SocketAddr, fd: i32) -> Arc<Client> {
         let client = Arc::new(Client {
-            id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
+            id: self.ids.next(),
             peer,
             local,
             port: self.port,
+            is_endpoint: self.is_endpoint,
+            is_internal: Flag::default(),
+            acts_for: AtomicU64::new(0),
+            has_unannounced: Flag::default(),
             fd,
             created: clock::now(),
             db: AtomicU16::new(0),

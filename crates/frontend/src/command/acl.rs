@@ -1,5 +1,7 @@
 //! ACL: users and their rights.
 
+use super::endpoint::leaders;
+use super::endpoint::servers::{self, Broadcast, Ports};
 use super::{
     Answer, Call, DONE, DeferredReply, at_once, help, in_order, integer, lookup, reply, serve, table,
 };
@@ -10,6 +12,7 @@ use crate::auth::{Author, offer};
 use crate::client::Client;
 use crate::port::{PortContext, ServerContext};
 use crate::route::CLUSTER_DOWN;
+use kvorum_cluster::Mode;
 use kvorum_config::replace_file;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -21,18 +24,18 @@ const PLAIN: &str = "noscript loading stale";
 pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Container)
     .about("server", "6.0.0", "Manages users and their permissions")
     .subcommands(&[
-        serve("acl|deluser", -3, &in_order(deluser))
+        serve("acl|deluser", -3, &in_order(deluser).on_server())
             .flags("user_names")
             .secret(|_, n| n >= 2)
             .flags(ADMIN)
             .usage("username [username ...]")
             .about("server", "6.0.0", "Removes users, and disconnects their clients"),
-        serve("acl|load", 2, &in_order(load)).flags(ADMIN).about(
+        serve("acl|load", 2, &in_order(load).at_endpoint(load_at_endpoint)).flags(ADMIN).about(
             "server",
             "6.0.0",
             "Replaces the cluster's users with those in aclfile",
         ),
-        serve("acl|save", 2, &in_order(save)).flags(ADMIN).about(
+        serve("acl|save", 2, &in_order(save).at_endpoint(save_at_endpoint)).flags(ADMIN).about(
             "server",
             "6.0.0",
             "Writes the users to aclfile",
@@ -42,17 +45,17 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "6.0.0",
             "Describes the subcommands",
         ),
-        serve("acl|list", 2, &at_once(list)).flags("inspects").flags(ADMIN).about(
+        serve("acl|list", 2, &at_once(list).on_server()).flags("inspects").flags(ADMIN).about(
             "server",
             "6.0.0",
             "Lists all users with their rules",
         ),
-        serve("acl|users", 2, &at_once(users)).flags("inspects").flags(ADMIN).about(
+        serve("acl|users", 2, &at_once(users).on_server()).flags("inspects").flags(ADMIN).about(
             "server",
             "6.0.0",
             "Lists the user names",
         ),
-        serve("acl|setuser", -3, &in_order(setuser))
+        serve("acl|setuser", -3, &in_order(setuser).on_server())
             .flags("user_rules")
             .secret(|_, n| n >= 2)
             .flags(ADMIN)
@@ -63,7 +66,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "6.0.0",
             "Returns the connection's user name",
         ),
-        serve("acl|getuser", 3, &at_once(getuser))
+        serve("acl|getuser", 3, &at_once(getuser).on_server())
             .flags("inspects")
             .secret(|_, n| n >= 2)
             .flags(ADMIN)
@@ -74,7 +77,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "6.0.0",
             "Lists ACL categories, or the commands in one",
         ),
-        serve("acl|dryrun", -4, &at_once(dryrun))
+        serve("acl|dryrun", -4, &at_once(dryrun).on_server())
             .flags("inspects")
             .flags(ADMIN)
             .usage("username command [arg [arg ...]]")
@@ -84,11 +87,11 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "6.0.0",
             "Generates a random password",
         ),
-        serve("acl|log", -2, &in_order(log)).flags("inspects").flags(ADMIN).usage("[count | RESET]").about(
-            "server",
-            "6.0.0",
-            "Lists denied commands and failed logins",
-        ),
+        serve("acl|log", -2, &in_order(log).on_servers(Ports::Endpoint, merged_log))
+            .flags("inspects")
+            .flags(ADMIN)
+            .usage("[count | RESET]")
+            .about("server", "6.0.0", "Lists denied commands and failed logins"),
     ])];
 
 const NO_FILE: Error = Error::new(
@@ -317,4 +320,41 @@ fn log(Call { args, context, out, .. }: Call<'_>) -> Answer {
         _ => return Err(Error::unknown_subcommand_or_arity("acl", args[1])),
     }
     DONE
+}
+
+/// ACL LOG at an endpoint: the entries of all servers, newest first.
+fn merged_log(call: Call<'_>) -> Answer {
+    let count = match call.args.get(2) {
+        None => 10,
+        Some(word) if word.eq_ignore_ascii_case(b"reset") => return servers::change_all(call),
+        Some(count) => usize::try_from(integer(count)?).unwrap_or(0),
+    };
+    Broadcast::new(&call).read(move |logs, out| {
+        let mut entries = Vec::new();
+        for log in &logs {
+            let elements = log.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
+            let mut start = 0;
+            for end in kvorum_resp::reply_ends(elements) {
+                entries.push(&elements[start..end]);
+                start = end;
+            }
+        }
+        // An entry ends with the integer `timestamp-last-updated`.
+        let updated = |entry: &[u8]| integer(entry.rsplit(|byte| *byte == b':').next()?.trim_ascii()).ok();
+        entries.sort_by_key(|entry| std::cmp::Reverse(updated(entry)));
+        entries.truncate(count);
+        out.array(entries.len());
+        for entry in entries {
+            out.encoded(entry);
+        }
+    })
+}
+
+/// Uses the leader's file in standalone mode, and otherwise this server's.
+fn load_at_endpoint(call: Call<'_>) -> Answer {
+    if call.context.mode() == Mode::Standalone { leaders::standalone_only(call) } else { load(call) }
+}
+
+fn save_at_endpoint(call: Call<'_>) -> Answer {
+    if call.context.mode() == Mode::Standalone { leaders::standalone_only(call) } else { save(call) }
 }

@@ -1,14 +1,13 @@
 //! CLIENT: settings of the client's own connection, and information about the connections of the port.
 
-use super::{Answer, Call, DONE, Next, at_once, help, in_order, integer, serve};
-use crate::auth::Users;
+use super::client_list::{kill, list, unblock};
+use super::endpoint::servers::{self, Ports};
+use super::{Answer, Call, DONE, at_once, help, in_order, integer, serve};
 use crate::client::tracking::{self, Wishes};
-use crate::client::{Client, Unblock};
 use crate::command::session::{Caching, Replies};
 use crate::port::pause::{Held, Holder};
 use crate::stats::clock::{self, wall_time};
 use kvorum_keyspace::{Command, Error, Outcome, Run, Sink};
-use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[
@@ -41,7 +40,7 @@ pub(super) static COMMANDS: &[Command] = &[
             serve("client|getname", 2, &at_once(getname))
                 .flags("noscript loading stale")
                 .about("connection", "2.6.9", "Returns the connection's name"),
-            serve("client|unpause", 2, &at_once(unpause))
+            serve("client|unpause", 2, &at_once(unpause).on_servers(Ports::All, servers::standalone_only))
                 .flags("admin noscript loading stale")
                 .about("connection", "6.2.0", "Resumes paused clients"),
             serve("client|help", 2, &at_once(help))
@@ -51,7 +50,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 .flags("admin noscript loading stale inspects")
                 .usage("<ON | OFF>")
                 .about("connection", "7.0.0", "Exempts the connection from client eviction"),
-            serve("client|kill", -3, &at_once(kill))
+            serve("client|kill", -3, &at_once(kill).at_endpoint(kill))
                 .flags("admin noscript loading stale")
                 .usage("<ip:port | <[ID client-id] | [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] | \
                         [USER username] | [ADDR ip:port] | [LADDR ip:port] | [SKIPME yes/no] | [MAXAGE seconds]> [<[ID client-id] \
@@ -62,16 +61,16 @@ pub(super) static COMMANDS: &[Command] = &[
                 .flags("noscript loading stale")
                 .usage("connection-name")
                 .about("connection", "2.6.9", "Names the connection"),
-            serve("client|list", -2, &in_order(list))
+            serve("client|list", -2, &in_order(list).at_endpoint(list))
                 .flags("admin noscript loading stale inspects")
                 .tips("nondeterministic_output")
                 .usage("[TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id [client-id ...]]")
                 .about("connection", "2.4.0", "Lists the connections"),
-            serve("client|pause", -3, &at_once(pause))
+            serve("client|pause", -3, &at_once(pause).on_servers(Ports::EndpointAndLeaders, servers::standalone_only))
                 .flags("admin noscript loading stale")
                 .usage("timeout [WRITE | ALL]")
                 .about("connection", "2.9.50", "Pauses all commands, or only writes"),
-            serve("client|unblock", -3, &at_once(unblock))
+            serve("client|unblock", -3, &at_once(unblock).at_endpoint(unblock))
                 .flags("admin noscript loading stale")
                 .usage("client-id [TIMEOUT | ERROR]")
                 .about("connection", "5.0.0", "Wakes a blocked client"),
@@ -287,121 +286,6 @@ fn caching(Call { session, args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn kill(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let (filter, by_address) = match &args[2..] {
-        [address] => (Filter { addr: Some(address), skip_me: false, ..Filter::default() }, true),
-        options => (Filter::parse(options, &context.port.server.users)?, false),
-    };
-    let mut killed = 0;
-    let mut next = Next::Continue;
-    for client in
-        context.port.clients.all().into_iter().filter(|client| filter.matches(client, &session.client))
-    {
-        killed += 1;
-        if client.id == session.client.id {
-            // The client gets its reply before the connection closes.
-            next = Next::Close;
-        } else {
-            client.kill();
-        }
-    }
-    match (by_address, killed) {
-        (true, 0) => return Err(Error::new("ERR No such client")),
-        (true, _) => out.ok(),
-        (false, killed) => out.int(killed),
-    }
-    Ok(next)
-}
-
-/// Options of CLIENT KILL.
-#[derive(Debug)]
-struct Filter<'a> {
-    addr: Option<&'a [u8]>,
-    laddr: Option<&'a [u8]>,
-    user: Option<&'a [u8]>,
-    id: Option<u64>,
-    kind: Option<Kind>,
-    /// The least age of a matching connection, in seconds.
-    max_age_s: u64,
-    skip_me: bool,
-}
-
-impl Default for Filter<'_> {
-    fn default() -> Self {
-        Filter { addr: None, laddr: None, user: None, id: None, kind: None, max_age_s: 0, skip_me: true }
-    }
-}
-
-impl<'a> Filter<'a> {
-    fn parse(options: &[&'a [u8]], users: &Users) -> Result<Filter<'a>, Error> {
-        let mut filter = Filter::default();
-        for option in options.chunks(2) {
-            let &[name, value] = option else { return Err(Error::SYNTAX) };
-            match name.to_ascii_lowercase().as_slice() {
-                b"id" => {
-                    let id = integer(value).ok().and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0);
-                    filter.id = Some(id.ok_or(Error::new("ERR client-id should be greater than 0"))?);
-                }
-                b"maxage" => {
-                    let age = integer(value)
-                        .map_err(|_| Error::new("ERR maxage is not an integer or out of range"))?;
-                    let age = u64::try_from(age).ok().filter(|age| *age > 0);
-                    filter.max_age_s = age.ok_or(Error::new("ERR maxage should be greater than 0"))?;
-                }
-                b"addr" => filter.addr = Some(value),
-                b"laddr" => filter.laddr = Some(value),
-                b"type" => filter.kind = Some(Kind::parse(value)?),
-                b"user" if users.get(value).is_some() => filter.user = Some(value),
-                b"user" => return Err(Error::quoting("ERR No such user '", value, "'")),
-                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
-                _ => return Err(Error::SYNTAX),
-            }
-        }
-        Ok(filter)
-    }
-
-    fn matches(&self, client: &Client, me: &Arc<Client>) -> bool {
-        self.kind.is_none_or(|kind| kind.has(client))
-            && clock::since(client.created).as_secs() >= self.max_age_s
-            && self.addr.is_none_or(|addr| addr == client.peer.to_string().as_bytes())
-            && self.laddr.is_none_or(|addr| addr == client.local.to_string().as_bytes())
-            && self.user.is_none_or(|user| user == client.login().name())
-            && self.id.is_none_or(|id| id == client.id)
-            && !(self.skip_me && client.id == me.id)
-    }
-}
-
-/// CLIENT LIST. The connection notes its last command only at the end of a turn, but this one must be shown.
-fn list(Call { session, command, args, context, out }: Call<'_>) -> Answer {
-    session.client.update(|profile| profile.command = command.name);
-    let all = context.port.clients.all();
-    let shown = match &args[2..] {
-        [] => all,
-        [option, kind] if option.eq_ignore_ascii_case(b"type") && kind.eq_ignore_ascii_case(b"sentinel") => {
-            let sentinel = context.port.server.all_ports.sentinel().filter(|_| !context.port.is_sentinel);
-            sentinel.iter().flat_map(|port| port.clients.all()).collect()
-        }
-        [option, kind] if option.eq_ignore_ascii_case(b"type") => {
-            let kind = Kind::parse(kind)?;
-            all.into_iter().filter(|client| kind.has(client)).collect()
-        }
-        [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
-            let invalid = |_| Error::new("ERR Invalid client ID");
-            let ids = ids.iter().map(|id| integer(id)).collect::<Result<Vec<_>, _>>().map_err(invalid)?;
-            // In the order of the arguments, repeated ones included.
-            ids.into_iter()
-                .filter_map(|id| all.iter().find(|client| u64::try_from(id) == Ok(client.id)).cloned())
-                .collect()
-        }
-        _ => return Err(Error::SYNTAX),
-    };
-    let now = clock::now();
-    let lines: String = shown.iter().map(|client| client.describe(now) + "\n").collect();
-    out.verbatim("txt", lines.as_bytes());
-    DONE
-}
-
 fn pause(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let what = match args.get(3) {
         None => Held::Commands,
@@ -419,45 +303,6 @@ fn pause(Call { args, context, out, .. }: Call<'_>) -> Answer {
     }
     out.ok();
     DONE
-}
-
-fn unblock(Call { args, context, out, .. }: Call<'_>) -> Answer {
-    if args.len() > 4 {
-        return Err(Error::unknown_subcommand_or_arity("client", args[1]));
-    }
-    let how = match args.get(3) {
-        None => Unblock::Timeout,
-        Some(how) if how.eq_ignore_ascii_case(b"timeout") => Unblock::Timeout,
-        Some(how) if how.eq_ignore_ascii_case(b"error") => Unblock::Error,
-        Some(_) => return Err(Error::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
-    };
-    let id = integer(args[2])?;
-    let client = u64::try_from(id).ok().and_then(|id| context.port.clients.get(id));
-    out.int(i64::from(client.is_some_and(|client| client.unblock(how))));
-    DONE
-}
-
-/// A type of clients. Replicas do not connect to these ports.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
-    Normal,
-    Subscriber,
-    Replica,
-}
-
-impl Kind {
-    fn parse(kind: &[u8]) -> Result<Kind, Error> {
-        match kind.to_ascii_lowercase().as_slice() {
-            b"normal" => Ok(Kind::Normal),
-            b"pubsub" => Ok(Kind::Subscriber),
-            b"master" | b"replica" | b"slave" => Ok(Kind::Replica),
-            _ => Err(Error::quoting("ERR Unknown client type '", kind, "'")),
-        }
-    }
-
-    fn has(self, client: &Client) -> bool {
-        self == if client.is_subscriber() { Kind::Subscriber } else { Kind::Normal }
-    }
 }
 
 fn on_or_off(text: &[u8]) -> Result<bool, Error> {

@@ -1,6 +1,7 @@
 //! CLUSTER: shows the cluster as this server knows it, and moves [slots](super::slots). Other subcommands that change a cluster get an error
 //! that names the command to use instead, because a Kvorum cluster manages its members itself.
 
+use super::endpoint::{leaders, topology};
 use super::{Answer, Call, DONE, failover, help, in_order, integer, observing, serve};
 use crate::stats::clock::wall_time;
 use kvorum_cluster::describe;
@@ -9,69 +10,87 @@ use kvorum_keyspace::{Command, Error, Run, Sink, Slot, slot_of};
 pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Container)
     .about("cluster", "3.0.0", "Inspects and controls the cluster")
     .subcommands(&[
-        serve("cluster|countkeysinslot", 3, &in_order(countkeysinslot).in_cluster())
-            .flags("stale")
-            .usage("slot")
-            .about("cluster", "3.0.0", "Counts a slot's keys"),
+        serve(
+            "cluster|countkeysinslot",
+            3,
+            &in_order(countkeysinslot).in_cluster().at_endpoint(leaders::slot_owner),
+        )
+        .flags("stale")
+        .usage("slot")
+        .about("cluster", "3.0.0", "Counts a slot's keys"),
         serve("cluster|failover", -2, &in_order(failover::cluster_failover).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("[FORCE | TAKEOVER]")
             .about("cluster", "3.0.0", "Promotes this replica to master"),
-        serve("cluster|getkeysinslot", 4, &in_order(getkeysinslot).in_cluster())
-            .flags("stale")
-            .tips("nondeterministic_output")
-            .usage("slot count")
-            .about("cluster", "3.0.0", "Lists a slot's keys"),
+        serve(
+            "cluster|getkeysinslot",
+            4,
+            &in_order(getkeysinslot).in_cluster().at_endpoint(leaders::slot_owner),
+        )
+        .flags("stale")
+        .tips("nondeterministic_output")
+        .usage("slot count")
+        .about("cluster", "3.0.0", "Lists a slot's keys"),
         serve("cluster|help", 2, &in_order(help)).flags("loading stale").about(
             "cluster",
             "5.0.0",
             "Describes the subcommands",
         ),
-        serve("cluster|info", 2, &observing(info).in_cluster())
+        serve("cluster|info", 2, &observing(info).in_cluster().as_one_node(topology::info))
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "3.0.0", "Reports the cluster's state"),
-        serve("cluster|keyslot", 3, &observing(keyslot).in_cluster())
+        serve("cluster|keyslot", 3, &observing(keyslot).in_cluster().as_one_node(topology::keyslot))
             .flags("stale")
             .usage("key:string")
             .about("cluster", "3.0.0", "Computes a key's hash slot"),
-        serve("cluster|links", 2, &in_order(links).in_cluster())
+        serve("cluster|links", 2, &in_order(links).in_cluster().as_one_node(topology::no_others))
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "7.0.0", "Lists the connections between nodes"),
-        serve("cluster|myid", 2, &observing(myid).in_cluster()).flags("stale").about(
-            "cluster",
-            "3.0.0",
-            "Returns this node's ID",
-        ),
-        serve("cluster|myshardid", 2, &observing(myshardid).in_cluster())
+        serve("cluster|myid", 2, &observing(myid).in_cluster().as_one_node(topology::id))
+            .flags("stale")
+            .about("cluster", "3.0.0", "Returns this node's ID"),
+        serve("cluster|myshardid", 2, &observing(myshardid).in_cluster().as_one_node(topology::id))
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "7.2.0", "Returns this node's shard ID"),
-        serve("cluster|nodes", 2, &observing(nodes).in_cluster().naming_leaders())
-            .flags("stale shows_role")
-            .tips("nondeterministic_output")
-            .about("cluster", "3.0.0", "Lists the nodes and their slots as text"),
-        serve("cluster|replicas", 3, &observing(replicas).in_cluster())
+        serve(
+            "cluster|nodes",
+            2,
+            &observing(nodes).in_cluster().naming_leaders().as_one_node(topology::nodes),
+        )
+        .flags("stale shows_role")
+        .tips("nondeterministic_output")
+        .about("cluster", "3.0.0", "Lists the nodes and their slots as text"),
+        serve("cluster|replicas", 3, &observing(replicas).in_cluster().as_one_node(topology::no_others))
             .flags("admin stale inspects")
             .tips("nondeterministic_output")
             .usage("node-id")
             .about("cluster", "5.0.0", "Lists the replicas of a master"),
-        serve("cluster|shards", 2, &observing(shards).in_cluster().naming_leaders())
-            .flags("stale")
-            .tips("nondeterministic_output")
-            .about("cluster", "7.0.0", "Lists the shards with their slots and nodes"),
-        serve("cluster|slaves", 3, &observing(replicas).in_cluster())
+        serve(
+            "cluster|shards",
+            2,
+            &observing(shards).in_cluster().naming_leaders().as_one_node(topology::shards),
+        )
+        .flags("stale")
+        .tips("nondeterministic_output")
+        .about("cluster", "7.0.0", "Lists the shards with their slots and nodes"),
+        serve("cluster|slaves", 3, &observing(replicas).in_cluster().as_one_node(topology::no_others))
             .flags("admin stale inspects")
             .tips("nondeterministic_output")
             .deprecated("5.0.0", "CLUSTER REPLICAS")
             .usage("node-id")
             .about("cluster", "3.0.0", "Lists the replicas of a master"),
-        serve("cluster|slots", 2, &observing(slots).in_cluster().naming_leaders())
-            .flags("stale")
-            .tips("nondeterministic_output")
-            .deprecated("7.0.0", "CLUSTER SHARDS")
-            .about("cluster", "3.0.0", "Lists slot ranges with their nodes"),
+        serve(
+            "cluster|slots",
+            2,
+            &observing(slots).in_cluster().naming_leaders().as_one_node(topology::slots),
+        )
+        .flags("stale")
+        .tips("nondeterministic_output")
+        .deprecated("7.0.0", "CLUSTER SHARDS")
+        .about("cluster", "3.0.0", "Lists slot ranges with their nodes"),
         serve("cluster|addslots", -3, &in_order(|call| managed(call, OWNS_SLOTS)).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("slot [slot ...]")
@@ -158,7 +177,7 @@ pub(super) const DISABLED: Error = Error::new("ERR This instance has cluster sup
 
 const LOADING: Error = Error::new("LOADING Redis is loading the dataset in memory");
 
-fn keyslot(Call { args, out, .. }: Call<'_>) -> Answer {
+pub(super) fn keyslot(Call { args, out, .. }: Call<'_>) -> Answer {
     out.int(i64::from(slot_of(args[2]).number()));
     DONE
 }

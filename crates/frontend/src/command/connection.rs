@@ -1,5 +1,6 @@
 //! Commands about the client's own connection.
 
+use super::endpoint::topology;
 use super::{Answer, Call, DONE, Next, at_once, check_name, in_order, integer, serve};
 use crate::acl::DEFAULT;
 use crate::command::session::Session;
@@ -40,24 +41,23 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("reset", 1, &in_order(reset))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "6.2.0", "Resets the state of the connection"),
-    serve("monitor", 1, &at_once(monitor)).flags("admin noscript loading stale").about(
+    serve("monitor", 1, &at_once(monitor).on_server()).flags("admin noscript loading stale").about(
         "server",
         "1.0.0",
         "Shows all commands as they arrive",
     ),
-    serve("readonly", 1, &at_once(readonly).in_cluster())
+    serve("readonly", 1, &at_once(readonly).in_cluster().as_one_node(topology::accept))
         .flags("loading stale fast")
         .categories("connection")
         .about("cluster", "3.0.0", "Lets this connection read from a replica"),
-    serve("readwrite", 1, &at_once(readwrite).in_cluster())
+    serve("readwrite", 1, &at_once(readwrite).in_cluster().as_one_node(topology::accept))
         .flags("loading stale fast")
         .categories("connection")
         .about("cluster", "3.0.0", "Turns replica reads off for this connection"),
-    serve("asking", 1, &at_once(asking).in_cluster()).flags("fast").categories("connection").about(
-        "cluster",
-        "3.0.0",
-        "Has no effect: slots migrate atomically",
-    ),
+    serve("asking", 1, &at_once(asking).in_cluster().as_one_node(topology::accept))
+        .flags("fast")
+        .categories("connection")
+        .about("cluster", "3.0.0", "Has no effect: slots migrate atomically"),
 ];
 
 const HELLO_NO_AUTH: Error = Error::new(
@@ -119,7 +119,7 @@ fn select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
 }
 
 fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let mode = match context.mode() {
+    let mode = match context.shown_mode() {
         Mode::Cluster => "cluster",
         Mode::Standalone => "standalone",
     };

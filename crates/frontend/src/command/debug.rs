@@ -19,49 +19,45 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Contai
         debug::DIGEST_VALUE,
         debug::OBJECT,
         debug::POPULATE,
-        subcommand("debug|sleep", 3, &in_order(sleep)).usage("seconds").about(
+        subcommand("debug|sleep", 3, &in_order(sleep).on_standalone_leader()).usage("seconds").about(
             "server",
             "1.0.0",
             "Pauses this port",
         ),
-        subcommand("debug|set-active-expire", 3, &in_order(set_active_expire)).usage("<0 | 1>").about(
-            "server",
-            "1.0.0",
-            "Turns background expiration on or off",
-        ),
-        subcommand("debug|reload", -2, &in_order(persistence::reload))
+        subcommand("debug|set-active-expire", 3, &in_order(set_active_expire).on_standalone_leader())
+            .usage("<0 | 1>")
+            .about("server", "1.0.0", "Turns background expiration on or off"),
+        subcommand("debug|reload", -2, &in_order(persistence::reload).on_standalone_leader())
             .usage("[MERGE] [NOFLUSH] [NOSAVE]")
             .about("server", "1.0.0", "Writes a snapshot without reloading the data"),
-        subcommand("debug|loadaof", -2, &in_order(persistence::save)).about(
+        subcommand("debug|loadaof", -2, &in_order(persistence::save).on_standalone_leader()).about(
             "server",
             "1.0.0",
             "Writes a snapshot",
         ),
-        subcommand("debug|config-rewrite-force-all", 2, &in_order(rewrite)).about(
+        subcommand("debug|config-rewrite-force-all", 2, &in_order(rewrite).on_standalone_leader()).about(
             "server",
             "1.0.0",
             "Writes all settings to the configuration file",
         ),
-        subcommand("debug|error", 3, &in_order(error)).usage("text").about(
+        subcommand("debug|error", 3, &in_order(error).on_server()).usage("text").about(
             "server",
             "1.0.0",
             "Replies with the given error",
         ),
-        subcommand("debug|log", 3, &in_order(log)).usage("message").about(
+        subcommand("debug|log", 3, &in_order(log).on_standalone_leader()).usage("message").about(
             "server",
             "1.0.0",
             "Writes a message to the server log",
         ),
-        subcommand("debug|protocol", 3, &in_order(protocol)).usage("type").about(
+        subcommand("debug|protocol", 3, &in_order(protocol).on_server()).usage("type").about(
             "server",
             "1.0.0",
             "Replies with a sample of a RESP type, such as map or push",
         ),
-        subcommand("debug|quicklist-packed-threshold", 3, &in_order(packed_threshold)).usage("size").about(
-            "server",
-            "1.0.0",
-            "Has no effect",
-        ),
+        subcommand("debug|quicklist-packed-threshold", 3, &in_order(packed_threshold).on_server())
+            .usage("size")
+            .about("server", "1.0.0", "Has no effect"),
         subcommand("debug|help", 2, &in_order(help)).about("server", "1.0.0", "Describes the subcommands"),
     ])];
 

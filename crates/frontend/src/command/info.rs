@@ -4,6 +4,7 @@
 //! One port is one node, so clients, stats, keyspace, commandstats and the memory of the data belong to the port.
 //! Process id, resident memory and CPU time belong to the whole process, which all ports of a server share.
 
+use super::endpoint::{self, servers::Ports};
 use super::memory::{Memory, ratio};
 use super::replication::others;
 use super::{Answer, Call, DONE, Timing, serve, timed};
@@ -19,12 +20,13 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub(super) static COMMANDS: &[Command] = &[serve("info", -1, &timed(info, timing))
-    .flags("loading stale shows_role")
-    .categories("dangerous")
-    .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-    .usage("[section [section ...]]")
-    .about("server", "1.0.0", "Reports server state and statistics")];
+pub(super) static COMMANDS: &[Command] =
+    &[serve("info", -1, &timed(info, timing).on_servers(Ports::EndpointAndLeaders, endpoint::info::totals))
+        .flags("loading stale shows_role")
+        .categories("dangerous")
+        .tips("nondeterministic_output request_policy:all_shards response_policy:special")
+        .usage("[section [section ...]]")
+        .about("server", "1.0.0", "Reports server state and statistics")];
 
 /// Formats a section.
 type Section = fn(&Facts<'_>) -> String;
@@ -113,14 +115,14 @@ fn timing(args: Args<'_>) -> Timing {
 }
 
 /// INFO [section …]
-fn info(Call { args, context, out, .. }: Call<'_>) -> Answer {
+pub(super) fn info(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let keyspace = context.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
     let facts = Facts {
         context,
         counts: context.port.stats.since_reset(keyspace.counts),
         keyspace,
         raft_status: context.replica.map(|replica| replica.admin().raft_status()).unwrap_or_default(),
-        mode: match context.mode() {
+        mode: match context.shown_mode() {
             Mode::Cluster => "cluster",
             Mode::Standalone => "standalone",
         },
@@ -351,7 +353,9 @@ fn stats(facts: &Facts<'_>) -> String {
     let stats = &facts.context.port.stats;
     let port = facts.context.port;
     // The subscriptions of the data ports do not count on the Sentinel port.
-    let subscriptions = |kind| if port.is_sentinel { 0 } else { port.server.channels.count(kind) };
+    let subscriptions = |kind| {
+        if port.is_sentinel { 0 } else { port.server.channels.estimate_names(kind, port.is_endpoint()) }
+    };
     let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let refused: Vec<String> = facts
         .context
@@ -563,6 +567,10 @@ fn latencystats(facts: &Facts<'_>) -> String {
 }
 
 fn cluster(facts: &Facts<'_>) -> String {
+    if facts.context.port.is_endpoint() {
+        let mode = if facts.context.mode() == Mode::Cluster { "cluster" } else { "standalone" };
+        return section("Cluster", &[("cluster_enabled", &0), ("kvorum_mode", &mode)]);
+    }
     section("Cluster", &[("cluster_enabled", &u8::from(facts.context.mode() == Mode::Cluster))])
 }
 
@@ -582,7 +590,9 @@ fn keyspace(facts: &Facts<'_>) -> String {
 }
 
 fn raft(facts: &Facts<'_>) -> String {
-    let Some(replica) = facts.context.replica else { return "# Raft\r\nraft_role:none\r\n".to_owned() };
+    let Some(replica) = facts.context.replica.filter(|_| !facts.context.port.is_endpoint()) else {
+        return "# Raft\r\nraft_role:none\r\n".to_owned();
+    };
     let raft_status = &facts.raft_status;
     let view = replica.view();
     let shard = view.topology.replica(replica.id()).map(|(shard, _)| shard.id.0);
@@ -617,7 +627,7 @@ fn raft(facts: &Facts<'_>) -> String {
 }
 
 /// Bytes in Redis's format for humans.
-fn human(bytes: u64) -> String {
+pub(super) fn human(bytes: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     match UNITS.iter().find(|(size, _)| bytes >= *size) {
         Some((size, unit)) => format!("{:.2}{unit}", bytes as f64 / *size as f64),

@@ -1,5 +1,6 @@
 //! LATENCY: events that took longer than `latency-monitor-threshold`, and how long commands take.
 
+use super::endpoint::leaders;
 use super::{Answer, Call, DONE, help, in_order, serve, table};
 use crate::port::PortContext;
 use crate::stats::clock::wall_time;
@@ -10,30 +11,30 @@ use std::fmt::Write;
 pub(super) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Container)
     .about("server", "2.8.13", "Inspects latency spikes")
     .subcommands(&[
-        serve("latency|doctor", 2, &in_order(doctor))
+        serve("latency|doctor", 2, &in_order(doctor).at_endpoint(leaders::reports))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .about("server", "2.8.13", "Diagnoses latency spikes"),
-        serve("latency|graph", 3, &in_order(graph))
+        serve("latency|graph", 3, &in_order(graph).on_standalone_leader())
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("event")
             .about("server", "2.8.13", "Plots an event's latency spikes"),
-        serve("latency|histogram", -2, &in_order(histogram))
+        serve("latency|histogram", -2, &in_order(histogram).on_standalone_leader())
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("[command [command ...]]")
             .about("server", "7.0.0", "Returns command latency histograms"),
-        serve("latency|history", 3, &in_order(history))
+        serve("latency|history", 3, &in_order(history).at_endpoint(leaders::spike_history))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("event")
             .about("server", "2.8.13", "Lists an event's latency spikes"),
-        serve("latency|latest", 2, &in_order(latest))
+        serve("latency|latest", 2, &in_order(latest).at_endpoint(leaders::latest_spikes))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .about("server", "2.8.13", "Returns each event's latest latency spike"),
-        serve("latency|reset", -2, &in_order(reset))
+        serve("latency|reset", -2, &in_order(reset).at_endpoint(leaders::maximum))
             .flags("admin noscript loading stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .usage("[event [event ...]]")

@@ -1,5 +1,6 @@
 //! MEMORY: the memory of a key, of this port's data and clients, and of the process.
 
+use super::endpoint::leaders;
 use super::{Answer, Call, DONE, DeferredReply, help, in_order, reply, serve};
 use crate::port::PortContext;
 use crate::stats::keyspace::DatabaseStats;
@@ -10,16 +11,16 @@ use std::time::Duration;
 pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
     .about("server", "4.0.0", "Inspects memory usage")
     .subcommands(&[
-        serve("memory|doctor", 2, &in_order(doctor))
+        serve("memory|doctor", 2, &in_order(doctor).at_endpoint(leaders::reports))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
             .about("server", "4.0.0", "Diagnoses memory problems"),
         serve("memory|malloc-stats", 2, &in_order(malloc_stats))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
             .about("server", "4.0.0", "Reports that allocator statistics are unavailable"),
-        serve("memory|purge", 2, &in_order(purge))
+        serve("memory|purge", 2, &in_order(purge).at_endpoint(leaders::all))
             .tips("request_policy:all_shards response_policy:all_succeeded")
             .about("server", "4.0.0", "Returns unused memory to the operating system"),
-        serve("memory|stats", 2, &in_order(stats))
+        serve("memory|stats", 2, &in_order(stats).on_standalone_leader())
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
             .about("server", "4.0.0", "Breaks down memory usage"),
         serve("memory|help", 2, &in_order(help)).flags("loading stale").about(

@@ -6,11 +6,13 @@ mod acl;
 mod attach;
 mod audit;
 mod client;
+mod client_list;
 mod cluster;
 mod config;
 mod connection;
 mod debug;
 mod deferred_reply;
+pub(crate) mod endpoint;
 mod failover;
 pub(crate) mod info;
 mod introspection;
@@ -37,6 +39,7 @@ pub(crate) use audit::{audit, is_audited};
 pub(crate) use client::check_name;
 pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use deferred_reply::{DeferredReply, Reply, UNBLOCKED, reply};
+pub(crate) use endpoint::is_upstream;
 pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use pubsub::not_for_subscribers;
 pub(crate) use secrets::of_sentinel_set;
@@ -45,7 +48,7 @@ pub(crate) use transaction::{NOT_INSIDE_MULTI, Prepared, refused_in_multi};
 
 use crate::auth::Author;
 use crate::command::session::Session;
-use crate::port::PortContext;
+use crate::port::{Port, PortContext};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{Table, data};
 use kvorum_keyspace::{Args, Command, Error, Flags, Run};
@@ -87,6 +90,7 @@ struct Service {
     timing: fn(Args<'_>) -> Timing,
     in_cluster: bool,
     names_leaders: bool,
+    scope: endpoint::Scope,
 }
 
 /// When a command runs, if earlier requests of its connection are not answered yet. Its reply always stands behind theirs.
@@ -101,7 +105,7 @@ pub(crate) enum Timing {
 }
 
 const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> Service {
-    Service { run, timing, in_cluster: false, names_leaders: false }
+    Service { run, timing, in_cluster: false, names_leaders: false, scope: endpoint::Scope::Process }
 }
 
 const fn at_once(run: fn(Call<'_>) -> Answer) -> Service {
@@ -171,8 +175,12 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
 }
 
 /// When a command of this crate runs.
-pub(crate) fn timing(command: &Command, args: Args<'_>) -> Timing {
-    service(command).map_or(Timing::AtOnce, |service| (service.timing)(args))
+pub(crate) fn timing(command: &Command, args: Args<'_>, port: &Port) -> Timing {
+    match service(command) {
+        Some(service) if port.is_endpoint() && service.is_remote() => Timing::InOrder,
+        Some(service) => (service.timing)(args),
+        None => Timing::AtOnce,
+    }
 }
 
 /// Whether clients route by the reply of this command.
@@ -184,17 +192,21 @@ pub(crate) fn names_leaders(command: &Command) -> bool {
 pub(crate) fn run(call: Call<'_>) -> Answer {
     audit(&call.session.client, call.command, call.args);
     match service(call.command) {
+        Some(service) if call.context.port.is_endpoint() => run_service(service.endpoint_handler(), call),
         Some(service) if service.in_cluster && call.context.mode() == Mode::Standalone => {
             Err(cluster::DISABLED)
         }
-        Some(service) => run_service(service, call),
+        Some(service) => run_service(service.run, call),
         None if call.command.flags.has(Flags::SEARCHES) => search::in_all_shards(call),
         None => Err(Error::SYNTAX),
     }
 }
 
-fn run_service(service: &Service, Call { session, command, args, context, out }: Call<'_>) -> Answer {
-    match (service.run)(Call { session, command, args, context, out })? {
+fn run_service(
+    run: fn(Call<'_>) -> Answer,
+    Call { session, command, args, context, out }: Call<'_>,
+) -> Answer {
+    match run(Call { session, command, args, context, out })? {
         Next::Later(later) if later.confirms_author => match context.node.cloned() {
             Some(node) => later.after_confirming(Author::new(&session.client, command, args), node).answer(),
             None => Ok(Next::Later(later)),

@@ -1,6 +1,7 @@
 //! SAVE and related commands. The log already has every write on disk, as durably as the cluster's durability setting
 //! says. These commands write a snapshot of the shard behind the port, after which the older part of the log can be removed.
 
+use super::endpoint::leaders;
 use super::{Answer, Call, DONE, DeferredReply, in_order, reply, serve};
 use crate::port::PortContext;
 use kvorum_keyspace::{Command, Error, Sink};
@@ -9,25 +10,21 @@ use tokio::task::JoinHandle;
 use tracing::warn;
 
 pub(super) static COMMANDS: &[Command] = &[
-    serve("lastsave", 1, &in_order(lastsave))
+    serve("lastsave", 1, &in_order(lastsave).at_endpoint(leaders::minimum))
         .flags("loading stale fast")
         .categories("admin dangerous")
         .tips("nondeterministic_output")
         .about("server", "1.0.0", "Returns the time of the last snapshot"),
-    serve("save", 1, &in_order(save)).flags("admin noscript no_async_loading no_multi").about(
-        "server",
-        "1.0.0",
-        "Writes a snapshot",
-    ),
-    serve("bgsave", -1, &in_order(bgsave))
+    serve("save", 1, &in_order(save).at_endpoint(leaders::all))
+        .flags("admin noscript no_async_loading no_multi")
+        .about("server", "1.0.0", "Writes a snapshot"),
+    serve("bgsave", -1, &in_order(bgsave).at_endpoint(leaders::all))
         .flags("admin noscript no_async_loading")
         .usage("[SCHEDULE]")
         .about("server", "1.0.0", "Writes a snapshot in the background"),
-    serve("bgrewriteaof", 1, &in_order(bgrewriteaof)).flags("admin noscript no_async_loading").about(
-        "server",
-        "1.0.0",
-        "Compacts the log in the background",
-    ),
+    serve("bgrewriteaof", 1, &in_order(bgrewriteaof).at_endpoint(leaders::all))
+        .flags("admin noscript no_async_loading")
+        .about("server", "1.0.0", "Compacts the log in the background"),
 ];
 
 const IN_PROGRESS: Error = Error::new("ERR Background save already in progress");

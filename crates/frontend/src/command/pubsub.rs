@@ -17,37 +17,37 @@ const CHANNEL: &[KeySpec] = &[key(1, "not_key")];
 const CHANNELS: &[KeySpec] = &[keys(1, -1, 1, "not_key")];
 
 pub(super) static COMMANDS: &[Command] = &[
-    serve("publish", 3, &in_order(publish))
+    serve("publish", 3, &in_order(publish).on_server())
         .flags("pubsub loading stale fast publishes")
         .usage("channel message")
         .about("pubsub", "2.0.0", "Sends a message to a channel"),
-    serve("spublish", 3, &in_order(spublish))
+    serve("spublish", 3, &in_order(spublish).on_server())
         .flags("pubsub loading stale fast publishes sharded")
         .keys(CHANNEL)
         .usage("shardchannel message")
         .about("pubsub", "7.0.0", "Sends a message to a shard channel"),
-    subscribing("subscribe", -2, &in_order(subscribe))
+    subscribing("subscribe", -2, &in_order(subscribe).on_server())
         .flags("for_subscribers subscription subscribes")
         .usage("channel [channel ...]")
         .about("pubsub", "2.0.0", "Subscribes to channels"),
-    subscribing("psubscribe", -2, &in_order(psubscribe))
+    subscribing("psubscribe", -2, &in_order(psubscribe).on_server())
         .flags("for_subscribers subscription subscribes patterns")
         .usage("pattern [pattern ...]")
         .about("pubsub", "2.0.0", "Subscribes to channels that match patterns"),
-    subscribing("ssubscribe", -2, &in_order(ssubscribe))
+    subscribing("ssubscribe", -2, &in_order(ssubscribe).on_server())
         .flags("for_subscribers subscription subscribes")
         .keys(CHANNELS)
         .usage("shardchannel [shardchannel ...]")
         .about("pubsub", "7.0.0", "Subscribes to shard channels"),
-    subscribing("unsubscribe", -1, &in_order(unsubscribe))
+    subscribing("unsubscribe", -1, &in_order(unsubscribe).on_server())
         .flags("for_subscribers subscription")
         .usage("[channel [channel ...]]")
         .about("pubsub", "2.0.0", "Unsubscribes from channels"),
-    subscribing("punsubscribe", -1, &in_order(punsubscribe))
+    subscribing("punsubscribe", -1, &in_order(punsubscribe).on_server())
         .flags("for_subscribers subscription")
         .usage("[pattern [pattern ...]]")
         .about("pubsub", "2.0.0", "Unsubscribes from patterns"),
-    subscribing("sunsubscribe", -1, &in_order(sunsubscribe))
+    subscribing("sunsubscribe", -1, &in_order(sunsubscribe).on_server())
         .flags("for_subscribers subscription")
         .keys(CHANNELS)
         .usage("[shardchannel [shardchannel ...]]")
@@ -55,27 +55,23 @@ pub(super) static COMMANDS: &[Command] = &[
     Command::new("pubsub", -2, Run::Container)
         .about("pubsub", "2.8.0", "Inspects pub/sub subscriptions")
         .subcommands(&[
-            state("pubsub|channels", -2, &observing(channels)).usage("[pattern]").about(
+            state("pubsub|channels", -2, &observing(channels).on_server()).usage("[pattern]").about(
                 "pubsub",
                 "2.8.0",
                 "Lists channels with subscribers",
             ),
-            state("pubsub|numpat", 2, &observing(numpat)).about(
+            state("pubsub|numpat", 2, &observing(numpat).on_server()).about(
                 "pubsub",
                 "2.8.0",
                 "Counts subscribed patterns",
             ),
-            state("pubsub|numsub", -2, &observing(numsub)).usage("[channel [channel ...]]").about(
-                "pubsub",
-                "2.8.0",
-                "Counts subscribers per channel",
-            ),
-            state("pubsub|shardchannels", -2, &observing(shardchannels)).usage("[pattern]").about(
-                "pubsub",
-                "7.0.0",
-                "Lists shard channels with subscribers",
-            ),
-            state("pubsub|shardnumsub", -2, &observing(shardnumsub))
+            state("pubsub|numsub", -2, &observing(numsub).on_server())
+                .usage("[channel [channel ...]]")
+                .about("pubsub", "2.8.0", "Counts subscribers per channel"),
+            state("pubsub|shardchannels", -2, &observing(shardchannels).on_server())
+                .usage("[pattern]")
+                .about("pubsub", "7.0.0", "Lists shard channels with subscribers"),
+            state("pubsub|shardnumsub", -2, &observing(shardnumsub).on_server())
                 .usage("[shardchannel [shardchannel ...]]")
                 .about("pubsub", "7.0.0", "Counts subscribers per shard channel"),
             serve("pubsub|help", 2, &at_once(help)).flags("loading stale").about(
@@ -124,7 +120,7 @@ fn spublish(call: Call<'_>) -> Answer {
 
 /// Checks that the shard behind the port has the slot of these channels.
 fn check_shard(context: PortContext<'_>, channels: Args<'_>) -> Result<(), Error> {
-    let Some(replica) = context.replica else { return Ok(()) };
+    let Some(replica) = context.replica.filter(|_| !context.port.is_endpoint()) else { return Ok(()) };
     let view = replica.view();
     let Some(slot) = channels.first().map(|channel| slot_of(channel)) else { return Ok(()) };
     if view.topology.mode != Mode::Cluster {
@@ -218,7 +214,7 @@ fn list(Call { args, context, out, .. }: Call<'_>, kind: Kind) -> Answer {
     if args.len() > 3 {
         return Err(Error::unknown_subcommand_or_arity("pubsub", args[1]));
     }
-    let names = context.port.server.channels.names(kind, args.get(2).copied().unwrap_or(b"*"));
+    let names = context.port.server.channels.names(kind, args.get(2).copied(), context.port.is_endpoint());
     out.array(names.len());
     names.iter().for_each(|name| out.bulk(name));
     DONE
@@ -236,7 +232,7 @@ fn numbers(Call { args, context, out, .. }: Call<'_>, kind: Kind) -> Answer {
     out.array(2 * (args.len() - 2));
     for name in &args[2..] {
         out.bulk(name);
-        out.count(context.port.server.channels.subscribers(kind, name));
+        out.count(context.port.server.channels.subscribers(kind, name, context.port.is_endpoint()));
     }
     DONE
 }
@@ -250,7 +246,7 @@ fn shardnumsub(call: Call<'_>) -> Answer {
 }
 
 fn numpat(Call { context, out, .. }: Call<'_>) -> Answer {
-    out.count(context.port.server.channels.count(Kind::Pattern));
+    out.count(context.port.server.channels.names(Kind::Pattern, None, context.port.is_endpoint()).len());
     DONE
 }
 

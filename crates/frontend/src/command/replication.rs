@@ -44,7 +44,10 @@ pub(super) static COMMANDS: &[Command] = &[
 /// ROLE: the role of the replica, and the addresses of the others.
 fn role(Call { context, out, .. }: Call<'_>) -> Answer {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let Some(replica) = context.replica.filter(|replica| !replica.view().is_empty_node(replica.id())) else {
+    let Some(replica) = context
+        .replica
+        .filter(|replica| !context.port.is_endpoint() && !replica.view().is_empty_node(replica.id()))
+    else {
         out.array(3);
         out.bulk(b"master");
         out.int(0);

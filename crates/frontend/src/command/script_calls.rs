@@ -13,11 +13,16 @@ const WAITS: Error = Error::new("ERR This Redis command is not allowed from scri
 /// Runs a command for a client of its own, so that it changes no connection.
 pub(crate) fn serve(
     open: &dyn OpenPort,
+    is_for_endpoint: bool,
     command: &'static Command,
     (db, args): (u16, Args<'_>),
     protocol: Protocol,
     script: &mut dyn Sink,
 ) -> Outcome {
+    // A script cannot wait for other servers, so commands such as INFO describe its own shard.
+    let endpoint = open.port().server.all_ports.endpoint();
+    let endpoint = endpoint.filter(|_| is_for_endpoint && command::endpoint::is_immediate(command));
+    let open = endpoint.as_deref().map_or(open, |endpoint| endpoint);
     let (port, replica) = (open.port(), open.backend());
     let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let client = Clients::default().enter(nowhere, nowhere, -1);

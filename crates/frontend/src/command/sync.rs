@@ -60,9 +60,15 @@ fn replconf(Call { session, args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn sync(Call { session, context, .. }: Call<'_>) -> Answer {
+fn sync(Call { session, command, context, .. }: Call<'_>) -> Answer {
     if session.export.is_replica {
         return Err(NO_REPLICA);
+    }
+    if context.port.is_endpoint() && context.mode() == kvorum_cluster::Mode::Cluster {
+        return Err(super::endpoint::needs_data_port(command));
+    }
+    if context.port.is_endpoint() && context.node.is_none() {
+        return Err(Error::new("ERR SYNC is not available through a proxy: connect to a server"));
     }
     let shard = context.replica.map(|replica| replica.view()).and_then(|view| {
         let id =

@@ -398,6 +398,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             tokio::time::sleep(std::mem::take(&mut self.session.penalty)).await;
         }
         self.close_batch().await;
+        if self.client.has_unannounced.is_on() {
+            self.client.has_unannounced.set(false);
+            Box::pin(self.shared.port.server.channels.announcements.flushed()).await;
+        }
         self.decoder = decoder;
         // Batches that completed at once may have made room for more.
         self.advance();

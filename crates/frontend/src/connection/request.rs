@@ -319,7 +319,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             (next, error)
         });
         let is_busy = matches!(&next, Next::Later(later) if later.is_busy);
-        if !is_busy && !matches!(next, Next::Run(_)) {
+        let is_counted = matches!(&next, Next::Later(later) if later.is_counted_by_leader);
+        if !is_busy && !is_counted && !matches!(next, Next::Run(_)) {
             let elapsed = clock::since(since);
             self.tally.call(command, 1, elapsed);
             let settings = &self.shared.port.settings;

@@ -17,7 +17,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 let error = b"-ERR Protocol error: data sent before the reply to KVORUM LINK\r\n";
                 let _ = tokio::time::timeout(wire::GOODBYE_TIMEOUT, socket.write_all(error)).await;
             }
-            Transfer::Link => crate::link::serve(shared, Box::new(socket), Some(client)).await,
+            Transfer::Link => {
+                client.is_internal.set(true);
+                crate::link::serve(shared, Box::new(socket), Some(client)).await;
+            }
             Transfer::Endpoint => match admit(&shared.port, &client) {
                 Ok((endpoint, attached)) => attach(endpoint, attached, &session, socket, decoder),
                 Err(error) => {
@@ -43,6 +46,7 @@ fn admit(
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
     let attached = port.clients.enter(client.peer, client.local, client.fd);
     attached.is_remote.set(true);
+    attached.is_internal.set(true);
     attached.is_encrypted.set(client.is_encrypted.is_on());
     attached.select(client.db());
     attached.set_protocol(client.protocol());

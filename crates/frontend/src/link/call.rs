@@ -16,6 +16,8 @@ const NOT_CALLABLE: Error = Error::new("ERR Protocol error: this command cannot 
 /// The commands that concern the replica. Others could log in, or leave state behind for a client that does
 /// not exist here.
 const CALLABLE: &[&str] = &[
+    "acl|load",
+    "acl|save",
     "bgrewriteaof",
     "bgsave",
     "client|pause",
@@ -31,6 +33,7 @@ const CALLABLE: &[&str] = &[
     "replicaof",
     "role",
     "save",
+    "shutdown",
     "slaveof",
     "slowlog",
     "wait",

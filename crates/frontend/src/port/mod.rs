@@ -12,6 +12,7 @@ pub(crate) mod moves;
 mod notify;
 pub(crate) mod outcome;
 pub(crate) mod pause;
+pub(crate) mod presence;
 pub(crate) mod routers;
 mod saves;
 mod server;
@@ -96,8 +97,8 @@ impl Port {
             started: Instant::now(),
             settings: Arc::clone(&server.settings),
             stats: PortStats::new(&server.commands.stats),
+            clients: Clients::of_port(number, Arc::clone(&server.client_ids), false),
             server,
-            clients: Clients::of_port(number),
             monitors: Monitors::default(),
             tracking: Tracking::default(),
             limits: ConnectionLimits::default(),
@@ -118,7 +119,8 @@ impl Port {
         server_hex: String,
         server: Arc<ServerContext>,
     ) -> Port {
-        Port { is_endpoint: true, ..Port::new(number, peer_port, server_hex, server) }
+        let clients = Clients::of_port(number, Arc::clone(&server.client_ids), true);
+        Port { is_endpoint: true, clients, ..Port::new(number, peer_port, server_hex, server) }
     }
 
     /// Whether it is the endpoint, which has no replica and serves all shards as one Redis.
@@ -228,7 +230,7 @@ impl ChangeListener for Port {
     }
 
     fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
-        self.server.channels.receivers(channel, sharded)
+        self.server.channels.receivers(channel, sharded, true)
     }
 
     fn promoted(&self) {
@@ -267,12 +269,19 @@ pub(crate) struct PortContext<'a> {
 }
 
 impl PortContext<'_> {
-    /// Sends a message to all subscribers of the cluster. Returns how many of them this server has.
+    /// Sends a message to all subscribers of the cluster. Returns how many of them count on this port.
     pub(crate) fn publish(&self, publication: &Publication) -> usize {
         if let Some(replica) = self.replica {
             replica.publish(publication);
         }
-        self.port.publish_here(publication)
+        let delivered = self.port.publish_here(publication);
+        let Publication { channel, sharded, .. } = publication;
+        let channels = &self.port.server.channels;
+        if self.port.is_endpoint() {
+            channels.receivers(channel, *sharded, true)
+        } else {
+            delivered + channels.remote_receivers(channel, *sharded, false)
+        }
     }
 
     /// The node's handle of the replica, for commands that use its data in several steps.
@@ -284,6 +293,11 @@ impl PortContext<'_> {
     /// The mode of the cluster. A server without a cluster looks like an empty node of a Redis Cluster.
     pub(crate) fn mode(&self) -> Mode {
         self.layout().map_or(Mode::Cluster, |(mode, _)| mode)
+    }
+
+    /// The mode in INFO and HELLO. An endpoint must not turn a plain client into a cluster client.
+    pub(crate) fn shown_mode(&self) -> Mode {
+        if self.port.is_endpoint() { Mode::Standalone } else { self.mode() }
     }
 
     /// Number of databases.
@@ -318,7 +332,7 @@ impl PortContext<'_> {
 
     /// Whether clients see this replica as the master of its shard.
     pub(crate) fn is_master(&self) -> bool {
-        let Some(replica) = self.replica else { return true };
+        let Some(replica) = self.replica.filter(|_| !self.port.is_endpoint()) else { return true };
         matches!(replica.view().shown_role(replica.id()), Some(ShownRole::Master(_)))
     }
 }

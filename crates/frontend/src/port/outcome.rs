@@ -335,7 +335,7 @@ impl Sink for BatchOutcome {
     }
 
     fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
-        self.port().map_or(0, |port| port.server.channels.receivers(channel, sharded))
+        self.port().map_or(0, |port| port.server.channels.receivers(channel, sharded, self.is_for_endpoint))
     }
 
     fn permits(&mut self, args: Args<'_>, is_attempt: bool) -> Outcome {
@@ -377,7 +377,14 @@ impl Sink for BatchOutcome {
     ) -> Outcome {
         let port = self.port.as_deref().ok_or(Error::new("ERR The port of this shard is not open"))?;
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        (port.port().server.commands.run_for_script)(port, command, call, protocol, script)
+        (port.port().server.commands.run_for_script)(
+            port,
+            self.is_for_endpoint,
+            command,
+            call,
+            protocol,
+            script,
+        )
     }
 
     fn begins_call(&self) -> u64 {

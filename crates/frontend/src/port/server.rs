@@ -6,12 +6,16 @@
 use crate::acl::Catalog;
 use crate::acl::file::AclFile;
 use crate::auth::Users;
+use crate::client::ids::ClientIds;
+use crate::client::proxies::Proxies;
 use crate::client::pubsub::Channels;
 use crate::limits::allowance::Allowance;
 use crate::port::OpenPort;
 use crate::port::all_ports::AllPorts;
+use crate::port::presence::EndpointPeers;
 use crate::shutdown::Control;
 use crate::stats::CommandIndex;
+use crate::stats::info_cache::InfoCache;
 use crate::tls::ClientTls;
 use kvorum_config::{ClusterValues, Password, Settings};
 use kvorum_keyspace::{Args, Command, Outcome, Sink};
@@ -30,6 +34,10 @@ pub(crate) struct ServerContext {
     pub(crate) cluster_config: watch::Receiver<ClusterConfig>,
     /// The pub/sub subscriptions of all data ports.
     pub(crate) channels: Channels,
+    pub(crate) client_ids: Arc<ClientIds>,
+    pub(crate) peers: EndpointPeers,
+    pub(crate) proxies: Proxies,
+    pub(crate) info_cache: parking_lot::Mutex<InfoCache>,
     pub(crate) all_ports: AllPorts,
     /// The file descriptors and memory that all clients together may use.
     pub(crate) allowance: Arc<Allowance>,
@@ -51,7 +59,9 @@ pub(crate) struct CommandSet {
 }
 
 /// Runs a server command that a script calls, such as INFO, with the script's database and arguments.
-type ScriptCall = fn(&dyn OpenPort, &'static Command, (u16, Args<'_>), Protocol, &mut dyn Sink) -> Outcome;
+/// The flag says whether the script came from an endpoint.
+type ScriptCall =
+    fn(&dyn OpenPort, bool, &'static Command, (u16, Args<'_>), Protocol, &mut dyn Sink) -> Outcome;
 
 /// The values in a server's configuration that apply to the whole cluster.
 #[derive(Clone, Debug)]

@@ -4,6 +4,7 @@ mod certificates;
 mod data_ports;
 pub(crate) mod endpoint;
 mod offer;
+mod presence;
 pub(crate) mod reload;
 
 use self::data_ports::{DataPorts, resources};
@@ -104,6 +105,7 @@ impl Frontend {
         let endpoint = endpoint::open_port(node, &server);
         let open_ports = OpenPorts::default();
         endpoint::use_links(&endpoint, NodeLinks::start(node, &server, Arc::clone(&open_ports)));
+        tasks.spawn(presence::start(node, &server));
         Frontend {
             node: node.clone(),
             data_ports: DataPorts::new(node, &endpoint, &open_ports),

@@ -4,7 +4,9 @@
 //! path of a command has no shared lock and no shared cache line. Only counting an error takes a lock.
 
 pub(crate) mod clock;
+mod cross_slot;
 pub(crate) mod histogram;
+pub(crate) mod info_cache;
 pub(crate) mod keyspace;
 pub(crate) mod latency;
 pub(crate) mod slowlog;
@@ -44,6 +46,7 @@ pub(crate) struct PortStats {
     index: &'static CommandIndex,
     commands: Vec<CommandCounters>,
     errors: Mutex<BTreeMap<String, u64>>,
+    cross_slot: Mutex<BTreeMap<&'static str, u64>>,
     /// Commands rejected for lack of memory. CONFIG RESETSTAT keeps them, because health depends on them.
     pub(crate) oom: OomRejections,
     /// Connections accepted.
@@ -129,6 +132,7 @@ impl PortStats {
             index,
             commands: index.rows.iter().map(|_| CommandCounters::default()).collect(),
             errors: Mutex::default(),
+            cross_slot: Mutex::default(),
             oom: OomRejections::default(),
             connections_received: AtomicU64::new(0),
             connections_closed: AtomicU64::new(0),
@@ -166,6 +170,7 @@ impl PortStats {
             counters.latency.reset();
         }
         self.errors.lock().clear();
+        self.cross_slot.lock().clear();
         for counter in [
             &self.connections_received,
             &self.connections_closed,

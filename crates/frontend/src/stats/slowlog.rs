@@ -64,6 +64,8 @@ pub struct SlowLogEntry {
     pub(crate) id: u64,
     /// When the command ended, in seconds since the Unix epoch.
     pub at_s: u64,
+    /// The same in microseconds, to merge the logs of several ports.
+    pub(crate) at_us: u64,
     /// How long it ran.
     pub took: Duration,
     /// Its shortened arguments.
@@ -95,7 +97,16 @@ impl SlowLog {
         let id = entries.next_id;
         entries.next_id += 1;
         let SlowCommand { args, took, .. } = slow;
-        let entry = SlowLogEntry { id, at_s: wall_time().as_secs(), took, args, peer, name: name.to_vec() };
+        let now = wall_time();
+        let entry = SlowLogEntry {
+            id,
+            at_s: now.as_secs(),
+            at_us: now.as_micros() as u64,
+            took,
+            args,
+            peer,
+            name: name.to_vec(),
+        };
         entries.list.push_front(entry);
         entries.list.truncate(most);
     }
@@ -110,6 +121,11 @@ impl SlowLog {
         let entries = self.0.lock();
         let recent = entries.list.iter().take_while(|entry| entry.at_s >= at_s);
         recent.filter(|entry| entry.took >= least).count() as u64
+    }
+
+    /// Number of entries that were ever added.
+    pub(crate) fn added(&self) -> u64 {
+        self.0.lock().next_id
     }
 
     /// Number of entries.

@@ -3,7 +3,9 @@
 pub(super) mod parameters;
 
 use self::parameters::ClusterChanges;
-use super::{Answer, Call, DONE, DeferredReply, help, in_order, observing, reply, serve};
+use super::endpoint::error_of;
+use super::endpoint::servers::{self, Broadcast, Ports};
+use super::{Answer, Call, DONE, DeferredReply, Next, help, in_order, observing, reply, serve};
 use crate::acl::UserMap;
 use crate::auth::Author;
 use crate::auth::change::{change, set_password};
@@ -11,31 +13,28 @@ use crate::stats::keyspace::KeyspaceCounts;
 use kvorum_cluster::NOTIFY_EVENTS;
 use kvorum_config::{EventClasses, RewriteScope};
 use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_resp::RespSink;
 use std::sync::Arc;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Container)
     .about("server", "2.0.0", "Reads and changes the configuration")
     .subcommands(&[
-        serve("config|get", -3, &observing(get))
+        serve("config|get", -3, &observing(get).on_server())
             .flags("admin noscript loading stale inspects")
             .usage("pattern:string [pattern:string ...]")
             .about("server", "2.0.0", "Lists settings that match patterns"),
-        serve("config|set", -4, &in_order(set))
+        serve("config|set", -4, &in_order(set).in_parts(Ports::Endpoint, set_per_server, set_everywhere))
             .secret(super::secrets::of_config_set)
             .flags("admin noscript loading stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .usage("parameter value [parameter value ...]")
             .about("server", "2.0.0", "Changes settings"),
-        serve("config|resetstat", 2, &in_order(resetstat)).flags("admin noscript loading stale").about(
-            "server",
-            "2.0.0",
-            "Resets the INFO statistics",
-        ),
-        serve("config|rewrite", 2, &in_order(rewrite)).flags("admin noscript loading stale").about(
-            "server",
-            "2.8.0",
-            "Writes the settings to the configuration file",
-        ),
+        serve("config|resetstat", 2, &in_order(resetstat).on_servers(Ports::All, servers::change_all))
+            .flags("admin noscript loading stale")
+            .about("server", "2.0.0", "Resets the INFO statistics"),
+        serve("config|rewrite", 2, &in_order(rewrite).on_servers(Ports::Endpoint, servers::change_all))
+            .flags("admin noscript loading stale")
+            .about("server", "2.8.0", "Writes the settings to the configuration file"),
         serve("config|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "5.0.0",
@@ -87,6 +86,33 @@ fn set(Call { session, command, args, context, out, .. }: Call<'_>) -> Answer {
         })
     })
     .answer()
+}
+
+/// CONFIG SET at an endpoint: first on this server and in the cluster, and then on the other servers.
+fn set_everywhere(call: Call<'_>) -> Answer {
+    let mut broadcast = Broadcast::new(&call);
+    // The other servers ignore these values, and one may be a password.
+    for pair in broadcast.args[2..].chunks_exact_mut(2).filter(|pair| !parameters::is_per_server(&pair[0])) {
+        pair[1].clear();
+    }
+    let mut own = RespSink::new(call.out.protocol());
+    let Next::Later(change) = set(Call { out: &mut own, ..call })? else {
+        return DeferredReply::remote(async { servers::status(broadcast.change_peers().await) }).answer();
+    };
+    let changing = async move {
+        change.reply.await(&mut own);
+        servers::status(match error_of(own.bytes()) {
+            Some(error) => Err(Error::owned(error)),
+            None => broadcast.change_peers().await,
+        })
+    };
+    DeferredReply::of_change(changing).answer()
+}
+
+fn set_per_server(call: Call<'_>) -> Answer {
+    let pairs = call.args[2..].chunks(2).filter(|pair| parameters::is_per_server(pair[0]));
+    let args: Vec<&[u8]> = call.args[..2].iter().chain(pairs.flatten()).copied().collect();
+    set(Call { args: &args, ..call })
 }
 
 fn resetstat(Call { context, out, .. }: Call<'_>) -> Answer {

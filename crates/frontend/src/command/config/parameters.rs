@@ -64,6 +64,11 @@ fn find(name: &[u8]) -> Option<(String, Parameter)> {
     all().find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name))
 }
 
+/// Whether each server has its own value of this setting.
+pub(super) fn is_per_server(name: &[u8]) -> bool {
+    find(name).is_some_and(|(name, it)| name != "requirepass" && !matches!(it, Parameter::Cluster(_)))
+}
+
 /// The value of a setting of the whole cluster, as it counts on this server.
 fn value_in_cluster(context: PortContext<'_>, setting: &ClusterSetting) -> i64 {
     match setting.name {
@@ -155,7 +160,7 @@ fn properties(context: PortContext<'_>) -> PortProperties<'_> {
     PortProperties {
         settings: &context.port.settings,
         number: context.port.number,
-        mode: context.mode(),
+        mode: context.shown_mode(),
         databases: context.databases(),
         durability: context.replica.map(|replica| replica.view().topology.durability),
         replicas: replicas.unwrap_or(0),

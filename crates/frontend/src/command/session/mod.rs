@@ -332,20 +332,20 @@ impl Session {
         match command.run {
             Run::Read(_) | Run::Write(_) => Action::Run(command),
             Run::Server(_) | Run::Container => {
-                let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order();
+                let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order(port);
                 Action::Serve {
                     command,
-                    timing: if waits { Timing::InOrder } else { command::timing(command, args) },
+                    timing: if waits { Timing::InOrder } else { command::timing(command, args, port) },
                 }
             }
         }
     }
 
     /// Whether a command that waits for EXEC must run after the replies to all earlier requests.
-    fn queues_in_order(&self) -> bool {
+    fn queues_in_order(&self, port: &Port) -> bool {
         let queued = self.multi.iter().flat_map(|multi| &multi.commands);
         let mut served = queued.filter(|(command, _)| !command.flags.has(Flags::PUBLISHES));
-        served.any(|(command, _)| command::timing(command, &[]) != Timing::AtOnce)
+        served.any(|(command, _)| command::timing(command, &[], port) != Timing::AtOnce)
     }
 
     /// The command that decides whether a request has to wait: for EXEC, a write among the commands that it runs.

@@ -4,17 +4,25 @@
 //! messages of a client wait in its [outbox](crate::client::monitor::Outbox), and a client that does not keep up is disconnected, as `client-output-buffer-limit`
 //! says. The node passes messages on to the other servers.
 
+pub(crate) mod announcements;
+pub(crate) mod counts;
+#[cfg(test)]
+mod tests;
+
+use self::announcements::Announcements;
+use self::counts::RemoteCounts;
 use crate::client::Client;
+use bytes::Bytes;
 use kvorum_keyspace::{Sink, glob};
 use kvorum_node::Publication;
 use kvorum_resp::{Protocol, RespSink};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The kinds of subscriptions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Kind {
     /// SUBSCRIBE
     Channel,
@@ -24,12 +32,28 @@ pub(crate) enum Kind {
     Sharded,
 }
 
+impl Kind {
+    const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Sharded];
+}
+
 /// The channels of a server.
 #[derive(Debug, Default)]
-pub(crate) struct Channels(RwLock<[Table; 3]>);
+pub(crate) struct Channels {
+    tables: RwLock<[BTreeMap<Bytes, Subscribers>; 3]>,
+    remote: RwLock<RemoteCounts>,
+    pub(crate) announcements: Announcements,
+    /// Whether the subscribers of data ports are announced, as they are in standalone mode.
+    shares_data_ports: AtomicBool,
+}
 
-/// The subscribers of each name. Clients are ordered by their addresses in memory, which do not change.
-type Table = BTreeMap<Vec<u8>, BTreeMap<usize, Arc<Client>>>;
+/// The subscribers of one name.
+#[derive(Debug, Default)]
+struct Subscribers {
+    /// Ordered by their addresses in memory, which do not change.
+    clients: BTreeMap<usize, Arc<Client>>,
+    /// How many of them are clients of the endpoint.
+    on_endpoint: usize,
+}
 
 /// Memory of a subscription. The client and the channels both have its name.
 pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
@@ -45,8 +69,13 @@ impl Channels {
     pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if client.subscribed(kind, |names| names.insert(name.to_vec())) {
             client.subscription_bytes.fetch_add(subscription_bytes(name), Ordering::Relaxed);
-            let mut tables = self.0.write();
-            tables[kind as usize].entry(name.to_vec()).or_default().insert(place(client), Arc::clone(client));
+            let mut tables = self.tables.write();
+            let name = Bytes::copy_from_slice(name);
+            let subscribers = tables[kind as usize].entry(name.clone()).or_default();
+            subscribers.clients.insert(place(client), Arc::clone(client));
+            subscribers.on_endpoint += usize::from(client.is_endpoint);
+            drop(tables);
+            self.announce(kind, &name, client);
         }
     }
 
@@ -54,20 +83,31 @@ impl Channels {
     pub(crate) fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if client.subscribed(kind, |names| names.remove(name)) {
             client.subscription_bytes.fetch_sub(subscription_bytes(name), Ordering::Relaxed);
-            let mut tables = self.0.write();
+            let mut tables = self.tables.write();
             let table = &mut tables[kind as usize];
-            if let Some(clients) = table.get_mut(name) {
-                clients.remove(&place(client));
-                if clients.is_empty() {
+            if let Some(subscribers) = table.get_mut(name)
+                && subscribers.clients.remove(&place(client)).is_some()
+            {
+                subscribers.on_endpoint -= usize::from(client.is_endpoint);
+                if subscribers.clients.is_empty() {
                     table.remove(name);
                 }
             }
+            drop(tables);
+            self.announce(kind, &Bytes::copy_from_slice(name), client);
+        }
+    }
+
+    fn announce(&self, kind: Kind, name: &Bytes, client: &Client) {
+        if client.is_endpoint || self.shares_data_ports.load(Ordering::Relaxed) {
+            self.announcements.record(Some((kind, name)), client.is_endpoint);
+            client.has_unannounced.set(self.spans_servers(client.is_endpoint));
         }
     }
 
     /// Ends all subscriptions of a client.
     pub(crate) fn leave(&self, client: &Arc<Client>) {
-        for kind in [Kind::Channel, Kind::Pattern, Kind::Sharded] {
+        for kind in Kind::ALL {
             if client.subscriptions(kind) > 0 {
                 let names = client.subscribed(kind, |names| names.clone());
                 names.iter().for_each(|name| self.unsubscribe(kind, name, client));
@@ -78,7 +118,7 @@ impl Channels {
     /// Sends a message to the subscribers here. `most` is how many bytes may wait for each. With `port`, only the clients of
     /// that port get it. Returns how many got the message.
     pub(crate) fn publish(&self, publication: &Publication, most: usize, port: Option<u16>) -> usize {
-        let tables = self.0.read();
+        let tables = self.tables.read();
         let kind = if publication.sharded { Kind::Sharded } else { Kind::Channel };
         let mut receivers = 0;
         if let Some(clients) = tables[kind as usize].get(&publication.channel[..]) {
@@ -90,47 +130,24 @@ impl Channels {
             for (pattern, clients) in
                 patterns.filter(|(pattern, _)| glob::matches(pattern, &publication.channel, false))
             {
-                let parts = [b"pmessage", pattern.as_slice(), &publication.channel, &publication.message];
+                let parts = [b"pmessage", &pattern[..], &publication.channel, &publication.message];
                 receivers += send(clients, &parts, most, port);
             }
         }
         receivers
     }
 
-    /// Number of clients that a message would reach.
-    pub(crate) fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
-        if sharded {
-            return self.subscribers(Kind::Sharded, channel);
-        }
-        let tables = self.0.read();
-        let patterns = tables[Kind::Pattern as usize].iter();
-        let by_pattern = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, false));
-        tables[Kind::Channel as usize].get(channel).map_or(0, BTreeMap::len)
-            + by_pattern.map(|(_, clients)| clients.len()).sum::<usize>()
-    }
-
-    /// The names with subscribers that match a pattern.
-    pub(crate) fn names(&self, kind: Kind, pattern: &[u8]) -> Vec<Vec<u8>> {
-        let tables = self.0.read();
-        tables[kind as usize].keys().filter(|name| glob::matches(pattern, name, false)).cloned().collect()
-    }
-
-    /// Number of subscribers of a name.
-    pub(crate) fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
-        self.0.read()[kind as usize].get(name).map_or(0, BTreeMap::len)
-    }
-
-    /// Number of names with subscribers.
+    /// Number of names with subscribers on this server.
     pub(crate) fn count(&self, kind: Kind) -> usize {
-        self.0.read()[kind as usize].len()
+        self.tables.read()[kind as usize].len()
     }
 }
 
 /// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full.
-fn send(clients: &BTreeMap<usize, Arc<Client>>, parts: &[&[u8]], most: usize, port: Option<u16>) -> usize {
+fn send(subscribers: &Subscribers, parts: &[&[u8]], most: usize, port: Option<u16>) -> usize {
     let mut receivers = 0;
     let mut encoded: [Option<Vec<u8>>; 2] = [None, None];
-    for client in clients.values().filter(|client| port.is_none_or(|port| client.port == port)) {
+    for client in subscribers.clients.values().filter(|client| port.is_none_or(|port| client.port == port)) {
         receivers += 1;
         let protocol = client.protocol();
         let message = encoded[usize::from(protocol == Protocol::Resp3)].get_or_insert_with(|| {

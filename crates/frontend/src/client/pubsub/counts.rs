@@ -1,0 +1,288 @@
+//! Counts subscribers across servers, for the replies to PUBLISH and PUBSUB. Counting never waits.
+//!
+//! An endpoint counts the subscribers of all endpoints. In standalone mode, the leader's data port is part of
+//! the same Redis: endpoints count its subscribers, and it counts theirs. Every other data port counts the
+//! subscribers of its own server. Servers that are down do not count.
+
+use super::{Channels, Kind, Subscribers};
+use bytes::Bytes;
+use kvorum_cluster::ServerId;
+use kvorum_keyspace::glob;
+use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use tracing::warn;
+
+/// Longer names count only on their own server.
+const NAME_BYTES: usize = 64 << 10;
+/// The limit for the counts of one peer. Further names are not counted.
+const PEER_BYTES: u64 = 256 << 20;
+/// Memory of a peer's name, beside its bytes.
+const ENTRY_BYTES: u64 = 96;
+/// Up to this number of names, INFO removes duplicates.
+const EXACT_NAMES: usize = 10_000;
+
+/// The subscribers of one name on one server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SubscriberCount {
+    endpoint: u32,
+    data_ports: u32,
+}
+
+/// New counts of a server. Their names travel beside it, in the same order.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CountUpdate {
+    pub(crate) from: ServerId,
+    /// How often the sender has started, and the number of the update since then.
+    pub(crate) sequence: (u64, u64),
+    /// Whether it replaces all earlier counts.
+    pub(crate) is_reset: bool,
+    pub(crate) has_monitors: bool,
+    pub(crate) counts: Vec<(Kind, SubscriberCount)>,
+}
+
+/// The facts about the cluster that determine which subscribers count.
+pub(crate) struct Membership {
+    pub(crate) me: ServerId,
+    /// The leader's server in standalone mode.
+    pub(crate) leader: Option<ServerId>,
+    pub(crate) is_alive: Box<dyn Fn(ServerId) -> bool + Send + Sync>,
+}
+
+/// What the other servers have announced.
+#[derive(Default)]
+pub(super) struct RemoteCounts {
+    membership: Option<Membership>,
+    peers: BTreeMap<ServerId, PeerCounts>,
+}
+
+struct PeerCounts {
+    sequence: (u64, u64),
+    has_monitors: bool,
+    tables: [BTreeMap<Bytes, SubscriberCount>; 3],
+    memory: Reservation,
+    has_overflowed: bool,
+}
+
+impl std::fmt::Debug for RemoteCounts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_set().entries(self.peers.keys()).finish()
+    }
+}
+
+impl RemoteCounts {
+    fn leads(&self) -> bool {
+        self.membership.as_ref().is_some_and(|it| it.leader == Some(it.me))
+    }
+
+    fn is_alive(&self, peer: ServerId) -> bool {
+        self.membership.as_ref().is_some_and(|it| (it.is_alive)(peer))
+    }
+
+    fn live_peers(&self, filter: impl Fn(&PeerCounts) -> bool) -> Vec<ServerId> {
+        let peers = self.peers.iter().filter(|(id, peer)| filter(peer) && self.is_alive(**id));
+        peers.map(|(id, _)| *id).collect()
+    }
+
+    /// The peers that count, each with the function that selects its subscribers.
+    fn counted(
+        &self,
+        at_endpoint: bool,
+    ) -> impl Iterator<Item = (&PeerCounts, impl Fn(&SubscriberCount) -> usize)> {
+        let is_shared = at_endpoint || self.leads();
+        let leader = self.membership.as_ref().and_then(|it| it.leader);
+        let peers = self.peers.iter().filter(move |(_, peer)| is_shared && peer.memory.bytes() > 0);
+        peers.filter(|(id, _)| self.is_alive(**id)).map(move |(id, peer)| {
+            let leads = usize::from(leader == Some(*id));
+            (peer, move |count: &SubscriberCount| count.endpoint as usize + leads * count.data_ports as usize)
+        })
+    }
+}
+
+impl Channels {
+    /// Whether the replies of this server's endpoint or data ports include other servers.
+    pub(crate) fn spans_servers(&self, at_endpoint: bool) -> bool {
+        at_endpoint || self.remote.read().leads()
+    }
+
+    /// The function that selects the local subscribers.
+    fn counted(&self, at_endpoint: bool) -> impl Fn(&Subscribers) -> usize {
+        let all = !at_endpoint || self.remote.read().leads();
+        move |subscribers| if all { subscribers.clients.len() } else { subscribers.on_endpoint }
+    }
+
+    /// The reply to PUBLISH.
+    pub(crate) fn receivers(&self, channel: &[u8], sharded: bool, at_endpoint: bool) -> usize {
+        let counted = self.counted(at_endpoint);
+        let local: usize = matching(&self.tables.read(), channel, sharded).map(counted).sum();
+        local + self.remote_receivers(channel, sharded, at_endpoint)
+    }
+
+    /// The part of [`receivers`](Self::receivers) on other servers.
+    pub(crate) fn remote_receivers(&self, channel: &[u8], sharded: bool, at_endpoint: bool) -> usize {
+        let remote = self.remote.read();
+        let peers = remote.counted(at_endpoint);
+        peers.flat_map(|(peer, counted)| matching(&peer.tables, channel, sharded).map(counted)).sum()
+    }
+
+    /// Number of subscribers of a name.
+    pub(crate) fn subscribers(&self, kind: Kind, name: &[u8], at_endpoint: bool) -> usize {
+        let counted = self.counted(at_endpoint);
+        let local = self.tables.read()[kind as usize].get(name).map_or(0, counted);
+        let remote = self.remote.read();
+        let peers = remote.counted(at_endpoint);
+        local
+            + peers
+                .filter_map(|(peer, counted)| peer.tables[kind as usize].get(name).map(counted))
+                .sum::<usize>()
+    }
+
+    /// The names with subscribers. With a pattern, only those that match it.
+    pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>, at_endpoint: bool) -> BTreeSet<Bytes> {
+        let select = |name: &Bytes, count| {
+            (count > 0 && pattern.is_none_or(|pattern| glob::matches(pattern, name, false)))
+                .then(|| name.clone())
+        };
+        let counted = self.counted(at_endpoint);
+        let mut names: BTreeSet<Bytes> = self.tables.read()[kind as usize]
+            .iter()
+            .filter_map(|(name, it)| select(name, counted(it)))
+            .collect();
+        let remote = self.remote.read();
+        for (peer, counted) in remote.counted(at_endpoint) {
+            names
+                .extend(peer.tables[kind as usize].iter().filter_map(|(name, it)| select(name, counted(it))));
+        }
+        names
+    }
+
+    /// Number of [`names`](Self::names) in bounded time. Above [`EXACT_NAMES`], a name counts once per server.
+    pub(crate) fn estimate_names(&self, kind: Kind, at_endpoint: bool) -> usize {
+        let remote: usize =
+            self.remote.read().counted(at_endpoint).map(|(peer, _)| peer.tables[kind as usize].len()).sum();
+        let total = remote + self.count(kind);
+        if total > EXACT_NAMES || remote == 0 && !at_endpoint {
+            return total;
+        }
+        self.names(kind, None, at_endpoint).len()
+    }
+
+    /// The other servers whose endpoint has a subscriber for this channel.
+    pub(crate) fn remote_listeners(&self, channel: &[u8]) -> Vec<ServerId> {
+        let listens = |peer: &PeerCounts| matching(&peer.tables, channel, false).any(|it| it.endpoint > 0);
+        self.remote.read().live_peers(listens)
+    }
+
+    /// The other servers whose endpoint has a MONITOR client.
+    pub(crate) fn monitoring_servers(&self) -> Vec<ServerId> {
+        self.remote.read().live_peers(|peer| peer.has_monitors)
+    }
+
+    /// Follows a new view, and forgets the servers that have left.
+    pub(crate) fn set_membership(&self, membership: Membership, is_member: impl Fn(ServerId) -> bool) {
+        self.shares_data_ports.store(membership.leader.is_some(), Ordering::Relaxed);
+        let mut remote = self.remote.write();
+        // A new server may announce itself before this one's topology contains it.
+        remote.peers.retain(|id, _| is_member(*id) || (membership.is_alive)(*id));
+        remote.membership = Some(membership);
+    }
+
+    /// The counts to announce for these names, or for all.
+    pub(crate) fn local_counts(
+        &self,
+        names: Option<BTreeSet<(Kind, Bytes)>>,
+    ) -> Vec<(Bytes, (Kind, SubscriberCount))> {
+        let shares_data_ports = self.shares_data_ports.load(Ordering::Relaxed);
+        let count = |it: &Subscribers| SubscriberCount {
+            endpoint: it.on_endpoint as u32,
+            data_ports: if shares_data_ports { (it.clients.len() - it.on_endpoint) as u32 } else { 0 },
+        };
+        let tables = self.tables.read();
+        let mut counts = Vec::new();
+        if let Some(names) = names {
+            for (kind, name) in names {
+                let count = tables[kind as usize].get(&name).map(count).unwrap_or_default();
+                counts.push((name, (kind, count)));
+            }
+        } else {
+            for kind in Kind::ALL {
+                let shared =
+                    tables[kind as usize].iter().filter(|(_, it)| shares_data_ports || it.on_endpoint > 0);
+                counts.extend(shared.map(|(name, it)| (name.clone(), (kind, count(it)))));
+            }
+        }
+        counts.retain(|(name, _)| name.len() <= NAME_BYTES);
+        counts
+    }
+
+    /// Applies a peer's update, unless a later one has overtaken it.
+    pub(crate) fn update_counts(&self, update: CountUpdate, names: &[Bytes], pool: &MemoryPool) {
+        let mut remote = self.remote.write();
+        let peer = remote.peers.entry(update.from).or_insert_with(|| PeerCounts {
+            sequence: (0, 0),
+            has_monitors: false,
+            tables: Default::default(),
+            memory: pool.reservation(MemoryUse::Clients),
+            has_overflowed: false,
+        });
+        if update.sequence <= peer.sequence {
+            return;
+        }
+        if update.sequence.0 != peer.sequence.0 {
+            self.announcements.restart_peer(update.from);
+        }
+        peer.sequence = update.sequence;
+        peer.has_monitors = update.has_monitors;
+        if update.is_reset {
+            peer.tables = Default::default();
+            peer.memory.set(0);
+        }
+        let limit = PEER_BYTES.min(pool.limit(MemoryUse::Clients) / 4);
+        for ((kind, count), name) in update.counts.into_iter().zip(names) {
+            if !peer.set(kind, name, count, limit) && !std::mem::replace(&mut peer.has_overflowed, true) {
+                warn!(
+                    server = update.from.0,
+                    limit_bytes = limit,
+                    "a peer's subscriptions exceed their memory limit; some are not counted and get no keyspace \
+                     notifications from this server"
+                );
+            }
+        }
+    }
+}
+
+impl PeerCounts {
+    /// Returns false if a new name does not fit.
+    fn set(&mut self, kind: Kind, name: &[u8], count: SubscriberCount, limit: u64) -> bool {
+        let table = &mut self.tables[kind as usize];
+        let used = self.memory.bytes();
+        let bytes = ENTRY_BYTES + name.len() as u64;
+        if count == SubscriberCount::default() {
+            if table.remove(name).is_some() {
+                self.memory.set(used - bytes);
+            }
+        } else if let Some(known) = table.get_mut(name) {
+            *known = count;
+        } else if used + bytes <= limit {
+            self.memory.set(used + bytes);
+            // A copy, because a slice would keep the whole request in memory.
+            table.insert(Bytes::copy_from_slice(name), count);
+        } else {
+            return false;
+        }
+        true
+    }
+}
+
+/// The entries that a message to this channel reaches.
+fn matching<'a, T>(
+    tables: &'a [BTreeMap<Bytes, T>; 3],
+    channel: &'a [u8],
+    sharded: bool,
+) -> impl Iterator<Item = &'a T> {
+    let kind = if sharded { Kind::Sharded } else { Kind::Channel };
+    let patterns = tables[Kind::Pattern as usize].iter().take_while(move |_| !sharded);
+    let by_pattern = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, false));
+    tables[kind as usize].get(channel).into_iter().chain(by_pattern.map(|(_, entry)| entry))
+}

@@ -1,0 +1,103 @@
+//! Two servers that exchange subscription counts, without a network.
+
+use super::counts::{CountUpdate, Membership};
+use super::*;
+use crate::client::Clients;
+use futures::FutureExt;
+use kvorum_cluster::ServerId;
+use kvorum_node::{MemoryPool, MemoryUse, PoolLimits};
+
+const ONE: ServerId = ServerId(1);
+const TWO: ServerId = ServerId(2);
+
+fn follow(channels: &Channels, me: ServerId, leader: Option<ServerId>, is_alive: bool) {
+    channels.set_membership(Membership { me, leader, is_alive: Box::new(move |_| is_alive) }, |_| true);
+}
+
+fn servers(leader: Option<ServerId>) -> [Channels; 2] {
+    [(ONE, TWO), (TWO, ONE)].map(|(me, peer)| {
+        let channels = Channels::default();
+        follow(&channels, me, leader, true);
+        channels.announcements.add_peer(peer, MemoryPool::default().reservation(MemoryUse::Clients));
+        channels
+    })
+}
+
+fn subscriber(channels: &Channels, kind: Kind, name: &str, is_endpoint: bool) -> Arc<Client> {
+    let address = "127.0.0.1:9".parse().unwrap();
+    let client = Clients::of_port(0, Arc::default(), is_endpoint).enter(address, address, 3);
+    channels.subscribe(kind, name.as_bytes(), &client);
+    client
+}
+
+/// Sends the backlog of server 1.
+fn announce([one, two]: &[Channels; 2], sequence: (u64, u64), pool: &MemoryPool) {
+    let backlog = one.announcements.take(TWO).unwrap();
+    let is_reset = backlog.names.is_none();
+    let (names, counts): (Vec<_>, _) = one.local_counts(backlog.names).into_iter().unzip();
+    two.update_counts(
+        CountUpdate { from: ONE, sequence, is_reset, has_monitors: false, counts },
+        &names,
+        pool,
+    );
+    one.announcements.acknowledge(TWO, backlog.version, false);
+}
+
+#[test]
+fn only_the_standalone_leaders_data_port_counts_with_the_endpoints() {
+    for (leader, at_endpoint, at_data_port) in [(None, 2, 3), (Some(ONE), 3, 3), (Some(TWO), 4, 4)] {
+        let both @ [one, two] = &servers(leader);
+        subscriber(one, Kind::Pattern, "n*", true);
+        subscriber(one, Kind::Channel, "news", false);
+        for is_endpoint in [true, false, false] {
+            subscriber(two, Kind::Channel, "news", is_endpoint);
+        }
+        announce(both, (1, 1), &MemoryPool::default());
+        assert_eq!(two.receivers(b"news", false, true), at_endpoint, "{leader:?}");
+        assert_eq!(two.receivers(b"news", false, false), at_data_port, "{leader:?}");
+        assert_eq!(two.receivers(b"news", true, true), 0);
+        assert_eq!(two.estimate_names(Kind::Channel, true), 1);
+        follow(two, TWO, leader, false);
+        assert_eq!(two.remote_receivers(b"news", false, true), 0, "server 1 is down");
+    }
+}
+
+#[test]
+fn confirmations_wait_only_for_peers_that_respond() {
+    let both @ [one, two] = &servers(Some(ONE));
+    let pool = &MemoryPool::default();
+    let is_flushed = || one.announcements.flushed().now_or_never().is_some();
+    subscriber(one, Kind::Channel, "other", false);
+    assert!(is_flushed(), "an unused endpoint delays no data port");
+    let client = subscriber(one, Kind::Channel, "news", true);
+    assert!(!is_flushed());
+    announce(both, (1, 1), pool);
+    assert!(is_flushed());
+
+    one.leave(&client);
+    one.announcements.take(TWO);
+    one.announcements.fail(TWO);
+    subscriber(one, Kind::Channel, "later", true);
+    assert!(is_flushed());
+    announce(both, (1, 3), pool);
+    assert!(two.names(Kind::Channel, None, true).iter().eq(["later", "other"]));
+
+    subscriber(one, Kind::Channel, "overtaken", true);
+    announce(both, (1, 2), pool);
+    assert_eq!(two.subscribers(Kind::Channel, b"overtaken", true), 0);
+}
+
+#[test]
+fn a_peers_counts_are_bounded_and_in_the_memory_budget() {
+    let both @ [one, two] = &servers(None);
+    let pool = &MemoryPool::new(PoolLimits { shared: 4000, ..PoolLimits::NONE });
+    let clients: Vec<_> =
+        (1000..1100).map(|n| subscriber(one, Kind::Channel, &n.to_string(), true)).collect();
+    announce(both, (1, 1), pool);
+    assert_eq!((two.estimate_names(Kind::Channel, true), pool.used(MemoryUse::Clients)), (10, 1000));
+    for client in &clients {
+        one.leave(client);
+    }
+    announce(both, (1, 2), pool);
+    assert_eq!(pool.used(MemoryUse::Clients), 0);
+}

@@ -1,0 +1,107 @@
+//! Server commands at an endpoint, which looks like one Redis on every server and proxy.
+//!
+//! A command's row states its [`Scope`]. Commands that involve other servers return a
+//! [remote](super::DeferredReply::remote) reply.
+
+pub(super) mod info;
+pub(super) mod leaders;
+pub(crate) mod servers;
+pub(super) mod topology;
+
+use self::servers::Ports;
+use super::{Answer, Call, Service, cluster, service};
+use kvorum_cluster::Mode;
+use kvorum_keyspace::{Command, Error};
+
+type Handler = fn(Call<'_>) -> Answer;
+
+/// Where a command runs when an endpoint receives it.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// In the process that has the connection, as on a data port.
+    Process,
+    /// Like `Process`, with another handler, which shows the cluster as one node.
+    Topology(Handler),
+    /// On one server, as on a data port. A proxy forwards this scope and the following ones.
+    Server,
+    /// The handler involves other servers.
+    Cluster(Handler),
+    /// `gather` has every server run `part` on some of its ports.
+    Servers { gather: Handler, ports: Ports, part: Handler },
+}
+
+impl Service {
+    pub(super) const fn as_one_node(self, handler: Handler) -> Service {
+        Service { scope: Scope::Topology(handler), ..self }
+    }
+
+    pub(super) const fn on_server(self) -> Service {
+        Service { scope: Scope::Server, ..self }
+    }
+
+    pub(super) const fn at_endpoint(self, handler: Handler) -> Service {
+        Service { scope: Scope::Cluster(handler), ..self }
+    }
+
+    /// Runs on the leader in standalone mode, and is rejected in cluster mode.
+    pub(super) const fn on_standalone_leader(self) -> Service {
+        self.at_endpoint(leaders::standalone_only)
+    }
+
+    pub(super) const fn on_servers(self, ports: Ports, gather: Handler) -> Service {
+        self.in_parts(ports, self.run, gather)
+    }
+
+    pub(super) const fn in_parts(self, ports: Ports, part: Handler, gather: Handler) -> Service {
+        Service { scope: Scope::Servers { gather, ports, part }, ..self }
+    }
+
+    /// The function that runs the command at an endpoint.
+    pub(super) fn endpoint_handler(&self) -> Handler {
+        match self.scope {
+            Scope::Topology(handler) | Scope::Cluster(handler) | Scope::Servers { gather: handler, .. } => {
+                handler
+            }
+            Scope::Process | Scope::Server if self.in_cluster => |call| match call.context.mode() {
+                Mode::Standalone => Err(cluster::DISABLED),
+                Mode::Cluster => Err(needs_data_port(call.command)),
+            },
+            Scope::Process | Scope::Server => self.run,
+        }
+    }
+
+    /// Whether the reply at an endpoint may have to wait for other servers.
+    pub(super) fn is_remote(&self) -> bool {
+        matches!(self.scope, Scope::Cluster(_) | Scope::Servers { .. })
+    }
+}
+
+/// Whether a proxy forwards this server command or label query to a server's endpoint.
+pub(crate) fn is_upstream(command: &Command) -> bool {
+    match service(command) {
+        Some(service) => !matches!(service.scope, Scope::Process | Scope::Topology(_)),
+        None => command.flags.has(kvorum_keyspace::Flags::SEARCHES),
+    }
+}
+
+/// Whether a server's endpoint answers this command by itself.
+pub(super) fn is_immediate(command: &Command) -> bool {
+    service(command).is_some_and(|service| !service.is_remote())
+}
+
+/// The error for a command that is about a single shard or node.
+pub(super) fn needs_data_port(command: &Command) -> Error {
+    Error::owned(format!(
+        "ERR {} is not available at the endpoint in cluster mode: send it to a shard's data port",
+        display_name(command)
+    ))
+}
+
+fn display_name(command: &Command) -> String {
+    command.name.to_ascii_uppercase().replace('|', " ")
+}
+
+/// The text of an encoded reply, if it is an error.
+pub(super) fn error_of(reply: &[u8]) -> Option<&[u8]> {
+    reply.strip_prefix(b"-")?.strip_suffix(b"\r\n")
+}

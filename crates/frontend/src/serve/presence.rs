@@ -1,0 +1,40 @@
+//! Connects this server's endpoint to those of the other servers, and answers their requests.
+
+use crate::command::endpoint::servers;
+use crate::port::ServerContext;
+use crate::port::presence::{self, PeerRequest, decode, encode};
+use bytes::Bytes;
+use kvorum_node::Node;
+use std::sync::Arc;
+
+/// Starts answering. The future sends this server's subscription counts until it is dropped.
+pub(crate) fn start(node: &Node, server: &Arc<ServerContext>) -> impl Future<Output = ()> + use<> {
+    if let Some(me) = node.server().server_id {
+        server.client_ids.start_server(me, node.presence().starts());
+    }
+    let context = Arc::clone(server);
+    node.presence().on_request(Box::new(move |request| Box::pin(answer(Arc::clone(&context), request))));
+    presence::share_subscriptions(Arc::clone(server), node.clone())
+}
+
+async fn answer(server: Arc<ServerContext>, request: Vec<Bytes>) -> Option<Vec<Bytes>> {
+    let (request, parts) = decode(request)?;
+    let endpoint = server.all_ports.endpoint()?;
+    let node = endpoint.node()?;
+    Some(match request {
+        PeerRequest::Subscriptions(update) => {
+            server.channels.update_counts(update, &parts, node.memory_pool());
+            let listens = endpoint.port.number != 0 || !server.settings.start.unixsocket.is_empty();
+            encode(&(listens || endpoint.port.clients.len() > 0), &[])
+        }
+        PeerRequest::Clients(query) => encode(&presence::query_local_clients(&server, &query).await, &[]),
+        PeerRequest::Invalidate { client, is_flush } => {
+            encode(&presence::invalidate_local(&server, client, (!is_flush).then_some(&parts)), &[])
+        }
+        PeerRequest::Command(origin) => {
+            let replies = servers::run_for_peer(&server, node, &origin, &parts).await?;
+            let (ports, replies): (Vec<_>, Vec<_>) = replies.into_iter().unzip();
+            encode(&ports, &replies)
+        }
+    })
+}

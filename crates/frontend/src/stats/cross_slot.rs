@@ -1,0 +1,23 @@
+//! Counts `CROSSSLOT` errors by command. Frameworks often hide them, so they are also logged.
+
+use super::PortStats;
+use kvorum_keyspace::Command;
+use tracing::warn;
+
+impl PortStats {
+    /// Counts a rejection, and logs the 1st, 10th, 100th and so on of each command.
+    pub(crate) fn record_cross_slot(&self, command: &'static Command) {
+        let count = *self.cross_slot.lock().entry(command.name).and_modify(|count| *count += 1).or_insert(1);
+        if 10_u64.pow(count.ilog10()) == count {
+            warn!(
+                command = command.name,
+                count, "rejected a command with CROSSSLOT; give its keys the same hash tag, such as {{app}}"
+            );
+        }
+    }
+
+    /// The rejections by command name.
+    pub(crate) fn cross_slot_errors(&self) -> Vec<(&'static str, u64)> {
+        self.cross_slot.lock().iter().map(|(name, count)| (*name, *count)).collect()
+    }
+}

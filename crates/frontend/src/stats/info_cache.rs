@@ -1,0 +1,20 @@
+//! The last INFO sections of the ports that an endpoint adds up, for when a server does not respond.
+
+use kvorum_cluster::{ServerId, ShardId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A port that contributes to an endpoint's reply.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum PortId {
+    Shard(ShardId),
+    Endpoint(ServerId),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct InfoCache {
+    /// The lines of each section by its title.
+    pub(crate) ports: BTreeMap<PortId, BTreeMap<String, String>>,
+    /// Servers with a request in flight that INFO has stopped waiting for.
+    pub(crate) overdue: BTreeSet<ServerId>,
+}
