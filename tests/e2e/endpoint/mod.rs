@@ -3,9 +3,11 @@
 //! This module is the fixture. Tests use [`Connection`], which never retries, reconnects or follows a redirect.
 
 mod connections;
+mod events;
 mod failover;
 mod libraries;
 mod one_keyspace;
+mod planned;
 
 use anyhow::{Context, Result};
 use kvorum_testkit::client::connection::words;
