@@ -224,12 +224,7 @@ fn tracking(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             }
             (b"redirect", [id, rest @ ..]) => {
                 let id = u64::try_from(integer(id)?).unwrap_or(0);
-                let client = context
-                    .port
-                    .clients
-                    .get(id)
-                    .ok_or(Error::new("ERR The client ID you want redirect to does not exist"))?;
-                wishes.redirect = Some(tracking::Receiver::local(&client));
+                wishes.redirect = Some(super::tracking::receiver(context, id)?);
                 options = rest;
             }
             _ => return Err(Error::SYNTAX),
@@ -242,9 +237,7 @@ fn tracking(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         return DONE;
     }
     check_wishes(&wishes)?;
-    context.port.tracking.start(&session.client, wishes)?;
-    out.ok();
-    DONE
+    super::tracking::start(context, &session.client, wishes, out)
 }
 
 fn check_wishes(wishes: &Wishes) -> Outcome {

@@ -161,7 +161,7 @@ fn reset(Call { session, context, out, .. }: Call<'_>) -> Answer {
 fn monitor(Call { session, context, out, .. }: Call<'_>) -> Answer {
     if !session.client.monitors.is_on() {
         session.client.monitors.set(true);
-        context.port.monitors.enter(&session.client);
+        context.port.add_monitor(&session.client);
         out.ok();
     }
     DONE

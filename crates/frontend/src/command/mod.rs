@@ -33,6 +33,7 @@ mod slowlog;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod transaction;
 
 pub(crate) use audit::{audit, is_audited};

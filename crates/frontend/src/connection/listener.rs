@@ -346,7 +346,7 @@ pub(crate) struct Registration<'a>(pub(crate) &'a Port, pub(crate) &'a Arc<Clien
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let Registration(port, client) = *self;
-        port.monitors.leave(client);
+        port.remove_monitor(client);
         port.server.channels.leave(client);
         port.tracking.stop(client);
         port.leave(client);

@@ -80,7 +80,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         self.session.track(command, args, &self.shared.port);
         // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
-        if !self.shared.port.monitors.is_empty()
+        if self.shared.port.is_monitored()
             && !matches!(self.decide(command, args, options), Some(Decision::Refused(_)))
         {
             self.notify_monitors(command, args);
@@ -331,7 +331,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.shared.port.record_slow(SlowCommand::new(command, args, elapsed), &self.client);
             }
         }
-        if !self.shared.port.monitors.is_empty() {
+        if self.shared.port.is_monitored() {
             self.notify_monitors(command, args);
         }
         if let Some(error) = failed {

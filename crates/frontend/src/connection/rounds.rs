@@ -41,6 +41,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let before = self.uplink.take();
             let router = context(&self.shared, &self.replica).router(&self.client)?;
             let tracks = self.shared.port.is_endpoint() && self.client.tracked.is_on();
+            if tracks {
+                self.shared.port.tracking.change_router(&self.client, &router);
+            }
             let same = before.filter(|before| {
                 before.tracks == tracks
                     && before.caller.user == self.client.login().name()

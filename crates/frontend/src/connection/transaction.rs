@@ -40,7 +40,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Some(Decision::Run(Executor::Leads)) if lacks_memory => Error::OVER_MAX_MEMORY,
             _ => {
                 self.session.queue(command, args);
-                if !self.shared.port.monitors.is_empty() {
+                if self.shared.port.is_monitored() {
                     self.notify_monitors(command, args);
                 }
                 if !self.session.is_muted() {

@@ -164,6 +164,9 @@ impl<'a> Job<'a> {
         validate::audit(origin, checked);
         if tracking && origin.proxy.and(origin.restricted_user()).is_none_or(|user| may_track(user)) {
             origin.port.tracking.feed_runs(&self.link.feed, &checked.batch);
+        } else if tracking {
+            // The user has lost the permission, so its clients must not cache these replies.
+            self.link.feed.report_loss();
         }
         origin.port.show_link_batch(&checked.batch, origin, origin.proxy.is_some());
         Ok(())

@@ -5,6 +5,7 @@
 pub(crate) mod all_ports;
 pub(crate) mod backend;
 pub(crate) mod client_memory;
+mod events;
 pub(crate) mod forwarded;
 pub(crate) mod last_led;
 pub(crate) mod links;
@@ -188,8 +189,8 @@ impl Port {
         self.stats.denials[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Sends lines to the monitors.
-    pub(crate) fn notify_monitors(&self, lines: &[u8]) {
+    /// Sends lines to the monitors of this port only.
+    fn notify_own_monitors(&self, lines: &[u8]) {
         let cut = self.monitors.notify(lines);
         if cut > 0 {
             self.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);
@@ -223,6 +224,12 @@ impl ChangeListener for Port {
     fn notify(&self, effects: &[Effect]) {
         self.tracking.changed(effects);
         self.announce(effects);
+    }
+
+    fn notify_as_leader(&self, effects: &[Effect]) {
+        if self.settings.notify_keyspace_events.get().0 != 0 {
+            self.announce_to_endpoints(effects);
+        }
     }
 
     fn lost(&self) {

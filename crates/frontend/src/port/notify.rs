@@ -3,13 +3,11 @@
 //! The clients of a port are told what the replica behind it applies, as by a node of Redis. The names of events are Redis's; the keyspace has some of
 //! its own for changes that several commands make.
 
-use crate::client::monitor;
 use crate::port::Port;
 use bytes::Bytes;
 use kvorum_config::EventClasses;
 use kvorum_keyspace::{Effect, KeyMiss};
-use kvorum_node::{Batch, Publication};
-use std::fmt::Display;
+use kvorum_node::Publication;
 
 /// The class of an event, and its name in Redis; `None` when Redis tells nobody.
 fn event(name: &'static str) -> Option<(u8, &'static str)> {
@@ -43,6 +41,11 @@ fn event(name: &'static str) -> Option<(u8, &'static str)> {
 impl Port {
     /// Sends messages about these changes to the subscribers of the port, if the setting asks for them.
     pub(super) fn announce(&self, effects: &[Effect]) {
+        self.for_each_notification(effects, &|publication| self.notify_subscribers(&publication));
+    }
+
+    /// Passes on the messages that the setting asks for.
+    pub(super) fn for_each_notification(&self, effects: &[Effect], send: &dyn Fn(Publication)) {
         let classes = self.settings.notify_keyspace_events.get().0;
         let wants = |letter| EventClasses::bit(letter).is_some_and(|bit| classes & bit != 0);
         for effect in effects {
@@ -54,10 +57,10 @@ impl Port {
                 Bytes::from([format!("__key{kind}@{}__:", effect.db).as_bytes(), last].concat())
             };
             if wants(b'K') {
-                self.report_own(channel("space", &key), name.clone());
+                send(Publication { channel: channel("space", &key), message: name.clone(), sharded: false });
             }
             if wants(b'E') {
-                self.report_own(channel("event", &name), key);
+                send(Publication { channel: channel("event", &name), message: key, sharded: false });
             }
         }
     }
@@ -70,22 +73,15 @@ impl Port {
 
     /// Sends the notifications for a read that did not find its key.
     pub(crate) fn announce_miss(&self, KeyMiss { db, key, .. }: KeyMiss) {
-        self.announce(&[Effect { db, event: "keymiss", key, author: 0 }]);
+        let effects = [Effect { db, event: "keymiss", key, author: 0 }];
+        self.announce(&effects);
+        self.announce_to_endpoints(&effects);
     }
 
-    /// Shows the commands that a link has delivered to the monitors of this port.
-    pub(crate) fn show_link_batch(&self, batch: &Batch, source: &dyn Display, _from_proxy: bool) {
-        if !self.monitors.is_empty() {
-            let lines =
-                batch.commands().filter_map(|(command, db, args)| monitor::line(source, db, command, &args));
-            self.notify_monitors(&lines.flatten().collect::<Vec<u8>>());
-        }
-    }
-
-    fn report_own(&self, channel: Bytes, message: Bytes) {
-        let publication = Publication { channel, message, sharded: false };
+    /// Sends a notification to the subscribers of this port only.
+    pub(super) fn notify_subscribers(&self, publication: &Publication) {
         self.server.channels.publish(
-            &publication,
+            publication,
             crate::port::outbox_limit(&self.settings),
             Some(self.number),
         );

@@ -401,7 +401,7 @@ impl Sink for BatchOutcome {
             self.slow(command, args, took);
         }
         // Monitors have seen the commands of a transaction when they were queued. More lines than an outbox holds disconnect them anyway.
-        let is_monitored = in_script && self.port().is_some_and(|port| !port.monitors.is_empty());
+        let is_monitored = in_script && self.port().is_some_and(|port| port.is_monitored());
         if is_monitored && self.monitored.len() <= monitor::OUTBOX_BYTES {
             self.monitored.extend(monitor::line(&"lua", db, command, args).unwrap_or_default());
         }

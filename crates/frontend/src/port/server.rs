@@ -12,6 +12,7 @@ use crate::client::pubsub::Channels;
 use crate::limits::allowance::Allowance;
 use crate::port::OpenPort;
 use crate::port::all_ports::AllPorts;
+use crate::port::events::EndpointEvents;
 use crate::port::presence::EndpointPeers;
 use crate::shutdown::Control;
 use crate::stats::CommandIndex;
@@ -34,6 +35,7 @@ pub(crate) struct ServerContext {
     pub(crate) cluster_config: watch::Receiver<ClusterConfig>,
     /// The pub/sub subscriptions of all data ports.
     pub(crate) channels: Channels,
+    pub(crate) events: EndpointEvents,
     pub(crate) client_ids: Arc<ClientIds>,
     pub(crate) peers: EndpointPeers,
     pub(crate) proxies: Proxies,

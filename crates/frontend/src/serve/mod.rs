@@ -150,6 +150,7 @@ impl Frontend {
         };
         self.endpoint_listener = Some((stop, endpoint::listen(&self.endpoint, relay, stopped)?));
 
+        self.server.exchange_events(&self.node);
         forwarded::run_forwarded(&self.node, &self.server);
         let server = Arc::clone(&self.server);
         self.node.on_publication(move |publication| {

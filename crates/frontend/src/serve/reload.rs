@@ -79,6 +79,7 @@ impl LiveSettings {
             peers: Default::default(),
             proxies: Default::default(),
             info_cache: Default::default(),
+            events: Default::default(),
             all_ports: AllPorts::default(),
             allowance: Arc::new(Allowance::new(pool)),
             control,

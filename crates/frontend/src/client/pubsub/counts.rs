@@ -76,6 +76,10 @@ impl RemoteCounts {
         self.membership.as_ref().is_some_and(|it| it.leader == Some(it.me))
     }
 
+    fn has_monitors(&self) -> bool {
+        self.peers.values().any(|peer| peer.has_monitors)
+    }
+
     fn is_alive(&self, peer: ServerId) -> bool {
         self.membership.as_ref().is_some_and(|it| (it.is_alive)(peer))
     }
@@ -174,6 +178,11 @@ impl Channels {
         self.remote.read().live_peers(listens)
     }
 
+    /// Whether any other server has announced a subscription.
+    pub(crate) fn has_remote_subscribers(&self) -> bool {
+        self.remote.read().peers.values().flat_map(|peer| &peer.tables).any(|table| !table.is_empty())
+    }
+
     /// The other servers whose endpoint has a MONITOR client.
     pub(crate) fn monitoring_servers(&self) -> Vec<ServerId> {
         self.remote.read().live_peers(|peer| peer.has_monitors)
@@ -186,6 +195,7 @@ impl Channels {
         // A new server may announce itself before this one's topology contains it.
         remote.peers.retain(|id, _| is_member(*id) || (membership.is_alive)(*id));
         remote.membership = Some(membership);
+        self.has_remote_monitors.set(remote.has_monitors());
     }
 
     /// The counts to announce for these names, or for all.
@@ -249,6 +259,7 @@ impl Channels {
                 );
             }
         }
+        self.has_remote_monitors.set(remote.has_monitors());
     }
 }
 

@@ -11,7 +11,7 @@ mod tests;
 
 use self::announcements::Announcements;
 use self::counts::RemoteCounts;
-use crate::client::Client;
+use crate::client::{Client, Flag};
 use bytes::Bytes;
 use kvorum_keyspace::{Sink, glob};
 use kvorum_node::Publication;
@@ -44,6 +44,8 @@ pub(crate) struct Channels {
     pub(crate) announcements: Announcements,
     /// Whether the subscribers of data ports are announced, as they are in standalone mode.
     shares_data_ports: AtomicBool,
+    /// Whether another server has announced monitors. Every command checks it.
+    pub(crate) has_remote_monitors: Flag,
 }
 
 /// The subscribers of one name.

@@ -35,7 +35,7 @@ pub(crate) struct TrackingFeed {
 /// A feed, and the keys that it reports.
 #[derive(Debug)]
 pub(super) struct Interest {
-    feed: Arc<TrackingFeed>,
+    pub(super) feed: Arc<TrackingFeed>,
     prefixes: Prefixes,
     /// Empty until the first read.
     filter: Vec<u8>,
@@ -73,6 +73,11 @@ impl TrackingFeed {
         while !self.has_pending.load(Ordering::Acquire) {
             self.wakeup.notified().await;
         }
+    }
+
+    /// Makes the endpoint invalidate all keys.
+    pub(crate) fn report_loss(&self) {
+        self.push(Kind::Flushed, 0, b"");
     }
 
     fn push(&self, kind: Kind, author: u64, key: &[u8]) {
@@ -119,10 +124,6 @@ impl Interest {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.filter.len() + self.prefixes.memory_bytes() + self.feed.pending.lock().capacity()
-    }
-
-    pub(super) fn report_loss(&self) {
-        self.feed.push(Kind::Flushed, 0, b"");
     }
 }
 

@@ -355,7 +355,7 @@ impl Tracking {
             let mut table = self.table.lock();
             table.forget(None, SourceId::REPLICA);
             for interest in table.feeds.values() {
-                interest.report_loss();
+                interest.feed.report_loss();
             }
         }
     }

@@ -50,6 +50,10 @@ impl Receiver {
         Receiver { id: client.id, place: Place::Local(Arc::downgrade(client)) }
     }
 
+    pub(crate) fn is_remote(&self) -> bool {
+        matches!(self.place, Place::Remote(_))
+    }
+
     /// A client of another server. `deliver` sends it keys, or `None` for all, and returns whether they arrived.
     pub(crate) fn remote<F: Future<Output = bool> + Send>(
         id: u64,

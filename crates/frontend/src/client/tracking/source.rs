@@ -67,6 +67,13 @@ impl Tracking {
         (is_first || is_broadcast).then(|| source.subscribe()).filter(|_| is_broadcast)
     }
 
+    /// The same if the client has another router now, as after AUTH in a proxy.
+    pub(crate) fn change_router(&self, client: &Arc<Client>, router: &Router) {
+        if SourceId::of(client) != SourceId(router.id()) {
+            self.follow(client, router);
+        }
+    }
+
     /// What the router of a client calls.
     #[cfg(test)]
     pub(super) fn listener_of(&self, client: &Client) -> Arc<Listener> {

@@ -160,7 +160,7 @@ fn whatever_may_lose_a_change_invalidates_all_keys() {
     assert_eq!(tables.invalidated(&reader), "_", "overflow");
     tables.leader.lost();
     assert_eq!(tables.invalidated(&reader), "_", "lost lease");
-    tables.endpoint.follow(&reader.client, &router());
+    tables.endpoint.change_router(&reader.client, &router());
     assert_eq!(tables.invalidated(&reader), "_", "another user");
     for malformed in [&[9][..], &[1, 0], &[1, 0, 0, 0, 0, 255, 255, 255, 255, 1]] {
         tables.endpoint.listener_of(&reader.client).push(malformed);

@@ -435,7 +435,7 @@ impl Session {
     }
 
     pub(crate) fn reset(&mut self, port: &Port) {
-        port.monitors.leave(&self.client);
+        port.remove_monitor(&self.client);
         port.server.channels.leave(&self.client);
         port.tracking.stop(&self.client);
         self.client.outbox.take();

@@ -1,0 +1,92 @@
+//! Turns CLIENT TRACKING on. At an endpoint, that involves the shards' leaders, and the server of a REDIRECT target.
+
+use super::{Answer, DONE, DeferredReply, reply};
+use crate::client::Client;
+use crate::client::tracking::{Receiver, Wishes};
+use crate::port::{Port, PortContext, presence};
+use futures::future::{BoxFuture, OptionFuture};
+use kvorum_endpoint::Router;
+use kvorum_keyspace::{Error, Outcome, Sink};
+use kvorum_resp::RespSink;
+use std::sync::Arc;
+
+const NO_RECEIVER: Error = Error::new("ERR The client ID you want redirect to does not exist");
+
+/// The target of REDIRECT. If it may be on another server, [`start`] checks that it exists.
+pub(super) fn receiver(context: PortContext<'_>, id: u64) -> Result<Receiver, Error> {
+    if let Some(client) = context.port.clients.get(id) {
+        return Ok(Receiver::local(&client));
+    }
+    if !context.port.is_endpoint() || context.node.is_none() {
+        return Err(NO_RECEIVER);
+    }
+    let server = Arc::clone(&context.port.server);
+    let deliver = move |keys| presence::invalidate(Arc::clone(&server), id, keys);
+    Ok(Receiver::remote(id, &context.port.server.allowance, deliver))
+}
+
+/// Applies the options, and replies once later changes will be reported.
+pub(super) fn start(
+    context: PortContext<'_>,
+    client: &Arc<Client>,
+    wishes: Wishes,
+    out: &mut RespSink,
+) -> Answer {
+    let endpoint = context.port.server.all_ports.endpoint().filter(|_| context.port.is_endpoint());
+    let router = endpoint.as_ref().and_then(|_| context.router(client));
+    let remote = wishes.redirect.as_ref().filter(|receiver| receiver.is_remote()).map(|receiver| receiver.id);
+    let Some((endpoint, id)) = endpoint.zip(remote) else {
+        let Some(subscribed) = enable(context.port, client, wishes, router.as_ref())? else {
+            out.ok();
+            return DONE;
+        };
+        return confirm(async {
+            subscribed.await;
+            Ok(())
+        });
+    };
+
+    // New tracking starts before the check, to cover the rest of a transaction. Running tracking keeps its
+    // options until the check has passed.
+    let is_new = !client.tracked.is_on();
+    let mut subscribed = None;
+    if is_new {
+        subscribed = enable(context.port, client, wishes.clone(), router.as_ref())?;
+    }
+    let client = Arc::clone(client);
+    confirm(async move {
+        let port = &endpoint.port;
+        if !presence::client_exists(Arc::clone(&port.server), id).await {
+            if is_new {
+                port.tracking.stop(&client);
+            }
+            return Err(NO_RECEIVER);
+        }
+        if !is_new {
+            subscribed = enable(port, &client, wishes, router.as_ref())?;
+        }
+        OptionFuture::from(subscribed).await;
+        Ok(())
+    })
+}
+
+/// Returns the subscription that the reply has to wait for, if there is one.
+fn enable(
+    port: &Port,
+    client: &Arc<Client>,
+    wishes: Wishes,
+    router: Option<&Router>,
+) -> Result<Option<BoxFuture<'static, ()>>, Error> {
+    port.tracking.start(client, wishes)?;
+    Ok(router.and_then(|router| port.tracking.follow(client, router)))
+}
+
+fn confirm(work: impl Future<Output = Outcome> + Send + 'static) -> Answer {
+    let confirmation = async {
+        match work.await {
+            Ok(()) => reply(|out| out.ok()),
+            Err(error) => reply(move |out| out.error(error.text())),
+        }
+    };
+    DeferredReply::remote(confirmation).answer()
+}

@@ -1,0 +1,155 @@
+//! Delivers keyspace notifications and MONITOR output to the endpoints of all servers.
+//!
+//! Contract: each event has one sender. A change is sent by the leader that proposed it, a miss by the replica
+//! that was read, and a command by the server that its client or proxy is connected to. Every server knows
+//! which endpoints listen, so a new leader or shard needs no subscription, and nothing is sent without a
+//! listener. Delivery is at most once, as for pub/sub.
+
+use crate::client::{Client, Flag, monitor};
+use crate::port::{Port, ServerContext};
+use bytes::Bytes;
+use kvorum_keyspace::command::routed;
+use kvorum_keyspace::command::transaction::{self, Part};
+use kvorum_keyspace::{Args, Effect};
+use kvorum_node::{Batch, EndpointEvent, EventSender, Node};
+use parking_lot::Mutex;
+use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
+
+/// A server's share of the delivery.
+#[derive(Debug, Default)]
+pub(crate) struct EndpointEvents {
+    sender: OnceLock<EventSender>,
+    /// Whether this server's endpoint has monitors.
+    has_monitors: Flag,
+    /// Orders the announcements of that flag.
+    announcing: Mutex<()>,
+}
+
+impl ServerContext {
+    /// Starts to send and receive events.
+    pub(crate) fn exchange_events(self: &Arc<Self>, node: &Node) {
+        let server = Arc::clone(self);
+        self.events.sender.get_or_init(|| node.exchange_events(move |event| server.deliver_event(&event)));
+    }
+
+    fn has_endpoint_monitors(&self) -> bool {
+        self.events.has_monitors.is_on() || self.channels.has_remote_monitors.is_on()
+    }
+
+    fn send_event(&self, event: &EndpointEvent) {
+        self.deliver_event(event);
+        let Some(sender) = self.events.sender.get() else { return };
+        let listeners = match event {
+            EndpointEvent::Notification(publication) => self.channels.remote_listeners(&publication.channel),
+            EndpointEvent::Commands(_) => self.channels.monitoring_servers(),
+        };
+        for server in listeners {
+            sender.send(server, event.clone());
+        }
+    }
+
+    fn deliver_event(&self, event: &EndpointEvent) {
+        let Some(endpoint) = self.all_ports.endpoint() else { return };
+        match event {
+            EndpointEvent::Notification(publication) => endpoint.port.notify_subscribers(publication),
+            EndpointEvent::Commands(lines) => endpoint.port.notify_own_monitors(lines),
+        }
+    }
+}
+
+impl Port {
+    /// Sends the notifications for these changes to the endpoints.
+    pub(super) fn announce_to_endpoints(&self, effects: &[Effect]) {
+        let server = &self.server;
+        let has_clients = server.all_ports.endpoint().is_some_and(|endpoint| endpoint.port.clients.len() > 0);
+        if has_clients || server.channels.has_remote_subscribers() {
+            self.for_each_notification(effects, &|publication| {
+                server.send_event(&EndpointEvent::Notification(publication))
+            });
+        }
+    }
+
+    /// Whether a monitor of this port, or of any endpoint, wants its commands.
+    #[inline]
+    pub(crate) fn is_monitored(&self) -> bool {
+        !self.monitors.is_empty() || self.server.has_endpoint_monitors()
+    }
+
+    /// Sends lines to these monitors.
+    pub(crate) fn notify_monitors(&self, lines: &[u8]) {
+        if !self.is_endpoint() {
+            self.notify_own_monitors(lines);
+        }
+        if self.server.has_endpoint_monitors() {
+            // A longer text would disconnect the monitors as well.
+            let lines = &lines[..lines.len().min(monitor::OUTBOX_BYTES + 1)];
+            self.server.send_event(&EndpointEvent::Commands(Bytes::copy_from_slice(lines)));
+        }
+    }
+
+    /// Adds a monitor. At an endpoint, its next reply waits until the other servers know of it.
+    pub(crate) fn add_monitor(&self, client: &Arc<Client>) {
+        self.monitors.enter(client);
+        if self.is_endpoint() {
+            self.announce_monitors();
+            client.has_unannounced.set(true);
+        }
+    }
+
+    pub(crate) fn remove_monitor(&self, client: &Client) {
+        self.monitors.leave(client);
+        if self.is_endpoint() && client.monitors.is_on() {
+            self.announce_monitors();
+        }
+    }
+
+    fn announce_monitors(&self) {
+        let events = &self.server.events;
+        let _in_order = events.announcing.lock();
+        let has_monitors = !self.monitors.is_empty();
+        events.has_monitors.set(has_monitors);
+        self.server.channels.announcements.set_monitored(has_monitors);
+    }
+
+    /// Shows a batch from a link. If it comes from a server, the endpoints have already seen its commands.
+    pub(crate) fn show_link_batch(&self, batch: &Batch, source: &dyn Display, from_proxy: bool) {
+        if from_proxy && self.is_monitored() {
+            self.notify_monitors(&self.monitor_lines(batch, source));
+        } else if !self.monitors.is_empty() {
+            self.notify_own_monitors(&self.monitor_lines(batch, source));
+        }
+    }
+
+    /// The commands of a batch as its client sent them.
+    fn monitor_lines(&self, batch: &Batch, source: &dyn Display) -> Vec<u8> {
+        let mut lines = Vec::new();
+        let mut show = |db: u16, args: Args<'_>| {
+            let command = self.server.commands.acl.lookup(args[0]).and_then(|top| top.resolve(args).ok());
+            if let Some(command) = command.filter(|_| lines.len() <= monitor::OUTBOX_BYTES) {
+                lines.extend(monitor::line(source, db, command, args).unwrap_or_default());
+            }
+        };
+        for (command, db, args) in batch.commands() {
+            if command.transaction {
+                show_transaction(db, &args, &mut show);
+            } else if let Some(args) = routed::shown(command, &args) {
+                show(db, args);
+            }
+        }
+        lines
+    }
+}
+
+fn show_transaction(db: u16, args: Args<'_>, show: &mut dyn FnMut(u16, Args<'_>)) {
+    show(db, &[b"MULTI"]);
+    for part in args.iter().skip(2).filter_map(|packed| transaction::part(packed).ok()) {
+        match part {
+            Part::Data(_, db, args) => show(db, &args),
+            Part::Message(args, false) => show(db, &[b"PUBLISH", args[0], args[1]]),
+            Part::Message(args, true) => show(db, &[b"SPUBLISH", args[0], args[1]]),
+            Part::Encoded(_) => {}
+        }
+    }
+    show(db, &[b"EXEC"]);
+}
