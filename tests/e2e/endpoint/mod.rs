@@ -6,6 +6,7 @@ mod connections;
 mod events;
 mod failover;
 mod libraries;
+mod links;
 mod one_keyspace;
 mod planned;
 

@@ -6,6 +6,8 @@
 mod pending;
 mod state;
 mod task;
+#[cfg(test)]
+mod tests;
 
 pub use pending::PendingBatch;
 

@@ -7,6 +7,8 @@ mod frame;
 mod request;
 mod response;
 mod socket;
+#[cfg(test)]
+mod tests;
 
 pub use frame::{Frame, FrameReader, FrameWriter, PART_BYTES, metered};
 pub use request::{BatchRequest, Request};

@@ -83,7 +83,6 @@ struct Finished {
 impl Drop for Handler {
     fn drop(&mut self) {
         self.link.in_flight.abandon_all();
-        self.link.port().tracking.remove_feed(&self.link.feed);
     }
 }
 
@@ -202,7 +201,7 @@ impl Handler {
     }
 
     fn start(&mut self, request: &BatchRequest<'_>, frame: &Frame) -> Result<(), LinkError> {
-        let BatchRequest { tag, session, is_call, .. } = *request;
+        let BatchRequest { tag, session, is_call, checks_scripts, .. } = *request;
         // The frame and its copy for the log. A large frame has its own meter.
         let bytes = BATCH_OVERHEAD_BYTES + frame.bytes.len() + frame.bytes.len().min(PART_BYTES);
         let total = self.running_bytes + bytes;
@@ -214,7 +213,8 @@ impl Handler {
         self.running_bytes = total;
         let job = batch::run(Arc::clone(&self.link), self.session.get(session), frame.clone());
         let finished = move |status| Finished { tag, session, bytes, status };
-        self.running.push(if is_call || frame.bytes.len() > PART_BYTES {
+        // These may copy much or wait for the shard's lock.
+        self.running.push(if is_call || checks_scripts || frame.bytes.len() > PART_BYTES {
             tokio::spawn(job).map(move |status| finished(status.unwrap_or(Status::InDoubt))).boxed()
         } else {
             job.map(finished).boxed()

@@ -8,7 +8,7 @@ mod call;
 mod handler;
 mod in_flight;
 mod node;
-mod origin;
+pub(crate) mod origin;
 mod session;
 pub(crate) mod validate;
 
@@ -35,6 +35,12 @@ struct Link {
     client: Option<Arc<Client>>,
     feed: Arc<TrackingFeed>,
     in_flight: InFlight,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.port().tracking.remove_feed(&self.feed);
+    }
 }
 
 impl Link {

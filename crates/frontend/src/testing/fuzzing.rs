@@ -14,6 +14,8 @@ use kvorum_keyspace::{Command, Keyspace, Run, Settings, Sink};
 use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use std::sync::LazyLock;
 
+pub use super::link_fuzzing::receive_link;
+
 /// The largest argument.
 const MAX_BULK_BYTES: u64 = 512 << 20;
 /// Memory that a decoder may hold in addition to a multiple of its input.
@@ -153,7 +155,7 @@ static RUNTIME: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime without threads")
 });
 
-fn run(command: &Command, args: &[&[u8]], keyspace: &mut Keyspace, db: u16, out: &mut RespSink) {
+pub(super) fn run(command: &Command, args: &[&[u8]], keyspace: &mut Keyspace, db: u16, out: &mut RespSink) {
     const NOW_MS: u64 = 1_700_000_000_000;
     // Clients may ask for half a gigabyte of zeros, but in a fuzzer that takes too long.
     let is_long = |arg: &&[u8]| (7..20).contains(&arg.len()) && arg.iter().all(u8::is_ascii_digit);
@@ -244,7 +246,7 @@ fn length(bytes: &[u8], protocol: Protocol, depth: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{converse, decode, watch};
+    use super::{converse, decode, receive_link, watch};
     use std::path::Path;
 
     /// Inputs that fuzzers found, and the inputs that they started from.
@@ -285,6 +287,19 @@ mod tests {
             }
         }
         bytes
+    }
+
+    #[test]
+    fn mutated_link_traffic_is_rejected_or_can_be_logged() {
+        let mut seed = 1;
+        let mut accepted = 0;
+        for (_, input) in corpus("link") {
+            accepted += receive_link(&input);
+            for _ in 0..200 {
+                receive_link(&mutated(&input, &mut seed));
+            }
+        }
+        assert!(accepted > 10, "the corpus has valid batches");
     }
 
     #[test]

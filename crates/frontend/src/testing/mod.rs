@@ -6,6 +6,8 @@
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(any(test, feature = "fuzzing"))]
+mod link_fuzzing;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;

@@ -1,0 +1,243 @@
+//! Single exchanges between a router and its leaders.
+
+use super::*;
+use tokio::time::timeout;
+
+impl Fixture {
+    async fn accept(&mut self) -> Leader {
+        timeout(2 * HOLD, self.links.recv()).await.unwrap().unwrap()
+    }
+
+    /// Accepts a link, and opens session 1 on it.
+    async fn open(&mut self, slots: &str) -> Leader {
+        let mut leader = self.accept().await;
+        leader.expect(Request::Open { previous: None, unanswered: Vec::new() }).await;
+        leader.send(Response::Opened(key(1), slots.parse().unwrap())).await;
+        leader
+    }
+}
+
+impl Leader {
+    async fn next(&mut self) -> Frame {
+        timeout(HOLD, self.receive()).await.unwrap().unwrap()
+    }
+
+    async fn expect(&mut self, request: Request<'_>) {
+        assert_eq!(Request::decode(&self.next().await).unwrap(), request);
+    }
+
+    async fn batch(&mut self) -> Tag {
+        match Request::decode(&self.next().await).unwrap() {
+            Request::Batch(batch) => batch.tag,
+            other => panic!("unexpected {other:?}"),
+        }
+    }
+
+    async fn answer(&mut self, outcome: Outcome) {
+        let tag = self.batch().await;
+        self.send(Response::Reply(tag, Status::Done(outcome))).await;
+    }
+
+    /// Replaces session 1, and expects to be asked about exactly these batches.
+    async fn recover(&mut self, verdicts: &[(Tag, Status)]) {
+        let unanswered = verdicts.iter().map(|(tag, _)| *tag).collect();
+        self.expect(Request::Open { previous: Some(key(1)), unanswered }).await;
+        for (tag, status) in verdicts {
+            self.send(Response::Reply(*tag, status.clone())).await;
+        }
+        self.send(Response::Opened(key(2), "0-99".parse().unwrap())).await;
+        self.expect(Request::Forget(key(1))).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_is_asked_at_once_and_only_about_writes() {
+    let mut fixture = Fixture::new();
+    let [ran, lost, read] = ["INCR a", "INCR b", "GET c"].map(|line| send(&fixture.router, line));
+    let call = |retry| fixture.router.call(ShardId(0), BatchOptions::default(), 0, &[b"SAVE"], retry);
+    let [repeated, single] = [Retry::Always, Retry::Never].map(call);
+    let mut old = fixture.open("0-99").await;
+    let verdicts = [(old.batch().await, Status::Done(integer(1))), (old.batch().await, Status::NotRun)];
+    let start = Instant::now();
+    fixture.elect();
+    let mut new = fixture.accept().await;
+    new.recover(&verdicts).await;
+    assert_eq!(ran.await.1, integer(1));
+    assert_eq!(single.await.1, Outcome::Unknown);
+    for (value, pending) in [lost, read, repeated].into_iter().enumerate() {
+        new.answer(integer(value)).await;
+        assert_eq!(pending.await.1, integer(value));
+    }
+    assert_eq!(start.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_command_is_not_silence_and_its_cancellation_survives_a_lost_link() {
+    let mut fixture = Fixture::new();
+    let blocked = send(&fixture.router, "BLPOP queue 0");
+    let mut old = fixture.open("0-99").await;
+    let tag = old.batch().await;
+    assert!(timeout(10 * HOLD, old.receive()).await.is_err());
+    blocked.cancel();
+    let mut new = fixture.accept().await;
+    new.recover(&[(tag, Status::NotRun)]).await;
+    let tag = new.batch().await;
+    new.expect(Request::Cancel(tag)).await;
+    new.send(Response::Reply(tag, Status::Done(Outcome::Cancelled))).await;
+    let (batch, outcome) = blocked.await;
+    assert_eq!(outcome, Outcome::Cancelled);
+    assert_eq!(batch.get(0).args()[1], b"queue");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_shard_fails_fast_after_one_hold_and_recovers_by_itself() {
+    let mut fixture = Fixture::new();
+    let [write, read] = ["INCR a", "GET a"].map(|line| send(&fixture.router, line));
+    fixture.open("0-99").await.batch().await;
+    let start = Instant::now();
+    let mut leader = fixture.accept().await;
+    leader.next().await;
+    assert!(timeout(HOLD, leader.receive()).await.is_err());
+    assert_eq!(write.await.1, Outcome::Unknown);
+    assert_eq!(read.await.1, Outcome::Unavailable);
+    assert_eq!(send(&fixture.router, "INCR a").await.1, Outcome::Unavailable);
+    assert!(start.elapsed() < HOLD + HOLD / 10);
+    leader.send(Response::NotOpened(None)).await;
+    leader.recover(&[]).await;
+    let later = send(&fixture.router, "INCR a");
+    leader.answer(integer(1)).await;
+    assert_eq!(later.await.1, integer(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_slot_waits_for_its_new_owner() {
+    for is_activated in [true, false] {
+        let mut fixture = Fixture::new();
+        let mut write = send(&fixture.router, "INCR a");
+        let mut source = fixture.open("1-99").await;
+        tokio::spawn(async move { source.receive().await });
+        let mut target = fixture.open("100-16383").await;
+        assert!(timeout(HOLD / 2, &mut write).await.is_err());
+        if is_activated {
+            target.send(Response::Closed(1)).await;
+            target.next().await;
+            target.send(Response::Opened(key(2), "0 100-16383".parse().unwrap())).await;
+        }
+        assert_eq!(write.await.1, Outcome::Reroute);
+        let owner = fixture.router.routes().unwrap().shard_of(Slot::new(0).unwrap());
+        assert_eq!(owner, is_activated.then_some(ShardId(1)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_shard_returns_only_its_reads() {
+    let mut fixture = Fixture::new();
+    let [write, read] = ["INCR a", "GET a"].map(|line| send(&fixture.router, line));
+    let mut leader = fixture.open("0-99").await;
+    leader.batch().await;
+    fixture.change_view(|view| view.shards = vec![shard(1, "0-16383", 1)]);
+    assert_eq!(write.await.1, Outcome::Unknown);
+    assert_eq!(read.await.1, Outcome::Reroute);
+    assert_eq!(send(&fixture.router, "GET a").await.1, Outcome::Reroute);
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_batches_still_publish_and_a_dropped_router_releases_its_session() {
+    let mut fixture = Fixture::new();
+    let [unsent, sent] = ["INCR a", "EVAL script 0"].map(|line| send(&fixture.router, line));
+    drop(unsent);
+    let mut leader = fixture.open("0-99").await;
+    let tag = leader.batch().await;
+    drop(sent);
+    leader.expect(Request::Abandon(tag)).await;
+    let messages = vec![Message { channel: "news".into(), message: "hello".into(), sharded: false }];
+    let replies = Replies { count: 1, messages: messages.clone(), ..Replies::default() };
+    leader.send(Response::Reply(tag, Status::Done(Outcome::Replies(replies)))).await;
+    sleep(HOLD).await;
+    assert_eq!(*fixture.network.published.lock(), messages);
+    assert!(poll_fn(|cx| leader.0.poll_read(cx)).now_or_never().is_none(), "an idle link has no pings");
+    drop(fixture.router);
+    leader.expect(Request::Forget(key(1))).await;
+    assert_eq!(leader.receive().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_script_that_delays_the_session_gives_busy_and_can_be_killed() {
+    let mut fixture = Fixture::new();
+    let write = send(&fixture.router, "INCR a");
+    let mut leader = fixture.accept().await;
+    leader.next().await;
+    for _ in 0..20 {
+        sleep(HOLD / 10).await;
+        leader.send(Response::Busy(None)).await;
+    }
+    leader.send(Response::Busy(Some("BUSY".into()))).await;
+    assert_eq!(write.await.1, Outcome::Refused("BUSY".into()));
+    let kill = send(&fixture.router, "SCRIPT KILL");
+    leader.answer(integer(1)).await;
+    assert_eq!(kill.await.1, integer(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_reach_the_client_and_are_not_retried() {
+    let fixture = Fixture::new();
+    *fixture.network.refusal.lock() = Some("WRONGPASS".into());
+    assert_eq!(send(&fixture.router, "GET a").await.1, Outcome::Refused("WRONGPASS".into()));
+    *fixture.network.refusal.lock() = None;
+    sleep(HOLD).await;
+    assert!(fixture.links.is_empty());
+    fixture.change_view(|view| view.level = 2);
+    assert_eq!(send(&fixture.router, "GET a").await.1, Outcome::Refused(kvorum_cluster::needs_upgrade(3)));
+}
+
+#[derive(Default)]
+struct Pushes(Mutex<Vec<u8>>);
+
+impl PushListener for Pushes {
+    fn push(&self, payload: &[u8]) {
+        self.0.lock().extend(payload);
+    }
+
+    fn lost(&self) {
+        self.push(b" lost");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_follows_leaders_and_new_shards() {
+    let mut fixture = Fixture::new();
+    fixture.change_view(|view| view.shards.truncate(1));
+    let pushes = Arc::new(Pushes::default());
+    let mut subscribed = fixture.router.subscribe(Some(("prefix".into(), pushes.clone())));
+    let acknowledge = async |leader: &mut Leader| {
+        leader.expect(Request::Subscribe(1, Some(b"prefix"))).await;
+        leader.send(Response::Subscribed(1)).await;
+        leader.send(Response::Push(" key".into())).await;
+    };
+    let mut silent = fixture.open("0-99").await;
+    assert!(timeout(HOLD / 10, &mut subscribed).await.is_err());
+    acknowledge(&mut silent).await;
+    subscribed.await;
+    let mut next = fixture.accept().await;
+    assert_eq!(*pushes.0.lock(), b" key lost");
+    next.recover(&[]).await;
+    acknowledge(&mut next).await;
+    fixture.change_view(|known| *known = view());
+    let mut added = fixture.open("100-16383").await;
+    acknowledge(&mut added).await;
+    sleep(HOLD / 10).await;
+    assert_eq!(*pushes.0.lock(), b" key lost lost key lost key");
+}
+
+#[tokio::test(start_paused = true)]
+async fn views_are_merged_until_their_server_is_silent() {
+    let (near, far) = tokio::io::duplex(4096);
+    let mut server = Leader::new(Box::new(far));
+    let shards = |terms: [u64; 2]| vec![shard(0, "0", terms[0]), shard(1, "1-16383", terms[1])];
+    server.send(Response::View(ClusterView { version: 2, shards: shards([0, 5]), ..view() })).await;
+    let mut known = view();
+    let error = watch_views(Box::new(near), |view| known = known.merged(&view)).await;
+    assert!(matches!(error, LinkError::Timeout));
+    assert_eq!(known.shards, shards([1, 5]));
+    assert_eq!(known.merged(&view()), known);
+}

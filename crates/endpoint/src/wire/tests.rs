@@ -1,0 +1,199 @@
+//! Seeded properties of the codec, and its limits.
+
+use super::*;
+use crate::{Message, Outcome, Replies, SizeLimit};
+use bytes::Bytes;
+use kvorum_cluster::{SessionKey, SplitMix64};
+use kvorum_keyspace::{Seen, Watched};
+use kvorum_resp::Protocol;
+
+const TAG: Tag = Tag { lane: 300, number: u64::MAX };
+const KEY: SessionKey = SessionKey { id: 7, token: u128::MAX - 1 };
+
+fn requests() -> Vec<Request<'static>> {
+    let batch = BatchRequest {
+        tag: TAG,
+        session: 7,
+        protocol: Protocol::Resp3,
+        tracking: true,
+        is_local: true,
+        reply_limit: Some(1000),
+        client: 5,
+        user: b"app",
+        address: b"10.0.0.1:5",
+        name: b"worker",
+        databases: [0, 200].into_iter().collect(),
+        packed: Bytes::from_static(b"\r\n$1"),
+        ..BatchRequest::default()
+    };
+    vec![
+        Request::Batch(batch),
+        Request::Open { previous: Some(KEY), unanswered: vec![Tag { lane: 0, number: 1 }, TAG] },
+        Request::Forget(KEY),
+        Request::Cancel(TAG),
+        Request::Abandon(TAG),
+        Request::Ping,
+        Request::Subscribe(3, Some(b"prefix")),
+        Request::Subscribe(4, None),
+        Request::WatchViews,
+    ]
+}
+
+fn reply(lane: u32, bytes: usize) -> Response {
+    let replies = Replies {
+        encoded: vec![lane as u8; bytes + 1].into(),
+        count: 2,
+        errors: vec![(1, 0)],
+        watched: vec![Watched { db: 1, key: b"key".to_vec(), seen: Seen::Absent(9) }],
+        messages: vec![Message { channel: "news".into(), message: "hello".into(), sharded: true }],
+    };
+    Response::Reply(Tag { lane, ..TAG }, Status::Done(Outcome::Replies(replies)))
+}
+
+fn responses() -> Vec<Response> {
+    let outcomes = [
+        Outcome::Unknown,
+        Outcome::Cancelled,
+        Outcome::MissingScript,
+        Outcome::TooLarge,
+        Outcome::Refused("OOM".into()),
+    ];
+    let statuses = outcomes.into_iter().map(Status::Done).chain([Status::NotRun, Status::InDoubt]);
+    let others = [
+        reply(1, 10),
+        Response::Opened(KEY, "0-5 9".parse().unwrap()),
+        Response::NotOpened(None),
+        Response::Closed(7),
+        Response::Busy(Some("BUSY".into())),
+        Response::Pong,
+        Response::Subscribed(3),
+        Response::Push("keys".into()),
+    ];
+    statuses.map(|status| Response::Reply(TAG, status)).chain(others).collect()
+}
+
+fn encoded<T>(messages: &[T], encode: fn(&T, &mut FrameWriter)) -> Vec<u8> {
+    let mut writer = FrameWriter::default();
+    for message in messages {
+        encode(message, &mut writer);
+    }
+    let mut all = Vec::new();
+    while !writer.is_empty() {
+        let mut next = Vec::new();
+        writer.take(&mut next);
+        all.append(&mut next);
+    }
+    all
+}
+
+/// Reads `bytes` in pieces, with a size limit and a memory limit.
+fn frames(bytes: &[u8], piece: usize, (size, memory): (usize, usize)) -> Result<Vec<Frame>, LinkError> {
+    let mut reader = FrameReader::new(move || Box::new(SizeLimit(memory)));
+    let mut frames = Vec::new();
+    for piece in bytes.chunks(piece) {
+        reader.buffer().extend_from_slice(piece);
+        while let Some(frame) = reader.next(size)? {
+            frames.push(frame);
+        }
+    }
+    Ok(frames)
+}
+
+const AMPLE: (usize, usize) = (1 << 20, 1 << 20);
+
+fn transmit(sent: &[Response], piece: usize, limits: (usize, usize)) -> Vec<Response> {
+    let frames = frames(&encoded(sent, Response::encode), piece, limits).unwrap();
+    frames.iter().map(|frame| Response::decode(frame).unwrap()).collect()
+}
+
+#[test]
+fn messages_survive_any_segmentation() {
+    for piece in 1..40 {
+        let frames = frames(&encoded(&requests(), Request::encode), piece, AMPLE).unwrap();
+        assert_eq!(
+            frames.iter().map(|frame| Request::decode(frame).unwrap()).collect::<Vec<_>>(),
+            requests()
+        );
+        assert_eq!(transmit(&responses(), piece, AMPLE), responses());
+    }
+}
+
+#[test]
+fn interleaved_messages_arrive_intact_and_never_overtake_a_push() {
+    let mut random = SplitMix64::new(1);
+    for _ in 0..20 {
+        let mut message = |lane| {
+            let bytes =
+                (random.draw() as usize % 4 * PART_BYTES + random.draw() as usize % 100).saturating_sub(50);
+            if lane % 5 == 0 {
+                Response::Push(vec![lane as u8; bytes + 1].into())
+            } else {
+                reply(lane, bytes)
+            }
+        };
+        let sent: Vec<_> = (0..30).map(&mut message).collect();
+        let received = transmit(&sent, 1000 + random.draw() as usize % 100_000, AMPLE);
+        assert_eq!(received.len(), sent.len());
+        let position = |index: usize| received.iter().position(|response| *response == sent[index]).unwrap();
+        assert!((0..30).all(|index| position(index / 5 * 5) <= position(index)));
+    }
+}
+
+#[test]
+fn smaller_replies_overtake_a_large_one() {
+    let sent = [reply(0, 10 * PART_BYTES), reply(1, 2 * PART_BYTES), reply(2, 10)];
+    assert!(transmit(&sent, 4096, AMPLE).iter().eq(sent.iter().rev()));
+}
+
+#[test]
+fn a_reply_over_a_limit_fails_alone() {
+    let sent = [reply(TAG.lane, 4 * PART_BYTES), reply(1, 2 * PART_BYTES)];
+    for limits in [(3 * PART_BYTES, AMPLE.1), (AMPLE.0, 3 * PART_BYTES)] {
+        let expected = [sent[1].clone(), Response::Reply(TAG, Status::Done(Outcome::TooLarge))];
+        assert!(transmit(&sent, 4096, limits) == expected);
+    }
+}
+
+#[test]
+fn errors_name_what_is_malformed() {
+    let streams: Vec<u8> =
+        (0..10).flat_map(|stream| [&b"$3\r\n\0"[..], &[stream], b"\x09\r\n"].concat()).collect();
+    let repeated = encoded(&[Request::Open { previous: None, unanswered: vec![TAG, TAG] }], Request::encode);
+    for (bytes, cause) in [
+        (&b"*1\r\n"[..], "frame header"),
+        (&[b'$'; 2000], "frame header"),
+        (b"$70000\r\n", "frame length"),
+        (b"$-1\r\n", "frame length"),
+        (b"$1\r\n\x06xx", "frame terminator"),
+        (b"$5\r\n\0\x01\x01ab\r\n", "part length"),
+        (&streams, "stream count"),
+        (b"$1\r\n\x63\r\n", "message kind"),
+        (b"$2\r\n\x06\x06\r\n", "message length"),
+        (b"$3\r\n\x04\0\0\r\n", "batch number"),
+        (&repeated, "lane order"),
+        (b"-ERR bye\r\n", "ERR bye"),
+    ] {
+        let error =
+            frames(bytes, 7, AMPLE).and_then(|frames| Request::decode(&frames[0]).map(drop)).unwrap_err();
+        assert!(error.to_string().ends_with(cause), "{cause}: {error}");
+    }
+}
+
+#[test]
+fn a_corrupt_response_is_rejected_or_can_be_encoded_again() {
+    let mut random = SplitMix64::new(2);
+    let mut rejected = 0;
+    for frame in frames(&encoded(&responses(), Response::encode), 100, AMPLE).unwrap() {
+        for _ in 0..300 {
+            let mut bytes = frame.bytes.to_vec();
+            bytes[random.draw() as usize % frame.bytes.len()] = random.draw() as u8;
+            match Response::decode(&Frame { bytes: bytes.into(), is_truncated: false })
+                .map(|response| [response])
+            {
+                Ok(response) => assert_eq!(transmit(&response, 100, AMPLE), response),
+                Err(_) => rejected += 1,
+            }
+        }
+    }
+    assert!(rejected > 1000);
+}
