@@ -13,7 +13,6 @@ mod routes;
 mod stats;
 mod transport;
 mod view;
-mod view_link;
 pub mod wire;
 
 pub use batch::{BatchCommand, BatchOptions, Caller, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, ShardBatch};
@@ -24,5 +23,4 @@ pub use routes::Routes;
 pub use stats::LinkStats;
 pub use transport::{ConnectError, PushListener, Transport};
 pub use view::{ClusterView, LeaderView, ShardView, Views};
-pub use view_link::{SizeLimit, watch_views};
-pub use wire::{ByteStream, LINK_VERSION, LinkError, LinkStream};
+pub use wire::{ByteStream, LINK_VERSION, LinkError, LinkStream, SizeLimit};

@@ -132,6 +132,8 @@ async fn links_are_validated_authorized_and_bounded() -> Result<()> {
     let shape = Shape { servers: 1, shards: 1, ..Shape::default() };
     let cluster = start(shape, &["enable-debug-command = \"local\""]).await?;
     let mut setup = cluster.connect(1, 0).await?;
+    call(&mut setup, "CONFIG SET protected-mode yes").await?;
+    assert_has(call(&mut cluster.connect(1, 0).await?, "KVORUM LINK 1").await?, "DENIED");
     for user in
         ["admin on >secret ~* &* +@all", "app on >secret ~app* +@string +eval +publish", "default off"]
     {

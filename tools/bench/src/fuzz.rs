@@ -54,7 +54,7 @@ pub(crate) async fn differential(args: &Differential) -> Result<()> {
 }
 
 /// The targets in `fuzz/`.
-const TARGETS: [&str; 7] = ["decoder", "session", "sentinel", "script", "restore", "rdb", "aof"];
+const TARGETS: [&str; 8] = ["decoder", "session", "sentinel", "link", "script", "restore", "rdb", "aof"];
 /// Compiler flags that show libFuzzer which branches an input takes. The stable compiler supports them, but no sanitizers. Those
 /// would find little, because the crates allow no unsafe code.
 const INSTRUMENTED: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \

@@ -27,9 +27,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A link that is in use gets a ping when nothing has arrived for this long.
-pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(250);
+const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// A link is silent after this many unanswered pings. Unlike a timeout, a count ignores a pause of this process.
-pub(crate) const UNANSWERED_PINGS: u32 = 4;
+const UNANSWERED_PINGS: u32 = 4;
+/// How long a former leader gets to answer calls that cannot be repeated, such as FAILOVER.
+const LINGER: Duration = Duration::from_millis(250);
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
 /// With a known leader, a lower hold time would not even allow opening a session.
@@ -45,6 +47,8 @@ pub(crate) struct ShardLink {
     term: u64,
     has_leader: bool,
     connection: Connection,
+    /// Set while the connection leads to a former leader.
+    linger_until: Option<Instant>,
     session: Session,
     /// The open session, or the one that the next `Open` closes.
     key: Option<SessionKey>,
@@ -131,6 +135,7 @@ impl ShardLink {
             term: view.term,
             has_leader: view.leader.is_some(),
             connection: Connection::Down,
+            linger_until: None,
             session: Session::Closed,
             key: None,
             lanes: Lanes::default(),
@@ -178,14 +183,23 @@ impl ShardLink {
             return;
         }
         if view.leader != self.leader {
-            self.on_disconnected(now);
             self.leader.clone_from(&view.leader);
+            self.linger_until.get_or_insert(now + LINGER);
+            self.leave_former_leader(now);
         }
         self.term = view.term;
         self.retry_at = None;
         self.backoff = MIN_BACKOFF;
         if self.outage == Hold::Expired {
             self.outage = Hold::Inactive;
+        }
+    }
+
+    fn leave_former_leader(&mut self, now: Instant) {
+        let is_single_call = |flight: &Flight| matches!(flight.kind, Kind::Call { retry: Retry::Never, .. });
+        if self.linger_until.is_some_and(|until| until <= now || self.lanes.sent(is_single_call).is_empty()) {
+            self.on_disconnected(now);
+            self.retry_at = None;
         }
     }
 
@@ -231,6 +245,7 @@ impl ShardLink {
     pub(crate) fn advance(&mut self, routes: &Routes, now: Instant, hold: Duration) -> Option<Instant> {
         let hold = if self.has_leader { hold.max(MIN_HOLD) } else { hold };
         let is_in_use = !self.lanes.is_empty() || self.subscription.request.is_some();
+        self.leave_former_leader(now);
         self.check_silence(is_in_use, now);
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.needs_dispatch = true;
@@ -253,7 +268,7 @@ impl ShardLink {
         if self.expects_bytes(is_in_use) {
             self.ping_at.get_or_insert(now + PING_INTERVAL);
         }
-        [self.retry_at, self.ping_at, self.outage.end(hold), self.migration.end(hold)]
+        [self.linger_until, self.retry_at, self.ping_at, self.outage.end(hold), self.migration.end(hold)]
             .into_iter()
             .flatten()
             .min()

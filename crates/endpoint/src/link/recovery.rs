@@ -84,6 +84,7 @@ impl ShardLink {
     /// The connection has failed, or leads to a former leader. Sent writes stay in doubt.
     pub(crate) fn on_disconnected(&mut self, now: Instant) {
         self.connection = Connection::Down;
+        self.linger_until = None;
         self.out = FrameWriter::default();
         self.end_session();
         self.back_off(now);

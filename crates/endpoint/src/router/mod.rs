@@ -66,6 +66,13 @@ impl Router {
         self.0.shared.current().routes.clone()
     }
 
+    /// Starts links to all present and future shards, without waiting for a batch.
+    pub fn keep_connected(&self) {
+        let mut state = self.0.shared.current();
+        state.keeps_connected = true;
+        state.start_all(&self.0.shared);
+    }
+
     /// Sends a batch at once, or holds it until the shard has a session. Batches that are pending at the same
     /// time may run in any order.
     pub fn send(&self, shard: ShardId, batch: ShardBatch) -> PendingBatch {

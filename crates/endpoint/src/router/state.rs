@@ -30,6 +30,7 @@ pub(super) struct State {
     pub(super) links: BTreeMap<ShardId, Entry>,
     pub(super) subscription: Subscription,
     pub(super) listener: Option<Arc<dyn PushListener>>,
+    pub(super) keeps_connected: bool,
     is_closed: bool,
 }
 
@@ -56,6 +57,7 @@ impl Shared {
             links: BTreeMap::new(),
             subscription: Subscription::default(),
             listener: None,
+            keeps_connected: false,
             is_closed: false,
         };
         Shared { transport, stats, state: Mutex::new(state), subscribed: Notify::new() }
@@ -91,7 +93,7 @@ impl State {
         }
         self.view = Some(view);
         self.update_routes();
-        if self.subscription.request.is_some() {
+        if self.keeps_connected || self.subscription.request.is_some() {
             self.start_all(shared);
         }
     }

@@ -244,3 +244,15 @@ pub fn metered(bytes: Vec<u8>, meter: Box<dyn BufferMeter>) -> Bytes {
     }
     Bytes::from_owner(Metered { bytes, _meter: meter })
 }
+
+/// A meter that allows buffers up to this size, and has no shared budget.
+#[derive(Debug)]
+pub struct SizeLimit(pub usize);
+
+impl BufferMeter for SizeLimit {
+    fn raise(&mut self, bytes: usize) -> bool {
+        bytes <= self.0
+    }
+
+    fn release(&mut self) {}
+}

@@ -10,7 +10,7 @@ mod socket;
 #[cfg(test)]
 mod tests;
 
-pub use frame::{Frame, FrameReader, FrameWriter, PART_BYTES, metered};
+pub use frame::{Frame, FrameReader, FrameWriter, PART_BYTES, SizeLimit, metered};
 pub use request::{BatchRequest, Request};
 pub use response::{Response, Status};
 pub use socket::{ByteStream, LinkSocket, LinkStream};

@@ -15,7 +15,6 @@ const CANCEL: u8 = 4;
 const ABANDON: u8 = 5;
 const PING: u8 = 6;
 const SUBSCRIBE: u8 = 7;
-const WATCH_VIEWS: u8 = 8;
 
 /// The maximum length of a client's address and name. Longer ones are cut.
 const LABEL_BYTES: usize = 256;
@@ -42,8 +41,6 @@ pub enum Request<'a> {
     Ping,
     /// Replaces or ends the link's subscription to pushes. The acknowledgement repeats the number.
     Subscribe(u64, Option<&'a [u8]>),
-    /// Asks for the current view and all later ones.
-    WatchViews,
 }
 
 /// A batch as it travels. See [`BatchOptions`] and [`Caller`](crate::Caller).
@@ -99,7 +96,6 @@ impl<'a> Request<'a> {
                 Request::Subscribe(number, request) => {
                     out.number(SUBSCRIBE).number(*number).list(request.iter(), Encoder::bytes)
                 }
-                Request::WatchViews => out.number(WATCH_VIEWS),
             };
         });
     }
@@ -129,7 +125,6 @@ impl<'a> Request<'a> {
             ABANDON => Request::Abandon(fields.tag()?),
             PING => Request::Ping,
             SUBSCRIBE => Request::Subscribe(fields.number()?, fields.optional(Decoder::bytes)?),
-            WATCH_VIEWS => Request::WatchViews,
             _ => return Err(LinkError::Invalid("message kind")),
         };
         fields.finish(request)

@@ -3,7 +3,6 @@
 use super::fields::{Decoder, Encoder};
 use super::{Frame, FrameWriter, LinkError, Tag};
 use crate::replies::{Message, Outcome, Replies};
-use crate::view::ClusterView;
 use bytes::Bytes;
 use kvorum_cluster::{SessionKey, SlotSet};
 use kvorum_keyspace::Watched;
@@ -15,8 +14,7 @@ const CLOSED: u8 = 4;
 const BUSY: u8 = 5;
 const PONG: u8 = 6;
 const SUBSCRIBED: u8 = 7;
-const VIEW: u8 = 8;
-const PUSH: u8 = 9;
+const PUSH: u8 = 8;
 
 const REPLIES: u8 = 0;
 const NOT_RUN: u8 = 1;
@@ -44,8 +42,6 @@ pub enum Response {
     Pong,
     /// The subscription with this number is in effect.
     Subscribed(u64),
-    /// The server's view.
-    View(ClusterView),
     /// Data for the subscriber.
     Push(Bytes),
 }
@@ -77,9 +73,6 @@ impl Response {
                 Response::Busy(error) => out.number(BUSY).list(error.iter(), Encoder::bytes),
                 Response::Pong => out.number(PONG),
                 Response::Subscribed(number) => out.number(SUBSCRIBED).number(*number),
-                Response::View(view) => {
-                    out.number(VIEW).bytes(serde_json::to_vec(view).expect("a view is plain data"))
-                }
                 Response::Push(payload) => out.number(PUSH).bytes(payload),
             };
         });
@@ -102,9 +95,6 @@ impl Response {
             BUSY => Response::Busy(fields.optional(Decoder::text)?),
             PONG => Response::Pong,
             SUBSCRIBED => Response::Subscribed(fields.number()?),
-            VIEW => Response::View(
-                serde_json::from_slice(fields.bytes()?).map_err(|_| LinkError::Invalid("view"))?,
-            ),
             PUSH => Response::Push(frame.bytes.slice_ref(fields.bytes()?)),
             _ => return Err(LinkError::Invalid("message kind")),
         };

@@ -35,7 +35,6 @@ fn requests() -> Vec<Request<'static>> {
         Request::Ping,
         Request::Subscribe(3, Some(b"prefix")),
         Request::Subscribe(4, None),
-        Request::WatchViews,
     ]
 }
 

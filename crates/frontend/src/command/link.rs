@@ -3,7 +3,7 @@
 use super::session::{NO_AUTH, Transfer};
 use super::{Answer, Call, Next, at_once, attach, help, in_order, integer, serve};
 use kvorum_endpoint::LINK_VERSION;
-use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_keyspace::{Command, Error, Run};
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("kvorum", -2, Run::Container)
     .subcommands(SUBCOMMANDS)
@@ -22,7 +22,8 @@ static SUBCOMMANDS: &[Command] = &[
         .about("connection", "7.4.0", "Switches the connection to the link protocol"),
 ];
 
-fn link(Call { session, context, args, out, .. }: Call<'_>) -> Answer {
+/// The reply depends on the connection limits, so it is written during the transfer.
+fn link(Call { session, context, args, .. }: Call<'_>) -> Answer {
     // The flag `no_auth` only exempts the command from ACL rules.
     if session.lacks_password(context.port) {
         return Err(NO_AUTH);
@@ -32,14 +33,13 @@ fn link(Call { session, context, args, out, .. }: Call<'_>) -> Answer {
             "NOPROTO unsupported link version; this server supports {LINK_VERSION}"
         )));
     }
-    if context.node.is_none() {
-        return Err(Error::new("ERR KVORUM LINK needs a server that belongs to a cluster"));
+    if context.shard().is_none() {
+        return Err(Error::new("ERR KVORUM LINK needs a data port with a replica"));
     }
     let client = &session.client;
     if client.is_subscriber() || client.monitors.is_on() || client.tracked.wishes().is_some() {
         return Err(Error::new("ERR KVORUM LINK must precede SUBSCRIBE, MONITOR and CLIENT TRACKING"));
     }
     session.transfer = Some(Transfer::Link);
-    out.ok();
     Ok(Next::Close)
 }

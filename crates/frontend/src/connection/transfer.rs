@@ -13,13 +13,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let Connection { shared, client, wire, decoder, session, .. } = self;
         let mut socket = wire.into_socket();
         match to {
-            Transfer::Link if decoder.pending_bytes() > 0 => {
-                let error = b"-ERR Protocol error: data sent before the reply to KVORUM LINK\r\n";
-                let _ = tokio::time::timeout(wire::GOODBYE_TIMEOUT, socket.write_all(error)).await;
-            }
             Transfer::Link => {
-                client.is_internal.set(true);
-                crate::link::serve(shared, Box::new(socket), Some(client)).await;
+                let admitted = admit_link(&shared.port, &client, &decoder);
+                let reply = admitted.map_or_else(|error| format!("-{error}\r\n"), |()| "+OK\r\n".to_owned());
+                let written = tokio::time::timeout(wire::GOODBYE_TIMEOUT, socket.write_all(reply.as_bytes()));
+                if matches!(written.await, Ok(Ok(()))) && admitted.is_ok() {
+                    crate::link::serve(shared, Box::new(socket), Some(client)).await;
+                }
             }
             Transfer::Endpoint => match admit(&shared.port, &client) {
                 Ok((endpoint, attached)) => attach(endpoint, attached, &session, socket, decoder),
@@ -31,6 +31,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             },
         }
     }
+}
+
+/// Checks that the port would admit the connection even if it were neither local nor trusted.
+fn admit_link(
+    port: &crate::port::Port,
+    client: &Client,
+    decoder: &RequestDecoder,
+) -> Result<(), &'static str> {
+    if decoder.pending_bytes() > 0 {
+        return Err("ERR Protocol error: data sent before the reply to KVORUM LINK");
+    }
+    listener::check_proxied(port, client.peer)?;
+    // The connection is already counted.
+    port.limits.leave(client.peer.ip(), b"");
+    port.server.allowance.return_file();
+    Ok(())
 }
 
 /// Registers a client of a data port with the endpoint, where it is neither local nor trusted.

@@ -33,12 +33,12 @@ pub(super) struct Job<'a> {
 
 /// Runs the batch in a frame.
 pub(super) async fn run(link: Arc<Link>, session: Weak<ShardSession>, frame: Frame) -> Status {
-    let (Ok(Request::Batch(request)), Some(shard)) = (Request::decode(&frame), &link.shard) else {
+    let Ok(Request::Batch(request)) = Request::decode(&frame) else {
         return Status::NotRun;
     };
-    let job = Job { link: &link, request: &request, shard, session };
+    let job = Job { link: &link, request: &request, shard: &link.shard, session };
     let ended = if request.is_call { Box::pin(call::run(&job)).await } else { job.run().await };
-    ended.map_or_else(|stop| stop.into(), Status::Done)
+    ended.map_or_else(Status::from, Status::Done)
 }
 
 /// Why a batch has no replies.
@@ -124,7 +124,8 @@ impl<'a> Job<'a> {
     }
 
     fn paused_until(&self, checked: &Checked) -> Option<Instant> {
-        checked.commands.iter().find_map(|command| self.link.port().pause.holds(Some(command)))
+        let pause = &self.link.port().pause;
+        checked.commands.iter().chain(&checked.publishes).find_map(|command| pause.holds(Some(command)))
     }
 
     fn check(&self, origin: &Origin<'_>) -> Result<Checked, Stop> {
@@ -197,8 +198,7 @@ impl<'a> Job<'a> {
     }
 
     /// The reply of a blocked command; `None` if the log ended its wait first.
-    async fn wait(&self, Waiter { id, served, .. }: Waiter) -> Result<Option<Box<BatchOutcome>>, Stop> {
-        let mut served = served;
+    async fn wait(&self, Waiter { id, mut served, .. }: Waiter) -> Result<Option<Box<BatchOutcome>>, Stop> {
         let mut ended = tokio::select! {
             biased;
             served = &mut served => Some(served),

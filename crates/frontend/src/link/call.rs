@@ -71,7 +71,7 @@ pub(super) async fn run(job: &Job<'_>) -> Result<Outcome, Stop> {
             None => break (origin, session, command),
         }
     };
-    let is_leader = || job.link.shard.as_ref().is_some_and(|shard| shard.serves());
+    let is_leader = || job.link.shard.serves();
     if job.session.strong_count() == 0 || !is_leader() {
         return Err(Stop::NotRun);
     }

@@ -13,7 +13,7 @@ use kvorum_endpoint::wire::{
     BatchRequest, Frame, FrameReader, FrameWriter, LinkError, LinkSocket, PART_BYTES, Request, Response,
     Status, Tag,
 };
-use kvorum_endpoint::{ClusterView, LinkStream, Outcome};
+use kvorum_endpoint::{LinkStream, Outcome};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep, timeout};
 use tracing::debug;
 
-/// Above this backlog of responses, the link takes no requests, pushes or views.
+/// Above this backlog of responses, the link takes no requests or pushes.
 const BACKLOG_BYTES: usize = 2 << 20;
 /// A link may use this much even when the memory for clients is exhausted.
 const GUARANTEED_BYTES: usize = 1 << 20;
@@ -68,7 +68,6 @@ struct Handler {
     memory: Charge,
     /// Yields when the tracking feed has a push.
     pushes: Option<BoxStream<'static, ()>>,
-    views: Option<BoxStream<'static, ClusterView>>,
     stall_timer: Option<Pin<Box<Sleep>>>,
     drain_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -100,7 +99,6 @@ impl Handler {
             running_bytes: 0,
             memory,
             pushes: None,
-            views: None,
             stall_timer: None,
             drain_timer: None,
         }
@@ -183,11 +181,7 @@ impl Handler {
             Request::Open { previous, unanswered } => {
                 self.session.open(link, previous, unanswered, &mut self.out)?
             }
-            Request::Forget(key) => {
-                if let Some(shard) = &link.shard {
-                    shard.forget_session(key);
-                }
-            }
+            Request::Forget(key) => link.shard.forget_session(key),
             Request::Cancel(tag) => link.in_flight.cancel(tag, Cancellation::StopBlocking),
             Request::Abandon(tag) => link.in_flight.cancel(tag, Cancellation::Abandon),
             Request::Ping => self.session.on_ping(link, &mut self.out),
@@ -195,7 +189,6 @@ impl Handler {
                 self.subscribe(request.filter(|_| self.may_track()))?;
                 Response::Subscribed(number).encode(&mut self.out);
             }
-            Request::WatchViews => self.views = Some(super::node::views(&link.node)),
         }
         Ok(())
     }
@@ -229,8 +222,7 @@ impl Handler {
         {
             self.link.in_flight.remove(tag, session);
             self.running_bytes -= bytes;
-            let is_deposed = || !self.link.shard.as_ref().is_some_and(|shard| shard.serves_for_sure());
-            if matches!(status, Status::NotRun) && is_deposed() {
+            if matches!(status, Status::NotRun) && !self.link.shard.serves_for_sure() {
                 self.session.close(&mut self.out);
             }
             self.push_changes();
@@ -262,11 +254,6 @@ impl Handler {
             && self.pushes.as_mut().is_some_and(|pushes| pushes.poll_next_unpin(cx).is_ready())
         {
             self.push_changes();
-        }
-        while self.has_room()
-            && let Some(Poll::Ready(Some(view))) = self.views.as_mut().map(|views| views.poll_next_unpin(cx))
-        {
-            Response::View(view).encode(&mut self.out);
         }
     }
 

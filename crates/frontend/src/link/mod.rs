@@ -27,8 +27,7 @@ use std::sync::Arc;
 struct Link {
     open: Arc<dyn OpenPort>,
     node: Node,
-    /// `None` on a port without a replica, where a link only gets views.
-    shard: Option<Shard>,
+    shard: Shard,
     mode: Mode,
     databases: u16,
     /// The connection of a proxy; `None` for a server.
@@ -50,8 +49,7 @@ impl Link {
 
     /// Whether the replica that the link started with is still behind the port.
     fn has_current_shard(&self) -> bool {
-        let backend = self.open.backend();
-        self.shard.as_ref().zip(backend).is_some_and(|(shard, backend)| shard.replica() == backend.id())
+        self.open.backend().is_some_and(|backend| backend.id() == self.shard.replica())
     }
 }
 
@@ -64,10 +62,10 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
     let link = {
         let backend = open.backend();
         let context = open.context(backend.as_deref());
-        let Some(node) = context.node.cloned() else { return };
+        let Some((node, shard)) = context.node.cloned().zip(context.shard()) else { return };
         Link {
             node,
-            shard: context.shard(),
+            shard,
             mode: context.mode(),
             databases: context.databases(),
             open: Arc::clone(&open),

@@ -5,10 +5,9 @@ use crate::command::is_audited;
 use crate::port::state::OpenPorts;
 use crate::port::{OpenPort, ServerContext};
 use crate::stats::clock;
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt};
-use kvorum_cluster::{ServerId, ShardId};
+use kvorum_cluster::{ServerId, ShardId, View};
 use kvorum_endpoint::wire::{BatchRequest, PART_BYTES};
 use kvorum_endpoint::{
     ClusterView, ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Outcome, Router, ShardBatch,
@@ -73,12 +72,7 @@ impl NodeLinks {
         dial: Dial,
     ) -> NodeLinks {
         let (sender, receiver) = watch::channel(node.view().map(|view| Arc::new(ClusterView::of(&view))));
-        let mut views = views(node);
-        tokio::spawn(async move {
-            while let Some(view) = views.next().await
-                && sender.send(Some(Arc::new(view))).is_ok()
-            {}
-        });
+        tokio::spawn(follow_views(node.views(), sender));
         let server = Arc::clone(server);
         NodeLinks(Arc::new(NodeTransport { node: node.clone(), server, views: receiver, find_port, dial }))
     }
@@ -177,16 +171,16 @@ fn accept_peer(stream: Stream) -> io::Result<LinkStream> {
     Ok(Box::new(stream))
 }
 
-/// The node's current view, and each later one that differs for an endpoint.
-pub(super) fn views(node: &Node) -> BoxStream<'static, ClusterView> {
-    let changes = stream::unfold((node.views(), None), |(mut views, last)| async move {
-        loop {
-            let view = views.borrow_and_update().as_deref().map(ClusterView::of);
-            if let Some(view) = view.filter(|view| Some(view) != last.as_ref()) {
-                return Some((view.clone(), (views, Some(view))));
-            }
-            views.changed().await.ok()?;
+/// Passes on the node's views that differ for an endpoint, until the node or all routers are gone.
+async fn follow_views(
+    mut source: watch::Receiver<Option<Arc<View>>>,
+    views: watch::Sender<Option<Arc<ClusterView>>>,
+) {
+    loop {
+        let view = source.borrow_and_update().as_deref().map(ClusterView::of).map(Arc::new);
+        views.send_if_modified(|known| std::mem::replace(known, view) != *known);
+        if source.changed().await.is_err() || views.is_closed() {
+            return;
         }
-    });
-    changes.fuse().boxed()
+    }
 }

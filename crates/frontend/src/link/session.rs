@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use kvorum_cluster::SessionKey;
 use kvorum_endpoint::wire::{FrameWriter, LinkError, Response, Status, Tag};
 use kvorum_endpoint::{Outcome, Replies};
-use kvorum_node::{BatchVerdict, SessionError, Shard, ShardSession};
+use kvorum_node::{BatchVerdict, SessionError, ShardSession};
 use ring::rand::{SystemRandom, generate};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -53,13 +53,11 @@ impl LinkSession {
         if !link.has_current_shard() {
             return Err(LinkError::Invalid("target: this port has no replica"));
         }
-        let shard = match self.admit(link) {
-            Ok(shard) => shard.clone(),
-            Err(error) => {
-                Response::NotOpened(error).encode(out);
-                return Ok(());
-            }
-        };
+        if let Err(error) = self.admit(link) {
+            Response::NotOpened(error).encode(out);
+            return Ok(());
+        }
+        let shard = link.shard.clone();
         let token = generate(&SystemRandom::new()).map_err(|_| std::io::Error::other("no random numbers"))?;
         let token = u128::from_le_bytes(token.expose());
         let lanes: Vec<_> = unanswered.iter().map(|tag| (tag.lane, tag.number)).collect();
@@ -69,13 +67,14 @@ impl LinkSession {
     }
 
     /// Fails with the error for the waiting clients, or with `None` if they should wait for a leader.
-    fn admit<'a>(&mut self, link: &'a Link) -> Result<&'a Shard, Option<String>> {
-        let shard =
-            link.shard.as_ref().filter(|shard| shard.serves() && !link.open.is_draining()).ok_or(None)?;
-        if let (Some(client), None) = (&link.client, &self.permit) {
-            self.permit = Some(link.port().server.links.admit(shard.id(), client.login().name())?);
+    fn admit(&mut self, link: &Link) -> Result<(), Option<String>> {
+        if !link.shard.serves() || link.open.is_draining() {
+            return Err(None);
         }
-        Ok(shard)
+        if let (Some(client), None) = (&link.client, &self.permit) {
+            self.permit = Some(link.port().server.links.admit(link.shard.id(), client.login().name())?);
+        }
+        Ok(())
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, link: &Link, out: &mut FrameWriter) {
@@ -106,7 +105,7 @@ impl LinkSession {
 
     /// A leader that is cut off from its followers still answers pings, so it has to say that it cannot serve.
     pub(super) fn on_ping(&mut self, link: &Link, out: &mut FrameWriter) {
-        let leader = link.shard.as_ref().filter(|shard| shard.serves_for_sure());
+        let leader = Some(&link.shard).filter(|shard| shard.serves_for_sure());
         self.unleased_pings = if leader.is_some() { 0 } else { self.unleased_pings.saturating_add(1) };
         if self.unleased_pings >= UNLEASED_PINGS {
             self.close(out);

@@ -42,6 +42,8 @@ pub(crate) struct Validator<'a> {
 pub(crate) struct Checked {
     pub(crate) batch: Batch,
     pub(super) commands: SmallVec<[&'static Command; 16]>,
+    /// The row of PUBLISH, if a read-only transaction has a message. CLIENT PAUSE treats that as a write.
+    pub(super) publishes: Option<&'static Command>,
     pub(super) rejections: Vec<(&'static Command, Rejection)>,
 }
 
@@ -92,6 +94,12 @@ impl Validator<'_> {
                 Ok(()) if checked.commands.len() == index => {
                     checked.batch.push_packed(command, db, &start[..start.len() - rest.len()]);
                     checked.commands.push(command);
+                    if command.transaction
+                        && command.is_read()
+                        && args[2..].iter().any(|part| is_message(part))
+                    {
+                        checked.publishes = command::lookup(b"publish");
+                    }
                 }
                 Err(Fault::Rejected(why)) if checked.rejections.len() == index => {
                     checked.rejections.push((command, *why));
@@ -223,6 +231,10 @@ impl Validator<'_> {
 fn part_arguments(part: &[u8]) -> u64 {
     let mut rest = part;
     std::iter::from_fn(|| argv::take_varint(&mut rest).ok()).nth(2).unwrap_or(0).min(part.len() as u64)
+}
+
+fn is_message(part: &[u8]) -> bool {
+    matches!(transaction::part(part), Ok(Part::Message(..)))
 }
 
 /// CLIENT REPLY inside a transaction leaves an empty reply.

@@ -54,8 +54,7 @@ impl Leader {
 async fn a_new_leader_is_asked_at_once_and_only_about_writes() {
     let mut fixture = Fixture::new();
     let [ran, lost, read] = ["INCR a", "INCR b", "GET c"].map(|line| send(&fixture.router, line));
-    let call = |retry| fixture.router.call(ShardId(0), BatchOptions::default(), 0, &[b"SAVE"], retry);
-    let [repeated, single] = [Retry::Always, Retry::Never].map(call);
+    let repeated = fixture.router.call(ShardId(0), BatchOptions::default(), 0, &[b"SAVE"], Retry::Always);
     let mut old = fixture.open("0-99").await;
     let verdicts = [(old.batch().await, Status::Done(integer(1))), (old.batch().await, Status::NotRun)];
     let start = Instant::now();
@@ -63,7 +62,6 @@ async fn a_new_leader_is_asked_at_once_and_only_about_writes() {
     let mut new = fixture.accept().await;
     new.recover(&verdicts).await;
     assert_eq!(ran.await.1, integer(1));
-    assert_eq!(single.await.1, Outcome::Unknown);
     for (value, pending) in [lost, read, repeated].into_iter().enumerate() {
         new.answer(integer(value)).await;
         assert_eq!(pending.await.1, integer(value));
@@ -230,14 +228,41 @@ async fn a_subscription_follows_leaders_and_new_shards() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn views_are_merged_until_their_server_is_silent() {
-    let (near, far) = tokio::io::duplex(4096);
-    let mut server = Leader::new(Box::new(far));
+async fn a_former_leader_may_still_answer_the_call_that_deposed_it() {
+    let mut fixture = Fixture::new();
+    let failover = fixture.router.call(ShardId(0), BatchOptions::default(), 0, &[b"FAILOVER"], Retry::Never);
+    let mut old = fixture.open("0-99").await;
+    let tag = old.batch().await;
+    fixture.elect();
+    sleep(Duration::from_millis(50)).await;
+    old.send(Response::Reply(tag, Status::Done(integer(1)))).await;
+    assert_eq!(failover.await.1, integer(1));
+
+    let save = fixture.router.call(ShardId(0), BatchOptions::default(), 0, &[b"SAVE"], Retry::Never);
+    let mut new = fixture.accept().await;
+    new.recover(&[]).await;
+    new.batch().await;
+    fixture.elect();
+    assert_eq!(timeout(HOLD, new.receive()).await, Ok(None));
+    assert_eq!(save.await.1, Outcome::Unknown);
+}
+
+#[tokio::test(start_paused = true)]
+async fn links_start_on_demand_unless_the_router_keeps_connected() {
+    let fixture = Fixture::new();
+    fixture.change_view(|view| view.shards.truncate(1));
+    sleep(HOLD).await;
+    assert!(fixture.links.is_empty());
+    fixture.router.keep_connected();
+    fixture.change_view(|known| *known = view());
+    sleep(HOLD / 10).await;
+    assert_eq!(fixture.links.len(), 2);
+}
+
+#[test]
+fn merged_views_have_the_newest_topology_and_the_highest_terms() {
     let shards = |terms: [u64; 2]| vec![shard(0, "0", terms[0]), shard(1, "1-16383", terms[1])];
-    server.send(Response::View(ClusterView { version: 2, shards: shards([0, 5]), ..view() })).await;
-    let mut known = view();
-    let error = watch_views(Box::new(near), |view| known = known.merged(&view)).await;
-    assert!(matches!(error, LinkError::Timeout));
-    assert_eq!(known.shards, shards([1, 5]));
-    assert_eq!(known.merged(&view()), known);
+    let merged = view().merged(&ClusterView { version: 2, shards: shards([0, 5]), ..view() });
+    assert_eq!(merged.shards, shards([1, 5]));
+    assert_eq!(merged.merged(&view()), merged);
 }
