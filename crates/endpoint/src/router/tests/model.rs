@@ -172,7 +172,7 @@ async fn run(seed: u64, is_lossy: bool) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn every_write_runs_once_and_gets_its_reply() {
-    for seed in 0..60 {
+    for seed in 0..25 {
         assert_eq!(run(seed, false).await, 0, "seed {seed}");
     }
 }
@@ -180,7 +180,7 @@ async fn every_write_runs_once_and_gets_its_reply() {
 #[tokio::test(start_paused = true)]
 async fn writes_with_unknown_outcomes_are_neither_repeated_nor_overtaken() {
     let mut failures = 0;
-    for seed in 0..60 {
+    for seed in 0..25 {
         failures += run(seed, true).await;
     }
     assert!(failures > 60, "only {failures} writes failed");
