@@ -120,6 +120,7 @@ fn select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
 
 fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let mode = match context.shown_mode() {
+        _ if session.is_at_base_port() => "cluster",
         Mode::Cluster => "cluster",
         Mode::Standalone => "standalone",
     };

@@ -193,6 +193,9 @@ pub(crate) fn names_leaders(command: &Command) -> bool {
 pub(crate) fn run(call: Call<'_>) -> Answer {
     audit(&call.session.client, call.command, call.args);
     match service(call.command) {
+        Some(_) if endpoint::base_port::is_forwarded(call.session, call.command) => {
+            endpoint::base_port::forward(call)
+        }
         Some(service) if call.context.port.is_endpoint() => run_service(service.endpoint_handler(), call),
         Some(service) if service.in_cluster && call.context.mode() == Mode::Standalone => {
             Err(cluster::DISABLED)

@@ -64,7 +64,10 @@ fn sync(Call { session, command, context, .. }: Call<'_>) -> Answer {
     if session.export.is_replica {
         return Err(NO_REPLICA);
     }
-    if context.port.is_endpoint() && context.mode() == kvorum_cluster::Mode::Cluster {
+    if context.port.is_endpoint()
+        && context.mode() == kvorum_cluster::Mode::Cluster
+        && !session.is_at_base_port()
+    {
         return Err(super::endpoint::needs_data_port(command));
     }
     if context.port.is_endpoint() && context.node.is_none() {

@@ -92,9 +92,14 @@ pub(in crate::command) fn standalone_only(call: Call<'_>) -> Answer {
     if call.context.mode() == Mode::Cluster {
         return Err(needs_data_port(call.command));
     }
+    forward_as_is(&call, None)
+}
+
+/// Forwards any command. After a failover, it is repeated only if it has no effects.
+pub(super) fn forward_as_is(call: &Call<'_>, slot: Option<Slot>) -> Answer {
     let flags = call.command.flags;
     let has_effects = flags.has(Flags::WRITE) || flags.has(Flags::ADMIN) && !flags.has(Flags::INSPECTS);
-    forward(&call, None, if has_effects { Retry::Never } else { Retry::Always })
+    forward(call, slot, if has_effects { Retry::Never } else { Retry::Always })
 }
 
 /// SHUTDOWN stops the leader's server. As in Redis, the connection then closes without a reply.

@@ -332,7 +332,8 @@ impl Session {
         match command.run {
             Run::Read(_) | Run::Write(_) => Action::Run(command),
             Run::Server(_) | Run::Container => {
-                let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order(port);
+                let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order(port)
+                    || command::endpoint::base_port::is_forwarded(self, command);
                 Action::Serve {
                     command,
                     timing: if waits { Timing::InOrder } else { command::timing(command, args, port) },
@@ -345,7 +346,8 @@ impl Session {
     fn queues_in_order(&self, port: &Port) -> bool {
         let queued = self.multi.iter().flat_map(|multi| &multi.commands);
         let mut served = queued.filter(|(command, _)| !command.flags.has(Flags::PUBLISHES));
-        served.any(|(command, _)| command::timing(command, &[], port) != Timing::AtOnce)
+        self.is_at_base_port()
+            || served.any(|(command, _)| command::timing(command, &[], port) != Timing::AtOnce)
     }
 
     /// The command that decides whether a request has to wait: for EXEC, a write among the commands that it runs.
