@@ -190,6 +190,16 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     succeed(cluster.kvorum(&["export", "--from", &cluster.leader_port(former), "--to"]).arg(&file))?;
     call(&mut client, "FLUSHALL").await?;
     succeed(cluster.kvorum(&["import", "--to", &cluster.leader_port(former), "--from"]).arg(&file))?;
+    let itself = format!("redis://{}", cluster.leader_port(next));
+    let import = succeed(&mut cluster.kvorum(&[
+        "import",
+        "--flush",
+        "--to",
+        &cluster.leader_port(former),
+        "--from",
+        &itself,
+    ]));
+    ensure!(import.as_ref().is_err_and(|error| format!("{error:#}").contains("is the target")), "{import:?}");
     assert_eq!(call(&mut client, "GET n").await?, Value::bulk("1"));
 
     call(&mut client, "CONFIG SET failover-hold-ms 300").await?;

@@ -54,9 +54,9 @@ impl Target {
         Ok(Arc::new(Target { access, slots }))
     }
 
-    /// The ids of the replicas that answer.
-    pub(crate) fn run_ids(&self) -> Vec<String> {
-        let id = |node| Connection::open(node, &self.access).ok()?.info("server", "run_id").ok()?;
+    /// A field of INFO server, from each replica that answers.
+    pub(crate) fn ids(&self, field: &str) -> Vec<String> {
+        let id = |node| Connection::open(node, &self.access).ok()?.info("server", field).ok()?;
         self.slots.nodes.iter().flatten().filter_map(id).collect()
     }
 

@@ -45,9 +45,12 @@ impl Source {
 
     /// Refuses a source that is a port of the target, because --flush would delete its data.
     pub(super) fn check_apart_from(&self, target: &Target) -> Result<()> {
-        let id = self.connect(0)?.info("server", "run_id")?;
-        if id.is_some_and(|id| target.run_ids().contains(&id)) {
-            return Err(SourceError::IsTarget.into());
+        // An endpoint has a run ID of its own, and names no replicas.
+        for field in ["run_id", "kvorum_cluster_id"] {
+            let id = self.connect(0)?.info("server", field)?;
+            if id.is_some_and(|id| target.ids(field).contains(&id)) {
+                return Err(SourceError::IsTarget.into());
+            }
         }
         Ok(())
     }
