@@ -15,6 +15,7 @@ use kvorum_node::{Buckets, Metrics, Node, Shard};
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Upper bounds of the buckets for command times, in seconds.
 const COMMAND_BOUNDS_S: [f64; 17] = [
@@ -74,6 +75,7 @@ pub(crate) fn render(node: &Node, status: &ServerStatus) -> String {
     if let Some(port) = status.sentinel_port() {
         sentinel(&port, node.events_told(), &mut out);
     }
+    endpoint(status, &mut out);
     node.metrics(&mut out);
     let server = status.snapshot();
     access(&server, &mut out);
@@ -181,17 +183,7 @@ fn port(shard: &str, port: &PortStatus, out: &mut Exposition) {
         ("kvorum_memory_used_bytes", "Accounted size of the data in bytes.", keyspace.used_bytes as f64),
     ];
     gauges.into_iter().for_each(|(name, help, value)| out.gauge(name, help, &labels, value));
-    let counters: [(&'static str, &'static str, f64); 6] = [
-        (
-            "kvorum_unknown_outcomes_total",
-            "Commands that returned UNKNOWN and may or may not have been executed.",
-            stats.unknown_outcomes as f64,
-        ),
-        (
-            "kvorum_failover_holds_total",
-            "Number of times a client had to wait for a leader.",
-            stats.holds as f64,
-        ),
+    let counters: [(&'static str, &'static str, f64); 4] = [
         ("kvorum_keyspace_hits_total", "Successful key lookups.", counts.hits as f64),
         ("kvorum_keyspace_misses_total", "Lookups of missing keys.", counts.misses as f64),
         ("kvorum_expired_keys_total", "Keys deleted because their TTL expired.", counts.expired as f64),
@@ -260,9 +252,57 @@ fn commands(shard: &str, stats: &PortSnapshot, out: &mut dyn Metrics) {
         );
     }
     let labels = [("shard", shard)];
+    let help = "Commands that returned UNKNOWN and may or may not have been executed.";
+    out.counter("kvorum_unknown_outcomes_total", help, &labels, stats.unknown_outcomes as f64);
+    let help = "Number of times a client had to wait for a leader.";
+    out.counter("kvorum_failover_holds_total", help, &labels, stats.holds as f64);
+    for &(command, count) in &stats.cross_slot_errors {
+        let help = "Commands rejected with CROSSSLOT, by command.";
+        out.counter(
+            "kvorum_crossslot_errors_total",
+            help,
+            &[("shard", shard), ("command", command)],
+            count as f64,
+        );
+    }
     let [gets, sets] = gets_and_sets(stats);
     out.counter("kvorum_gets_total", "Calls of GET and related commands.", &labels, gets as f64);
     out.counter("kvorum_sets_total", "Calls of SET and related commands.", &labels, sets as f64);
+}
+
+/// The metrics of the endpoint and its links. The commands that it sends to a leader count there.
+fn endpoint(status: &ServerStatus, out: &mut Exposition) {
+    let Some(port) = status.endpoint() else { return };
+    let stats = &port.snapshot();
+    clients(str::to_owned, &[("shard", "endpoint")], &port, stats, out);
+    commands("endpoint", stats, out);
+    let links = status.link_stats();
+    let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
+    out.gauge("kvorum_endpoint_links", "Open links to shard leaders.", &[], value(&links.links));
+    for (name, help, counter) in [
+        (
+            "kvorum_endpoint_sessions_opened_total",
+            "Sessions opened at shard leaders.",
+            &links.sessions_opened,
+        ),
+        ("kvorum_endpoint_batches_total", "Batches of commands sent over links.", &links.batches),
+        (
+            "kvorum_endpoint_link_timeouts_total",
+            "Links closed because the leader was silent.",
+            &links.silences,
+        ),
+    ] {
+        out.counter(name, help, &[], value(counter));
+    }
+    for (outcome, counter) in [
+        ("resent", &links.resent),
+        ("recovered", &links.recovered),
+        ("unknown", &links.unknown),
+        ("unavailable", &links.unavailable),
+    ] {
+        let help = "Batches that lost their session or found no leader, by outcome.";
+        out.counter("kvorum_endpoint_recoveries_total", help, &[("outcome", outcome)], value(counter));
+    }
 }
 
 /// The metrics of the Sentinel port, with the number of events sent there.

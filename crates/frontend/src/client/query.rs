@@ -46,6 +46,8 @@ pub(crate) enum ClientType {
     Subscriber,
     /// Matches nothing, because replicas do not connect to client ports.
     Replica,
+    /// The clients of endpoints and proxies, without those of data ports.
+    Endpoint,
     /// The connections from proxies to servers.
     Proxy,
 }
@@ -60,6 +62,7 @@ impl ClientFilter {
             ClientType::Normal => !client.is_subscriber(),
             ClientType::Subscriber => client.is_subscriber(),
             ClientType::Replica => false,
+            ClientType::Endpoint => client.is_endpoint,
             ClientType::Proxy => client.is_internal.is_on(),
         };
         self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))

@@ -43,15 +43,13 @@ pub(super) fn list(call: Call<'_>) -> Answer {
     let port = call.context.port;
     let mut filter = ClientFilter::default();
     let mut order = None;
-    let mut other_port = None;
+    let mut sentinel = None;
     match &call.args[2..] {
         [] => {}
         [option, kind] if option.eq_ignore_ascii_case(b"type") => {
             match kind.to_ascii_lowercase().as_slice() {
-                b"sentinel" => other_port = Some(port.server.all_ports.sentinel()),
-                b"endpoint" => {
-                    other_port = Some(port.server.all_ports.endpoint().map(|it| Arc::clone(&it.port)))
-                }
+                b"sentinel" => sentinel = Some(port.server.all_ports.sentinel()),
+                b"endpoint" if !port.is_sentinel => filter.kind = Some(ClientType::Endpoint),
                 _ => filter.kind = Some(parse_type(kind)?),
             }
         }
@@ -70,9 +68,9 @@ pub(super) fn list(call: Call<'_>) -> Answer {
             order.iter().filter_map(|id| lines.get(id)).flat_map(|line| [line, "\n"]).collect();
         out.verbatim("txt", text.as_bytes());
     };
-    let clients = match other_port {
+    let clients = match sentinel {
         Some(other) => other.filter(|_| !port.is_sentinel).map(|it| it.clients.all()).unwrap_or_default(),
-        None if spans_servers(&call) => {
+        None if spans_servers(&call) || filter.kind == Some(ClientType::Endpoint) => {
             return in_cluster(&call, ClientQuery::new(ClientAction::List, filter), write);
         }
         None => port.clients.all(),

@@ -185,6 +185,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Counts a command that did not run.
     pub(super) fn record_rejection(&mut self, command: &'static Command, error: &[u8]) {
         self.tally.reject(command);
+        if error.starts_with(b"CROSSSLOT ") {
+            self.shared.port.stats.record_cross_slot(command);
+        }
     }
 
     /// Counts the error of a keyspace command. If a former leader cannot serve its client, it answers the

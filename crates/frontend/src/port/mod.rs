@@ -129,6 +129,14 @@ impl Port {
         self.is_endpoint
     }
 
+    /// Whether this endpoint has a listener, or has had a client.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.number != 0
+            || !self.settings.start.unixsocket.is_empty()
+            || self.stats.connections_received.load(Ordering::Relaxed) > 0
+            || self.clients.len() > 0
+    }
+
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
     pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         // Libraries give no name on the Sentinel port, so only the address tells a leak there.

@@ -24,8 +24,7 @@ async fn answer(server: Arc<ServerContext>, request: Vec<Bytes>) -> Option<Vec<B
     Some(match request {
         PeerRequest::Subscriptions(update) => {
             server.channels.update_counts(update, &parts, node.memory_pool());
-            let listens = endpoint.port.number != 0 || !server.settings.start.unixsocket.is_empty();
-            encode(&(listens || endpoint.port.clients.len() > 0), &[])
+            encode(&endpoint.port.is_in_use(), &[])
         }
         PeerRequest::Clients(query) => encode(&presence::query_local_clients(&server, &query).await, &[]),
         PeerRequest::Invalidate { client, is_flush } => {

@@ -103,10 +103,26 @@ impl ServerStatus {
         self.server.all_ports.sentinel().map(PortStatus::of_sentinel_port)
     }
 
-    /// Every data port, and the Sentinel port.
+    /// The endpoint, if it has a listener or has had a client.
+    pub fn endpoint(&self) -> Option<PortStatus> {
+        let endpoint = self.server.all_ports.endpoint().filter(|endpoint| endpoint.port.is_in_use())?;
+        Some(PortStatus::of_data_port(&endpoint))
+    }
+
+    /// The counters of this process's links to shard leaders.
+    pub fn link_stats(&self) -> &kvorum_endpoint::LinkStats {
+        &self.server.links.stats
+    }
+
+    /// Every data port, the endpoint and the Sentinel port.
     pub fn all_ports(&self) -> Vec<PortStatus> {
         let ports = self.open_ports.read();
-        ports.values().map(|state| PortStatus::of_data_port(state)).chain(self.sentinel_port()).collect()
+        ports
+            .values()
+            .map(|state| PortStatus::of_data_port(state))
+            .chain(self.endpoint())
+            .chain(self.sentinel_port())
+            .collect()
     }
 
     /// Applies the `tls` setting to an accepted connection. Returns `None` if it is refused or closed. A

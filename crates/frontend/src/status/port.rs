@@ -41,6 +41,11 @@ impl PortStatus {
         self.port.is_sentinel
     }
 
+    /// Whether it is the endpoint.
+    pub fn is_endpoint(&self) -> bool {
+        self.port.is_endpoint()
+    }
+
     /// The number of open connections.
     pub fn connections(&self) -> u64 {
         self.port.clients.len() as u64
@@ -77,6 +82,7 @@ impl PortStatus {
                 .map(|(reason, count)| (reason.word(), count))
                 .collect(),
             errors: stats.errors(),
+            cross_slot_errors: stats.cross_slot_errors(),
             commands: stats.commands().collect(),
             latencies: stats.latencies().collect(),
         }
@@ -113,7 +119,7 @@ impl PortStatus {
         self.port.slowlog.count_since(at_s, threshold)
     }
 
-    /// The open connections.
+    /// The open connections, except those of proxies, which would look like leaks.
     pub fn clients(&self) -> Vec<ClientSnapshot> {
         let now = clock::now();
         let snapshot = |client: Arc<Client>| ClientSnapshot {
@@ -124,7 +130,13 @@ impl PortStatus {
             commands: client.meters.commands.load(Ordering::Relaxed),
             is_subscriber: client.is_subscriber(),
         };
-        self.port.clients.all().into_iter().map(snapshot).collect()
+        self.port
+            .clients
+            .all()
+            .into_iter()
+            .filter(|client| !client.is_internal.is_on())
+            .map(snapshot)
+            .collect()
     }
 }
 
@@ -165,6 +177,8 @@ pub struct PortSnapshot {
     pub refused_connections: Vec<(&'static str, u64)>,
     /// Error replies, by error code.
     pub errors: Vec<(String, u64)>,
+    /// `CROSSSLOT` errors, by command.
+    pub cross_slot_errors: Vec<(&'static str, u64)>,
     /// The commands that were called or rejected.
     pub commands: Vec<CommandStats>,
     /// The latency distribution of each command that was called.

@@ -20,7 +20,8 @@ impl Console {
         let own = self.own.lock();
         let last = own.samples.back();
         let of_port = |port: &PortStatus, commands_per_second| PortReport {
-            offset: (!port.is_sentinel()).then(|| port.number() - self.node.config().base_port),
+            offset: (!port.is_sentinel() && !port.is_endpoint())
+                .then(|| port.number() - self.node.config().base_port),
             connections: port.connections(),
             max_connections: port.max_connections(),
             commands_per_second,
@@ -45,7 +46,13 @@ impl Console {
         });
         let heard = self.node.peers().into_iter().filter_map(|(id, peer)| Some((id.0, millis(peer.heard?))));
         let rejected = OomCause::ALL.into_iter().filter_map(|cause| {
-            let ages = self.status.data_ports().into_iter().filter_map(|(_, port)| port.oom_age(cause));
+            let ages = self
+                .status
+                .data_ports()
+                .into_iter()
+                .map(|(_, port)| port)
+                .chain(self.status.endpoint())
+                .filter_map(|port| port.oom_age(cause));
             Some((cause, millis(ages.min()?)))
         });
         let server = self.status.snapshot();
@@ -61,6 +68,7 @@ impl Console {
             disk_full: self.node.is_disk_full(),
             cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),
             ports: ports.collect(),
+            endpoint: self.status.endpoint().map(|port| of_port(&port, 0.0)),
             sentinel: self.status.sentinel_port().map(|port| of_port(&port, 0.0)),
             settings: Some(server.cluster_values),
             password_mark: Some(server.password_mark),

@@ -189,7 +189,7 @@ impl Console {
 
     fn sample(&self, sampler: &mut Sampler, now_ms: u64) {
         let ports = self.status.data_ports();
-        let sample = sampler.sample(now_ms, ports, &self.node);
+        let sample = sampler.sample(now_ms, ports, self.status.endpoint(), &self.node);
         let mut own = self.own.lock();
         keep(&mut own.samples, sample);
         own.rates.clone_from(&sampler.rates);

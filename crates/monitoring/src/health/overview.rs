@@ -44,6 +44,8 @@ pub(crate) struct Report {
     pub(crate) cpu_cores: f64,
     /// Its client ports, by shard.
     pub(crate) ports: BTreeMap<u16, PortReport>,
+    /// Its endpoint, if that is in use.
+    pub(crate) endpoint: Option<PortReport>,
     /// Its Sentinel port.
     pub(crate) sentinel: Option<PortReport>,
     /// The values that its own sources give to settings of the whole cluster; `None` from version 0.1.
@@ -81,7 +83,8 @@ pub(crate) struct Report {
 /// A client port.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct PortReport {
-    /// Its distance from the base port; `None` for the Sentinel port, and from version 0.1, where it is the number of the shard.
+    /// Its distance from the base port; `None` for the Sentinel port and the endpoint, and from
+    /// version 0.1, where it is the number of the shard.
     #[serde(default)]
     pub(crate) offset: Option<u16>,
     /// Client connections.
@@ -318,9 +321,13 @@ pub(crate) fn join(
             let up = report.is_some() || heard.is_some_and(|heard| heard < HEARD_MS);
             let ports = || report.into_iter().flat_map(|report| &report.ports);
             let sentinel = report.and_then(|report| report.sentinel.as_ref());
+            let endpoint = report.and_then(|report| report.endpoint.as_ref());
+            let endpoint_leak =
+                endpoint.filter(|port| port.leak).map(|_| address(&server.host, server.base_port));
             let fullest = ports()
                 .map(|(_, port)| port)
                 .chain(sentinel)
+                .chain(endpoint)
                 .max_by_key(|port| port.connections * 1_000 / port.max_connections.max(1));
             let leak = ports().find(|(_, port)| port.leak);
             let slow = ports().max_by_key(|(_, port)| port.slow);
@@ -350,9 +357,11 @@ pub(crate) fn join(
                 rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
                 disk_full: report.is_some_and(|report| report.disk_full),
                 cpu_cores: report.map(|report| report.cpu_cores),
-                connections: report.map(|_| ports().map(|(_, port)| port.connections).sum()),
+                connections: report.map(|_| {
+                    ports().map(|(_, port)| port).chain(endpoint).map(|port| port.connections).sum()
+                }),
                 fullest: fullest.map_or((0, 0), |port| (port.connections, port.max_connections)),
-                leak: leak.map(|(shard, port)| port_of(shard, port)),
+                leak: leak.map(|(shard, port)| port_of(shard, port)).or(endpoint_leak),
                 sentinel_leak: sentinel.is_some_and(|port| port.leak),
                 settings: report.and_then(|report| report.settings.clone()),
                 password_mark: report.and_then(|report| report.password_mark.clone()),

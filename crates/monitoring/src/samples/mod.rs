@@ -96,7 +96,8 @@ fn bound_ms(bucket: u8) -> f64 {
 #[derive(Default)]
 pub(crate) struct Sampler {
     last: Option<(Instant, u64)>,
-    ports: BTreeMap<u16, PortTotals>,
+    /// By shard; `None` is the endpoint.
+    ports: BTreeMap<Option<ShardId>, PortTotals>,
     syncs: Distribution,
     cpu_ms: u64,
     /// Commands per second on each shard's port during the last step.
@@ -138,6 +139,7 @@ impl Sampler {
         &mut self,
         wall_ms: u64,
         ports: Vec<(ShardId, PortStatus)>,
+        endpoint: Option<PortStatus>,
         node: &Node,
     ) -> Option<Sample> {
         let (now, at_ms) = (Instant::now(), wall_ms / STEP_MS * STEP_MS);
@@ -150,7 +152,8 @@ impl Sampler {
         let mut sample = Sample { at_ms, step_ms, ..Sample::default() };
         let (mut seen, mut cache) = (BTreeMap::new(), CacheFigures::default());
         self.rates.clear();
-        for (ShardId(shard), port) in ports {
+        let ports = ports.into_iter().map(|(shard, port)| (Some(shard), port));
+        for (shard, port) in ports.chain(endpoint.map(|port| (None, port))) {
             let stats = port.snapshot();
             let mut totals = PortTotals::of(&stats);
             let before = self.ports.remove(&shard).unwrap_or_default();
@@ -159,11 +162,12 @@ impl Sampler {
             for (kind, count) in sample.kinds.iter_mut().enumerate() {
                 *count += growth(totals.errors[kind], before.errors[kind]);
             }
-            totals.cache =
-                node.shard(ShardId(shard)).map(|replica| cache.add_shard(&stats, &replica, before.cache));
+            totals.cache = shard
+                .and_then(|id| node.shard(id))
+                .map(|replica| cache.add_shard(&stats, &replica, before.cache));
             sample.clients += port.connections();
             add(&mut sample.times, &growth_of_all(&totals.times, &before.times));
-            self.rates.insert(shard, commands as f64 * 1000.0 / step_ms as f64);
+            self.rates.extend(shard.map(|id| (id.0, commands as f64 * 1000.0 / step_ms as f64)));
             seen.insert(shard, totals);
         }
         self.ports = seen;

@@ -37,6 +37,19 @@ pub(crate) fn report(
             &labels,
             serves,
         );
+        let (sessions, reply_bytes) = shard.session_usage();
+        out.gauge(
+            "kvorum_sessions",
+            "Open sessions of endpoints and proxies; 0 on followers.",
+            &labels,
+            sessions as f64,
+        );
+        out.gauge(
+            "kvorum_session_reply_bytes",
+            "Replies that are cached for recovery after a failover.",
+            &labels,
+            reply_bytes as f64,
+        );
         let occupancy = shard.occupancy();
         out.gauge(
             "kvorum_memory_can_evict",

@@ -92,6 +92,10 @@ impl ReplyCaches {
 }
 
 impl ReplyCache {
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.buffers.lock().memory.bytes()
+    }
+
     /// Stores the replies of a batch, unless they are missing or too large.
     pub(crate) fn store(&self, tag: BatchTag, contents: Option<SinkContents<'_>>) {
         let Some(contents) = contents else { return };

@@ -101,6 +101,12 @@ impl Shard {
         self.0.replica.with(|machine| machine.sessions().has_unresolved())
     }
 
+    /// The number of sessions that this replica serves, and the bytes of its cached replies.
+    pub(crate) fn session_usage(&self) -> (usize, u64) {
+        let sessions = &self.0.replica.sessions;
+        (sessions.open_count(), sessions.replies.memory_bytes())
+    }
+
     fn verdicts(&self, session: Option<SessionKey>, batches: &[(u32, u64)]) -> Vec<BatchVerdict> {
         let replica = &self.0.replica;
         let mut lanes = BTreeSet::new();

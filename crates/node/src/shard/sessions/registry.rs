@@ -59,6 +59,11 @@ impl LocalSessions {
         LocalSessions { replies: local.reply_caches().add(), known: Mutex::new(known) }
     }
 
+    /// Number of open sessions, on the leader.
+    pub(super) fn open_count(&self) -> usize {
+        self.known.lock().open.len()
+    }
+
     /// The signal for an open session.
     pub(super) fn register(&self, id: u64) -> Arc<Closure> {
         Arc::clone(self.known.lock().open.entry(id).or_default())

@@ -5,6 +5,7 @@
 
 mod report;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -57,21 +58,24 @@ async fn ask_all(args: &Args, access: &ClientAccess) -> Result<Report> {
     let addresses =
         if args.only { args.connect.clone() } else { members(&args.connect, access, time_limit).await? };
     let measure = Duration::from_millis(args.measure_ms);
-    let asked = addresses
-        .iter()
-        .map(|address| async move { (address.clone(), ask(address, access, measure, time_limit).await) });
-    let (mut nodes, mut sentinels) = (Vec::new(), BTreeMap::new());
+    // Every node lists the clients of all endpoints, so only the first one that responds is asked.
+    let wants_endpoints = &Cell::new(!args.only);
+    let asked = addresses.iter().map(|address| async move {
+        (address.clone(), ask(address, access, measure, time_limit, wants_endpoints).await)
+    });
+    let (mut nodes, mut other_ports) = (Vec::new(), BTreeMap::new());
     for (address, answer) in join_all(asked).await {
-        let answer = answer.map(|(node, list)| {
+        let answer = answer.map(|(node, list, endpoints)| {
+            other_ports.extend(endpoints.into_iter().map(|(name, endpoint)| (name, Ok(endpoint))));
             // All ports of a server show the same Sentinel port.
             if let (Some((port, sentinel)), Ok(own)) = (node.sentinel(&list), address.parse::<Address>()) {
-                sentinels.insert(String::from(Address::new(own.host(), port)), Ok(sentinel));
+                other_ports.insert(String::from(Address::new(own.host(), port)), Ok(sentinel));
             }
             node
         });
         nodes.push((address, answer.map_err(|error| format!("{error:#}"))));
     }
-    nodes.extend(sentinels);
+    nodes.extend(other_ports);
     Ok(Report::new(nodes))
 }
 
@@ -116,13 +120,14 @@ async fn cluster_nodes(address: &str, host: &str, access: &ClientAccess) -> Resu
     }
 }
 
-/// Returns the node, and the list of the clients of its server's Sentinel port.
+/// Returns the node, the list of the clients of its server's Sentinel port, and the endpoints.
 async fn ask(
     address: &str,
     access: &ClientAccess,
     measure: Duration,
     time_limit: Duration,
-) -> Result<(Node, String)> {
+    wants_endpoints: &Cell<bool>,
+) -> Result<(Node, String, Vec<(String, Node)>)> {
     let late = || format!("timed out after {time_limit:?}");
     let connected = timeout(time_limit, access.connect(address));
     let mut client = connected.await.with_context(late)??;
@@ -133,18 +138,31 @@ async fn ask(
         Err(error) => return Err(error).context("CONFIG GET failed"),
     };
     let list = ["CLIENT", "LIST"];
+    let wants_endpoints = wants_endpoints.take();
+    let list_endpoints = async |client: &mut Client| {
+        if !wants_endpoints {
+            return anyhow::Ok(String::new());
+        }
+        // Redis and earlier versions answer with an error.
+        let list = timeout(time_limit, call_for_text(client, &["CLIENT", "LIST", "TYPE", "ENDPOINT"])).await;
+        Ok(list.with_context(late)?.unwrap_or_default())
+    };
     let start = Instant::now();
     let before = timeout(time_limit, call_for_text(&mut client, &list)).await.with_context(late)??;
+    let endpoints_before = list_endpoints(&mut client).await?;
     tokio::time::sleep(measure).await;
+    let endpoints_now = list_endpoints(&mut client).await?;
     let now = timeout(time_limit, call_for_text(&mut client, &list)).await.with_context(late)??;
     let me =
         timeout(time_limit, call_for_text(&mut client, &["CLIENT", "ID"])).await.with_context(late)??;
-    let node = Node::new(limits, &before, &now, start.elapsed(), me.parse().unwrap_or(0));
+    let me = me.parse().unwrap_or(0);
+    let node = Node::new(limits, &before, &now, start.elapsed(), me);
+    let endpoints = node.endpoints(&endpoints_before, &endpoints_now, start.elapsed(), me);
     // Redis answers with an error.
     let sentinel = timeout(time_limit, call_for_text(&mut client, &["CLIENT", "LIST", "TYPE", "SENTINEL"]))
         .await
         .with_context(late)?;
-    Ok((node, sentinel.unwrap_or_default()))
+    Ok((node, sentinel.unwrap_or_default(), endpoints))
 }
 
 /// Runs a command whose reply must be a string or an integer.

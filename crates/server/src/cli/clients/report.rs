@@ -149,6 +149,32 @@ impl Node {
         Node { limits, connections, is_sentinel: false }
     }
 
+    /// The endpoints and proxies by address, from two lists of their clients. Empty if this node is an
+    /// endpoint, which has listed them as its own.
+    pub(super) fn endpoints(
+        &self,
+        before: &str,
+        now: &str,
+        elapsed: Duration,
+        me: u64,
+    ) -> Vec<(String, Node)> {
+        let mut lists: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for line in now.lines() {
+            if line.starts_with(&format!("id={me} ")) {
+                return Vec::new();
+            }
+            let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
+            let local = field("laddr=").unwrap_or_default();
+            let name = match field("proxy=").and_then(|proxy| proxy.rsplit_once(':')) {
+                Some((host, _)) => format!("{local} (proxy on {host})"),
+                None => local.to_owned(),
+            };
+            lists.entry(name).or_default().push(line);
+        }
+        let node = |lines: Vec<&str>| Node::new(self.limits.clone(), before, &lines.join("\n"), elapsed, me);
+        lists.into_iter().map(|(name, lines)| (name, node(lines))).collect()
+    }
+
     /// The Sentinel port of this node's server, from the list of its clients: its number, and the port. `None` without clients.
     pub(super) fn sentinel(&self, list: &str) -> Option<(u16, Node)> {
         let local = list.split(' ').find_map(|field| field.strip_prefix("laddr="))?;
