@@ -8,6 +8,7 @@ mod failover;
 mod libraries;
 mod links;
 mod one_keyspace;
+mod one_redis;
 mod planned;
 
 use anyhow::{Context, Result};
