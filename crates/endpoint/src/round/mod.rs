@@ -28,6 +28,7 @@ use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{blocking, transaction::Transaction};
 use kvorum_keyspace::{Args, Command, Flags, Watched};
 use queue::{Queue, Ticket};
+use smallvec::SmallVec;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -48,7 +49,7 @@ pub enum Order {
     Slot,
 }
 
-/// Settings that the commands between two calls of [`Rounds::begin`] share.
+/// Settings that all commands of a [`Rounds`] share.
 #[derive(Clone, Debug, Default)]
 pub struct RoundOptions {
     /// The settings of each batch.
@@ -105,12 +106,12 @@ impl Shards for Router {
 
 /// The unanswered keyspace commands of one connection.
 ///
-/// Call [`begin`](Self::begin), push commands while it [accepts](Self::accepts) them, and then
-/// [poll](Self::poll) it until it is empty again. Dropping it cancels a blocked command.
+/// Push commands while it [accepts](Self::accepts) them, and then [poll](Self::poll) it until it is ready.
+/// Dropping it cancels a blocked command.
 pub struct Rounds<S: Shards = Router> {
-    shards: Option<S>,
+    shards: S,
     queue: Queue,
-    flights: Vec<(Ticket, S::Pending)>,
+    flights: SmallVec<[(Ticket, S::Pending); 1]>,
     job: Option<BoxFuture<'static, JobResult>>,
     blocked: Option<Blocked>,
     /// No further command may join.
@@ -125,20 +126,6 @@ enum Blocked {
     Cancelled { with_error: bool },
 }
 
-impl<S: Shards> Default for Rounds<S> {
-    fn default() -> Self {
-        Rounds {
-            shards: None,
-            queue: Queue::default(),
-            flights: Vec::new(),
-            job: None,
-            blocked: None,
-            is_closed: false,
-            has_started: false,
-        }
-    }
-}
-
 impl Rounds {
     /// Whether all batches in flight are unsent, because their shards have no reachable leader.
     pub fn is_held(&self) -> bool {
@@ -147,18 +134,26 @@ impl Rounds {
 }
 
 impl<S: Shards> Rounds<S> {
-    /// Sets the router and the options for the next commands. There must be no unanswered command.
-    pub fn begin(&mut self, shards: &S, options: RoundOptions) {
-        debug_assert!(self.is_empty(), "options apply to all unanswered commands");
-        self.queue.begin(shards.routes(), options);
-        self.shards = Some(shards.clone());
+    /// An empty queue of commands.
+    pub fn new(shards: S, options: RoundOptions) -> Rounds<S> {
+        Rounds {
+            queue: Queue::new(shards.routes(), options),
+            shards,
+            flights: SmallVec::new(),
+            job: None,
+            blocked: None,
+            is_closed: false,
+            has_started: false,
+        }
     }
 
-    /// Whether a command may be pushed now. Always true while there is no unanswered command.
+    /// Whether a command may be pushed now. Always true for the first one.
     #[inline]
     pub fn accepts(&self, command: &Command) -> bool {
-        self.is_empty()
-            || !self.is_closed && !runs_alone(command) && self.len() < MAX_COMMANDS && !self.queue.is_full()
+        !self.is_closed
+            && (self.is_empty() || !runs_alone(command))
+            && self.len() < MAX_COMMANDS
+            && !self.queue.is_full()
     }
 
     /// Adds an authorized command whose arity is valid. A rejection, such as CROSSSLOT, becomes its reply.
@@ -191,10 +186,6 @@ impl<S: Shards> Rounds<S> {
             self.take_outcomes(cx, out);
             self.queue.deliver(out);
             if self.is_empty() {
-                self.queue.clear();
-                self.blocked = None;
-                self.is_closed = false;
-                self.has_started = false;
                 return Poll::Ready(());
             }
             if !self.queue.needs_round() || self.has_started && !out.has_room() {
@@ -222,7 +213,7 @@ impl<S: Shards> Rounds<S> {
     }
 
     fn start_round(&mut self) {
-        let shards = self.shards.as_ref().expect("`begin` precedes the first command");
+        let shards = &self.shards;
         if std::mem::replace(&mut self.has_started, true) {
             self.queue.reroute(shards.routes());
         }

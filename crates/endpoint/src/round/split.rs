@@ -16,10 +16,9 @@ pub(super) struct Layout {
 }
 
 /// How the replies to the parts of a command become one.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) enum Merge {
     /// There is one part.
-    #[default]
     Whole,
     /// All are equal.
     Same,

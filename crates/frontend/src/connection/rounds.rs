@@ -120,14 +120,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             EndpointOrder::Slot => Order::Slot,
         };
         let keyless_shard = self.base_port_view().and_then(|view| Some(view.topology.shards.first()?.id));
-        let mut round = Box::new(Round {
-            commands: Rounds::default(),
+        let round = Box::new(Round {
+            commands: Rounds::new(uplink.router.clone(), RoundOptions { batch, order, keyless_shard }),
             order: ReplyOrder::default(),
             options,
             state: RoundState::Open,
             arrived: self.arrived,
         });
-        round.commands.begin(&uplink.router, RoundOptions { batch, order, keyless_shard });
         self.pipeline.set_round(round);
     }
 

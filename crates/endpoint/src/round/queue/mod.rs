@@ -19,19 +19,16 @@ use std::sync::Arc;
 
 /// A larger command may be logged in chunks, so it must be the last of its batch.
 const LARGE_BYTES: usize = 256 << 10;
-/// Larger buffers are freed when the queue is empty.
-const KEPT_BYTES: usize = 16 << 10;
 /// How often a script is fetched for one command. Only a flush or a failover in between needs a repetition.
 const MAX_FETCHES: u8 = 8;
 
-#[derive(Default)]
 pub(super) struct Queue {
     options: RoundOptions,
     routes: Option<Arc<Routes>>,
-    requests: Vec<Request>,
+    requests: SmallVec<[Request; 1]>,
     /// The number of requests that are answered.
     answered: usize,
-    parts: Vec<Part>,
+    parts: SmallVec<[Part; 1]>,
     /// The first part without a reply.
     head: usize,
     /// The command of each part. Empty while it is in flight as a whole.
@@ -89,9 +86,20 @@ impl Ticket {
 }
 
 impl Queue {
-    pub(super) fn begin(&mut self, routes: Option<Arc<Routes>>, options: RoundOptions) {
-        self.routes = routes;
-        self.options = options;
+    pub(super) fn new(routes: Option<Arc<Routes>>, options: RoundOptions) -> Queue {
+        Queue {
+            commands: ShardBatch::new(options.batch.clone()),
+            options,
+            routes,
+            requests: SmallVec::new(),
+            answered: 0,
+            parts: SmallVec::new(),
+            head: 0,
+            sole_shard: None,
+            ends_in_large: false,
+            request_bytes: 0,
+            reply_bytes: 0,
+        }
     }
 
     pub(super) fn reroute(&mut self, routes: Option<Arc<Routes>>) {
@@ -117,21 +125,6 @@ impl Queue {
     /// Whether the first part without a reply is not in flight. The queue must not be empty.
     pub(super) fn needs_round(&self) -> bool {
         !matches!(self.parts[self.head].state, State::Sent)
-    }
-
-    /// Forgets the requests, all of which are answered.
-    pub(super) fn clear(&mut self) {
-        if self.request_bytes > KEPT_BYTES {
-            self.requests = Vec::new();
-            self.parts = Vec::new();
-            self.commands = ShardBatch::default();
-        }
-        self.requests.clear();
-        self.parts.clear();
-        self.commands.clear();
-        self.answered = 0;
-        self.head = 0;
-        self.request_bytes = 0;
     }
 
     /// Takes the outcome of a batch.

@@ -43,8 +43,6 @@ impl Queue {
         if let Some(shard) = self.sole_shard.take() {
             let mut batch =
                 std::mem::replace(&mut self.commands, ShardBatch::new(self.options.batch.clone()));
-            // The placeholder gets the old options, because default ones would allocate.
-            std::mem::swap(&mut batch.options, &mut self.commands.options);
             for part in &mut self.parts {
                 part.state = State::Sent;
                 batch.options.checks_scripts |= part.checks_script;

@@ -11,6 +11,10 @@ use kvorum_keyspace::command::routed;
 use kvorum_keyspace::command::transaction::{self, Transaction};
 use kvorum_keyspace::{Args, Command, Error, Flags, Slot};
 
+/// Room for this many more parts, of at most this size, is reserved with the second one.
+const RESERVED_PARTS: usize = 15;
+const SMALL_BYTES: usize = 256;
+
 impl Queue {
     pub(in crate::round) fn push(&mut self, command: &'static Command, db: u16, args: Args<'_>) {
         let merge = self.push_parts(command, db, args);
@@ -130,6 +134,12 @@ impl Queue {
         slot: Option<Slot>,
     ) {
         let bytes_before = self.commands.size_bytes();
+        if self.parts.len() == 1 {
+            // A pipeline: skips the first steps of growing the buffers.
+            self.parts.reserve(RESERVED_PARTS);
+            self.requests.reserve(RESERVED_PARTS);
+            self.commands.reserve(RESERVED_PARTS * bytes_before.min(SMALL_BYTES));
+        }
         let owner = self.routes.as_deref().and_then(|routes| classify::owner(routes, slot));
         let fits =
             !self.ends_in_large && bytes_before <= MAX_BATCH_BYTES && self.parts.len() < MAX_BATCH_COMMANDS;

@@ -62,12 +62,8 @@ impl Client {
     }
 
     fn of(model: Model) -> Client {
-        Client {
-            model,
-            rounds: Rounds::default(),
-            options: RoundOptions::default(),
-            out: Collected::default(),
-        }
+        let rounds = Rounds::new(model.clone(), RoundOptions::default());
+        Client { model, rounds, options: RoundOptions::default(), out: Collected::default() }
     }
 
     fn world(&self) -> parking_lot::MutexGuard<'_, model::World> {
@@ -78,7 +74,7 @@ impl Client {
     /// stands for an absent key that was watched on shard 0, and `+text` for an encoded reply.
     fn push(&mut self, line: &str) {
         if self.rounds.is_empty() {
-            self.rounds.begin(&self.model, self.options.clone());
+            self.rounds = Rounds::new(self.model.clone(), self.options.clone());
         }
         if !line.contains("; ") {
             return parsed(line, |command, args| {
@@ -116,7 +112,7 @@ impl Client {
     fn replies(&mut self) -> Vec<String> {
         for _ in 0..2000 {
             if self.poll() {
-                assert_eq!((self.rounds.request_bytes(), self.rounds.reply_bytes()), (0, 0));
+                assert_eq!(self.rounds.reply_bytes(), 0);
                 break;
             }
             self.world().step();

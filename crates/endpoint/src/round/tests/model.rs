@@ -171,6 +171,10 @@ impl World {
             };
             let result = match item.command.run {
                 Run::Read(run) => run(&keyspace.reader(0, 1, 1).within(context), &args, &mut out),
+                // A migration gets only the effects of a script, and those of these tests change no key.
+                Run::Write(run) if supervisor.is_some() => {
+                    run(&mut keyspace.writer(0, 1, 0).within(context), &args, &mut out)
+                }
                 Run::Write(run) => {
                     keyspace.writer(0, 1, 0).within(context).run((item.command, run), &args, &mut out)
                 }
