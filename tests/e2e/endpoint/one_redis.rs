@@ -99,6 +99,7 @@ async fn info_adds_up_the_shards(clients: &mut [Connection]) -> Result<()> {
             ("role", "master"),
             ("connected_slaves", "0"),
             ("db0", "keys=30,"),
+            ("blocked_clients", "0"),
             ("cmdstat_set", "calls=30,"),
             ("rdb_changes_since_last_save", "0"),
         ];
@@ -161,6 +162,7 @@ async fn clients_are_found_everywhere(
         })
         .await?;
     }
+    expect_info(&mut clients[3], &[("blocked_clients", "4")]).await?;
     for ((worker, id), client) in workers.iter_mut().zip(ids).zip(clients.iter_mut().rev()) {
         assert_eq!(number(client, &format!("CLIENT UNBLOCK {id} ERROR")).await?, 1);
         assert!(worker.receive().await?.error().is_some_and(|error| error.starts_with("UNBLOCKED")));
@@ -248,6 +250,11 @@ async fn a_followers_endpoint_administers_the_standalone_leader() -> Result<()> 
         .await?;
     expect_info(direct, &[("rdb_changes_since_last_save", "0")]).await?;
     expect_info(client, &[("raft_role", "leader"), ("db0", "keys=1,"), ("cmdstat_save", "calls=1,")]).await?;
+    call(client, "CONFIG RESETSTAT").await?;
+    assert_eq!(text(client, "BGSAVE x").await?, "ERR syntax error");
+    expect_info(client, &[("errorstat_ERR", "count=1")]).await?;
+    let quorum = "CONFIG GET min-replicas-to-write";
+    assert_eq!(items(client, quorum).await?, items(direct, quorum).await?);
     assert_eq!(items(direct, "CONFIG GET timeout").await?[1], Value::bulk("777"));
     assert_eq!(items(direct, "CONFIG GET notify-keyspace-events").await?[1], Value::bulk("xE"));
     client

@@ -33,6 +33,8 @@ pub(crate) struct Clients {
     port: u16,
     is_endpoint: bool,
     ids: Arc<ClientIds>,
+    /// Has one more owner for each blocked command of a proxy's client.
+    proxied_waiters: Arc<()>,
     live: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
@@ -171,6 +173,8 @@ pub(crate) struct Meters {
     pub(crate) commands: AtomicU64,
     /// Whether the gate holds the client, or the client waits in a blocking command.
     pub(crate) blocked: AtomicBool,
+    /// Whether it only waits for other servers, in a command that does not block in Redis.
+    pub(crate) awaits_servers: Flag,
     /// Whether the client waits in a command that CLIENT UNBLOCK can end.
     pub(crate) waits: AtomicBool,
 }
@@ -197,7 +201,7 @@ impl Meters {
 
 impl Clients {
     pub(crate) fn of_port(port: u16, ids: Arc<ClientIds>, is_endpoint: bool) -> Clients {
-        Clients { port, is_endpoint, ids, live: Mutex::default() }
+        Clients { port, is_endpoint, ids, ..Clients::default() }
     }
 
     /// Registers a connection.
@@ -280,9 +284,15 @@ impl Clients {
         self.live.lock().get(&id).cloned()
     }
 
-    /// Number of blocked connections.
+    /// Counts a proxy's client as blocked until the result is dropped.
+    pub(crate) fn count_proxied_waiter(&self) -> Arc<()> {
+        Arc::clone(&self.proxied_waiters)
+    }
+
+    /// Number of blocked clients, including those of proxies.
     pub(crate) fn blocked(&self) -> usize {
-        self.live.lock().values().filter(|client| client.is_blocked()).count()
+        let proxied = Arc::strong_count(&self.proxied_waiters) - 1;
+        proxied + self.live.lock().values().filter(|client| client.is_shown_blocked()).count()
     }
 }
 
@@ -516,6 +526,10 @@ impl Client {
         self.meters.blocked.load(Ordering::Relaxed)
     }
 
+    fn is_shown_blocked(&self) -> bool {
+        self.is_blocked() && !self.meters.awaits_servers.is_on() && !self.is_internal.is_on()
+    }
+
     /// The line of CLIENT LIST and CLIENT INFO, without a line break. The fields of Redis 7.0 come first, in their
     /// order, then those of newer versions.
     pub(crate) fn describe(&self, now: Instant) -> String {
@@ -535,7 +549,7 @@ impl Client {
             (self.monitors.is_on(), 'O'),
             (self.is_subscriber(), 'P'),
             (get(&meters.queued) > 0, 'x'),
-            (self.is_blocked(), 'b'),
+            (self.is_shown_blocked(), 'b'),
             (wishes.is_some(), 't'),
             (wishes.as_ref().is_some_and(|wishes| wishes.is_broken), 'R'),
             (wishes.as_ref().is_some_and(|wishes| wishes.broadcast), 'B'),

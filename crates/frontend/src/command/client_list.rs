@@ -26,12 +26,8 @@ fn in_cluster(
     write: impl FnOnce(ClientLines, &mut RespSink) + Send + 'static,
 ) -> Answer {
     let server = Arc::clone(&call.context.port.server);
-    // The caller is listed as it is now, not as it waits for the reply.
-    let id = call.session.client.id;
-    let own_line = call.session.client.describe(clock::now());
     let querying = async move {
-        let mut lines = query_clients(&server, query).await;
-        lines.entry(id).and_modify(|line| *line = own_line);
+        let lines = query_clients(&server, query).await;
         reply(move |out| write(lines, out))
     };
     DeferredReply::remote(querying).answer()

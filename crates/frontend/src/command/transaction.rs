@@ -117,7 +117,7 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         reply(move |out| if fits { prepared.write_replies(out) } else { out.error(TOO_LARGE) })
     };
     // Each change confirms its author itself.
-    DeferredReply { confirms_author: false, ..DeferredReply::of_change(replies) }.answer()
+    DeferredReply { confirms_author: false, is_remote: true, ..DeferredReply::of_change(replies) }.answer()
 }
 
 /// Completes the reply of a command that is not about data. Returns it if EXEC has to wait for it.

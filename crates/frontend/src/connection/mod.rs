@@ -566,6 +566,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             .store(multi.map_or(0, |multi| multi.bytes) + self.session.watches.bytes(), Ordering::Relaxed);
         meters.watched.store(self.session.watches.len(), Ordering::Relaxed);
         meters.waits.store(waits, Ordering::Release);
+        meters
+            .awaits_servers
+            .set(is_blocked && !waits && self.pipeline.waiting_commands().any(|it| it.is_remote));
         meters.blocked.store(is_blocked, Ordering::Relaxed);
         self.charge_requests();
         self.record_buffers();

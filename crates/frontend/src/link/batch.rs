@@ -199,6 +199,7 @@ impl<'a> Job<'a> {
 
     /// The reply of a blocked command; `None` if the log ended its wait first.
     async fn wait(&self, Waiter { id, mut served, .. }: Waiter) -> Result<Option<Box<BatchOutcome>>, Stop> {
+        let _counted = self.link.client.is_some().then(|| self.link.port().clients.count_proxied_waiter());
         let mut ended = tokio::select! {
             biased;
             served = &mut served => Some(served),

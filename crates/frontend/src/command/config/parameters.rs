@@ -155,7 +155,9 @@ fn check_file_limit(text: &[u8], context: PortContext<'_>) -> Result<(), String>
 
 fn properties(context: PortContext<'_>) -> PortProperties<'_> {
     let replicas = context.replica.and_then(|replica| {
-        replica.view().topology.replica(replica.id()).map(|(shard, _)| shard.replicas.len())
+        let topology = &replica.view().topology;
+        let first = topology.shards.first().filter(|_| context.port.is_endpoint());
+        Some(first.or_else(|| Some(topology.replica(replica.id())?.0))?.replicas.len())
     });
     PortProperties {
         settings: &context.port.settings,

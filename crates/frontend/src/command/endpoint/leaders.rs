@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 type ShardReplies = Vec<(ShardId, Bytes)>;
 
-/// Calls the owner of a slot, or all shards that have slots, when first polled. Fails with the first error.
+/// Calls the owner of a slot, or all shards that have slots, when first polled.
 fn call_leaders(
     call: &Call<'_>,
     slot: Option<Slot>,
@@ -44,10 +44,7 @@ fn call_leaders(
         let mut replies = ShardReplies::new();
         for (shard, (_, outcome)) in shards.into_iter().zip(join_all(calls).await) {
             match outcome {
-                Outcome::Replies(it) => match error_of(&it.encoded) {
-                    Some(error) => return Err(Error::owned(error)),
-                    None => replies.push((shard, it.encoded)),
-                },
+                Outcome::Replies(it) => replies.push((shard, it.encoded)),
                 Outcome::Refused(text) => return Err(Error::owned(text)),
                 Outcome::Unknown => return Err(Error::new(UNKNOWN)),
                 Outcome::TooLarge => {
@@ -67,7 +64,11 @@ fn answer(
     let merging = async move {
         let replies = replies.await;
         reply(move |out| match replies {
-            Ok(replies) => write(replies, out),
+            Ok(replies) => match replies.iter().find(|(_, reply)| error_of(reply).is_some()) {
+                // The leader has counted this error.
+                Some((_, error)) => out.append_counted(error, 1, &[]),
+                None => write(replies, out),
+            },
             Err(error) => out.error(error.text()),
         })
     };
