@@ -61,7 +61,13 @@ async fn a_connection_keeps_its_state_and_order_across_shards() -> Result<()> {
 
     let mut admin = cluster.connect_endpoint(2).await?;
     let id = call(&mut client, "CLIENT ID").await?.integer().context("an ID")?;
-    client.send(&words("BLPOP q 0")).await?;
+    client.hello3().await?;
+    call(&mut client, "SUBSCRIBE room").await?;
+    client.send_raw(b"INCR d\r\nPUBLISH room hello\r\nBLPOP q 0\r\n").await?;
+    for expected in ["1", "1", "hello"] {
+        let reply = client.receive_within(TIMEOUT).await?.context("a message passes a blocked command")?;
+        ensure!(reply.to_string().contains(expected), "{reply}");
+    }
     await_blocked(&mut admin).await?;
     assert_eq!(call(&mut admin, &format!("CLIENT UNBLOCK {id} ERROR")).await?, Value::Integer(1));
     ensure!(client.receive().await?.error().is_some_and(|error| error.starts_with("UNBLOCKED")));

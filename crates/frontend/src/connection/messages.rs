@@ -14,8 +14,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Takes the client's messages. Must be called between taking replies and writing them.
     pub(super) fn take_outbox(&mut self) {
         // Messages precede requests that were not handled yet: one of them may end the subscription.
-        let handled = self.pipeline.handled_deferred();
+        let mut handled = self.pipeline.handled_deferred();
         let is_settled = !self.pipeline.has_dispatched() && handled == 0;
+        // They also precede a command that waits for the next round, because it may block there.
+        if self.uplink.is_some() && self.pipeline.defers_only_commands() {
+            handled = 0;
+        }
         let is_blocked = match self.pipeline.round() {
             Some(_) => self.pipeline.has_blocked_round(),
             None => {
@@ -23,7 +27,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     && self.pipeline.waiting_commands().any(|later| later.is_last || handled == 0)
             }
         };
-        let is_next = is_settled || is_blocked;
+        let is_next = !self.pipeline.has_dispatched() && handled == 0 || is_blocked;
 
         let has_new_replies = std::mem::take(&mut self.has_new_replies);
         let mut own_invalidations = Vec::new();

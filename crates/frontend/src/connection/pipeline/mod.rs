@@ -397,6 +397,13 @@ impl Pipeline {
         last.map_or(0, |last| last + 1)
     }
 
+    /// Whether all deferred entries are keyspace commands, with no replies between them.
+    pub(super) fn defers_only_commands(&self) -> bool {
+        self.deferred
+            .iter()
+            .all(|entry| matches!(entry, Deferred::Batch { between, .. } if between.is_empty()))
+    }
+
     pub(super) fn defer(&mut self, deferred: Deferred, arrived: Instant) {
         debug_assert!(self.open.is_none(), "the open batch must be dispatched first");
         if self.deferred.is_empty() {
