@@ -132,6 +132,9 @@ struct ExactlyOnceArgs {
     /// Also run all workloads of `test`, on the same cluster
     #[arg(long)]
     all_workloads: bool,
+    /// Pause between two requests of a client
+    #[arg(long, value_name = "MS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    pause_ms: u64,
     /// Override `failover-hold-ms`, for a busy machine
     #[arg(long, value_name = "MS")]
     failover_hold_ms: Option<u64>,
@@ -227,6 +230,7 @@ impl ExactlyOnceArgs {
                     is_standalone: mode == Mode::Standalone,
                     faults: self.faults,
                     workloads: if self.all_workloads { workload::ALL } else { &[] },
+                    pause: Duration::from_millis(self.pause_ms),
                     hold_ms: self.failover_hold_ms,
                     seed: self.seed.unwrap_or_else(Random::new_seed),
                     program: binary::kvorum().to_owned(),

@@ -2,6 +2,8 @@
 //!
 //! In cluster mode, all jepsen workloads run alongside, and must see no error either.
 
+use std::time::Duration;
+
 use kvorum_jepsen::{ExactlyOncePlan, Verdict, workload};
 use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
@@ -13,6 +15,7 @@ fn sharded(via: Via) -> ExactlyOncePlan {
         is_standalone: false,
         faults: repetitions(8, 100),
         workloads: workload::ALL,
+        pause: Duration::from_millis(25),
         hold_ms: Some(30_000),
         seed: Random::for_run("exactly_once").1,
         program: binary::kvorum().to_owned(),

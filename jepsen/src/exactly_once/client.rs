@@ -9,13 +9,11 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::{Connection, Value, wait};
 use parking_lot::Mutex;
 
-/// The pause between two iterations of a client, which leaves CPU time for elections.
-const PAUSE: Duration = Duration::from_millis(5);
-
 /// All clients of a test. Clones share them.
 #[derive(Clone)]
 pub(super) struct Clients {
     addr: String,
+    pause: Duration,
     activity: Arc<Mutex<Activity>>,
 }
 
@@ -34,8 +32,8 @@ struct Progress {
 }
 
 impl Clients {
-    pub(super) fn new(addr: String) -> Clients {
-        Clients { addr, activity: Arc::default() }
+    pub(super) fn new(addr: String, pause: Duration) -> Clients {
+        Clients { addr, pause, activity: Arc::default() }
     }
 
     pub(super) async fn connect(&self, name: &'static str) -> Result<StrictClient> {
@@ -43,7 +41,7 @@ impl Clients {
         let mut activity = self.activity.lock();
         let index = activity.clients.len();
         activity.clients.push(Progress { name, sent: 0, answered: 0 });
-        Ok(StrictClient { name, index, connection, activity: Arc::clone(&self.activity) })
+        Ok(StrictClient { name, index, pause: self.pause, connection, activity: Arc::clone(&self.activity) })
     }
 
     /// The number of clients that are waiting for a reply.
@@ -79,6 +77,7 @@ impl Clients {
 pub(super) struct StrictClient {
     name: &'static str,
     index: usize,
+    pause: Duration,
     connection: Connection,
     activity: Arc<Mutex<Activity>>,
 }
@@ -91,7 +90,7 @@ impl StrictClient {
 
     /// Pauses briefly, and returns whether the test still runs.
     pub(super) async fn continues(&self) -> bool {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(self.pause).await;
         !self.activity.lock().is_stopped
     }
 

@@ -137,6 +137,7 @@ impl<'a> FaultInjector<'a> {
         self.clients.make_progress().await?;
         self.last_fault =
             format!("fault {number} ({kind:?} of server {leader}, the leader of shard {shard})");
+        println!("    {}", self.last_fault);
         let key = self.cluster.key_on(shard, &format!("once:witness:{number}")).await?;
         let has_committed = withholds && self.commit_without_reply(leader, shard, &key).await?;
         if let Some(migration) = migration {

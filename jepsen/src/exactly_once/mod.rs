@@ -22,9 +22,10 @@ use crate::workload::{self, Start, Underway};
 use client::Clients;
 use faults::{FaultCounts, FaultInjector};
 
-/// Clients of each additional workload, and the interval between the operations of one.
+/// Clients of each additional workload.
 const WORKLOAD_CLIENTS: usize = 12;
-const WORKLOAD_PACE: Duration = Duration::from_millis(250);
+/// There are so many of these clients that each pauses this many times longer.
+const WORKLOAD_SLOWDOWN: u32 = 20;
 /// Keeps the keys of different workloads apart.
 const WORKLOAD_KEYS: u64 = 1_000_000;
 
@@ -39,6 +40,8 @@ pub struct ExactlyOncePlan {
     pub faults: u32,
     /// Workloads that run alongside, also without retries.
     pub workloads: &'static [workload::Kind],
+    /// The pause between two requests of a client.
+    pub pause: Duration,
     /// Overrides `failover-hold-ms`, for a busy machine.
     pub hold_ms: Option<u64>,
     /// The seed of all random choices.
@@ -88,7 +91,7 @@ impl ExactlyOncePlan {
     async fn exercise(&self, cluster: &mut Cluster, entrance: &Entrance) -> Result<FaultCounts> {
         let began = Instant::now();
         let mut random = Random::new(self.seed);
-        let clients = Clients::new(entrance.addr());
+        let clients = Clients::new(entrance.addr(), self.pause);
         let mut loads = loads::start(&clients, &mut random).await?;
         let workloads = self.start_workloads(entrance, &mut random);
         let mut injector = FaultInjector::new(cluster, entrance, &clients, random).await?;
@@ -121,7 +124,7 @@ impl ExactlyOncePlan {
                 first_key: index * WORKLOAD_KEYS,
                 clients: (0..WORKLOAD_CLIENTS).map(|_| entrance.client()).collect(),
                 // A caching client must read some key twice between two failovers.
-                pace: if kind.name == "cache" { WORKLOAD_PACE / 8 } else { WORKLOAD_PACE },
+                pace: if kind.name == "cache" { self.pause } else { self.pause * WORKLOAD_SLOWDOWN },
                 origin: Instant::now(),
                 random: random.fork(),
             })
