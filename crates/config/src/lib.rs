@@ -20,6 +20,7 @@ pub use settings::cluster::{ClusterValues, parse_cluster_value, show_cluster_val
 pub use settings::redis::{IMMUTABLE, PortProperties, RedisSetting};
 pub use settings::reload::Reloaded;
 pub use settings::{Config, ServerSetting, SettingChange, Settings, is_secret_setting, reachable};
+pub use sources::proxy::{ProxyConfig, ProxyFlags, UpstreamTls};
 pub use sources::rewrite::{RewriteError, RewriteScope, replace_file};
 pub use sources::{Source, unknown_variable};
 pub use units::{Bytes, parse_bytes};

@@ -8,6 +8,7 @@
 //!
 //! | Modules | Responsibility |
 //! |---|---|
+//! | `proxy` | the endpoint in a process without a node |
 //! | `serve` | opens and closes the ports; reloads the configuration |
 //! | `sentinel`, `status` | the Sentinel port; snapshots for monitoring |
 //! | `connection` | sockets, pipelining and batching |
@@ -29,6 +30,7 @@ mod limits;
 mod link;
 mod memory;
 mod port;
+mod proxy;
 mod route;
 mod sentinel;
 mod serve;
@@ -43,6 +45,7 @@ mod tls;
 pub use auth::offer::offer_password_in;
 pub use memory::heap::process_heap;
 pub use memory::process::defer_huge_pages;
+pub use proxy::{Proxy, ProxyError, ProxyStatus};
 pub use serve::reload::LiveSettings;
 pub use serve::{Frontend, ServeError};
 pub use shutdown::Control;

@@ -8,8 +8,8 @@
 
 use kvorum_config::Config;
 use kvorum_frontend::{
-    MemoryReport, OomCause, PortSnapshot, PortStatus, REDIS_VERSION, ServerSnapshot, ServerStatus,
-    process_start,
+    MemoryReport, OomCause, PortSnapshot, PortStatus, ProxyStatus, REDIS_VERSION, ServerSnapshot,
+    ServerStatus, process_start,
 };
 use kvorum_node::{Buckets, Metrics, Node, Shard};
 use prometheus::TextEncoder;
@@ -81,6 +81,17 @@ pub(crate) fn render(node: &Node, status: &ServerStatus) -> String {
     access(&server, &mut out);
     backups(node, &status.settings().start, &mut out);
     memory(&server.memory, &mut out);
+    process(&mut out);
+    out.text()
+}
+
+/// All metrics of a proxy.
+pub(crate) fn render_proxy(proxy: &ProxyStatus) -> String {
+    let mut out = Exposition::default();
+    let status = proxy.common();
+    endpoint(&status, &mut out);
+    proxy.metrics(&mut out);
+    access(&status.snapshot(), &mut out);
     process(&mut out);
     out.text()
 }

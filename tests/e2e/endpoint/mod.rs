@@ -10,6 +10,7 @@ mod links;
 mod one_keyspace;
 mod one_redis;
 mod planned;
+mod proxy;
 mod rounds;
 
 use anyhow::{Context, Result};

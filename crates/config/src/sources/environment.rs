@@ -34,6 +34,7 @@ pub(super) fn read(env: Env<'_>) -> Vec<Directive> {
 pub fn unknown_variable(name: &str, value: &str) -> Option<String> {
     let suffix = name.strip_prefix("KVORUM_")?;
     let is_known = OTHER_VARIABLES.contains(&suffix)
+        || super::proxy::is_variable(name)
         || Setting::all_names().any(|(known, _)| variable_of(&known) == name);
     if is_known || value.is_empty() || is_of_kubernetes(name, value) {
         return None;
@@ -48,7 +49,7 @@ fn variable_of(name: &str) -> String {
 }
 
 /// Whether Kubernetes has injected this variable for a Service whose name begins with `kvorum`.
-fn is_of_kubernetes(name: &str, value: &str) -> bool {
+pub(super) fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_link = name.ends_with("_PORT")
         && ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
     let is_of_port =

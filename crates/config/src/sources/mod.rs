@@ -8,6 +8,7 @@ mod files;
 mod flags;
 mod password_file;
 mod paths;
+pub(crate) mod proxy;
 mod redis_conf;
 pub(crate) mod rewrite;
 #[cfg(test)]

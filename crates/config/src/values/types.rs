@@ -1,6 +1,6 @@
 //! Types of settings that only the configuration has.
 
-use super::{HTTP_PORT_OFFSET, Value};
+use super::{HTTP_PORT_OFFSET, PEER_PORT_OFFSET, Value};
 use crate::limits::MemoryLimit;
 use crate::memory::budget::{MemoryBudget, less_margin};
 use crate::memory::kernel::{kernel_limits, usable_memory_bytes};
@@ -182,6 +182,18 @@ impl FromStr for Percentiles {
 pub struct PeerAddresses(BTreeMap<Address, Address>);
 
 impl PeerAddresses {
+    /// The address to use for an announced client port, where the overrides name base ports.
+    #[must_use]
+    pub fn client_port(&self, announced: &Address) -> Address {
+        let replaced = self.0.range(..=announced).next_back().and_then(|(base, used)| {
+            let offset = announced.port().checked_sub(base.port())?;
+            let port = used.port().checked_add(offset)?;
+            (base.host() == announced.host() && offset < PEER_PORT_OFFSET)
+                .then(|| Address::new(used.host(), port))
+        });
+        replaced.unwrap_or_else(|| announced.clone())
+    }
+
     /// Maps each announced address to the address to use, both as `host:port`.
     pub(crate) fn announced_to_used(&self) -> BTreeMap<String, String> {
         self.0.iter().map(|(announced, used)| (announced.to_string(), used.to_string())).collect()

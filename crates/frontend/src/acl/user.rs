@@ -167,6 +167,13 @@ impl User {
         }
     }
 
+    /// The stored form without password hashes, for the user's own proxy.
+    pub(crate) fn without_hashes(&self) -> StoredUser {
+        let mut stored = self.stored();
+        stored.rules.retain(|rule| !rule.starts_with('#'));
+        stored
+    }
+
     fn apply(&mut self, rule: &[u8], skips_unknown: bool) -> Result<(), &'static str> {
         let apply_to = |selector: &mut Selector, rule: &[u8]| match selector.apply(rule) {
             Err(UNKNOWN_NAME) if skips_unknown && !rule.starts_with(b"-@") => Ok(()),

@@ -95,6 +95,15 @@ pub(crate) fn log_in(users: &Users, client: &Client, name: &[u8], password: Opti
     is_admitted
 }
 
+/// In a proxy: logs in a client whose password a server has accepted. Returns false if the user is gone.
+pub(crate) fn log_in_verified(users: &Users, client: &Client, name: &[u8]) -> bool {
+    let state = users.state.read();
+    let Some(user) = state.current().get(name) else { return false };
+    // A proxy has no hashes with which to review the login, so it counts as older than any password change.
+    client.set_login(Login { user: Some(Arc::clone(user)), proof: Some((0, None)) });
+    true
+}
+
 /// Makes a client one of `default`, as a new connection is. Returns whether it needs no password.
 pub(crate) fn begin(users: &Users, client: &Client) -> bool {
     log_in(users, client, DEFAULT, None) || {

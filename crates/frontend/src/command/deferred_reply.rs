@@ -32,6 +32,8 @@ pub(crate) struct DeferredReply {
     pub(crate) is_busy: bool,
     /// The work goes on without the wait, and the reply is OK in any case. So a script need not wait.
     pub(crate) is_optional: bool,
+    /// The reply to a message that a proxy has queued.
+    pub(crate) is_publication: bool,
     /// The command changes the cluster once it is polled, and its reply says whether it has.
     pub(super) changes_cluster: bool,
     /// The command starts only after [`Author::confirm`].
@@ -53,6 +55,7 @@ impl DeferredReply {
             is_idle: false,
             is_busy: false,
             is_optional: false,
+            is_publication: false,
             changes_cluster: false,
             confirms_author: false,
             is_counted_by_leader: false,

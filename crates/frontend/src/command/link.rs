@@ -1,7 +1,7 @@
 //! The KVORUM container, for commands that only `kvorum proxy` sends, and its subcommand LINK.
 
 use super::session::{NO_AUTH, Transfer};
-use super::{Answer, Call, Next, at_once, attach, help, in_order, integer, serve};
+use super::{Answer, Call, Next, at_once, attach, for_proxy, help, in_order, integer, serve};
 use kvorum_endpoint::LINK_VERSION;
 use kvorum_keyspace::{Command, Error, Run};
 
@@ -11,6 +11,9 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("kvorum", -2, Run::Conta
 
 static SUBCOMMANDS: &[Command] = &[
     attach::ATTACH,
+    for_proxy::CHECK,
+    for_proxy::RUN,
+    for_proxy::STATUS,
     serve("kvorum|help", 2, &at_once(help)).flags("loading stale").about(
         "connection",
         "7.4.0",

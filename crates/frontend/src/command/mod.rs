@@ -14,6 +14,7 @@ mod debug;
 mod deferred_reply;
 pub(crate) mod endpoint;
 mod failover;
+pub(crate) mod for_proxy;
 pub(crate) mod info;
 mod introspection;
 mod latency;
@@ -21,6 +22,7 @@ mod link;
 mod memory;
 mod migrate;
 mod persistence;
+mod proxied;
 mod pubsub;
 mod replication;
 pub(crate) mod script_calls;
@@ -192,6 +194,11 @@ pub(crate) fn names_leaders(command: &Command) -> bool {
 /// Runs a command of this crate.
 pub(crate) fn run(call: Call<'_>) -> Answer {
     audit(&call.session.client, call.command, call.args);
+    if let Some(upstream) = call.context.port.upstream()
+        && proxied::is_remote(call.command)
+    {
+        return proxied::run(upstream, call);
+    }
     match service(call.command) {
         Some(_) if endpoint::base_port::is_forwarded(call.session, call.command) => {
             endpoint::base_port::forward(call)

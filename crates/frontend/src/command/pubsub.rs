@@ -99,7 +99,7 @@ pub(crate) fn not_for_subscribers(command: &Command) -> Error {
 }
 
 /// The message of PUBLISH or SPUBLISH.
-fn publication(command: &Command, args: Args<'_>) -> Publication {
+pub(super) fn publication(command: &Command, args: Args<'_>) -> Publication {
     let bytes = Bytes::copy_from_slice;
     Publication {
         channel: bytes(args[1]),

@@ -7,6 +7,7 @@
 use super::{Answer, Call, DONE, DeferredReply, Next, at_once, audit, lookup, reply, serve};
 use crate::acl::Context;
 use crate::command::session::Multi;
+use crate::port::upstream::RunContext;
 use futures::FutureExt;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{ArgVec, Command, Error, Flags, Run, Sink};
@@ -75,6 +76,7 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     // The endpoint keeps these replies to itself.
     session.replies_are_logged =
         !context.port.is_endpoint() && multi.commands.iter().any(|(command, _)| command.is_write());
+    session.proxy.context = if needs_data { RunContext::BesideData } else { RunContext::Transaction };
     let mut parts = Vec::with_capacity(multi.commands.len());
     for (command, args) in &multi.commands {
         let args: ArgVec<'_> = args.iter().map(Vec::as_slice).collect();
@@ -121,7 +123,7 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
 }
 
 /// Completes the reply of a command that is not about data. Returns it if EXEC has to wait for it.
-fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<DeferredReply>> {
+pub(super) fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<DeferredReply>> {
     match next {
         Ok(Next::Later(later)) if later.changes_cluster && needs_data => out.error(BESIDE_DATA.text()),
         Ok(Next::Later(later)) if later.changes_cluster => return Some(later),

@@ -50,7 +50,7 @@ static REFUSING: Semaphore = Semaphore::const_new(16);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Clients know this refusal by its first words.
-const DENIED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. \
+pub(super) const DENIED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. \
     Only clients on this server's machine may connect. Set requirepass, or protected-mode to false.";
 
 /// Listens on an address.
@@ -256,7 +256,7 @@ pub(super) fn check_proxied(port: &Port, peer: SocketAddr) -> Result<(), &'stati
 }
 
 /// Whether `protected-mode` admits only local clients.
-fn is_protected(port: &Port) -> bool {
+pub(super) fn is_protected(port: &Port) -> bool {
     port.settings.protected_mode.get() && !port.server.users.needs_login()
 }
 

@@ -32,6 +32,7 @@ pub(crate) mod listener;
 mod messages;
 mod pipeline;
 mod promotion;
+mod proxied;
 pub(crate) mod relay;
 mod request;
 mod round;
@@ -346,7 +347,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     async fn turn(&mut self) -> bool {
         self.replica = self.shared.replica();
         if std::mem::take(&mut self.publishes) {
-            while self.replica.as_deref().is_some_and(Backend::publishing_lags) {
+            while self.replica.as_deref().is_some_and(Backend::publishing_lags) || self.upstream_lags() {
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }

@@ -9,15 +9,21 @@ use kvorum_keyspace::command::message;
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Handles one request. The session already knows whether the client wants its reply.
     pub(super) async fn handle_request(&mut self, args: Args<'_>) {
-        if let Some(until) = self.shared.port.pause.holds(None) {
+        if let Some(until) = self.shared.port.pause.holds(None)
+            && !crate::command::for_proxy::is_status(args)
+        {
             return self.hold_request(args, until).await;
         }
         if self.lacks_cluster_for(args) && !Box::pin(self.await_cluster()).await {
             return;
         }
+        if self.must_consult_upstream(args) && !Box::pin(self.consult_upstream(args)).await {
+            return;
+        }
         let action = self.session.on_request(args, &self.shared.port);
         if let Action::Run(command) | Action::Serve { command, .. } = &action
             && let Some(until) = self.shared.port.pause.holds(Some(self.session.heaviest(command)))
+            && !crate::command::for_proxy::is_status(args)
         {
             self.last_command = command.name;
             return self.hold_request(args, until).await;
@@ -93,6 +99,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if crate::command::names_leaders(command) {
             Box::pin(self.await_successors()).await;
         }
+        let is_proxy = self.shared.port.upstream().is_some();
+        let timing = if is_proxy { self.timing_in_proxy(command, timing) } else { timing };
         if timing == Timing::Observing && self.observe_in_round(command, args) {
             return;
         }
@@ -110,6 +118,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if timing == Timing::InOrder {
             // The command may change which messages the client gets, or their form.
             self.take_outbox();
+        }
+        if is_proxy
+            && self.session.needs_upstream(command)
+            && !Box::pin(self.prepare_upstream(command, args)).await
+        {
+            return;
         }
         let watched_on = self.session.watches.shards();
         if let Some(transaction) = self.serve_command(command, args) {
@@ -358,6 +372,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     pub(super) fn notify_monitors(&self, command: &'static Command, args: Args<'_>) {
+        if self.is_monitored_upstream(command) {
+            return;
+        }
         if let Some(line) = monitor::line(&self.client.peer, self.client.db(), command, args) {
             self.shared.port.notify_monitors(&line);
         }

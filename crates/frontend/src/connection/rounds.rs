@@ -246,7 +246,11 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
     fn publish(&mut self, Message { channel, message, sharded }: Message) {
         let connection = &mut *self.connection;
         connection.publishes = true;
-        context(&connection.shared, &connection.replica).publish(&Publication { channel, message, sharded });
+        let publication = Publication { channel, message, sharded };
+        match connection.shared.port.upstream() {
+            Some(upstream) => drop(upstream.publish(&connection.client, publication)),
+            None => _ = context(&connection.shared, &connection.replica).publish(&publication),
+        }
     }
 
     fn wrote(&mut self, shard: ShardId) {

@@ -18,6 +18,7 @@ pub(crate) mod routers;
 mod saves;
 mod server;
 pub(crate) mod state;
+pub(crate) mod upstream;
 
 pub(crate) use server::{ClusterConfig, CommandSet, ServerContext};
 
@@ -30,6 +31,7 @@ use crate::limits::throttle::Throttle;
 use crate::port::backend::Backend;
 use crate::port::pause::Pause;
 use crate::port::saves::Saves;
+use crate::port::upstream::Upstream;
 use crate::stats::PortStats;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
@@ -39,8 +41,8 @@ use kvorum_endpoint::Router;
 use kvorum_keyspace::{Effect, Flags, slot_of};
 use kvorum_node::{ChangeListener, Node, Publication, Shard};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tracing::warn;
 
@@ -55,6 +57,7 @@ pub(crate) struct Port {
     /// Whether it is the Sentinel port.
     pub(crate) is_sentinel: bool,
     is_endpoint: bool,
+    upstream: OnceLock<Arc<dyn Upstream>>,
     /// The server's peer port, which clients see as the cluster bus port.
     pub(crate) peer_port: u16,
     /// 40 hex digits that identify the port from its opening to its closing.
@@ -92,6 +95,7 @@ impl Port {
             number,
             is_sentinel: false,
             is_endpoint: false,
+            upstream: OnceLock::new(),
             peer_port,
             run_id: random_hex(),
             server_hex,
@@ -137,6 +141,16 @@ impl Port {
             || self.clients.len() > 0
     }
 
+    /// The cluster behind the port, if this process is a proxy.
+    #[inline]
+    pub(crate) fn upstream(&self) -> Option<&dyn Upstream> {
+        self.upstream.get().map(Arc::as_ref)
+    }
+
+    pub(crate) fn set_upstream(&self, upstream: Arc<dyn Upstream>) {
+        self.upstream.get_or_init(|| upstream);
+    }
+
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
     pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         // Libraries give no name on the Sentinel port, so only the address tells a leak there.
@@ -171,6 +185,9 @@ impl Port {
 
     /// An admitted connection has ended.
     pub(crate) fn leave(&self, client: &Client) {
+        if let Some(upstream) = self.upstream() {
+            upstream.leave(client);
+        }
         self.clients.leave(client);
         self.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
         self.limits.leave(client.peer.ip(), &client.name());

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Loads the files of TLS again when they change. While they cannot be used, the old ones stay in force.
-pub(super) async fn watch_files(server: Arc<ServerContext>, peers: Option<Arc<PeerTls>>) {
+pub(crate) async fn watch_files(server: Arc<ServerContext>, peers: Option<Arc<PeerTls>>) {
     // Operators wait for the log line, so a change before the first check must be reported, too.
     let mut seen =
         [server.tls.loaded_stamps(), peers.as_deref().map(PeerTls::initial_stamps).unwrap_or_default()];

@@ -12,11 +12,12 @@ use crate::port::backend::vacancy::PortBackend;
 use crate::port::routers::ThreadRouters;
 use crate::port::state::PortState;
 use crate::port::{Port, ServerContext};
-use kvorum_config::PEER_PORT_OFFSET;
+use kvorum_config::{Config, PEER_PORT_OFFSET};
 use kvorum_node::Node;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
@@ -46,7 +47,14 @@ pub(super) fn listen(
 ) -> Result<JoinHandle<()>, ServeError> {
     let runtime = relay.node.runtime_of_first_shard().clone();
     let _there = runtime.enter();
-    let config = &endpoint.port.settings.start;
+    let (tcp, unix) = open_listeners(&endpoint.port.settings.start)?;
+    Ok(tokio::spawn(EndpointListener::new(Arc::clone(endpoint)).with_relay(relay).listen(tcp, unix, stopped)))
+}
+
+/// Opens the configured sockets of a server's or proxy's endpoint on the current runtime.
+pub(crate) fn open_listeners(
+    config: &Config,
+) -> Result<(Option<TcpListener>, Option<UnixListener>), ServeError> {
     let address = SocketAddr::new(config.bind, config.endpoint_port);
     let is_optional =
         |error: &io::Error| config.endpoint_port_optional && error.kind() == io::ErrorKind::AddrInUse;
@@ -61,5 +69,5 @@ pub(super) fn listen(
     let mode = config.unix_socket_mode().filter(|_| !config.unixsocket.is_empty());
     let unix = mode.map(|mode| open_unix(config.unixsocket.as_ref(), mode)).transpose();
     let unix = unix.map_err(|source| ServeError::UnixSocket { path: config.unixsocket.clone(), source })?;
-    Ok(tokio::spawn(EndpointListener::new(Arc::clone(endpoint)).with_relay(relay).listen(tcp, unix, stopped)))
+    Ok((tcp, unix))
 }

@@ -1,6 +1,6 @@
 //! Opens the client ports of a server, runs them with their background tasks, and closes them.
 
-mod certificates;
+pub(crate) mod certificates;
 mod data_ports;
 pub(crate) mod endpoint;
 mod offer;

@@ -10,6 +10,7 @@
 
 mod guard;
 mod login;
+mod proxy;
 
 use crate::console::Console;
 use crate::history::Span;
@@ -21,7 +22,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kvorum_frontend::open_listener;
+use kvorum_frontend::{ProxyStatus, ServerStatus, open_listener};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -82,6 +83,22 @@ pub struct HttpServer {
     _stop: oneshot::Sender<()>,
 }
 
+/// The process that the port belongs to.
+#[derive(Clone)]
+enum Site {
+    Server(Arc<Console>),
+    Proxy(Arc<ProxyStatus>),
+}
+
+impl Site {
+    fn status(&self) -> ServerStatus {
+        match self {
+            Site::Server(console) => console.status.clone(),
+            Site::Proxy(proxy) => proxy.common(),
+        }
+    }
+}
+
 /// A connection, and whether its request has arrived.
 struct HttpClient {
     task: AbortHandle,
@@ -93,6 +110,18 @@ struct HttpClient {
 /// # Errors
 /// When the port cannot be opened, or the thread cannot be started.
 pub fn serve_http(address: SocketAddr, console: Arc<Console>) -> io::Result<HttpServer> {
+    open(address, Site::Server(console))
+}
+
+/// Like [`serve_http`], with the probes and metrics of a proxy.
+///
+/// # Errors
+/// Like [`serve_http`].
+pub fn serve_proxy_http(address: SocketAddr, proxy: ProxyStatus) -> io::Result<HttpServer> {
+    open(address, Site::Proxy(Arc::new(proxy)))
+}
+
+fn open(address: SocketAddr, site: Site) -> io::Result<HttpServer> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = {
         let _there = runtime.enter();
@@ -105,7 +134,7 @@ pub fn serve_http(address: SocketAddr, console: Arc<Console>) -> io::Result<Http
         }
         runtime.block_on(async {
             tokio::select! {
-                () = serve(listener, console) => {}
+                () = serve(listener, site) => {}
                 _ = stopped => {}
             }
         });
@@ -113,7 +142,7 @@ pub fn serve_http(address: SocketAddr, console: Arc<Console>) -> io::Result<Http
     Ok(HttpServer { _stop: stop })
 }
 
-async fn serve(listener: TcpListener, console: Arc<Console>) {
+async fn serve(listener: TcpListener, site: Site) {
     let pages = Arc::new(Semaphore::new(PAGE_REQUESTS));
     let mut connections = JoinSet::new();
     let mut clients: VecDeque<HttpClient> = VecDeque::new();
@@ -129,7 +158,7 @@ async fn serve(listener: TcpListener, console: Arc<Console>) {
                         silent.task.abort();
                     }
                     let has_asked = Arc::new(AtomicBool::new(false));
-                    let answering = answer(stream, Arc::clone(&console), Arc::clone(&pages), Arc::clone(&has_asked));
+                    let answering = answer(stream, site.clone(), Arc::clone(&pages), Arc::clone(&has_asked));
                     let task = connections.spawn(async move {
                         if tokio::time::timeout(LIFETIME, answering).await.is_err() {
                             debug!("HTTP connection timed out");
@@ -147,13 +176,19 @@ async fn serve(listener: TcpListener, console: Arc<Console>) {
     }
 }
 
-async fn answer(stream: TcpStream, console: Arc<Console>, pages: Arc<Semaphore>, has_asked: Arc<AtomicBool>) {
+async fn answer(stream: TcpStream, site: Site, pages: Arc<Semaphore>, has_asked: Arc<AtomicBool>) {
     let Ok(from) = stream.peer_addr() else { return };
-    let Some(stream) = console.status.negotiate_tls(stream, NEEDS_TLS).await else { return };
+    let Some(stream) = site.status().negotiate_tls(stream, NEEDS_TLS).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
-        let (console, pages) = (Arc::clone(&console), Arc::clone(&pages));
-        async move { Ok::<_, Infallible>(respond((&request, from), &console, &pages).await) }
+        let site = site.clone();
+        let pages = Arc::clone(&pages);
+        async move {
+            Ok::<_, Infallible>(match site {
+                Site::Server(console) => respond((&request, from), &console, &pages).await,
+                Site::Proxy(status) => proxy::respond(&request, &status).await,
+            })
+        }
     });
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -181,10 +216,7 @@ async fn respond(
         return text(StatusCode::NOT_FOUND, PLAIN, "not found\n");
     }
     if ![Method::GET, Method::HEAD].contains(request.method()) {
-        let mut response =
-            text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed: use GET or HEAD\n");
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return response;
+        return method_not_allowed();
     }
     // Load balancers and Prometheus ask under any name. The answer to a probe is no secret, so other sites may ask for it, too.
     let is_known = |host: &str| is_monitoring || console.is_own_host(host);
@@ -211,10 +243,7 @@ async fn respond(
     }
     match path {
         "/healthz" => text(StatusCode::OK, PLAIN, "ok\n"),
-        "/readyz" => match console.node.unready() {
-            reasons if reasons.is_empty() => text(StatusCode::OK, PLAIN, "ok\n"),
-            reasons => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, reasons.join("\n") + "\n"),
-        },
+        "/readyz" => readiness(&console.node.unready()),
         "/events" => text(StatusCode::OK, JSON, console.node.timeline_json() + "\n"),
         _ => text(StatusCode::OK, PROMETHEUS, metrics::render(&console.node, &console.status)),
     }
@@ -254,6 +283,19 @@ async fn respond_with_json(path: &str, query: Option<&str>, console: &Console) -
         };
     }
     text(StatusCode::OK, JSON, console.details(span).await + "\n")
+}
+
+fn method_not_allowed() -> Response<Full<Bytes>> {
+    let mut response = text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed: use GET or HEAD\n");
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+    response
+}
+
+fn readiness(reasons: &[String]) -> Response<Full<Bytes>> {
+    match reasons {
+        [] => text(StatusCode::OK, PLAIN, "ok\n"),
+        reasons => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, reasons.join("\n") + "\n"),
+    }
 }
 
 fn refused(part: login::Part, refusal: login::Refusal) -> Response<Full<Bytes>> {

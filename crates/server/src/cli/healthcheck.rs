@@ -6,13 +6,15 @@
 //!
 //! This command does not check whether the *cluster* serves clients, because restarting this server would not help if it does
 //! not. `kvorum cluster status` shows that. With `--ready` it asks `/readyz` instead, which says whether this server serves its shards.
+//!
+//! With `--proxy` it asks the `/healthz` or `/readyz` of a proxy.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_config::{Config, Source, TlsMode, reachable};
+use kvorum_config::{Config, ProxyConfig, ProxyFlags, Source, TlsMode, reachable};
 use kvorum_node::{AdminClient, Description};
 use kvorum_tls::{Dialer, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,23 +24,30 @@ use super::local;
 
 /// Arguments of `kvorum healthcheck`.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("http").multiple(true))]
 pub(crate) struct Args {
     /// Server configuration file; environment variables override it [default: KVORUM_CONFIG, or
     /// /etc/kvorum/kvorum.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The server's base port [default: as configured]
+    /// Check a `kvorum proxy`, as configured by the KVORUM_PROXY_ variables, through its HTTP port
+    #[arg(long, conflicts_with = "config", group = "http")]
+    proxy: bool,
+    /// The HTTP port [default: as configured]
+    #[arg(long, value_name = "PORT", requires = "http")]
+    http_port: Option<u16>,
+    /// The server's base port, or the proxy's port [default: as configured]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// Address that the server listens on [default: as configured]
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
     /// Check readiness (/readyz): the server is a cluster member and is serving its shards
-    #[arg(long)]
+    #[arg(long, group = "http")]
     ready: bool,
     /// CA certificate used to verify the server when TLS is required [default: tls-ca-cert-file, or the
     /// system trust store]
-    #[arg(long, value_name = "FILE", requires = "ready")]
+    #[arg(long, value_name = "FILE", requires = "http")]
     cacert: Option<PathBuf>,
     /// Overall timeout in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2000)]
@@ -47,12 +56,24 @@ pub(crate) struct Args {
 
 /// Checks the server. Fails when it is not healthy.
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let flags = Source::default().with("base-port", args.port).with("bind", args.bind);
-    let config = local::config(args.config.clone(), flags)?;
+    let config = if args.proxy {
+        let flags = ProxyFlags::default().with("port", args.port).with("bind", args.bind);
+        ProxyConfig::client_settings(
+            &|name| std::env::var(name).ok(),
+            &flags.with("http-port", args.http_port),
+        )?
+    } else {
+        let flags = Source::default().with("base-port", args.port).with("bind", args.bind);
+        local::config(args.config.clone(), flags.with("http-port", args.http_port))?
+    };
     let runtime = super::process::runtime()?;
     let limit = Duration::from_millis(args.timeout_ms);
     let checking = async {
-        if args.ready { check_ready(&config, args.cacert.as_deref()).await } else { check(&config).await }
+        match (args.ready, args.proxy) {
+            (true, _) => probe(&config, "/readyz", args.cacert.as_deref()).await,
+            (false, true) => probe(&config, "/healthz", args.cacert.as_deref()).await,
+            (false, false) => check(&config).await,
+        }
     };
     let checked = runtime.block_on(async { tokio::time::timeout(limit, checking).await });
     // Do not wait for a host name look-up that hangs.
@@ -68,10 +89,10 @@ async fn check(config: &Config) -> Result<()> {
     Ok(())
 }
 
-async fn check_ready(config: &Config, authority: Option<&Path>) -> Result<()> {
+async fn probe(config: &Config, path: &str, authority: Option<&Path>) -> Result<()> {
     /// Most bytes of the answer that are read.
     const ANSWER_BYTES: u64 = 64 << 10;
-    let http = config.http().context("--ready requires the HTTP port, but http-port is 0")?;
+    let http = config.http().context("this check requires the HTTP port, but http-port is 0")?;
     let address = SocketAddr::new(reachable(http.ip()), http.port());
     let tcp = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
     let mut stream = if config.tls == TlsMode::Required {
@@ -86,9 +107,10 @@ async fn check_ready(config: &Config, authority: Option<&Path>) -> Result<()> {
     } else {
         Stream::plain(tcp)
     };
-    stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
-    stream.take(ANSWER_BYTES).read_to_string(&mut answer).await.context("reading /readyz")?;
+    stream.take(ANSWER_BYTES).read_to_string(&mut answer).await.with_context(|| format!("reading {path}"))?;
     let (head, body) =
         answer.split_once("\r\n\r\n").with_context(|| format!("invalid HTTP response from {address}"))?;
     ensure!(head.starts_with("HTTP/1.1 200"), "not ready: {}", body.trim().replace('\n', "; "));

@@ -16,6 +16,7 @@ mod manual;
 mod migrate;
 mod output;
 mod process;
+mod proxy;
 mod secret;
 mod server;
 mod terminal;
@@ -41,6 +42,13 @@ Examples:
   kvorum server /etc/kvorum/kvorum.toml
   kvorum server --dir data --bind 0.0.0.0 --announce-host db1 --seeds db1,db2,db3 --bootstrap cluster --cluster-secret-file secret";
 
+const PROXY_EXAMPLES: &str = "\
+Clients authenticate with their own passwords; the proxy needs none, and no cluster secret.
+
+Examples:
+  kvorum proxy --seeds db1,db2,db3
+  kvorum proxy --seeds db1:7100 --port 0 --unixsocket /run/app/redis.sock --upstream-cacert ca.crt";
+
 const CLUSTER_EXAMPLES: &str = "\
 Without --server, commands connect to the local server. Its address and credentials are read from the
 environment and from the file in KVORUM_CONFIG, or /etc/kvorum/kvorum.toml.
@@ -65,6 +73,9 @@ enum Command {
     /// Run a server
     #[command(after_help = SERVER_EXAMPLES)]
     Server(Box<server::Args>),
+    /// Run a proxy next to an application, which hides shards and server failures from its clients
+    #[command(after_help = PROXY_EXAMPLES)]
+    Proxy(proxy::Args),
     /// Validate a server configuration without starting the server
     #[command(subcommand)]
     Config(config::Command),
@@ -86,7 +97,7 @@ enum Command {
     Clients(clients::Args),
     /// Monitor a cluster in the terminal: problems, leaders, metrics and events
     Top(top::Args),
-    /// Check the health of the local server, for container runtimes and init systems
+    /// Check the health of the local server or proxy, for container runtimes and init systems
     Healthcheck(healthcheck::Args),
     /// Import data from an RDB file, an AOF or a running Redis server
     Import(Box<kvorum_transfer::import::Args>),
@@ -110,6 +121,7 @@ pub(crate) fn run() -> ExitCode {
     let done = match parse().command {
         Command::Dev(args) => dev::run(args),
         Command::Server(args) => server::run(*args),
+        Command::Proxy(args) => proxy::run(&args),
         Command::Cluster { command, credentials } => {
             credentials.load().and_then(|admin| cluster::run(command, &admin))
         }

@@ -62,6 +62,7 @@ pub(crate) struct Session {
     pub(crate) export: crate::command::Export,
     /// Takes over the socket after [`Next::Close`].
     pub(crate) transfer: Option<Transfer>,
+    pub(crate) proxy: super::proxied::ProxyState,
     pub(crate) client: Arc<Client>,
 }
 
@@ -145,6 +146,7 @@ impl Session {
             watches: Watches::default(),
             export: Default::default(),
             transfer: None,
+            proxy: Default::default(),
             client,
         }
     }
@@ -426,7 +428,11 @@ impl Session {
         if self.penalty >= login::LONGEST_PAUSE {
             return Err(WRONG_PASSWORD);
         }
-        if !login::log_in(users, client, user, Some(password)) {
+        let is_admitted = match port.upstream() {
+            Some(_) => self.proxy.is_verified(user, password) && login::log_in_verified(users, client, user),
+            None => login::log_in(users, client, user, Some(password)),
+        };
+        if !is_admitted {
             port.stats.denials[Reason::Auth as usize].fetch_add(1, Ordering::Relaxed);
             self.penalty +=
                 login::fail(users, (user, command), client.peer.ip(), client.describe(clock::now()));

@@ -5,7 +5,7 @@
 //! On SIGHUP it reads the configuration again.
 //! If it cannot start, it prints one line on standard error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
 
-mod logging;
+pub(super) mod logging;
 mod reload;
 mod systemd;
 
@@ -221,7 +221,7 @@ async fn drain(node: &Node, status: &ServerStatus) {
 }
 
 /// If a port is in use, adds the program that uses it to the error.
-fn explain(error: ServeError) -> anyhow::Error {
+pub(super) fn explain(error: ServeError) -> anyhow::Error {
     if let ServeError::Listen { address, ref source } = error
         && source.kind() == io::ErrorKind::AddrInUse
     {
@@ -231,7 +231,7 @@ fn explain(error: ServeError) -> anyhow::Error {
 }
 
 /// Arranges that this process gets SIGTERM when its parent exits.
-fn exit_with_parent(parent: u32) -> Result<()> {
+pub(super) fn exit_with_parent(parent: u32) -> Result<()> {
     process::terminate_with_parent().context("watching the parent process")?;
     // The parent may have ended before this call.
     if parent_id() != parent {

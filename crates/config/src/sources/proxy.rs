@@ -1,0 +1,298 @@
+//! The configuration of `kvorum proxy`: flags override `KVORUM_PROXY_<NAME>` variables.
+//!
+//! The proxy shares the server's settings for client connections. It ignores the server's variables, because
+//! the container image sets those to listen on all interfaces.
+
+use super::directives::DEFAULT_PORT;
+use super::environment::is_of_kubernetes;
+use super::{Directive, Env, Place};
+use crate::error::ConfigError;
+use crate::settings::name::Setting;
+use crate::settings::{Config, ROWS};
+use crate::values::spelling::{Form, flag, items};
+use crate::values::{HTTP_PORT_OFFSET, HttpPort, PeerAddresses};
+use clap::{Arg, ArgAction, ArgMatches};
+use kvorum_cluster::{Address, is_host};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+/// Name, value name and description of the flags that a server lacks or defines differently.
+const OWN: [(&str, &str, &str); 13] = [
+    ("seeds", "HOST:PORT,...", "Base ports of one or more servers; the port defaults to 7100"),
+    ("port", "PORT", "Port for clients; 0 disables it [default: 6379]"),
+    ("bind", "ADDRESS", "Listen address [default: 127.0.0.1]"),
+    ("unixsocket", "PATH", "Unix socket for clients"),
+    ("http-port", "PORT", "Port for health checks and metrics; 0 disables it [default: port + 99]"),
+    ("protected-mode", "yes|no", "Refuse remote clients while the cluster has no password [default: yes]"),
+    ("threads", "N", "Number of threads for clients [default: 1]"),
+    ("tls", "MODE", "TLS for clients and HTTP: `off`, `optional` or `required` [default: off]"),
+    ("upstream-tls", "yes|no", "Connect to the servers with TLS [default: yes if a certificate is set]"),
+    ("upstream-cacert", "FILE", "CA certificate for verifying servers [default: the system trust store]"),
+    ("upstream-cert", "FILE", "Client certificate presented to the servers"),
+    ("upstream-key", "FILE", "Private key for --upstream-cert"),
+    ("upstream-addresses", "FROM=TO,...", "Overrides for announced base ports, each side as HOST:PORT"),
+];
+
+/// Name prefixes of the server settings that apply to the proxy unchanged.
+const SHARED: [&str; 25] = [
+    "accept-rate",
+    "client-output-buffer-limit",
+    "client-query-buffer-limit",
+    "endpoint-announce",
+    "endpoint-order",
+    "endpoint-topology",
+    "failover-hold-ms",
+    "http-bind",
+    "log-",
+    "maxclients",
+    "maxmemory-clients",
+    "proto-max-bulk-len",
+    "tcp-keepalive",
+    "timeout",
+    "tls-auth-clients",
+    "tls-ca-cert",
+    "tls-cert-file",
+    "tls-ciphers",
+    "tls-key-file",
+    "tls-prefer-server-ciphers",
+    "tls-protocols",
+    "tls-session",
+    "tracking-table-max-keys",
+    "trusted-addresses",
+    "unixsocketperm",
+];
+
+/// All flags, in the form of [`OWN`].
+static FLAGS: LazyLock<Vec<(String, &str, &str)>> = LazyLock::new(|| {
+    let own = OWN.into_iter().map(|(name, value, help)| (name.to_owned(), value, help));
+    let rows = ROWS
+        .iter()
+        .map(|row| (row.name(), if row.form == Form::Flag { "yes|no" } else { "VALUE" }, row.help.trim()));
+    own.chain(rows.filter(|(name, ..)| SHARED.iter().any(|prefix| name.starts_with(prefix)))).collect()
+});
+
+/// The validated configuration of a proxy.
+#[derive(Clone, Debug)]
+pub struct ProxyConfig {
+    /// The settings for client connections. `endpoint_port` is the proxy's port.
+    pub clients: Config,
+    /// Client ports through which the proxy finds the cluster.
+    pub seeds: Vec<Address>,
+    /// Replacements for the base ports that servers announce.
+    pub addresses: PeerAddresses,
+    /// TLS towards the servers, if it is enabled.
+    pub tls: Option<UpstreamTls>,
+}
+
+/// The files for TLS connections from a proxy to the servers.
+#[derive(Clone, Debug)]
+pub struct UpstreamTls {
+    /// The CA certificates; `None` for the system trust store.
+    pub authorities: Option<PathBuf>,
+    /// The client certificate and its private key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// The flags of a proxy, by name.
+#[derive(Clone, Debug, Default)]
+pub struct ProxyFlags(BTreeMap<String, String>);
+
+impl ProxyFlags {
+    /// Sets a flag, if there is a value.
+    #[must_use]
+    pub fn with(mut self, name: &str, value: Option<impl ToString>) -> ProxyFlags {
+        self.0.extend(value.map(|value| (name.to_owned(), value.to_string())));
+        self
+    }
+
+    /// The value of a flag, or else of its variable.
+    fn get(&self, name: &str, env: Env<'_>) -> Option<Directive> {
+        let variable = variable_of(name);
+        let (value, place) = match self.0.get(name) {
+            Some(value) => (value.clone(), Place::Flag),
+            None => {
+                let is_set = |value: &String| !value.is_empty() && !is_of_kubernetes(&variable, value);
+                (env(&variable).filter(is_set)?, Place::Variable(variable))
+            }
+        };
+        Some(Directive { name: name.to_owned(), value: value.into_bytes(), place })
+    }
+}
+
+impl ProxyConfig {
+    /// Reads the configuration from `env`, a look-up of environment variables, and `flags`.
+    ///
+    /// # Errors
+    /// When a value is missing or invalid.
+    pub fn load(env: Env<'_>, flags: &ProxyFlags) -> Result<ProxyConfig, ConfigError> {
+        let missing =
+            || ConfigError("--seeds is required: the client address of at least one server".to_owned());
+        let seeds = parsed(flags.get("seeds", env), |text| items(text).map(parse_seed).collect())?;
+        Ok(ProxyConfig {
+            clients: ProxyConfig::client_settings(env, flags)?,
+            seeds: seeds.filter(|seeds: &Vec<Address>| !seeds.is_empty()).ok_or_else(missing)?,
+            addresses: parsed(flags.get("upstream-addresses", env), str::parse)?.unwrap_or_default(),
+            tls: upstream_tls(env, flags)?,
+        })
+    }
+
+    /// Reads only the settings for client connections.
+    ///
+    /// # Errors
+    /// When a value is invalid.
+    pub fn client_settings(env: Env<'_>, flags: &ProxyFlags) -> Result<Config, ConfigError> {
+        let mut config =
+            Config { endpoint_port: DEFAULT_PORT, protected_mode: true, threads: 1, ..Config::default() };
+        for (name, ..) in FLAGS.iter() {
+            let setting = Setting::named(if name == "port" { "endpoint-port" } else { name });
+            if let Some((setting, directive)) = setting.zip(flags.get(name, env)) {
+                directive.set(setting, &mut config)?;
+            }
+        }
+        let port = config.endpoint_port;
+        let usual_http = port.checked_add(HTTP_PORT_OFFSET).filter(|_| port > 0).unwrap_or(0);
+        let http = config.http_port.0.unwrap_or(usual_http);
+        if port == 0 && config.unixsocket.is_empty() {
+            return Err(ConfigError("port: 0 requires --unixsocket".to_owned()));
+        }
+        if port > 0 && port == http {
+            return Err(ConfigError(format!("http-port: {http} conflicts with --port")));
+        }
+        // The proxy's ports cannot conflict with those that only a server opens.
+        let checked = Config { endpoint_port: 0, http_port: HttpPort(Some(0)), ..config }.checked()?;
+        Ok(Config { endpoint_port: port, http_port: HttpPort(Some(http)), ..checked })
+    }
+}
+
+fn variable_of(name: &str) -> String {
+    format!("KVORUM_PROXY_{}", name.replace('-', "_").to_ascii_uppercase())
+}
+
+/// Whether the proxy reads this environment variable.
+pub(super) fn is_variable(variable: &str) -> bool {
+    FLAGS.iter().any(|(name, ..)| variable_of(name) == variable)
+}
+
+fn parsed<T>(
+    directive: Option<Directive>,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<Option<T>, ConfigError> {
+    let Some(directive) = directive else { return Ok(None) };
+    parse(&String::from_utf8_lossy(&directive.value)).map(Some).map_err(|why| directive.refused(why))
+}
+
+fn parse_seed(text: &str) -> Result<Address, String> {
+    match is_host(text) {
+        true => Ok(Address::new(text, Config::default().base_port)),
+        false => text.parse().map_err(|_| format!("invalid seed {text:?}: expected HOST or HOST:PORT")),
+    }
+}
+
+fn upstream_tls(env: Env<'_>, flags: &ProxyFlags) -> Result<Option<UpstreamTls>, ConfigError> {
+    let path = |name| parsed(flags.get(name, env), |text| Ok(PathBuf::from(text)));
+    let authorities = path("upstream-cacert")?;
+    let identity = match (path("upstream-cert")?, path("upstream-key")?) {
+        (Some(certificate), Some(key)) => Some((certificate, key)),
+        (None, None) => None,
+        _ => return Err(ConfigError("--upstream-cert and --upstream-key require each other".to_owned())),
+    };
+    let explicit = parsed(flags.get("upstream-tls", env), |text| {
+        flag(text).ok_or_else(|| "expected yes or no".to_owned())
+    })?;
+    let is_enabled = explicit.unwrap_or(authorities.is_some() || identity.is_some());
+    Ok(is_enabled.then_some(UpstreamTls { authorities, identity }))
+}
+
+impl clap::Args for ProxyFlags {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let args = FLAGS.iter().enumerate().map(|(index, (name, value, help))| {
+            let arg = Arg::new(name.as_str())
+                .long(name.as_str())
+                .value_name(*value)
+                .action(ArgAction::Set)
+                .help(*help)
+                .help_heading("Settings (also as KVORUM_PROXY_<NAME> in the environment)")
+                .hide_short_help(index >= OWN.len());
+            if *value == "yes|no" { arg.num_args(0..=1).default_missing_value("yes") } else { arg }
+        });
+        command.args(args).args_override_self(true)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        ProxyFlags::augment_args(command)
+    }
+}
+
+impl clap::FromArgMatches for ProxyFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ProxyFlags, clap::Error> {
+        let names = FLAGS.iter().map(|(name, ..)| name);
+        Ok(names.fold(ProxyFlags::default(), |flags, name| flags.with(name, matches.get_one::<String>(name))))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.extend(ProxyFlags::from_arg_matches(matches)?.0);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Args as _, FromArgMatches as _};
+
+    fn load(variables: &[(&str, &str)], flags: &str) -> Result<ProxyConfig, String> {
+        let command = ProxyFlags::augment_args(clap::Command::new("proxy").no_binary_name(true));
+        let matches =
+            command.try_get_matches_from(flags.split_whitespace()).map_err(|error| error.to_string())?;
+        let variables = BTreeMap::from_iter(variables.iter().copied());
+        let env = |name: &str| variables.get(name).map(ToString::to_string);
+        ProxyConfig::load(&env, &ProxyFlags::from_arg_matches(&matches).unwrap())
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_defaults_are_safe_inside_the_container_image() {
+        let variables = [("KVORUM_BIND", "0.0.0.0"), ("KVORUM_PROXY_PORT", "tcp://10.0.0.1:6379")];
+        let ProxyConfig { clients, seeds, tls, .. } = load(&variables, "--seeds a,[::1]:7200").unwrap();
+        assert!(clients.bind.is_loopback() && clients.protected_mode && tls.is_none());
+        assert_eq!((clients.endpoint_port, clients.http()), (6379, "127.0.0.1:6478".parse().ok()));
+        assert_eq!(seeds, [Address::new("a", 7100), Address::new("::1", 7200)]);
+    }
+
+    #[test]
+    fn flags_override_variables() {
+        let variables =
+            [("KVORUM_PROXY_SEEDS", "a"), ("KVORUM_PROXY_PORT", "1"), ("KVORUM_PROXY_TIMEOUT", "2min")];
+        let config = load(&variables, "--port 7100 --upstream-cacert ca.crt").unwrap();
+        assert_eq!((config.clients.endpoint_port, config.clients.timeout), (7100, 120));
+        assert!(config.tls.is_some());
+    }
+
+    #[test]
+    fn errors_name_their_cause() {
+        for (flags, cause) in [
+            ("", "--seeds is required"),
+            ("--seeds a:b", "invalid seed"),
+            ("--seeds a --port 0", "requires --unixsocket"),
+            ("--seeds a --port 70000", "out of range"),
+            ("--seeds a --http-port 6379", "conflicts"),
+            ("--seeds a --maxclients 0", "maxclients: 0 is out of range"),
+            ("--seeds a --upstream-key k", "require each other"),
+            ("--seeds a --cluster-secret-file s", "unexpected argument"),
+        ] {
+            let error = load(&[], flags).unwrap_err();
+            assert!(error.contains(cause), "{flags}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_address_override_covers_all_client_ports_of_a_server() {
+        let config = load(&[], "--seeds a --upstream-addresses h:7100=a:8000,h:7200=b:8000").unwrap();
+        for (announced, used) in
+            [("h:7102", "a:8002"), ("h:7200", "b:8000"), ("h:7300", "h:7300"), ("i:7200", "i:7200")]
+        {
+            assert_eq!(config.addresses.client_port(&announced.parse().unwrap()).to_string(), used);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The points at which a connection of a proxy waits for a server.
+
+use super::*;
+use crate::acl;
+use crate::auth::login;
+use crate::port::upstream::RunContext;
+use kvorum_keyspace::Error;
+
+impl<R: Backend, S: Socket> Connection<R, S> {
+    /// Whether the request has to pass [`consult_upstream`](Self::consult_upstream) before the session sees it.
+    #[inline]
+    pub(super) fn must_consult_upstream(&self, args: Args<'_>) -> bool {
+        self.shared.port.upstream().is_some() && (!self.session.proxy.is_admitted || self.is_denied(args))
+    }
+
+    fn is_denied(&self, args: Args<'_>) -> bool {
+        let check = |user: &Arc<acl::User>| {
+            let top = crate::command::lookup(args[0])?;
+            top.resolve(args).ok()?.check_arity(args).ok()?;
+            user.check(acl::named(top, args), args).err()
+        };
+        self.client.if_restricted(check).flatten().is_some()
+            && !self.session.lacks_password(&self.shared.port)
+    }
+
+    /// Waits for the cluster before the first request, and confirms a denial with the user's current rules.
+    /// Returns false if the request was answered with an error.
+    pub(super) async fn consult_upstream(&mut self, args: Args<'_>) -> bool {
+        let port = Arc::clone(&self.shared.port);
+        let Some(upstream) = port.upstream() else { return true };
+        if !self.session.proxy.is_admitted {
+            // Protected mode cannot be applied on accept while it is unknown whether there is a password.
+            let admitted = upstream.discovered().await.and_then(|()| {
+                let is_refused = listener::is_protected(&port) && !self.client.is_local();
+                if is_refused { Err(Error::new(listener::DENIED)) } else { Ok(()) }
+            });
+            if let Err(error) = admitted {
+                // Otherwise the commands behind a failed MULTI or SELECT could run without it.
+                self.finishing = true;
+                self.refuse_request(None, &error);
+                return false;
+            }
+            self.session.proxy.is_admitted = true;
+            self.follow_cluster();
+            self.session.authenticated =
+                self.session.authenticated || login::begin(&port.server.users, &self.client);
+        }
+        if self.is_denied(args) {
+            let context =
+                if self.session.multi.is_some() { RunContext::Transaction } else { RunContext::Request };
+            upstream.recheck(&self.client, args, context).await;
+        }
+        true
+    }
+
+    /// When a server command runs in a proxy. Consecutive messages share a queue, so they need not wait for
+    /// each other's replies.
+    pub(super) fn timing_in_proxy(&self, command: &Command, timing: Timing) -> Timing {
+        if !command.flags.has(Flags::PUBLISHES) {
+            return if self.session.needs_upstream(command) { Timing::InOrder } else { timing };
+        }
+        let follows_message = matches!(
+            self.pipeline.dispatched().last(),
+            Some(Dispatched::Running(Running { work: Work::Later(later), .. })) if later.is_publication
+        );
+        if follows_message && self.pipeline.open_round().is_none() && !self.upstream_lags() {
+            Timing::AtOnce
+        } else {
+            Timing::InOrder
+        }
+    }
+
+    /// Does the server's part of a command. Returns false if the command was answered with an error.
+    pub(super) async fn prepare_upstream(&mut self, command: &'static Command, args: Args<'_>) -> bool {
+        let port = Arc::clone(&self.shared.port);
+        let Some(upstream) = port.upstream() else { return true };
+        let outcome = self.session.prepare(upstream, &port, command, args).await;
+        // The messages of a new subscription or MONITOR have to follow its confirmation.
+        if !command.flags.has(Flags::SUBSCRIBES) && !matches!(command.name, "monitor" | "exec") {
+            self.take_outbox();
+        }
+        outcome.inspect_err(|error| self.refuse_request(Some(command), error)).is_ok()
+    }
+
+    /// Whether this proxy's monitors get the command from the server that runs it.
+    pub(super) fn is_monitored_upstream(&self, command: &Command) -> bool {
+        let flags =
+            [Flags::PUBLISHES, Flags::SUBSCRIPTION, Flags::BEGINS_TRANSACTION, Flags::RUNS_TRANSACTION];
+        self.shared.port.upstream().is_some()
+            && (matches!(command.run, Run::Read(_) | Run::Write(_))
+                || flags.into_iter().any(|flag| command.flags.has(flag)))
+    }
+
+    /// Whether the client should wait until its user's earlier messages have reached a server.
+    pub(super) fn upstream_lags(&self) -> bool {
+        self.shared.port.upstream().is_some_and(|upstream| upstream.publishing_lags(&self.client))
+    }
+}

@@ -1,0 +1,72 @@
+//! What the sessions of a proxy need from the servers. The `proxy` module implements it.
+
+use crate::client::Client;
+use crate::client::pubsub::Kind;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kvorum_keyspace::{Args, Command, Error, Outcome};
+use kvorum_node::Publication;
+use std::sync::Arc;
+
+/// The cluster behind a proxy's port. While no server answers, each future waits at most for the hold time.
+pub(crate) trait Upstream: Send + Sync {
+    /// Waits for the first contact with the cluster.
+    fn discovered(&self) -> BoxFuture<'_, Outcome>;
+
+    /// Whether a server accepts this password. If it does, the user's rules are known here afterwards.
+    fn verify<'a>(&'a self, user: &'a [u8], password: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>>;
+
+    /// Reports a request that the client's rules deny to a server's ACL LOG, and refreshes those rules.
+    fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()>;
+
+    /// Runs a server command as the client's user once it is polled, and returns the encoded reply.
+    fn run(
+        &self,
+        client: &Arc<Client>,
+        command: &'static Command,
+        args: Args<'_>,
+        context: RunContext,
+    ) -> BoxFuture<'static, Result<Bytes, Error>>;
+
+    /// Queues a message behind the client's earlier ones. It is sent even if the future, which returns the
+    /// number of receivers, is dropped.
+    fn publish(&self, client: &Client, message: Publication) -> BoxFuture<'static, Result<usize, Error>>;
+
+    /// Whether the client should wait before it publishes more.
+    fn publishing_lags(&self, client: &Client) -> bool;
+
+    /// Changes what a server pushes to the client. Earlier pushes are in the client's outbox afterwards.
+    fn listen<'a>(&'a self, client: &'a Arc<Client>, change: ListenChange) -> BoxFuture<'a, Outcome>;
+
+    /// Releases the upstream connections of a client that has disconnected.
+    fn leave(&self, client: &Client);
+}
+
+impl std::fmt::Debug for dyn Upstream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Upstream")
+    }
+}
+
+/// Whether a forwarded command is part of a transaction, and what else that contains. The numbers are part of
+/// the `KVORUM RUN` protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum RunContext {
+    #[default]
+    Request = 0,
+    Transaction = 1,
+    BesideData = 2,
+}
+
+/// A change to the messages that a client receives.
+#[derive(Debug)]
+pub(crate) enum ListenChange {
+    Subscribe(Kind, Vec<Vec<u8>>),
+    /// Without names, it ends all subscriptions of the kind.
+    Unsubscribe(Kind, Vec<Vec<u8>>),
+    Monitor,
+    /// Changes nothing, and only waits for earlier pushes.
+    Flush,
+    /// Ends all subscriptions and MONITOR.
+    Reset,
+}

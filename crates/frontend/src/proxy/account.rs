@@ -1,0 +1,277 @@
+//! One user's access to the cluster: its passwords, its links, and its other connections.
+//!
+//! All clients of the user share it. Their administrative commands and pub/sub traffic go to one *home*
+//! server, which changes only when that server fails.
+
+use super::Shared;
+use super::dial::{STEP_TIMEOUT, ServerConnection};
+use super::error::{Retries, UpstreamError};
+use super::follow::Followed;
+use super::publish::Publisher;
+use crate::acl::DEFAULT;
+use futures::future::BoxFuture;
+use kvorum_cluster::{Address, ShardId};
+use kvorum_config::Password;
+use kvorum_endpoint::{ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Router, Transport};
+use kvorum_keyspace::Error;
+use kvorum_node::Publication;
+use kvorum_resp::BufferMeter;
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// How many of a user's most recently verified passwords are kept.
+const MAX_PASSWORDS: usize = 4;
+/// How many idle connections a user keeps.
+const MAX_IDLE: usize = 4;
+
+pub(super) struct Account {
+    pub(super) shared: Arc<Shared>,
+    pub(super) name: Vec<u8>,
+    /// Newest first.
+    passwords: Mutex<Vec<Password>>,
+    pub(super) followed: watch::Sender<Followed>,
+    /// Authenticated connections to the home server's endpoint.
+    idle: Mutex<Vec<ServerConnection>>,
+    router: Mutex<Option<Router>>,
+    pub(super) publisher: Publisher,
+    /// Notified whenever a followed server answers.
+    pub(super) heartbeat: Notify,
+    pub(super) closed: CancellationToken,
+}
+
+impl Account {
+    pub(super) fn new(shared: &Arc<Shared>, name: &[u8]) -> Arc<Account> {
+        Arc::new(Account {
+            shared: Arc::clone(shared),
+            name: name.to_vec(),
+            passwords: Mutex::default(),
+            followed: watch::Sender::default(),
+            idle: Mutex::default(),
+            router: Mutex::default(),
+            publisher: Publisher::default(),
+            heartbeat: Notify::new(),
+            closed: CancellationToken::new(),
+        })
+    }
+
+    /// Runs a task until the account closes.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.closed.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Ends the tasks and connections, and forgets the passwords.
+    pub(super) fn close(&self) {
+        self.closed.cancel();
+        self.passwords.lock().clear();
+        self.release_connections();
+    }
+
+    /// Closes the links and idle connections. They reopen on demand.
+    pub(super) fn release_connections(&self) {
+        self.router.lock().take();
+        self.idle.lock().clear();
+    }
+
+    pub(super) fn has_password(&self, password: &Password) -> bool {
+        self.passwords.lock().contains(password)
+    }
+
+    /// Keeps a password that a server has just accepted.
+    pub(super) fn add_password(&self, password: Password) {
+        let mut passwords = self.passwords.lock();
+        passwords.retain(|other| *other != password);
+        passwords.insert(0, password);
+        passwords.truncate(MAX_PASSWORDS);
+    }
+
+    /// Authenticates a new connection as this user. Passwords that no longer work are forgotten.
+    pub(super) async fn authenticate(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+        if self.name == DEFAULT && !connection.status.needs_login {
+            return Ok(());
+        }
+        let passwords = self.passwords.lock().clone();
+        let is_stale = connection.status.version < self.shared.accounts.version_of(&self.name);
+        for password in passwords {
+            if connection.authenticate(&self.name, password.reveal()).await? {
+                return Ok(());
+            }
+            if !is_stale {
+                self.passwords.lock().retain(|other| *other != password);
+            }
+        }
+        let may_succeed_later = is_stale || !self.passwords.lock().is_empty();
+        Err(if may_succeed_later { UpstreamError::Stale } else { UpstreamError::Revoked })
+    }
+
+    /// Opens an authenticated connection that clients depend on. They are disconnected if no password works.
+    async fn connect(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
+        let mut connection = self.shared.servers.connect(address).await?;
+        let outcome = self.authenticate(&mut connection).await;
+        if matches!(outcome, Err(UpstreamError::Revoked)) {
+            self.shared.accounts.revoke(self);
+        }
+        outcome.map(|()| connection)
+    }
+
+    /// A connection to the home server's endpoint that has just answered. It refreshes the user's rules.
+    pub(super) async fn take_connection(&self) -> Result<ServerConnection, UpstreamError> {
+        if self.closed.is_cancelled() {
+            return Err(UpstreamError::Revoked);
+        }
+        let home = self.home().await?;
+        let connection = self.while_home_is(&home, Box::pin(self.reuse_or_connect(&home))).await?;
+        self.shared.record(self, &connection.status);
+        Ok(connection)
+    }
+
+    /// Like [`take_connection`](Self::take_connection), but waits through a failover.
+    pub(super) async fn await_connection(
+        &self,
+        retries: &Retries,
+    ) -> Result<ServerConnection, UpstreamError> {
+        loop {
+            match self.take_connection().await {
+                Ok(connection) => return Ok(connection),
+                Err(error) => retries.after(error).await?,
+            }
+        }
+    }
+
+    async fn reuse_or_connect(&self, home: &Address) -> Result<ServerConnection, UpstreamError> {
+        while let Some(mut connection) = self.pop_idle() {
+            if connection.address == *home && connection.refresh().await.is_ok() {
+                return Ok(connection);
+            }
+        }
+        let mut connection = self.connect(home.clone()).await?;
+        connection.attach().await?;
+        Ok(connection)
+    }
+
+    fn pop_idle(&self) -> Option<ServerConnection> {
+        self.idle.lock().pop()
+    }
+
+    /// Keeps a connection that has no pending reply and no subscription.
+    pub(super) fn put_back(&self, connection: ServerConnection) {
+        let mut idle = self.idle.lock();
+        if idle.len() < MAX_IDLE {
+            idle.push(connection);
+        }
+    }
+
+    /// Opens a spare connection in the background, which stays usable if the password is changed later.
+    pub(super) fn keep_spare(self: &Arc<Self>) {
+        if !self.idle.lock().is_empty() {
+            return;
+        }
+        let account = Arc::clone(self);
+        let open = async move {
+            let mut connection = account.shared.servers.connect(account.home().await?).await?;
+            account.authenticate(&mut connection).await?;
+            connection.attach().await?;
+            account.put_back(connection);
+            Ok::<(), UpstreamError>(())
+        };
+        self.spawn(async { _ = open.await });
+    }
+
+    /// Fetches the user's current rules, and detects that it was deleted.
+    pub(super) async fn refresh(&self) -> Result<(), UpstreamError> {
+        self.take_connection().await.map(|connection| self.put_back(connection))
+    }
+
+    /// The home server. Waits briefly, because a new account has none yet.
+    async fn home(&self) -> Result<Address, UpstreamError> {
+        const WAIT: Duration = Duration::from_millis(250);
+        let mut followed = self.followed.subscribe();
+        let found = timeout(WAIT, followed.wait_for(|followed| followed.home().is_some())).await;
+        found.ok().and_then(|followed| followed.ok()?.home().cloned()).ok_or(UpstreamError::NoServer)
+    }
+
+    /// Runs `work` on a connection to `address`. Gives up when another server becomes the home server, or
+    /// when there is none for the hold time. A slow command on a healthy server has no timeout.
+    pub(super) async fn while_home_is<T>(
+        &self,
+        address: &Address,
+        work: impl Future<Output = Result<T, UpstreamError>>,
+    ) -> Result<T, UpstreamError> {
+        let moved = async {
+            let mut followed = self.followed.subscribe();
+            loop {
+                let is_home = followed.borrow_and_update().home().map(|home| home == address);
+                match is_home {
+                    Some(true) => _ = followed.changed().await,
+                    Some(false) => return,
+                    None if timeout(self.shared.hold_time(), followed.changed()).await.is_ok() => {}
+                    None => return,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = work => outcome,
+            // Nothing detects a hung server any more.
+            () = async { self.closed.cancelled().await; sleep(STEP_TIMEOUT).await } => Err(UpstreamError::Revoked),
+            () = moved => Err(UpstreamError::Timeout),
+        }
+    }
+
+    /// The user's router. It links to all leaders at once, because the password may not work later.
+    pub(super) fn router(self: &Arc<Self>) -> Option<Router> {
+        let mut router = self.router.lock();
+        if router.is_none() && !self.closed.is_cancelled() {
+            let views = self.shared.servers.views.subscribe();
+            let stats = Arc::clone(&self.shared.port.server.links.stats);
+            router.insert(Router::new(Arc::new(UserLinks(Arc::clone(self))), views, stats)).keep_connected();
+            self.keep_spare();
+        }
+        router.clone()
+    }
+}
+
+/// Opens links on data ports as one user.
+struct UserLinks(Arc<Account>);
+
+impl Transport for UserLinks {
+    fn connect(
+        &self,
+        _: ShardId,
+        leader: &LeaderView,
+    ) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
+        let account = Arc::clone(&self.0);
+        let address = account.shared.servers.addresses.client_port(&leader.address);
+        let link = async move {
+            let mut connection = account.connect(address).await?;
+            connection.step(&[b"KVORUM", b"LINK", LINK_VERSION.to_string().as_bytes()]).await?;
+            Ok(Box::new(connection.resp.into_stream()) as LinkStream)
+        };
+        Box::pin(async {
+            link.await.map_err(|error: UpstreamError| match error.is_permanent() {
+                true => {
+                    ConnectError::Refused(String::from_utf8_lossy(Error::from(error).text()).into_owned())
+                }
+                false => ConnectError::Unreachable(io::Error::other(error)),
+            })
+        })
+    }
+
+    fn hold_time(&self) -> Duration {
+        self.0.shared.hold_time()
+    }
+
+    fn meter(&self) -> Box<dyn BufferMeter> {
+        self.0.shared.port.server.allowance.meter()
+    }
+
+    fn publish(&self, messages: Vec<Message>) {
+        for Message { channel, message, sharded } in messages {
+            drop(self.0.publish(Publication { channel, message, sharded }));
+        }
+    }
+}

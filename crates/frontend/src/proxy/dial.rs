@@ -1,0 +1,160 @@
+//! Opens connections to servers. Host names are resolved and TLS files are checked for every connection.
+
+use super::error::UpstreamError;
+use crate::client::monitor::OUTBOX_BYTES;
+use crate::command::for_proxy::{POLL_TIME, Status};
+use kvorum_cluster::Address;
+use kvorum_config::UpstreamTls;
+use kvorum_keyspace::Error;
+use kvorum_resp::client::{Client, ClientLimits, Reply};
+use kvorum_tls::{Dialer, Stream, TlsError};
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+use socket2::{SockRef, TcpKeepalive};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+/// The timeout for each step of a handshake. It exceeds a server's longest pause after a wrong password.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A server counts as hung when the reply to a long poll is this late.
+const POLL_GRACE: Duration = Duration::from_secs(1);
+/// Keeps idle subscriptions alive in NAT tables.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// The TLS configuration for connections to servers.
+pub(super) struct ReloadingDialer {
+    files: UpstreamTls,
+    /// The last usable configuration, and the contents of the files when they were last tried.
+    loaded: Mutex<(Dialer, Vec<Vec<u8>>)>,
+}
+
+impl ReloadingDialer {
+    pub(super) fn new(files: UpstreamTls) -> Result<ReloadingDialer, TlsError> {
+        let contents = read_files(&files);
+        Ok(ReloadingDialer { loaded: Mutex::new((load(&files)?, contents)), files })
+    }
+
+    fn current(&self) -> Dialer {
+        let (dialer, tried) = &mut *self.loaded.lock();
+        let contents = read_files(&self.files);
+        if contents != *tried {
+            *tried = contents;
+            match load(&self.files) {
+                Ok(reloaded) => {
+                    *dialer = reloaded;
+                    info!("reloaded the upstream TLS files");
+                }
+                Err(error) => {
+                    warn!(%error, "cannot load the changed upstream TLS files; keeping the previous ones")
+                }
+            }
+        }
+        dialer.clone()
+    }
+}
+
+fn load(files: &UpstreamTls) -> Result<Dialer, TlsError> {
+    let identity = files.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+    Dialer::load(files.authorities.as_deref(), identity)
+}
+
+fn read_files(files: &UpstreamTls) -> Vec<Vec<u8>> {
+    let identity = files.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
+    files.authorities.iter().chain(identity).map(|path| std::fs::read(path).unwrap_or_default()).collect()
+}
+
+async fn dial(address: &Address, tls: Option<&ReloadingDialer>) -> io::Result<Stream> {
+    let mut resolved: Vec<SocketAddr> = lookup_host((address.host(), address.port())).await?.collect();
+    // A name may stand for several servers, and the first one may hang.
+    resolved.shuffle(&mut rand::rng());
+    let tcp = TcpStream::connect(&resolved[..]).await?;
+    tcp.set_nodelay(true)?;
+    SockRef::from(&tcp)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3))?;
+    match tls {
+        Some(tls) => tls.current().connect(tcp, address.host()).await,
+        None => Ok(Stream::plain(tcp)),
+    }
+}
+
+/// A RESP2 connection to a client port of a server.
+pub(super) struct ServerConnection {
+    pub(super) address: Address,
+    pub(super) resp: Client,
+    /// The last status that the server sent.
+    pub(super) status: Status,
+    /// Identifies `status` in a long poll.
+    digest: String,
+}
+
+impl ServerConnection {
+    /// Connects, and reads the server's status. `reply_bytes` limits each reply.
+    pub(super) async fn open(
+        address: Address,
+        tls: Option<&ReloadingDialer>,
+        reply_bytes: usize,
+    ) -> Result<ServerConnection, UpstreamError> {
+        let limits = ClientLimits { reply_bytes, line_bytes: OUTBOX_BYTES, io_timeout: None };
+        let mut resp = Client::connect(dial(&address, tls), Some(STEP_TIMEOUT), limits).await?;
+        let reply = timeout(STEP_TIMEOUT, resp.call(&["KVORUM", "STATUS"])).await?;
+        let (digest, status) = parse_status(&reply.map_err(UpstreamError::of_first_reply)?)?;
+        Ok(ServerConnection { address, resp, status, digest })
+    }
+
+    /// Runs a command that a healthy server answers promptly.
+    pub(super) async fn step(&mut self, args: &[&[u8]]) -> Result<Reply, UpstreamError> {
+        self.resp.queue(args);
+        Ok(timeout(STEP_TIMEOUT, self.resp.read_reply()).await??)
+    }
+
+    /// Sends the queued commands and reads one reply, which may be an error reply. Cancel-safe while no
+    /// command is queued.
+    pub(super) async fn next_reply(&mut self) -> Result<Result<Reply, Error>, UpstreamError> {
+        match self.resp.read_reply().await.map_err(UpstreamError::from) {
+            Err(UpstreamError::Rejected(reply)) => Ok(Err(Error::one_line(reply.as_bytes().to_vec()))),
+            outcome => outcome.map(Ok),
+        }
+    }
+
+    /// Returns whether the server accepts the password. If so, `status` describes the user.
+    pub(super) async fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<bool, UpstreamError> {
+        match self.step(&[b"AUTH", user, password]).await {
+            Ok(_) => self.refresh().await.map(|()| true),
+            Err(UpstreamError::Rejected(reply)) if reply.as_bytes().starts_with(b"WRONGPASS") => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Moves the connection to the server's endpoint.
+    pub(super) async fn attach(&mut self) -> Result<(), UpstreamError> {
+        self.step(&[b"KVORUM", b"ATTACH"]).await.map(drop)
+    }
+
+    /// Reads the current status.
+    pub(super) async fn refresh(&mut self) -> Result<(), UpstreamError> {
+        (self.digest, self.status) = parse_status(&self.step(&[b"KVORUM", b"STATUS"]).await?)?;
+        Ok(())
+    }
+
+    /// Waits until the status changes, the server has a question about this proxy's clients, or the poll time
+    /// is over. `answer` answers the previous question. Returns the next one; both are empty if there is none.
+    /// A connection that passes `None` gets no questions.
+    pub(super) async fn poll(&mut self, answer: Option<&[u8]>) -> Result<Vec<u8>, UpstreamError> {
+        let args = [&b"KVORUM"[..], b"STATUS", self.digest.as_bytes()];
+        self.resp.queue(&Vec::from_iter(args.into_iter().chain(answer)));
+        let reply = timeout(POLL_TIME + POLL_GRACE, self.resp.read_reply()).await??;
+        if *reply.element(1) != Reply::Null {
+            (self.digest, self.status) = parse_status(&reply)?;
+        }
+        Ok(reply.element(2).bytes().to_vec())
+    }
+}
+
+fn parse_status(reply: &Reply) -> Result<(String, Status), UpstreamError> {
+    let status = serde_json::from_slice(reply.element(1).bytes()).map_err(|_| UpstreamError::Unsupported)?;
+    Ok((reply.element(0).text(), status))
+}

@@ -1,0 +1,115 @@
+//! What monitoring sees of a proxy: its readiness and its counters.
+
+use super::Shared;
+use super::error::UpstreamError;
+use crate::status::ServerStatus;
+use futures::future::{BoxFuture, join_all};
+use kvorum_endpoint::ShardView;
+use kvorum_node::Metrics;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+/// Probes within this time share one result, so that they cannot flood the servers with connections.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a leader has to answer a readiness check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) servers_lost: AtomicU64,
+    pub(super) messages_lost: AtomicU64,
+    pub(super) resubscriptions: AtomicU64,
+}
+
+/// A handle for observing a proxy.
+pub struct ProxyStatus {
+    shared: Arc<Shared>,
+    last_check: Mutex<Option<(Instant, Vec<String>)>>,
+}
+
+impl ProxyStatus {
+    pub(super) fn new(shared: &Arc<Shared>) -> ProxyStatus {
+        ProxyStatus { shared: Arc::clone(shared), last_check: Mutex::default() }
+    }
+
+    /// The state that a proxy has in common with a server: its endpoint, links and TLS.
+    pub fn common(&self) -> ServerStatus {
+        ServerStatus::new(Arc::clone(&self.shared.port.server), Default::default())
+    }
+
+    /// Why the proxy is not ready; empty if it is.
+    pub fn unready(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async {
+            let mut last = self.last_check.lock().await;
+            match &*last {
+                _ if self.shared.stopping.is_cancelled() => vec!["the proxy is stopping".to_owned()],
+                Some((at, reasons)) if at.elapsed() < CHECK_INTERVAL => reasons.clone(),
+                _ => {
+                    let reasons = self.check().await;
+                    last.insert((Instant::now(), reasons)).1.clone()
+                }
+            }
+        })
+    }
+
+    async fn check(&self) -> Vec<String> {
+        let contact = self.shared.contact.lock().clone();
+        match contact {
+            Err(failures) => failures.lines(),
+            Ok(status) if status.is_partitioned => {
+                vec!["no reachable server is part of a majority".to_owned()]
+            }
+            Ok(status) if status.lacks_leader => vec!["a shard has no leader".to_owned()],
+            Ok(_) => {
+                // Only authenticated connections keep the leaders' addresses current.
+                let view = self.shared.servers.view().filter(|_| !self.shared.accounts.all().is_empty());
+                let shards = view.as_deref().map_or(&[][..], |view| &view.shards);
+                join_all(shards.iter().map(|shard| self.check_leader(shard)))
+                    .await
+                    .into_iter()
+                    .flatten()
+                    .collect()
+            }
+        }
+    }
+
+    async fn check_leader(&self, shard: &ShardView) -> Option<String> {
+        let servers = &self.shared.servers;
+        let address = servers.addresses.client_port(&shard.leader.as_ref()?.address);
+        let outcome = timeout(CHECK_TIMEOUT, servers.connect(address.clone())).await;
+        let error = outcome.unwrap_or(Err(UpstreamError::Timeout)).err()?;
+        Some(format!("shard {}: leader {address}: {error}", shard.id.0))
+    }
+
+    /// Reports the metrics that only a proxy has.
+    pub fn metrics(&self, out: &mut dyn Metrics) {
+        let shared = &self.shared;
+        let is_connected = shared.contact.lock().is_ok();
+        out.gauge("kvorum_proxy_connected", "Whether a server answers the proxy.", &[], is_connected.into());
+        let users = shared.accounts.all().len();
+        out.gauge("kvorum_proxy_users", "Users with connections to servers.", &[], users as f64);
+        let Counters { servers_lost, messages_lost, resubscriptions } = &shared.counters;
+        for (name, help, counter) in [
+            (
+                "kvorum_proxy_server_disconnects_total",
+                "Status connections that failed or timed out.",
+                servers_lost,
+            ),
+            (
+                "kvorum_proxy_unconfirmed_messages_total",
+                "Published messages that no server confirmed.",
+                messages_lost,
+            ),
+            (
+                "kvorum_proxy_resubscriptions_total",
+                "Subscribers and monitors that were restored.",
+                resubscriptions,
+            ),
+        ] {
+            out.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
+        }
+    }
+}

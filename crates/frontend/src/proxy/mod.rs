@@ -1,0 +1,243 @@
+//! `kvorum proxy`: an endpoint in a process without a node.
+//!
+//! It uses the same port, connections and sessions as a server's endpoint. Data commands travel over links,
+//! which each user opens on the leaders' data ports. Other commands use connections that are attached to one
+//! server's endpoint.
+//!
+//! Contract: it has no authority of its own. Every connection that carries a command is authenticated as that
+//! command's user, with a password that one of the user's clients has supplied.
+
+mod account;
+mod accounts;
+mod dial;
+mod error;
+mod follow;
+mod health;
+mod publish;
+mod servers;
+mod subscriptions;
+mod upstream;
+mod verify;
+
+pub use health::ProxyStatus;
+
+use self::account::Account;
+use self::accounts::Accounts;
+use self::dial::ServerConnection;
+use self::error::{RETRY_PAUSE, UpstreamError};
+use self::health::Counters;
+use self::servers::{Failures, Servers};
+use self::upstream::ClusterUpstream;
+use crate::client::Client;
+use crate::client::tracking::Tracking;
+use crate::command::for_proxy::Status;
+use crate::connection::endpoint_listener::EndpointListener;
+use crate::connection::listener;
+use crate::limits::allowance::{Resources, Shares};
+use crate::port::backend::vacancy::PortBackend;
+use crate::port::state::PortState;
+use crate::port::{Port, client_memory, random_hex};
+use crate::serve::ServeError;
+use crate::serve::endpoint::open_listeners;
+use crate::serve::reload::LiveSettings;
+use crate::shutdown::Control;
+use crate::stats::{SAMPLE_INTERVAL, clock};
+use futures::future::BoxFuture;
+use kvorum_cluster::Mode;
+use kvorum_config::{Config, ConfigError, Password, ProxyConfig, usable_memory_bytes};
+use kvorum_node::{MemoryPool, PoolLimits};
+use kvorum_tls::TlsError;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+/// How often unused accounts and connections are closed.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a stopping proxy waits for queued messages after its last client.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a proxy cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ProxyError {
+    /// The TLS settings for clients are unusable.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The TLS files for connections to servers are unusable.
+    #[error("upstream TLS: {0}")]
+    UpstreamTls(#[from] TlsError),
+    /// A listener cannot be opened.
+    #[error(transparent)]
+    Serve(#[from] ServeError),
+}
+
+/// A running proxy.
+pub struct Proxy {
+    shared: Arc<Shared>,
+    endpoint: Arc<PortState<PortBackend>>,
+    /// Dropping it closes the listeners.
+    stop: watch::Sender<()>,
+    listener: JoinHandle<()>,
+    tasks: JoinSet<()>,
+}
+
+impl Proxy {
+    /// Opens the listeners on the current runtime. The cluster need not be reachable yet.
+    ///
+    /// # Errors
+    /// See [`ProxyError`].
+    pub fn start(config: ProxyConfig) -> Result<Proxy, ProxyError> {
+        clock::process_start();
+        let shares = shares(&config.clients);
+        let pool = MemoryPool::new(PoolLimits { shared: shares.spare_bytes, ..PoolLimits::NONE });
+        let server =
+            LiveSettings::new(config.clients.clone(), None)?.context(Control::default(), pool.clone(), "");
+        server.allowance.set(shares);
+        server.allowance.set_memory_beside_data(usable_memory_bytes());
+        server.users.await_cluster();
+        server.client_ids.start_proxy();
+
+        let mut port = Port::endpoint(config.clients.endpoint_port, 0, random_hex(), Arc::clone(&server));
+        port.tracking = Tracking::new(&pool);
+        let endpoint = Arc::new(PortState::new(port, None));
+        server.all_ports.set_endpoint(&endpoint);
+        let shared = Arc::new(Shared {
+            port: Arc::clone(&endpoint.port),
+            servers: Servers::new(config, Arc::clone(&server.allowance))?,
+            accounts: Accounts::new(&endpoint.port),
+            verifiers: Mutex::default(),
+            contact: Mutex::new(Err(Failures::default())),
+            layout: OnceLock::new(),
+            counters: Counters::default(),
+            stopping: CancellationToken::new(),
+        });
+        let upstream = Arc::new(ClusterUpstream::new(&shared));
+        endpoint.set_routers(upstream.clone());
+        endpoint.port.set_upstream(upstream);
+
+        let (tcp, unix) = open_listeners(&server.settings.start)?;
+        let (stop, stopped) = watch::channel(());
+        let listener = tokio::spawn(EndpointListener::new(Arc::clone(&endpoint)).listen(tcp, unix, stopped));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(follow::discover(Arc::clone(&shared)));
+        tasks.spawn(enforce_limits(Arc::clone(&endpoint.port), shares));
+        tasks.spawn(close_unused(Arc::clone(&shared)));
+        tasks.spawn(crate::serve::certificates::watch_files(server, None));
+        Ok(Proxy { shared, endpoint, stop, listener, tasks })
+    }
+
+    /// A handle through which monitoring observes the proxy.
+    pub fn status(&self) -> ProxyStatus {
+        ProxyStatus::new(&self.shared)
+    }
+
+    /// Stops accepting connections, and finishes the requests received so far.
+    pub fn close(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Proxy { shared, endpoint, stop, listener, tasks: _tasks } = self;
+            shared.stopping.cancel();
+            drop(stop);
+            _ = listener.await;
+            listener::drain(&endpoint).await;
+            let deadline = Instant::now() + FLUSH_TIMEOUT;
+            for account in shared.accounts.all() {
+                while !account.publisher.is_empty() && Instant::now() < deadline {
+                    sleep(RETRY_PAUSE).await;
+                }
+                account.close();
+            }
+        })
+    }
+}
+
+/// The state that all tasks of a proxy share. It lives as long as the process.
+struct Shared {
+    port: Arc<Port>,
+    servers: Servers,
+    accounts: Accounts,
+    /// Idle connections for verifying passwords.
+    verifiers: Mutex<Vec<ServerConnection>>,
+    /// The latest status of a server, or why none answers.
+    contact: Mutex<Result<Status, Failures>>,
+    /// The cluster's mode and number of databases.
+    layout: OnceLock<(Mode, u16)>,
+    counters: Counters,
+    stopping: CancellationToken,
+}
+
+impl Shared {
+    fn hold_time(&self) -> Duration {
+        self.port.settings.failover_hold()
+    }
+
+    /// The account of an authenticated client.
+    fn account_of(&self, client: &Client) -> Result<Arc<Account>, UpstreamError> {
+        let login = client.login();
+        let is_admitted = login.proof.is_some() || !self.port.server.users.needs_login();
+        is_admitted.then(|| self.accounts.touch(login.name())).flatten().ok_or(UpstreamError::Revoked)
+    }
+
+    /// Opens or renews an account, given the status of a connection that has just authenticated as its user.
+    fn open_account(
+        self: &Arc<Self>,
+        name: &[u8],
+        password: Option<Password>,
+        status: &Status,
+    ) -> Result<Arc<Account>, UpstreamError> {
+        let access = status.access.as_ref().ok_or(UpstreamError::Stale)?;
+        // The account's tasks need the members.
+        self.servers.record(&access.view);
+        let account = self.accounts.open(self, name, password, &access.user, status.version);
+        self.accounts.record(name, &access.user, status.version);
+        Ok(account)
+    }
+
+    /// Applies the status of one of an account's connections.
+    fn record(&self, account: &Account, status: &Status) {
+        if let Some(access) = &status.access {
+            self.servers.record(&access.view);
+            self.accounts.record(&account.name, &access.user, status.version);
+        }
+    }
+}
+
+/// The limits for clients. Each may need a second file, for its subscriptions or its AUTH.
+fn shares(config: &Config) -> Shares {
+    let files = kvorum_platform::process::open_file_limit().unwrap_or(u64::MAX);
+    let memory = usable_memory_bytes();
+    let client_bytes = config.maxmemory_clients.bytes(usable_memory_bytes);
+    let shares = Resources {
+        files,
+        peer_files: files / 2,
+        replicas: 0,
+        memory,
+        shared_bytes: memory / 2,
+        client_bytes,
+    }
+    .shares();
+    if shares.connections < config.maxclients {
+        warn!(connections = shares.connections, "the open file limit allows fewer clients than maxclients");
+    }
+    shares
+}
+
+async fn enforce_limits(port: Arc<Port>, shares: Shares) {
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        listener::sweep(&port, clock::now());
+        port.tracking.shrink();
+        client_memory::end_largest([&*port].into_iter(), shares.client_bytes);
+    }
+}
+
+async fn close_unused(shared: Arc<Shared>) {
+    loop {
+        sleep(CLEANUP_INTERVAL).await;
+        shared.verifiers.lock().clear();
+        shared.accounts.close_unused();
+    }
+}

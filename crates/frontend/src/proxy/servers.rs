@@ -1,0 +1,156 @@
+//! The servers that a proxy knows, and the choice among them.
+//!
+//! Contract: the first server that answers determines the cluster. A connection to any other cluster is closed
+//! before it carries a password.
+
+use super::dial::{ReloadingDialer, ServerConnection};
+use super::error::UpstreamError;
+use crate::command::for_proxy::Status;
+use crate::limits::allowance::Allowance;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kvorum_cluster::{Address, Feature, FeatureLevel, needs_upgrade};
+use kvorum_config::{PeerAddresses, ProxyConfig};
+use kvorum_endpoint::ClusterView;
+use kvorum_tls::TlsError;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long a server has to answer before the next one is tried in parallel.
+const STAGGER: Duration = Duration::from_millis(200);
+
+pub(super) struct Servers {
+    seeds: Vec<Address>,
+    pub(super) addresses: PeerAddresses,
+    tls: Option<ReloadingDialer>,
+    allowance: Arc<Allowance>,
+    cluster_id: OnceLock<String>,
+    /// The members' base ports in order of preference. It starts out random, to spread proxies over servers.
+    members: Mutex<Vec<Address>>,
+    /// The merged views of all followed servers.
+    pub(super) views: watch::Sender<Option<Arc<ClusterView>>>,
+}
+
+/// Why each server was unusable.
+#[derive(Clone, Default)]
+pub(super) struct Failures(pub(super) Vec<(Address, UpstreamError)>);
+
+impl Failures {
+    /// At least one line, in a stable order.
+    pub(super) fn lines(&self) -> Vec<String> {
+        let mut lines: Vec<String> =
+            self.0.iter().map(|(address, error)| format!("{address}: {error}")).collect();
+        lines.sort();
+        lines.extend(self.0.is_empty().then(|| "no server has answered yet".to_owned()));
+        lines
+    }
+}
+
+impl From<Failures> for UpstreamError {
+    fn from(failures: Failures) -> UpstreamError {
+        // A server that answered says more than one that is down.
+        let errors = failures.0.into_iter().map(|(_, error)| error);
+        let rank = |error: &UpstreamError| (error.is_permanent(), !matches!(error, UpstreamError::Broken(_)));
+        errors.max_by_key(rank).unwrap_or(UpstreamError::NoServer)
+    }
+}
+
+impl Servers {
+    pub(super) fn new(config: ProxyConfig, allowance: Arc<Allowance>) -> Result<Servers, TlsError> {
+        Ok(Servers {
+            seeds: config.seeds,
+            addresses: config.addresses,
+            tls: config.tls.map(ReloadingDialer::new).transpose()?,
+            allowance,
+            cluster_id: OnceLock::new(),
+            members: Mutex::default(),
+            views: watch::Sender::new(None),
+        })
+    }
+
+    pub(super) fn view(&self) -> Option<Arc<ClusterView>> {
+        self.views.borrow().clone()
+    }
+
+    /// Merges a server's view into the known one.
+    pub(super) fn record(&self, view: &ClusterView) {
+        self.views.send_if_modified(|known| {
+            let merged = known.as_ref().map_or_else(|| view.clone(), |known| known.merged(view));
+            if known.as_deref() == Some(&merged) {
+                return false;
+            }
+            self.set_members(merged.servers.iter().map(|base| self.addresses.client_port(base)).collect());
+            *known = Some(Arc::new(merged));
+            true
+        });
+    }
+
+    fn set_members(&self, current: Vec<Address>) {
+        let mut members = self.members.lock();
+        members.retain(|member| current.contains(member));
+        let kept = members.len();
+        for address in current {
+            if !members.contains(&address) {
+                let index = rand::random_range(kept..=members.len());
+                members.insert(index, address);
+            }
+        }
+    }
+
+    /// Makes a server that has failed the last choice.
+    pub(super) fn demote(&self, address: &Address) {
+        self.members.lock().sort_by_key(|member| member == address);
+    }
+
+    /// Connects to one port of the cluster.
+    pub(super) async fn connect(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
+        let reply_bytes = usize::try_from(self.allowance.reply_bytes(true)).unwrap_or(usize::MAX);
+        let connection = ServerConnection::open(address, self.tls.as_ref(), reply_bytes).await?;
+        let Status { cluster_id, level, .. } = &connection.status;
+        if self.cluster_id.get_or_init(|| cluster_id.clone()) != cluster_id {
+            return Err(UpstreamError::OtherCluster(cluster_id.clone()));
+        }
+        match level.supports(Feature::Sessions) {
+            true => Ok(connection),
+            // A server that replays its log passes through earlier levels.
+            false if self.view().is_some() => Err(UpstreamError::Stale),
+            false => Err(UpstreamError::NeedsUpgrade(needs_upgrade(Feature::Sessions.level()))),
+        }
+    }
+
+    /// Connects to the first suitable server that answers. A partitioned server is the last resort.
+    pub(super) async fn connect_any(
+        &self,
+        is_suitable: impl Fn(&Status) -> bool,
+    ) -> Result<ServerConnection, Failures> {
+        let members = self.members.lock().clone();
+        let seeds: Vec<Address> = self.seeds.iter().filter(|seed| !members.contains(seed)).cloned().collect();
+        let mut candidates = members.into_iter().chain(seeds);
+        let mut attempts = FuturesUnordered::new();
+        let mut failures = Failures::default();
+        let mut partitioned = None;
+        loop {
+            if let Some(address) = candidates.next() {
+                attempts.push(async move { (address.clone(), self.connect(address).await) });
+            }
+            match timeout(STAGGER, attempts.next()).await {
+                Ok(Some((address, Ok(connection)))) if !is_suitable(&connection.status) => {
+                    failures.0.push((address, UpstreamError::Stale));
+                }
+                Ok(Some((_, Ok(connection)))) if connection.status.is_partitioned => {
+                    partitioned = Some(connection)
+                }
+                Ok(Some((_, Ok(connection)))) => return Ok(connection),
+                Ok(Some((address, Err(error)))) => {
+                    self.demote(&address);
+                    failures.0.push((address, error));
+                }
+                Ok(None) => return partitioned.ok_or(failures),
+                Err(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Connects the sessions of the proxy's port to the accounts of their users.
+
+use super::Shared;
+use super::error::{Retries, UpstreamError};
+use super::subscriptions::Mirror;
+use crate::client::Client;
+use crate::command::for_proxy::{check_request, run_request};
+use crate::command::is_audited;
+use crate::port::routers::Routers;
+use crate::port::upstream::{ListenChange, RunContext, Upstream};
+use crate::route::UNKNOWN;
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use kvorum_cluster::Mode;
+use kvorum_endpoint::Router;
+use kvorum_keyspace::{Args, Command, Error, Outcome};
+use kvorum_node::Publication;
+use kvorum_resp::client::Reply;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+pub(super) struct ClusterUpstream {
+    shared: Arc<Shared>,
+    /// By client ID. A RESP2 connection cannot both subscribe and monitor, so a client may have two mirrors.
+    subscribers: Mutex<BTreeMap<u64, Mirror>>,
+    monitors: Mutex<BTreeMap<u64, Mirror>>,
+}
+
+impl ClusterUpstream {
+    pub(super) fn new(shared: &Arc<Shared>) -> ClusterUpstream {
+        ClusterUpstream {
+            shared: Arc::clone(shared),
+            subscribers: Mutex::default(),
+            monitors: Mutex::default(),
+        }
+    }
+
+    fn remove_mirrors(&self, client: &Client) -> Vec<Mirror> {
+        [&self.subscribers, &self.monitors]
+            .into_iter()
+            .filter_map(|all| all.lock().remove(&client.id))
+            .collect()
+    }
+}
+
+impl Routers for ClusterUpstream {
+    fn router(&self, client: &Client) -> Option<Router> {
+        self.shared.account_of(client).ok()?.router()
+    }
+
+    fn layout(&self) -> Option<(Mode, u16)> {
+        self.shared.layout.get().copied()
+    }
+}
+
+impl Upstream for ClusterUpstream {
+    fn discovered(&self) -> BoxFuture<'_, Outcome> {
+        Box::pin(async {
+            let retries = Retries::within(self.shared.hold_time());
+            while self.shared.port.server.users.are_unknown() {
+                let failures = self.shared.contact.lock().clone().err().unwrap_or_default();
+                retries.after(failures.into()).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn verify<'a>(&'a self, user: &'a [u8], password: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async { Ok(self.shared.verify_password(user, password).await?) })
+    }
+
+    fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()> {
+        // Without a server, the known rules decide.
+        Box::pin(async move { _ = self.shared.forward(client, &check_request(context, args), true).await })
+    }
+
+    fn run(
+        &self,
+        client: &Arc<Client>,
+        command: &'static Command,
+        args: Args<'_>,
+        context: RunContext,
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        let request = run_request(client, context, args);
+        let shared = Arc::clone(&self.shared);
+        let client = Arc::clone(client);
+        Box::pin(async move {
+            let changes_state = is_audited(command) || command.is_write();
+            let reply = shared.forward(&client, &request, !changes_state).await;
+            if changes_state && ["acl", "config"].contains(&command.container()) {
+                // As on a server, a change to users applies to all clients before it is acknowledged.
+                let accounts = shared.accounts.all();
+                join_all(accounts.iter().map(|account| account.refresh())).await;
+            }
+            reply
+        })
+    }
+
+    fn publish(&self, client: &Client, message: Publication) -> BoxFuture<'static, Result<usize, Error>> {
+        let queued = self.shared.account_of(client).map(|account| account.publish(message));
+        Box::pin(async { queued?.await.unwrap_or(Ok(0)) })
+    }
+
+    fn publishing_lags(&self, client: &Client) -> bool {
+        self.shared.account_of(client).is_ok_and(|account| account.publisher.lags())
+    }
+
+    fn listen<'a>(&'a self, client: &'a Arc<Client>, change: ListenChange) -> BoxFuture<'a, Outcome> {
+        Box::pin(async move {
+            let mirrors = match change {
+                ListenChange::Reset => {
+                    for mirror in self.remove_mirrors(client) {
+                        mirror.apply(ListenChange::Reset).await?;
+                    }
+                    return Ok(());
+                }
+                ListenChange::Monitor => &self.monitors,
+                _ => &self.subscribers,
+            };
+            let mirror = mirrors
+                .lock()
+                .entry(client.id)
+                .or_insert_with(|| Mirror::start(&self.shared, client))
+                .clone();
+            mirror.apply(change).await
+        })
+    }
+
+    fn leave(&self, client: &Client) {
+        self.remove_mirrors(client);
+    }
+}
+
+impl Shared {
+    /// Sends a request to the client's home server, and returns its string reply. If the reply is lost, the
+    /// request is repeated only with `may_repeat`.
+    async fn forward(&self, client: &Client, request: &[Vec<u8>], may_repeat: bool) -> Result<Bytes, Error> {
+        let account = self.account_of(client)?;
+        let retries = Retries::within(self.hold_time());
+        loop {
+            let mut connection = account.await_connection(&retries).await?;
+            let address = connection.address.clone();
+            connection.resp.queue(request);
+            match account.while_home_is(&address, connection.next_reply()).await {
+                Ok(reply) => {
+                    account.put_back(connection);
+                    let Reply::String(encoded) = reply? else {
+                        return Err(UpstreamError::Unsupported.into());
+                    };
+                    return Ok(encoded);
+                }
+                Err(error) if may_repeat => retries.after(error).await?,
+                Err(_) => {
+                    self.port.stats.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
+                    return Err(Error::new(UNKNOWN));
+                }
+            }
+        }
+    }
+}

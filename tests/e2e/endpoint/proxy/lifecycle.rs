@@ -1,0 +1,69 @@
+//! Startup, readiness, limits and shutdown.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::binary;
+use kvorum_testkit::{Cluster, Connection, Proxy, Shape, wait};
+use tokio::net::UnixStream;
+
+use super::{HOLD, await_http, expect, expect_closed, next};
+
+fn healthcheck(proxy: &Proxy, flags: &[&str]) -> Result<String> {
+    let address = proxy.http_addr();
+    let port = address.rsplit(':').next().unwrap_or_default();
+    succeed(Command::new(binary::kvorum()).args(["healthcheck", "--proxy", "--http-port", port]).args(flags))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_waits_for_its_cluster_and_refuses_another() -> Result<()> {
+    let mut cluster = Cluster::prepare(binary::kvorum(), Shape::standalone(1, "none"))?;
+    let socket = cluster.dir().join("proxy.sock").display().to_string();
+    let mut proxy = Proxy::start(&cluster, &[HOLD, "--unixsocket", &socket, "--threads=2"]).await?;
+    let impatient = Proxy::start(&cluster, &["--failover-hold-ms=0", "--maxclients=2"]).await?;
+    await_http(&proxy, "/readyz", 503, "cannot connect").await?;
+    healthcheck(&proxy, &[])?;
+    ensure!(healthcheck(&proxy, &["--ready"]).is_err());
+    let mut first = impatient.connect().await?;
+    expect(&mut first, "GET n => CLUSTERDOWN The proxy cannot reach the cluster").await?;
+    expect_closed(&mut first).await?;
+    drop(first);
+
+    let mut early = Connection::over(UnixStream::connect(&socket).await?);
+    early.send(&["INCR", "n"]).await?;
+    cluster.bring_up().await?;
+    assert_eq!(next(&mut early).await?, "(integer) 1");
+    wait::until("the proxy is ready", async || healthcheck(&proxy, &["--ready"])).await?;
+    await_http(&impatient, "/readyz", 200, "ok").await?;
+    let mut first = impatient.connect().await?;
+    let _second = impatient.connect().await?;
+    ensure!(next(&mut impatient.connect().await?).await?.contains("max number of clients"));
+
+    // The seed answers, but the announced address does not.
+    let wrong = format!("--upstream-addresses={}={}", cluster.addr(1, 0), cluster.http_addr(1));
+    await_http(&Proxy::start(&cluster, &[&wrong]).await?, "/readyz", 503, "shard 0: leader").await?;
+
+    let mut direct = cluster.connect(1, 0).await?;
+    expect(&mut direct, "CONFIG SET protected-mode yes => OK").await?;
+    await_http(&Proxy::start(&cluster, &[]).await?, "/readyz", 503, "protected mode").await?;
+
+    expect(&mut direct, "CONFIG SET protected-mode no => OK\nCLIENT PAUSE 30000 WRITE => OK").await?;
+    early.send_raw(b"PING\r\nINCR n\r\n").await?;
+    assert_eq!(next(&mut early).await?, "PONG");
+    let address = proxy.addr();
+    let unpause = async {
+        wait::until("the port closes", async || Connection::open(&address).await.is_err()).await?;
+        expect(&mut direct, "CLIENT UNPAUSE => OK").await
+    };
+    let (status, ()) = tokio::try_join!(proxy.stop(), unpause)?;
+    ensure!(status.success());
+    assert_eq!(next(&mut early).await?, "(integer) 2");
+    expect_closed(&mut early).await?;
+
+    cluster.kill(1)?;
+    cluster.wipe(1)?;
+    cluster.bring_up().await?;
+    await_http(&impatient, "/readyz", 503, "different cluster").await?;
+    expect(&mut first, "GET n => CLUSTERDOWN").await
+}
