@@ -10,7 +10,7 @@ use kvorum_testkit::cluster::dev::{Playground, kvorum};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
-use kvorum_testkit::{Client, Outcome, Value, wait};
+use kvorum_testkit::{Client, Connection, Outcome, Value, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
 struct Place {
@@ -94,6 +94,22 @@ async fn a_second_start_continues_with_the_data() -> Result<()> {
         }
     }
     assert!(!pids.is_empty());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_client_of_the_proxy_survives_the_first_server() -> Result<()> {
+    let place = Place::new()?;
+    let port = (place.base() + 900).to_string();
+    let playground = place.start(&["--proxy-port", &port])?;
+    assert!(playground.said().contains(&format!("redis-cli -p {port}")), "{}", playground.said());
+    let mut client = Connection::open(&format!("127.0.0.1:{port}")).await?;
+    assert_eq!(client.call(&["MSET", "a", "1", "b", "1", "c", "1"]).await?, Value::ok());
+    let pid = std::fs::read_to_string(place.dir.path().join("data/server-1/pid"))?;
+    kill_process(Pid::from_raw(pid.trim().parse()?).context("a process ID")?, Signal::KILL)?;
+    for key in ["a", "b", "c"] {
+        assert_eq!(client.call(&["INCR", key]).await?, Value::Integer(2));
+    }
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
-use kvorum_testkit::cluster::dev::{Playground, kvorum};
+use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
@@ -193,8 +193,6 @@ async fn a_playground_opens_leader_ports() -> Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, PortBlock::take()?);
     let (base, first) = (ports.base().to_string(), ports.sentinel().to_string());
     let flags = ["--base-port", &base, "--sentinel-port", "0", "--leader-port", &first];
-    let (code, said) = kvorum(dir.path(), &[&["dev", "--data", "other"], &flags[..]].concat())?;
-    ensure!(code == 1 && said.contains("--leader-port requires --mode standalone"), "{said}");
     let playground = Playground::start(dir.path(), &[&["--mode", "standalone"], &flags[..]].concat())?;
     ensure!(playground.said().contains(&format!("redis-cli -p {first}")), "{}", playground.said());
     for n in 0..3 {

@@ -6,6 +6,7 @@
 
 mod children;
 mod plan;
+mod proxy;
 mod restarted;
 mod restore;
 mod tls;
@@ -18,8 +19,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use kvorum_cluster::{Durability, Mode, VersionOf};
 use kvorum_config::{Config, Source};
 use kvorum_node::CreateCluster;
@@ -27,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::children::{Children, Ended};
 use self::plan::{Plan, PlannedServer, Wishes};
+use self::proxy::{DevProxy, ProxyPort};
 use self::restarted::RestartedServer;
 use self::tls::TlsFolder;
 use super::access::Admin;
@@ -64,10 +67,17 @@ pub(crate) struct Args {
     /// Sentinel port of the first server; server n uses P + n - 1; 0 disables it [default: 26379]
     #[arg(long, value_name = "P")]
     sentinel_port: Option<u16>,
-    /// Leader port of the first server, which forwards to the current leader in standalone mode; server n
-    /// uses P + n - 1; 0 disables it [default: 6379, if available]
+    /// Endpoint port of the first server, for plain clients; server n uses P + n - 1; 0 disables it
+    /// [default: 6379 in standalone mode without --proxy-port, if available]
     #[arg(long, value_name = "P")]
+    endpoint_port: Option<u16>,
+    /// Alias of --endpoint-port
+    #[arg(long, value_name = "P", conflicts_with = "endpoint_port", hide_short_help = true)]
     leader_port: Option<u16>,
+    /// Port of a proxy for plain clients, which survives the failure of any server; 0 disables it
+    /// [default: 6379 in cluster mode without --endpoint-port, if available]
+    #[arg(long, value_name = "P", conflicts_with = "prepare")]
+    proxy_port: Option<u16>,
     /// Directory for configuration and data; an existing cluster in it is restarted
     #[arg(long, value_name = "DIR", default_value = "./kvorum-data")]
     data: PathBuf,
@@ -123,8 +133,15 @@ pub(crate) fn run(args: Args) -> Result<()> {
     let settings: Vec<String> =
         args.cluster.flags().chain(memory).chain(tls.iter().flat_map(TlsFolder::flags)).collect();
     servers.iter_mut().for_each(|server| server.settings.clone_from(&settings));
-    let usual = (plan.mode == Mode::Standalone && !args.prepare).then_some(REDIS_PORT);
-    choose_leader_ports(&mut servers, plan.mode, args.leader_port, usual)?;
+    let has_proxy = args.proxy_port.is_some_and(|port| port > 0);
+    let usual = (plan.mode == Mode::Standalone && !args.prepare && !has_proxy).then_some(REDIS_PORT);
+    let endpoint_port = args.endpoint_port.or(args.leader_port);
+    choose_endpoint_ports(&mut servers, endpoint_port, usual)?;
+    let proxy_port = match args.proxy_port {
+        None if plan.mode == Mode::Cluster && endpoint_port.is_none() => ProxyPort::Usual,
+        None | Some(0) => ProxyPort::Off,
+        Some(port) => ProxyPort::Given(port),
+    };
     migrate::refuse_old_playground(&dir, servers.iter().map(PlannedServer::data_dir).collect())?;
     if args.prepare {
         plan.write(&dir)?;
@@ -138,29 +155,27 @@ pub(crate) fn run(args: Args) -> Result<()> {
     tls.iter().try_for_each(TlsFolder::write)?;
     // Only this thread, because the servers watch the thread that starts them.
     let runtime = super::process::runtime()?;
-    runtime.block_on(play(&plan, &servers, &dir))
+    runtime.block_on(play(&plan, &servers, &dir, proxy_port))
 }
 
-/// Gives the servers the leader ports from `wished` on. Without a wish, they get those from `usual` on that are free.
-fn choose_leader_ports(
+/// Gives the servers the endpoint ports from `wished` on. Without a wish, they get those from `usual` on that are free.
+fn choose_endpoint_ports(
     servers: &mut [PlannedServer],
-    mode: Mode,
     wished: Option<u16>,
     usual: Option<u16>,
 ) -> Result<()> {
     let Some(first) = wished.or(usual).filter(|port| *port > 0) else { return Ok(()) };
-    ensure!(mode == Mode::Standalone, "--leader-port requires --mode standalone");
     let own: BTreeSet<u16> = servers.iter().flat_map(PlannedServer::ports).collect();
     for server in servers {
         let port = first.checked_add(server.number - 1).filter(|port| !own.contains(port));
         if wished.is_some() {
-            let why = || format!("--leader-port {first} leaves no port for server {}", server.number);
-            server.leader_port = Some(port.with_context(why)?);
+            let why = || format!("--endpoint-port {first} leaves no port for server {}", server.number);
+            server.endpoint_port = Some(port.with_context(why)?);
             continue;
         }
         let config = Config::load(Some(&server.config), &|name| std::env::var(name).ok(), Source::default());
         let is_free = |port: &u16| ports::check_free(SocketAddr::new(PlannedServer::HOST, *port)).is_ok();
-        server.leader_port =
+        server.endpoint_port =
             port.filter(is_free).filter(|_| !config.is_ok_and(|config| config.endpoint_port > 0));
     }
     Ok(())
@@ -172,11 +187,12 @@ fn say(text: impl AsRef<str>) {
     let _ = stdout.write_all(text.as_ref().as_bytes()).and_then(|()| stdout.flush());
 }
 
-async fn play(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<()> {
+async fn play(plan: &Plan, servers: &[PlannedServer], dir: &Path, proxy_port: ProxyPort) -> Result<()> {
     let mut stop = StopSignals::new()?;
+    let proxy = DevProxy::start(proxy_port, servers, dir)?;
     let mut children = Children::start(servers)?;
     let outcome = tokio::select! {
-        Err(e) = watch(plan, servers, dir, &mut children) => Err(e),
+        Err(e) = watch(plan, servers, dir, proxy, &mut children) => Err(e),
         () = stop.received() => Ok(()),
     };
     if children.all_ended() {
@@ -216,6 +232,7 @@ async fn watch(
     plan: &Plan,
     servers: &[PlannedServer],
     dir: &Path,
+    proxy: Option<DevProxy>,
     children: &mut Children,
 ) -> Result<std::convert::Infallible> {
     let admin = &match TlsFolder::of(dir, false) {
@@ -235,7 +252,9 @@ async fn watch(
         tokio::select! {
             overview = &mut coming_up, if !up => {
                 up = true;
-                say(how_to_connect(plan, servers, dir, &overview?, children)?);
+                let overview = overview?;
+                let proxy_port = OptionFuture::from(proxy.as_ref().map(DevProxy::ready_port)).await.flatten();
+                say(how_to_connect(plan, servers, dir, &overview, proxy_port, children)?);
             }
             end = children.next_end() => {
                 let Ended { server, how } = &end;
@@ -408,6 +427,7 @@ fn how_to_connect(
     servers: &[PlannedServer],
     dir: &Path,
     overview: &Overview,
+    proxy_port: Option<u16>,
     children: &Children,
 ) -> Result<String> {
     let mut text = String::new();
@@ -418,7 +438,7 @@ fn how_to_connect(
         Mode::Cluster => running.base_port,
         // A plain Redis client does not follow redirects, so it must connect to the leader.
         Mode::Standalone => running
-            .leader_port
+            .endpoint_port
             .or_else(|| overview.shards.first()?.leader_addr()?.rsplit_once(':')?.1.parse().ok())
             .unwrap_or(*base_port),
     };
@@ -441,7 +461,12 @@ fn how_to_connect(
         count(overview.servers.len(), "server"),
         count(overview.shards.len(), "shard")
     );
-    let _ = writeln!(text, "  connect   {cli}");
+    let plain = proxy_port.or(running.endpoint_port).map(|port| format!("redis-cli -p {port}{tls}"));
+    let _ = writeln!(text, "  connect   {}", plain.as_ref().unwrap_or(&cli));
+    if let Some(port) = proxy_port {
+        let url = format!("{redis}://{}:{port}", PlannedServer::HOST);
+        let _ = writeln!(text, "  proxy     {url} reaches all shards and survives the loss of any server");
+    }
     if *mode == Mode::Cluster {
         let _ = writeln!(text, "  nodes     {cli} cluster nodes");
     }
@@ -480,10 +505,10 @@ fn how_to_connect(
         let _ = writeln!(text, "  sentinel  {}", sentinels.join(" "));
     }
     let url =
-        |server: &PlannedServer| Some(format!("{redis}://{}:{}", PlannedServer::HOST, server.leader_port?));
+        |server: &PlannedServer| Some(format!("{redis}://{}:{}", PlannedServer::HOST, server.endpoint_port?));
     let urls: Vec<String> = servers.iter().filter_map(url).collect();
     if !urls.is_empty() {
-        let _ = writeln!(text, "  leader    {}", urls.join(" "));
+        let _ = writeln!(text, "  endpoints {}", urls.join(" "));
     }
     let pids: Vec<String> = children.running().map(|(n, pid)| format!("server-{n} {pid}")).collect();
     let _ = writeln!(text, "  pids      {}", pids.join(", "));

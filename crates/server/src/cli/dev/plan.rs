@@ -202,7 +202,7 @@ impl Plan {
                 base_port: self.base_port + PORTS_PER_SERVER * (number - 1),
                 shards: self.shards,
                 sentinel_port: self.sentinel_port.filter(|port| *port > 0).map(|port| port + number - 1),
-                leader_port: None,
+                endpoint_port: None,
                 settings: Vec::new(),
                 config: dir.join(format!("server-{number}")).join("kvorum.toml"),
             })
@@ -220,8 +220,8 @@ pub(crate) struct PlannedServer {
     shards: u16,
     /// Its port for clients of Redis Sentinel, unless its configuration was changed.
     pub(crate) sentinel_port: Option<u16>,
-    /// The leader port of this start, if its configuration names none.
-    pub(crate) leader_port: Option<u16>,
+    /// The endpoint port of this start, if its configuration names none.
+    pub(crate) endpoint_port: Option<u16>,
     /// Further flags of this start.
     pub(crate) settings: Vec<String>,
     /// Its configuration file.
@@ -258,10 +258,10 @@ impl PlannedServer {
         format!("{}:{}", Self::HOST, self.base_port + HTTP_PORT_OFFSET)
     }
 
-    /// The flags of `kvorum server` beside its configuration. Another program may take the leader port before the server does.
+    /// The flags of `kvorum server` beside its configuration. Another program may take the endpoint port before the server does.
     pub(crate) fn flags(&self) -> Vec<String> {
-        let flags = |port| [format!("--leader-port={port}"), "--leader-port-optional=true".to_owned()];
-        self.leader_port.into_iter().flat_map(flags).chain(self.settings.iter().cloned()).collect()
+        let flags = |port| [format!("--endpoint-port={port}"), "--endpoint-port-optional=true".to_owned()];
+        self.endpoint_port.into_iter().flat_map(flags).chain(self.settings.iter().cloned()).collect()
     }
 
     /// The arguments that start it, for a shell.
@@ -280,7 +280,7 @@ impl PlannedServer {
     /// All ports that it uses.
     pub(crate) fn ports(&self) -> impl Iterator<Item = u16> + use<> {
         let others = [self.base_port + PEER_PORT_OFFSET, self.base_port + HTTP_PORT_OFFSET];
-        self.client_ports().chain(others).chain(self.sentinel_port).chain(self.leader_port)
+        self.client_ports().chain(others).chain(self.sentinel_port).chain(self.endpoint_port)
     }
 
     fn template(&self) -> String {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use kvorum_config::ProxyFlags;
 use kvorum_tls::{Authority, PeerFiles, PeerTls};
 
 use crate::cli::access::Admin;
@@ -58,6 +59,15 @@ impl TlsFolder {
         ];
         let files = files.map(|(setting, name)| format!("--{setting}={}", self.0.join(name).display()));
         [&["--tls=required".to_owned()][..], &files].concat()
+    }
+
+    /// Adds the flags of the proxy, which shares the servers' certificate.
+    pub(super) fn proxy_flags(&self, flags: ProxyFlags) -> ProxyFlags {
+        flags
+            .with("tls", Some("required"))
+            .with("tls-cert-file", Some(self.0.join("server.crt").display()))
+            .with("tls-key-file", Some(self.0.join("server.key").display()))
+            .with("upstream-cacert", Some(self.authority().display()))
     }
 
     pub(super) fn admin(&self) -> Result<Admin> {
