@@ -63,7 +63,7 @@ services:
 
   kvorum-1:
     <<: *server
-    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-1"}
+    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-endpoint-${KVORUM_ENDPOINT:-auto}-1"}
     hostname: kvorum-1
     environment:
       <<: *environment
@@ -78,7 +78,7 @@ services:
 
   kvorum-2:
     <<: *server
-    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-2"}
+    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-endpoint-${KVORUM_ENDPOINT:-auto}-2"}
     hostname: kvorum-2
     environment:
       <<: *environment
@@ -93,7 +93,7 @@ services:
 
   kvorum-3:
     <<: *server
-    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-3"}
+    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-endpoint-${KVORUM_ENDPOINT:-auto}-3"}
     hostname: kvorum-3
     environment:
       <<: *environment

@@ -1,22 +1,39 @@
-# Per-server overrides selected by KVORUM_MODE. Only standalone mode publishes port 6379, which could conflict
-# with a local Redis server.
+# Per-server overrides, selected as KVORUM_MODE-endpoint-KVORUM_ENDPOINT-server. Cluster mode publishes the
+# endpoint only on request, because port 6379 could conflict with a local Redis server.
+#
+# KVORUM_LEADER_PORT is the name of `endpoint-port` that older images understand too.
 
-x-cluster: &cluster
+x-closed: &closed
   environment: {KVORUM_LEADER_PORT: "0"}
 
-x-standalone: &standalone
-  environment: {KVORUM_LEADER_PORT: "6379"}
+x-open-1: &open-1
+  environment:
+    KVORUM_LEADER_PORT: "6379"
+    KVORUM_ENDPOINT_ANNOUNCE: "${KVORUM_ANNOUNCE_HOST:-127.0.0.1}:6379"
+  ports: ["${KVORUM_PUBLISH:-127.0.0.1}:6379:6379"]
+
+x-open-2: &open-2
+  environment:
+    KVORUM_LEADER_PORT: "6379"
+    KVORUM_ENDPOINT_ANNOUNCE: "${KVORUM_ANNOUNCE_HOST:-127.0.0.1}:6380"
+  ports: ["${KVORUM_PUBLISH:-127.0.0.1}:6380:6379"]
+
+x-open-3: &open-3
+  environment:
+    KVORUM_LEADER_PORT: "6379"
+    KVORUM_ENDPOINT_ANNOUNCE: "${KVORUM_ANNOUNCE_HOST:-127.0.0.1}:6381"
+  ports: ["${KVORUM_PUBLISH:-127.0.0.1}:6381:6379"]
 
 services:
-  cluster-1: *cluster
-  cluster-2: *cluster
-  cluster-3: *cluster
-  standalone-1:
-    <<: *standalone
-    ports: ["${KVORUM_PUBLISH:-127.0.0.1}:6379:6379"]
-  standalone-2:
-    <<: *standalone
-    ports: ["${KVORUM_PUBLISH:-127.0.0.1}:6380:6379"]
-  standalone-3:
-    <<: *standalone
-    ports: ["${KVORUM_PUBLISH:-127.0.0.1}:6381:6379"]
+  cluster-endpoint-auto-1: *closed
+  cluster-endpoint-auto-2: *closed
+  cluster-endpoint-auto-3: *closed
+  cluster-endpoint-yes-1: *open-1
+  cluster-endpoint-yes-2: *open-2
+  cluster-endpoint-yes-3: *open-3
+  standalone-endpoint-auto-1: *open-1
+  standalone-endpoint-auto-2: *open-2
+  standalone-endpoint-auto-3: *open-3
+  standalone-endpoint-yes-1: *open-1
+  standalone-endpoint-yes-2: *open-2
+  standalone-endpoint-yes-3: *open-3

@@ -73,9 +73,9 @@ class Release:
 
         return wait(f"{servers} servers and no problem", status)
 
-    def endpoints(self) -> list[list[str]]:
-        """The addresses to which the Service for clients leads, as options of redis-cli."""
-        slices = self.get("endpointslices", "--selector=kubernetes.io/service-name=kvorum")["items"]
+    def endpoints(self, service: str = "kvorum") -> list[list[str]]:
+        """The addresses to which a Service for clients leads, as options of redis-cli."""
+        slices = self.get("endpointslices", f"--selector=kubernetes.io/service-name={service}")["items"]
         return [["-h", endpoint["addresses"][0], "-p", str(part["ports"][0]["port"])]
                 for part in slices for endpoint in part["endpoints"] or [] if endpoint["conditions"]["ready"]]
 
@@ -130,7 +130,7 @@ def cluster_with_tls(release: Release, folder: Path) -> None:
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=kvorum", "-keyout", key, "-out", certificate,
         "-addext", "basicConstraints=critical,CA:FALSE", "-addext", f"subjectAltName=DNS:*.kvorum-servers.{release.namespace}.svc.cluster.local")
     release.tool("kubectl", "create", "secret", "tls", "tls", f"--key={key}", f"--cert={certificate}")
-    values = ["cluster.mode=cluster", "tls.existingSecret=tls"]
+    values = ["cluster.mode=cluster", "tls.existingSecret=tls", "endpoint.enabled=true"]
     release.apply(*values)
     first = {pod["metadata"]["uid"] for pod in release.pods()}
 
@@ -144,6 +144,13 @@ def cluster_with_tls(release: Release, folder: Path) -> None:
         check("cluster_state:ok" in release.redis(endpoint, "--tls", "--cacert", str(certificate), "cluster", "info"), endpoint)
         refusal(partial(release.redis, endpoint, "ping"))
     print("a cluster with TLS grows to six servers without a restart, and each knows its zone")
+
+    check({endpoint[-1] for endpoint in release.endpoints()} == {"7100"}, "the first Service has another target")
+    for endpoint in release.endpoints("kvorum-endpoint"):
+        release.redis(endpoint, "--tls", "--cacert", str(certificate), "mset", "a", "1", "b", "2", "c", "3")
+    check(len(release.endpoints("kvorum-endpoint")) == 6, "the endpoint Service lacks a server")
+    release.tool("kubectl", "apply", "--dry-run=server", "--warnings-as-errors", "--filename", CHART.parent / "proxy-sidecar.yaml")
+    print("the endpoint Service reaches all shards, and the API server accepts the sidecar example")
 
     [last] = [server for server in status["servers"] if server["host"].startswith("kvorum-5.")]
     wait("the last server may leave", lambda: release.kvorum("cluster", "leave", "--id", str(last["id"])))

@@ -110,6 +110,26 @@ async fn standalone_mode_publishes_leader_ports_that_need_the_password() -> Resu
         let read = client.call(&["GET", "count"]).await?;
         ensure!(read.text() == Some(count.to_string()), "{port}: {read}");
     }
+
+    let example = binary::workspace().join("deploy/docker/proxy.yml").display().to_string();
+    compose.compose(&["--file", &example, "up", "--detach", "--no-deps", "proxy"])?;
+    let check = ["--file", &example, "exec", "-T", "proxy", "kvorum", "healthcheck", "--proxy", "--ready"];
+    wait::until("the proxy is ready", async || compose.compose(&check).map(drop)).await?;
+    let mut client = Connection::open("127.0.0.1:6378").await?;
+    client.call(&["AUTH", PASSWORD]).await?;
+    let read = client.call(&["GET", "count"]).await?;
+    ensure!(read.text().as_deref() == Some("3"), "through the proxy: {read}");
+    Ok(())
+}
+
+#[test]
+fn one_variable_publishes_the_endpoints_in_cluster_mode() -> Result<()> {
+    for (value, is_published) in [("", false), ("yes", true)] {
+        let mut command = compose::program()?;
+        command.arg("config").env("KVORUM_ENDPOINT", value).current_dir(binary::workspace());
+        let config = succeed(&mut command)?;
+        ensure!(config.contains("6381") == is_published, "KVORUM_ENDPOINT={value}: {config}");
+    }
     Ok(())
 }
 

@@ -14,7 +14,7 @@ servers: 3
 
 # These values apply only when the cluster is created.
 cluster:
-  # `standalone` for plain Redis clients, or `cluster` for Redis Cluster clients.
+  # `standalone` for one shard, or `cluster` for several. Plain clients need `endpoint.enabled` in cluster mode.
   mode: standalone
   # Initial number of shards, in cluster mode only.
   shards: 3
@@ -57,6 +57,12 @@ spread:
 service:
   type: ClusterIP
   port: 6379
+  annotations: {}
+
+# A second Service, NAME-endpoint:6379, through which plain Redis clients reach all shards.
+endpoint:
+  enabled: false
+  type: ClusterIP
   annotations: {}
 
 clusterDomain: cluster.local

@@ -14,9 +14,11 @@
   "cluster-secret-file" "/etc/kvorum/secret/cluster-secret"
   "zone" "$(POD_ZONE)"
 -}}
-{{- if eq $cluster.mode "standalone" -}}
+{{- if or (eq $cluster.mode "standalone") (.Values.endpoint).enabled -}}
+  {{- /* The name of `endpoint-port` that older images understand too. */ -}}
   {{- $_ := set $settings "leader-port" 6379 -}}
-{{- else -}}
+{{- end -}}
+{{- if eq $cluster.mode "cluster" -}}
   {{- $_ := set $settings "bootstrap-shards" $cluster.shards -}}
 {{- end -}}
 {{- if .Values.tls.existingSecret -}}

@@ -1,4 +1,4 @@
-# The client endpoint: the leader ports of the ready servers, or their base ports in cluster mode.
+# The Service for clients: the endpoints of the ready servers, or their base ports in cluster mode.
 apiVersion: v1
 kind: Service
 metadata:

@@ -56,6 +56,9 @@ spec:
           ports:
             # In cluster mode, the base port redirects clients to the ports of the other shards.
             - {name: redis, containerPort: {{ ternary 6379 7100 (eq .Values.cluster.mode "standalone") }}}
+            {{- if and (.Values.endpoint).enabled (eq .Values.cluster.mode "cluster") }}
+            - {name: endpoint, containerPort: 6379}
+            {{- end }}
             - {name: peer, containerPort: 7198}
             - {name: http, containerPort: 7199}
             - {name: sentinel, containerPort: 26379}

@@ -349,7 +349,7 @@ impl Drop for Compose {
         if std::thread::panicking() {
             self.print_logs();
         }
-        if let Err(error) = self.compose(&["down", "--volumes", "--timeout", "1"]) {
+        if let Err(error) = self.compose(&["down", "--volumes", "--remove-orphans", "--timeout", "1"]) {
             eprintln!("cannot remove the containers: {error:#}");
         }
         let remove = ["image", "rm", "--force", &self.image];
