@@ -99,7 +99,7 @@ impl Link {
         Ok(())
     }
 
-    /// The next reply, from its status on. Its tag must be below 128.
+    /// The next reply. It begins with its status if its lane and number are below 128.
     async fn status(&mut self) -> Result<String> {
         Ok(String::from_utf8_lossy(&self.read().await?[3..]).into_owned())
     }
@@ -294,6 +294,13 @@ async fn buffers_are_bounded(cluster: &Cluster, admin: &mut Connection) -> Resul
     );
     assert_has(link.batch(&[pack(&vec![&b""[..]; 200_000])]).await?, "invalid multibulk length");
     assert_has(link.run("SETRANGE large 59999 x").await?, ":60000");
+
+    let mut wide = Vec::new();
+    for expected in [":60000", ":60000", ":60000", "250000 per user"] {
+        let mut link = Link { number: 65_534, ..Link::open(cluster, "admin").await? };
+        assert_has(link.run("STRLEN large").await?, expected);
+        wide.push(link);
+    }
 
     // The leader stops reading from a link that does not take its replies, so the last batch has to wait.
     let mut slow = Link::open(cluster, "admin").await?;

@@ -198,8 +198,15 @@ impl Handler {
         // The frame and its copy for the log. A large frame has its own meter.
         let bytes = BATCH_OVERHEAD_BYTES + frame.bytes.len() + frame.bytes.len().min(PART_BYTES);
         let total = self.running_bytes + bytes;
-        if frame.is_truncated || total > GUARANTEED_BYTES && !self.memory.set(total + self.backlog_bytes()) {
-            Response::Reply(tag, Status::Done(Outcome::Refused(NO_MEMORY.to_owned()))).encode(&mut self.out);
+        let lacks_memory =
+            frame.is_truncated || total > GUARANTEED_BYTES && !self.memory.set(total + self.backlog_bytes());
+        let admitted = if lacks_memory {
+            Err(NO_MEMORY.to_owned())
+        } else {
+            self.session.reserve_lane(&self.link, tag.lane)
+        };
+        if let Err(error) = admitted {
+            Response::Reply(tag, Status::Done(Outcome::Refused(error))).encode(&mut self.out);
             return Ok(());
         }
         self.link.in_flight.insert(tag, session)?;

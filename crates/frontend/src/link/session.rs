@@ -2,7 +2,7 @@
 
 use super::Link;
 use super::origin::{charged, messages};
-use crate::port::links::SessionPermit;
+use crate::port::links::{LinkQuota, LinkResource};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::SessionKey;
@@ -23,7 +23,8 @@ pub(super) struct LinkSession {
     /// With the future of its closure.
     current: Option<(Arc<ShardSession>, BoxFuture<'static, ()>)>,
     opening: Option<Opening>,
-    permit: Option<SessionPermit>,
+    session_quota: Option<LinkQuota>,
+    lane_quota: Option<LinkQuota>,
     unleased_pings: u32,
 }
 
@@ -71,10 +72,12 @@ impl LinkSession {
         if !link.shard.serves() || link.open.is_draining() {
             return Err(None);
         }
-        if let (Some(client), None) = (&link.client, &self.permit) {
-            self.permit = Some(link.port().server.links.admit(link.shard.id(), client.login().name())?);
-        }
-        Ok(())
+        Ok(reserve(&mut self.session_quota, link, LinkResource::Sessions, 1)?)
+    }
+
+    /// The shard stores all lanes of a session up to the highest one that was used.
+    pub(super) fn reserve_lane(&mut self, link: &Link, lane: u32) -> Result<(), String> {
+        reserve(&mut self.lane_quota, link, LinkResource::Lanes, lane as usize + 1)
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, link: &Link, out: &mut FrameWriter) {
@@ -88,6 +91,7 @@ impl LinkSession {
                     }
                     Response::Opened(SessionKey { id: session.id(), token }, session.slots().clone())
                         .encode(out);
+                    self.lane_quota = None;
                     let closed = session.closed().boxed();
                     self.current = Some((Arc::new(session), closed));
                 }
@@ -124,6 +128,18 @@ impl LinkSession {
             Response::Closed(session.id()).encode(out);
         }
     }
+}
+
+/// Only proxies have quotas.
+fn reserve(
+    quota: &mut Option<LinkQuota>,
+    link: &Link,
+    resource: LinkResource,
+    amount: usize,
+) -> Result<(), String> {
+    let Some(client) = &link.client else { return Ok(()) };
+    let links = &link.port().server.links;
+    quota.get_or_insert_with(|| links.quota(link.shard.id(), resource, client.login().name())).raise(amount)
 }
 
 fn status(link: &Link, verdict: BatchVerdict) -> Status {

@@ -6,53 +6,72 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The sessions that one user may hold on the data port of a shard.
-const USER_SESSIONS: usize = 1024;
-/// The same for all users together. The rest of the shard's 4,096 sessions is left to the servers.
-const PORT_SESSIONS: usize = 3072;
+/// One user's proxies get about a quarter of a shard's capacity, and all proxies three times that. The rest
+/// is left to the servers.
+const USER_SHARES: usize = 3;
 
-type Counts = Arc<Mutex<BTreeMap<(ShardId, Vec<u8>), usize>>>;
+/// What the links on a data port take from their shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum LinkResource {
+    Sessions,
+    Lanes,
+}
+
+type Key = (ShardId, LinkResource, Vec<u8>);
 
 /// Counters and limits of links.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     /// The counters of this process's routers.
     pub(crate) stats: Arc<LinkStats>,
-    sessions: Counts,
+    used: Arc<Mutex<BTreeMap<Key, usize>>>,
 }
 
-/// The right of a link on a data port to hold one session.
+/// One link's part of its user's limit.
 #[derive(Debug)]
-pub(crate) struct SessionPermit {
-    counts: Counts,
-    key: (ShardId, Vec<u8>),
+pub(crate) struct LinkQuota {
+    used: Arc<Mutex<BTreeMap<Key, usize>>>,
+    key: Key,
+    amount: usize,
 }
 
 impl Links {
-    /// Fails with the error reply if a limit is reached.
-    pub(crate) fn admit(&self, shard: ShardId, user: &[u8]) -> Result<SessionPermit, String> {
-        let mut counts = self.sessions.lock();
-        let of_shard = counts.iter().filter(|((id, _), _)| *id == shard);
-        if of_shard.map(|(_, count)| count).sum::<usize>() >= PORT_SESSIONS {
-            return Err(format!("ERR max number of proxy sessions reached ({PORT_SESSIONS} per shard)"));
-        }
-        let key = (shard, user.to_vec());
-        let count = counts.entry(key.clone()).or_default();
-        if *count >= USER_SESSIONS {
-            return Err(format!(
-                "ERR max number of proxy sessions reached ({USER_SESSIONS} per user and shard)"
-            ));
-        }
-        *count += 1;
-        Ok(SessionPermit { counts: Arc::clone(&self.sessions), key })
+    /// An empty quota.
+    pub(crate) fn quota(&self, shard: ShardId, resource: LinkResource, user: &[u8]) -> LinkQuota {
+        LinkQuota { used: Arc::clone(&self.used), key: (shard, resource, user.to_vec()), amount: 0 }
     }
 }
 
-impl Drop for SessionPermit {
+impl LinkQuota {
+    /// Grows to at least `amount`. Fails with the error reply if that exceeds a limit.
+    pub(crate) fn raise(&mut self, amount: usize) -> Result<(), String> {
+        let added @ 1.. = amount.saturating_sub(self.amount) else { return Ok(()) };
+        let (shard, resource, _) = self.key;
+        let (name, user_limit) = match resource {
+            LinkResource::Sessions => ("proxy sessions", 1024),
+            LinkResource::Lanes => ("concurrent proxy requests", 250_000),
+        };
+        let mut used = self.used.lock();
+        let own = used.get(&self.key).unwrap_or(&0) + added;
+        let all = used.iter().filter(|(key, _)| (key.0, key.1) == (shard, resource)).map(|(_, used)| used);
+        let shard_limit = USER_SHARES * user_limit;
+        if own > user_limit {
+            return Err(format!("ERR max number of {name} reached ({user_limit} per user and shard)"));
+        }
+        if all.sum::<usize>() + added > shard_limit {
+            return Err(format!("ERR max number of {name} reached ({shard_limit} per shard)"));
+        }
+        used.insert(self.key.clone(), own);
+        self.amount = amount;
+        Ok(())
+    }
+}
+
+impl Drop for LinkQuota {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock();
-        if let Some((key, count @ 2..)) = counts.remove_entry(&self.key) {
-            counts.insert(key, count - 1);
+        let mut used = self.used.lock();
+        if let Some((key, own)) = used.remove_entry(&self.key).filter(|(_, own)| *own > self.amount) {
+            used.insert(key, own - self.amount);
         }
     }
 }
@@ -64,15 +83,18 @@ mod tests {
     #[test]
     fn sessions_are_limited_per_user_and_per_shard() {
         let links = Links::default();
-        let fill =
-            |user: &[u8]| std::iter::from_fn(|| links.admit(ShardId(0), user).ok()).collect::<Vec<_>>();
+        let admit = |shard, user: &[u8]| {
+            let mut quota = links.quota(shard, LinkResource::Sessions, user);
+            quota.raise(1).map(|()| quota)
+        };
+        let fill = |user: &[u8]| std::iter::from_fn(|| admit(ShardId(0), user).ok()).collect::<Vec<_>>();
         let mut permits = [b"a", b"b", b"c", b"d"].map(|user| fill(user));
         assert_eq!(permits.each_ref().map(Vec::len), [1024, 1024, 1024, 0]);
-        assert!(links.admit(ShardId(1), b"a").is_ok());
+        assert!(admit(ShardId(1), b"a").is_ok());
         permits[0].pop();
-        assert!(links.admit(ShardId(0), b"b").unwrap_err().contains("per user"));
+        assert!(admit(ShardId(0), b"b").unwrap_err().contains("per user"));
         assert_eq!(fill(b"d").len(), 1);
         drop(permits);
-        assert!(links.sessions.lock().is_empty());
+        assert!(links.used.lock().is_empty());
     }
 }
