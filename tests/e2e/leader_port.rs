@@ -9,7 +9,7 @@ use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::TIMEOUT;
-use kvorum_testkit::{Cluster, Connection, Fault, Network, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Shape, Value};
 use tokio::net::{TcpSocket, UnixStream};
 
 /// A cluster at level 2, because its last server runs an earlier version.

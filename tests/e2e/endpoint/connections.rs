@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::wait::{self, TIMEOUT};
-use kvorum_testkit::{Cluster, Connection, Fault, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Shape, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
