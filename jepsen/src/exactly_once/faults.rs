@@ -8,7 +8,6 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::client::{SlotRange, migrate_slots};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::wait::{self, TIMEOUT};
@@ -19,10 +18,10 @@ use crate::entrance::Entrance;
 
 /// Migrations move aligned blocks of this many slots, so the slot map does not fragment.
 const BLOCK_SLOTS: u16 = 2048;
-/// The longest delay from the start of a migration to the fault.
-const MAX_DELAY: Duration = Duration::from_millis(100);
+/// The longest random delay before a fault, which varies the step of the migration that it hits.
+const MAX_DELAY: Duration = Duration::from_millis(50);
 /// How long to wait for the withheld INCR. It cannot run if the endpoint must first open a session.
-const COMMIT_WAIT: Duration = Duration::from_secs(2);
+const COMMIT_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum FaultKind {
@@ -38,10 +37,9 @@ const KINDS: [FaultKind; 4] = [FaultKind::Kill, FaultKind::Pause, FaultKind::Par
 #[derive(Default)]
 pub(super) struct FaultCounts {
     faults: BTreeMap<FaultKind, u32>,
-    migrations_planned: u32,
-    migrations_started: u32,
-    /// Those that were complete when the cluster had recovered from their fault.
-    migrations_finished: u32,
+    migrations: u32,
+    /// Those whose slots the affected leader still showed at the source just before the fault.
+    interrupted_migrations: u32,
     in_flight: usize,
     withheld_replies: u32,
 }
@@ -52,7 +50,7 @@ impl FaultCounts {
         if self.withheld_replies == 0 {
             return Some("no fault was seen to fall between a commit and its reply");
         }
-        (self.migrations_planned > 0 && self.migrations_finished == 0).then_some("no slot migration finished")
+        (self.migrations > 0 && self.interrupted_migrations == 0).then_some("no fault hit a slot migration")
     }
 }
 
@@ -65,8 +63,8 @@ impl fmt::Display for FaultCounts {
         )?;
         writeln!(
             f,
-            "    slot migrations: {} started, {} finished",
-            self.migrations_started, self.migrations_finished
+            "    slot migrations: {}, of which a fault interrupted {}",
+            self.migrations, self.interrupted_migrations
         )?;
         writeln!(f, "    requests in flight at a fault: {}", self.in_flight)?;
         write!(f, "    faults verified to fall between a commit and its reply: {}", self.withheld_replies)
@@ -78,6 +76,27 @@ struct Migration {
     source: u16,
     target: u16,
     slots: (u16, u16),
+}
+
+impl Migration {
+    /// Asks for the migration, unless it is complete. The request is rejected while the slots are migrating.
+    async fn request(self, cluster: &Cluster) -> Result<()> {
+        if !self.is_complete(cluster, 1).await? {
+            migrate_slots(
+                &cluster.leader(self.source).await?,
+                &cluster.leader(self.target).await?,
+                self.slots,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a server shows the slots at the target.
+    async fn is_complete(self, cluster: &Cluster, server: u16) -> Result<bool> {
+        let owned = cluster.map().slots_of(&[server], self.target).await?;
+        Ok(owned.iter().any(|&(first, last)| first <= self.slots.0 && self.slots.1 <= last))
+    }
 }
 
 pub(super) struct FaultInjector<'a> {
@@ -139,11 +158,16 @@ impl<'a> FaultInjector<'a> {
             format!("fault {number} ({kind:?} of server {leader}, the leader of shard {shard})");
         println!("    {}", self.last_fault);
         let key = self.cluster.key_on(shard, &format!("once:witness:{number}")).await?;
-        let has_committed = withholds && self.commit_without_reply(leader, shard, &key).await?;
+        self.increment_witness(&key, 1).await?;
         if let Some(migration) = migration {
-            self.start_migration(migration, leader).await?;
+            wait::until("the migration starts", async || migration.request(self.cluster).await).await?;
         }
+        let has_committed = withholds && self.commit_without_reply(leader, shard, &key).await?;
         tokio::time::sleep(self.random.between(Duration::ZERO, MAX_DELAY)).await;
+        if let Some(migration) = migration {
+            let is_complete = migration.is_complete(self.cluster, leader).await?;
+            self.counts.interrupted_migrations += u32::from(!is_complete);
+        }
         let early_reply = self.witness.receive_within(Duration::ZERO).await?;
         self.counts.withheld_replies += u32::from(has_committed && early_reply.is_none());
         self.inject(kind, leader, shard).await?;
@@ -155,10 +179,15 @@ impl<'a> FaultInjector<'a> {
         self.cluster.heal()?;
         self.cluster.ready().await?;
         self.cluster.caught_up().await?;
-        if let Some(Migration { target, slots: (first, last), .. }) = migration {
-            let owner =
-                self.cluster.shard_of_key(&key_in("moved", 0, |slot| (first..=last).contains(&slot))).await?;
-            self.counts.migrations_finished += u32::from(owner == target);
+        if let Some(migration) = migration {
+            wait::until("the migration finishes", async || {
+                // The fault may have aborted it.
+                migration.request(self.cluster).await?;
+                ensure!(migration.is_complete(self.cluster, 1).await?);
+                Ok(())
+            })
+            .await?;
+            self.counts.migrations += 1;
         }
         Ok(())
     }
@@ -177,9 +206,8 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// Cuts the leader's replies, and raises a new counter to 2. Returns whether the leader shows that value.
+    /// Cuts the leader's replies, and raises the counter to 2. Returns whether the leader shows that value.
     async fn commit_without_reply(&mut self, leader: u16, shard: u16, key: &str) -> Result<bool> {
-        self.increment_witness(key, 1).await?;
         let mut data_port = self.cluster.connect(leader, shard).await?;
         self.cluster.inflict(&Fault::Cut(vec![(leader, self.party)]))?;
         self.witness.send(&["INCR", key]).await?;
@@ -223,20 +251,6 @@ impl<'a> FaultInjector<'a> {
         let slot = first + self.random.below(u64::from(last - first) + 1) as u16;
         let block = slot - slot % BLOCK_SLOTS;
         Ok(Some(Migration { source, target, slots: (first.max(block), last.min(block + BLOCK_SLOTS - 1)) }))
-    }
-
-    /// The request can be rejected, for example while the previous migration is finishing.
-    async fn start_migration(&mut self, migration: Migration, asked: u16) -> Result<()> {
-        let map = self.cluster.map();
-        let ranges = map.ranges(&[asked]).await?;
-        let leader =
-            |shard| ranges.iter().map(|range| &range.leader).find(|addr| map.shard_of(addr) == shard);
-        self.counts.migrations_planned += 1;
-        if let (Some(source), Some(target)) = (leader(migration.source), leader(migration.target)) {
-            let started = migrate_slots(source, target, migration.slots).await;
-            self.counts.migrations_started += u32::from(started.is_ok());
-        }
-        Ok(())
     }
 
     fn other_server(&mut self, server: u16) -> u16 {
