@@ -15,6 +15,7 @@ mod moves;
 mod plan;
 mod ports;
 mod route;
+mod sessions;
 mod shard;
 mod shards;
 mod snapshot;

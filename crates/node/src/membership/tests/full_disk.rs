@@ -6,7 +6,7 @@ const REFUSED: &str = "MISCONF The disk is full. Commands that may grow the data
 
 impl Town {
     /// Sets the size of the disks of these servers.
-    fn resize_disks(&self, servers: &[u64], bytes: u64) {
+    pub(super) fn resize_disks(&self, servers: &[u64], bytes: u64) {
         servers.iter().for_each(|server| self.machines[server].disk.set_capacity(bytes));
     }
 
@@ -32,7 +32,7 @@ impl Town {
     }
 
     /// Waits until writes that grow the data are accepted, or until they are refused.
-    async fn until_growth_is(&self, possible: bool) {
+    pub(super) async fn until_growth_is(&self, possible: bool) {
         let probe = async || (self.run(&["SET probe x"]).await == "OK") == possible;
         wait::until(&format!("growth is possible: {possible}"), probe).await.unwrap();
     }

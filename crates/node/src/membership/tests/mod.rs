@@ -15,6 +15,7 @@ mod redundancy;
 mod rejoin;
 mod room;
 mod servers;
+mod sessions;
 mod shards;
 mod upgrade;
 mod users;

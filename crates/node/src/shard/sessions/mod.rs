@@ -15,4 +15,6 @@ pub use handle::{BatchVerdict, SessionError, ShardSession};
 pub(crate) use logging::BatchLog;
 pub use record::{RecoveredReplies, SinkContents};
 pub(crate) use recorder::Recorder;
+#[cfg(test)]
+pub(crate) use recorder::forward_replies;
 pub(crate) use registry::{Closure, LocalSessions};

@@ -118,7 +118,32 @@ impl<'a> Recorder<'a> {
     }
 }
 
-macro_rules! forward_to_sink {
+/// Implements the reply methods of [`Sink`] by calling those of `self.sink`.
+macro_rules! forward_replies {
+    () => {
+        forward_replies! {
+            ok();
+            simple(text: &str);
+            error(text: &[u8]);
+            int(value: i64);
+            bulk(bytes: &[u8]);
+            null();
+            null_array();
+            array(len: usize);
+            map(len: usize);
+            set(len: usize);
+            pairs(len: usize);
+            pair();
+            entries(len: usize);
+            entry();
+            double(value: f64);
+            decimal(text: &str);
+            big_number(digits: &[u8]);
+            boolean(value: bool);
+            verbatim(format: &str, text: &[u8]);
+            encoded(reply: &[u8]);
+        }
+    };
     ($($method:ident($($name:ident: $type:ty),*);)*) => {
         $(fn $method(&mut self, $($name: $type),*) {
             self.sink.$method($($name),*);
@@ -126,29 +151,11 @@ macro_rules! forward_to_sink {
     };
 }
 
+#[cfg(test)]
+pub(crate) use forward_replies;
+
 impl Sink for Recorder<'_> {
-    forward_to_sink! {
-        ok();
-        simple(text: &str);
-        error(text: &[u8]);
-        int(value: i64);
-        bulk(bytes: &[u8]);
-        null();
-        null_array();
-        array(len: usize);
-        map(len: usize);
-        set(len: usize);
-        pairs(len: usize);
-        pair();
-        entries(len: usize);
-        entry();
-        double(value: f64);
-        decimal(text: &str);
-        big_number(digits: &[u8]);
-        boolean(value: bool);
-        verbatim(format: &str, text: &[u8]);
-        encoded(reply: &[u8]);
-    }
+    forward_replies!();
 
     fn is_resp3(&self) -> bool {
         self.sink.is_resp3()

@@ -1,0 +1,307 @@
+//! Sessions in a shard's log. Every entry is also applied to a replica restored from a snapshot.
+
+use crate::support::{Rendered, growing, halting, pack};
+use kvorum_cluster::{
+    BatchRejection, BatchTag, Configure, EntryBuilder, EntryError, FEATURE_LEVEL, Header, LoggedReply, Phase,
+    SESSION_EXPIRY_MS, SESSION_LANES, SessionKey, SessionPart, ShardMachine, SplitMix64, Step, Unobserved,
+};
+use kvorum_keyspace::command::blocking;
+use kvorum_keyspace::{Budget, Halt, lookup};
+use std::collections::{BTreeMap, VecDeque};
+
+const HEADER: Header = Header {
+    feature_level: FEATURE_LEVEL,
+    clock_ms: 1000,
+    seed: 1,
+    out_of_memory: false,
+    budget: Budget::NONE,
+};
+
+/// The first of two shards. It owns the key `b`.
+struct Shard {
+    machine: ShardMachine,
+    header: Header,
+    term: u64,
+    checks_snapshots: bool,
+}
+
+fn tag(session: SessionKey, lane: u32, number: u64) -> BatchTag {
+    BatchTag { session: session.id, lane, number, is_resp3: false }
+}
+
+impl Shard {
+    fn new() -> Shard {
+        let topology = growing(3, 2);
+        let mut shard =
+            Shard { machine: ShardMachine::new(), header: HEADER, term: 1, checks_snapshots: true };
+        shard.apply(|entry| entry.configure(&Configure::of(&topology, &topology.shards[0])));
+        shard
+    }
+
+    fn next_index(&self) -> u64 {
+        self.machine.applied().map_or(0, |last| last + 1)
+    }
+
+    fn dump(&self) -> Vec<u8> {
+        self.machine.snapshot().dump()
+    }
+
+    fn apply(&mut self, parts: impl FnOnce(&mut EntryBuilder) -> &mut EntryBuilder) -> String {
+        let entry = parts(&mut EntryBuilder::new(self.header)).clone().finish();
+        let index = self.next_index();
+        let restored = self.checks_snapshots.then(|| ShardMachine::restore(&mut &self.dump()[..]).unwrap());
+        let mut replies = Rendered::default();
+        self.machine.apply(index, self.term, &entry, &mut replies).unwrap();
+        if let Some(mut restored) = restored {
+            restored.apply(index, self.term, &entry, &mut Unobserved).unwrap();
+            assert_eq!(restored.snapshot().dump(), self.dump());
+        }
+        replies.0.join(" ")
+    }
+
+    fn open(&mut self) -> SessionKey {
+        let key = SessionKey { id: self.next_index(), token: !u128::from(self.next_index()) };
+        self.apply(|entry| entry.session(SessionPart::Open { token: key.token }));
+        key
+    }
+
+    fn close(&mut self, session: SessionKey) {
+        self.apply(|entry| entry.session(SessionPart::Close { session, forgets: false }));
+    }
+
+    fn run(&mut self, tag: BatchTag, command: &str) -> String {
+        self.apply(|entry| entry.session(SessionPart::Batch { tag, parts: 1 }).command(0, &pack(command)))
+    }
+
+    fn has_run(&self, session: SessionKey, lane: u32, number: u64) -> Option<bool> {
+        self.machine.sessions().has_run(session, lane, number)
+    }
+}
+
+#[test]
+fn the_persisted_form_of_session_parts() {
+    let session = SessionKey { id: 300, token: u128::from_le_bytes(*b"0123456789abcdef") };
+    let parts: [(_, &[u8]); 7] = [
+        (SessionPart::Open { token: session.token }, b"\x0c0123456789abcdef"),
+        (SessionPart::Close { session, forgets: true }, b"\x0d\xac\x020123456789abcdef\x01"),
+        (SessionPart::Batch { tag: tag(session, 5, 6), parts: 7 }, b"\x0e\xac\x02\x05\x06\x00\x07"),
+        (SessionPart::Read { db: 1, packed: b"\x01\x01x" }, b"\x0f\x01\x03\x01\x01x"),
+        (SessionPart::Reply(LoggedReply::Withheld), b"\x10\x00"),
+        (SessionPart::Reply(LoggedReply::Script { checksum: 9, record: b"x" }), b"\x10\x01\x09\0\0\0\x01x"),
+        (SessionPart::Reply(LoggedReply::DiskFull { is_transaction: true }), b"\x10\x02\x01"),
+    ];
+    for (part, bytes) in parts {
+        assert_eq!(EntryBuilder::new(HEADER).session(part).parts(), bytes);
+    }
+}
+
+#[test]
+fn a_closed_session_skips_its_whole_batch_and_nothing_else() {
+    let mut shard = Shard::new();
+    let session = shard.open();
+    shard.close(session);
+    let large = pack("INCRBY b 100");
+    let total = large.len() as u64;
+    let replies = shard.apply(|entry| {
+        entry.chunk(0, total, &large).session(SessionPart::Batch { tag: tag(session, 0, 1), parts: 21 });
+        for _ in 0..20 {
+            entry.command(0, &pack("INCR b"));
+        }
+        entry.assembled(0, total).command(0, &pack("INCR b"))
+    });
+    assert_eq!(replies, ":1");
+    assert_eq!(shard.has_run(session, 0, 1), Some(false));
+    assert_eq!(shard.machine.assembling_bytes(), 0);
+}
+
+#[test]
+fn only_its_token_closes_or_queries_a_session() {
+    let mut shard = Shard::new();
+    let session = shard.open();
+    let forged = SessionKey { token: 1, ..session };
+    shard.apply(|entry| entry.session(SessionPart::Close { session: forged, forgets: true }));
+    assert_eq!(shard.run(tag(session, 0, 1), "INCR b"), ":1");
+    assert_eq!([forged, session].map(|key| shard.has_run(key, 0, 1)), [None, Some(true)]);
+}
+
+#[test]
+fn a_change_of_slots_closes_sessions_and_sessions_do_not_prevent_it() {
+    let mut shard = Shard::new();
+    let attempt = shard.next_index();
+    shard.apply(|entry| entry.step(&Step::Open { id: 1, slots: "0-9".parse().unwrap() }, &[]));
+    let sequence = shard.machine.keyspace().sequence();
+    let [closed, open] = [shard.open(), shard.open()];
+    shard.close(closed);
+    shard.run(tag(open, 0, 1), "BLPOP b 0");
+    shard.apply(|entry| entry.step(&Step::Release { attempt, sequence, pieces: 0 }, &[]));
+    assert!(matches!(shard.machine.last_move().unwrap().phase, Phase::Released { .. }));
+    assert!(!shard.machine.sessions().is_open(open.id));
+    assert_eq!(shard.machine.keyspace().waiters(), 0);
+
+    let open = shard.open();
+    let begin = Step::Begin { id: 2, attempt, slots: "0-9".parse().unwrap(), settings: BTreeMap::new() };
+    shard.apply(|entry| entry.step(&begin, &[]));
+    assert!(shard.machine.sessions().is_open(open.id));
+    shard.apply(|entry| entry.step(&Step::Activate { id: 2, attempt, clock_ms: 0 }, &[]));
+    assert!(!shard.machine.sessions().is_open(open.id));
+}
+
+#[test]
+fn a_trial_rejects_closed_sessions_and_marks_no_lane() {
+    let mut shard = Shard::new();
+    let [closed, open] = [shard.open(), shard.open()];
+    shard.close(closed);
+    shard.run(tag(open, 0, 1), "BLPOP b 0");
+    let before = shard.dump();
+    for machine in [&mut shard.machine.fork(), &mut shard.machine] {
+        let mut trial = machine.trial(HEADER, |work| work());
+        assert_eq!(trial.admit(tag(closed, 0, 1)), Err(BatchRejection::SessionClosed));
+        assert_eq!(trial.admit(tag(open, 1, 2)), Ok(()));
+        let args: [&[u8]; 4] = [b"EVAL", b"redis.call('RPUSH', KEYS[1], 1)", b"1", b"b"];
+        trial
+            .script((lookup(b"eval").unwrap(), 0, &args), &halting(1 << 30, Halt::Time), &mut Unobserved)
+            .unwrap();
+        assert_eq!(trial.machine().keyspace().waiters(), 0);
+    }
+    assert_eq!(shard.dump(), before);
+}
+
+#[test]
+fn sessions_are_in_checksums_but_not_in_backups_or_recovered_shards() {
+    let mut shard = Shard::new();
+    let session = shard.open();
+    let before = shard.machine.checksum();
+    shard.run(tag(session, 0, 1), "DEL b");
+    assert_ne!(shard.machine.checksum(), before);
+    assert_eq!([shard.dump()[3], shard.machine.frozen().snapshot().dump()[3]], [3, 2], "formats");
+    let configuration = shard.machine.configured().unwrap().clone();
+    assert!(shard.machine.succeeded_by(configuration).sessions().is_empty());
+}
+
+#[test]
+fn the_oldest_closed_sessions_make_room_and_then_new_ones_are_rejected() {
+    let mut shard = Shard { checks_snapshots: false, ..Shard::new() };
+    let keys: Vec<_> = (0..4096).map(|_| shard.open()).collect();
+    let rejected = shard.open();
+    assert!(!shard.machine.sessions().contains(rejected.id));
+    for n in [100, 99] {
+        shard.header.clock_ms += 1;
+        shard.close(keys[n]);
+    }
+    let admitted = shard.open();
+    assert_eq!(
+        [keys[100], keys[99], admitted].map(|key| shard.machine.sessions().matches(key)),
+        [false, true, true]
+    );
+
+    let fill = |shard: &mut Shard, n: usize| shard.run(tag(keys[n], SESSION_LANES - 1, 1), "INCR b");
+    assert_eq!(shard.run(tag(keys[0], SESSION_LANES, 1), "INCR b"), "");
+    for n in 0..15 {
+        fill(&mut shard, n);
+    }
+    assert_eq!(fill(&mut shard, 15), "");
+    shard.close(keys[0]);
+    assert_eq!(fill(&mut shard, 15), ":16");
+    assert_eq!(shard.has_run(keys[0], SESSION_LANES - 1, 1), None);
+}
+
+#[test]
+fn a_malformed_batch_stops_the_replica() {
+    let header = SessionPart::Batch { tag: tag(SessionKey { id: 1, token: 1 }, 0, 1), parts: 1 };
+    let reply = SessionPart::Reply(LoggedReply::Withheld);
+    for parts in [&[header][..], &[reply], &[header, SessionPart::Open { token: 1 }]] {
+        let mut entry = EntryBuilder::new(HEADER);
+        for part in parts {
+            entry.session(*part);
+        }
+        let outcome = Shard::new().machine.apply(1, 1, &entry.finish(), &mut Unobserved);
+        assert_eq!(outcome, Err(EntryError::MalformedBatch));
+    }
+}
+
+#[test]
+fn corrupt_sessions_in_a_snapshot_never_panic() {
+    let mut shard = Shard::new();
+    let [closed, open] = [shard.open(), shard.open()];
+    shard.close(closed);
+    shard.run(tag(open, 2, 1), "BLPOP b 0");
+    let dump = shard.dump();
+    let sessions = 35..=35 + usize::from(dump[35]);
+    for at in sessions {
+        assert!(ShardMachine::restore(&mut &dump[..at]).is_err());
+        for byte in [0, 1, 2, 0x7f, 0xff] {
+            let mut changed = dump.clone();
+            changed[at] = byte;
+            if let Ok(mut machine) = ShardMachine::restore(&mut &changed[..]) {
+                machine.advance(shard.next_index(), 2).unwrap();
+            }
+        }
+    }
+}
+
+/// What the sessions must report.
+#[derive(Default)]
+struct Model {
+    /// With their closing times.
+    sessions: Vec<(SessionKey, Option<u64>)>,
+    /// By position in `sessions` and lane: the number of the last batch, and whether it ran.
+    lanes: BTreeMap<(usize, u32), (u64, bool)>,
+    blocked: VecDeque<((usize, u32), u64)>,
+    elements: usize,
+}
+
+#[test]
+fn lanes_report_exactly_the_batches_that_ran() {
+    for seed in 0..10 {
+        let mut random = SplitMix64::new(seed);
+        let mut below = |bound: usize| random.draw() as usize % bound;
+        let mut shard = Shard::new();
+        let mut model = Model { sessions: vec![(shard.open(), None)], ..Model::default() };
+        for number in 1..150 {
+            let n = model.sessions.len().saturating_sub(1 + below(3));
+            let (key, closed_ms) = model.sessions[n];
+            let lane = (n, below(4) as u32);
+            let now_ms = shard.header.clock_ms;
+            match below(24) {
+                0..3 => model.sessions.push((shard.open(), None)),
+                3 => {
+                    shard.close(key);
+                    model.sessions[n].1.get_or_insert(now_ms);
+                }
+                4 => {
+                    shard.term += 1;
+                    for (_, closed_ms) in &mut model.sessions {
+                        closed_ms.get_or_insert(now_ms);
+                    }
+                }
+                5 => shard.header.clock_ms += SESSION_EXPIRY_MS / 2,
+                6 if !model.blocked.is_empty() => {
+                    let stop = blocking::stop(model.blocked.pop_back().unwrap().1).1.join(&b' ');
+                    shard.apply(|entry| entry.command(0, &pack(str::from_utf8(&stop).unwrap())));
+                }
+                _ if model.blocked.iter().any(|(busy, _)| *busy == lane) => {}
+                choice => {
+                    let pushes = choice < 14;
+                    shard.run(tag(key, lane.1, number), if pushes { "RPUSH b x" } else { "BLPOP b 0" });
+                    model.lanes.insert(lane, (number, closed_ms.is_none() && pushes));
+                    model.elements += usize::from(closed_ms.is_none() && pushes);
+                    model.blocked.extend((!pushes).then(|| (lane, shard.machine.keyspace().last_waiter())));
+                }
+            }
+            shard.apply(|entry| entry);
+            model.blocked.retain(|((n, _), _)| model.sessions[*n].1.is_none());
+            if model.elements > 0
+                && let Some((lane, _)) = model.blocked.pop_front()
+            {
+                model.elements -= 1;
+                model.lanes.get_mut(&lane).unwrap().1 = true;
+            }
+            assert_eq!(shard.machine.keyspace().waiters(), model.blocked.len(), "seed {seed}");
+            for (&(n, lane), &(number, has_run)) in &model.lanes {
+                let (key, closed_ms) = model.sessions[n];
+                let is_known = closed_ms.is_none_or(|at| shard.header.clock_ms < at + SESSION_EXPIRY_MS);
+                assert_eq!(shard.has_run(key, lane, number), is_known.then_some(has_run), "seed {seed}");
+            }
+        }
+    }
+}
