@@ -183,13 +183,15 @@ async fn every_replica_has_the_replies_until_it_loads_a_snapshot() {
         (&["EVAL return(1) 0"], "NotRun"),
         (&["GET n"], "NotRun"),
     ];
+    // Adding a script to the script cache is a write.
+    town.run(&["EVAL return(1) 0"]).await;
     for (lines, _) in cases {
         link.run(lines).await;
     }
     let [verdicts, of_successor] = link.ask_twice(&mut town).await;
     assert_eq!(texts(&verdicts), cases.map(|(_, replies)| replies));
     let [BatchVerdict::Replies(first), BatchVerdict::Replies(second), ..] = &verdicts[..] else { panic!() };
-    assert_eq!([first.ends.len(), first.watched.len(), second.publications.len()], [5, 1, 2]);
+    assert_eq!([first.watched.len(), second.publications.len()], [1, 2]);
     assert_eq!(of_successor, verdicts);
 
     town.restart_all().await;

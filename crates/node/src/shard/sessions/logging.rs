@@ -98,10 +98,14 @@ pub(super) fn loggable_len(batch: &Batch) -> usize {
 }
 
 /// Whether a read must stay out of the log. A read-only transaction may contain the reply of CONFIG GET or
-/// ACL GENPASS, and the result of a label query depends on the user.
+/// ACL GENPASS, the result of a label query depends on the user, and the endpoint's internal reads may use
+/// state that only the leader has.
 fn is_private_read(item: &BatchItem<'_>) -> bool {
-    if item.command.is_write() || !item.command.transaction {
-        return item.command.flags.has(Flags::SEARCHES);
+    if item.command.is_write() {
+        return false;
+    }
+    if !item.command.transaction {
+        return item.command.flags.has(Flags::SEARCHES) || item.command.flags.has(Flags::ROUTED);
     }
     item.argv().is_ok_and(|args| transaction::has_replies(&args)) || has_label_query(item, |_| true)
 }

@@ -29,8 +29,6 @@ pub struct SinkContents<'a> {
 pub struct RecoveredReplies {
     /// The replies, in RESP.
     pub encoded: Vec<u8>,
-    /// The end offset of each reply.
-    pub ends: Vec<usize>,
     /// The versions of watched keys.
     pub watched: Vec<Watched>,
     /// The messages to publish.
@@ -85,7 +83,6 @@ impl RecoveredReplies {
     pub(super) fn of(record: &[u8]) -> Option<RecoveredReplies> {
         let mut replies = RecoveredReplies::default();
         replies.encoded = unpack(record, &mut replies.watched, &mut replies.publications)?.to_vec();
-        replies.ends = reply_ends(&replies.encoded).collect();
-        (replies.ends.last() == Some(&replies.encoded.len())).then_some(replies)
+        (reply_ends(&replies.encoded).last() == Some(replies.encoded.len())).then_some(replies)
     }
 }
