@@ -34,6 +34,10 @@ impl Observer for Detour {
         self.judge.applied(replica, position, entry, machine);
     }
 
+    fn restored(&self, replica: (ShardId, ReplicaId), machine: &ShardMachine) {
+        self.judge.restored(replica, machine);
+    }
+
     fn tried(&self, (shard, replica): (ShardId, ReplicaId)) -> Option<BoxFuture<'static, ()>> {
         let directory = self.directory.clone();
         let here =

@@ -27,6 +27,7 @@ struct Facts {
     shards: BTreeMap<ShardId, ShardFacts>,
     /// The slots that each shard owns after the last entry that any of its replicas has applied.
     owned: BTreeMap<ShardId, SlotSet>,
+    snapshots_loaded: u64,
 }
 
 #[derive(Default)]
@@ -70,6 +71,11 @@ impl Checker {
         self.facts.lock().shards.values().map(|shard| shard.applied.len()).sum()
     }
 
+    /// How often a replica has loaded a snapshot, which has no cached replies.
+    pub(crate) fn snapshots_loaded(&self) -> u64 {
+        self.facts.lock().snapshots_loaded
+    }
+
     /// The names of the steps of moves from now on, as the first replica applies each.
     pub(crate) fn steps(&self) -> broadcast::Receiver<&'static str> {
         self.steps.subscribe()
@@ -99,6 +105,10 @@ impl Checker {
 }
 
 impl Observer for Checker {
+    fn restored(&self, _: (ShardId, ReplicaId), _: &ShardMachine) {
+        self.facts.lock().snapshots_loaded += 1;
+    }
+
     fn applied(
         &self,
         (shard, replica): (ShardId, ReplicaId),
@@ -109,11 +119,11 @@ impl Observer for Checker {
         let now = Applied {
             term,
             entry: entry.map_or(0, fingerprint),
-            state: machine.keyspace().checksum(),
+            state: machine.checksum(),
             clock_ms: machine.clock_ms(),
         };
         let mut facts = self.facts.lock();
-        let Facts { shards, owned, violation } = &mut *facts;
+        let Facts { shards, owned, violation, .. } = &mut *facts;
         let shard_facts = shards.entry(shard).or_default();
         let outcome =
             invariant_committed_prefix_never_changes(&shard_facts.applied, shard, replica, index, now)

@@ -12,6 +12,7 @@ mod cache;
 mod client;
 mod clock;
 mod detour;
+mod endpoint;
 mod entropy;
 mod judge;
 mod lifecycle;
@@ -113,6 +114,9 @@ struct Variant {
     /// Run the life-cycle test instead: operator commands while servers are dead, slow or wiped
     #[arg(long, conflicts_with_all = ["moves", "long_promises"])]
     lifecycle: bool,
+    /// Run clients of the endpoint instead, with faults that are aimed at their sessions
+    #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle"])]
+    endpoint: bool,
 }
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
@@ -129,6 +133,8 @@ fn main() -> Result<ExitCode> {
             choose(variant.bug.as_deref())?;
             let report = if variant.lifecycle {
                 lifecycle::run(seed, trace)
+            } else if variant.endpoint {
+                endpoint::run(seed, trace)
             } else {
                 run::run(seed, trace, variant.moves, variant.long_promises || seed.is_multiple_of(3))
             };
@@ -207,6 +213,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     command.args(variant.moves.then_some("--moves"));
     command.args(variant.long_promises.then_some("--long-promises"));
     command.args(variant.lifecycle.then_some("--lifecycle"));
+    command.args(variant.endpoint.then_some("--endpoint"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

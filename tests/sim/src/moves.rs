@@ -117,7 +117,7 @@ async fn come_to_rest(nemesis: &mut Nemesis) -> Result<Arc<Topology>, String> {
 }
 
 /// A source, a target, and half of the slots of the source, which has most.
-fn some_slots(topology: &Topology, random: &mut Random) -> (ShardId, ShardId, SlotSet) {
+pub(crate) fn some_slots(topology: &Topology, random: &mut Random) -> (ShardId, ShardId, SlotSet) {
     let source = topology.shards.iter().max_by_key(|shard| shard.slots.len()).expect("a cluster has a shard");
     let others: Vec<ShardId> =
         topology.shards.iter().map(|shard| shard.id).filter(|id| *id != source.id).collect();

@@ -117,7 +117,7 @@ pub(crate) fn assemble(
     let judge = Arc::new(Checker::new(durability));
     // Longer than a restart, and much shorter than a long absence.
     let replace_after = Duration::from_secs(if restless == Restless::Away { 2 } else { 0 });
-    let settings = Settings { replace_after, read_mode, long_promises };
+    let settings = Settings { replace_after, read_mode, long_promises, chunk_bytes: 32 };
     let network = LocalNetwork::new();
     for machine in 1..=machines {
         network.name(&format!("{}:7098", host(machine)), machine);
@@ -138,6 +138,7 @@ pub(crate) fn assemble(
                 suspended: false,
                 forgot: false,
                 settings,
+                wires: None,
             };
             (id, machine)
         })

@@ -2,6 +2,7 @@
 
 use crate::clock::MachineClock;
 use crate::detour::Detour;
+use crate::endpoint::Wires;
 use crate::judge::Checker;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -38,6 +39,8 @@ pub(crate) struct Machine {
     /// Whether its disk lost data that the server had acknowledged.
     pub(crate) forgot: bool,
     pub(crate) settings: Settings,
+    /// Set if its server has an endpoint.
+    pub(crate) wires: Option<Wires>,
 }
 
 /// Settings that differ from run to run.
@@ -48,6 +51,7 @@ pub(crate) struct Settings {
     pub(crate) read_mode: ReadMode,
     /// Promises last a whole lease, as at level 1.
     pub(crate) long_promises: bool,
+    pub(crate) chunk_bytes: usize,
 }
 
 /// A stale read may miss writes that were acknowledged within this time before it.
@@ -157,6 +161,9 @@ impl Machine {
         };
         let ports = ClientPorts::new(&node);
         let process = Process { node, environment, ports, disk: self.disk.clone() };
+        if let Some(wires) = &self.wires {
+            wires.open_endpoint(self.id, &process);
+        }
         directory.enter(self.id, process.clone());
         self.process = Some(process);
         self.started = Instant::now();
@@ -196,7 +203,7 @@ fn config(id: u64, settings: Settings) -> NodeConfig {
         ..SnapshotConfig::default()
     };
     config.write_timeout = Duration::from_secs(3);
-    config.chunk_bytes = 32;
+    config.chunk_bytes = settings.chunk_bytes;
     config.server_replace_after = settings.replace_after;
     config.read_mode = settings.read_mode;
     if settings.long_promises {

@@ -30,6 +30,19 @@ const OF_LIFECYCLE: [&str; 4] = [
 /// Bugs that need moves of slots.
 const OF_MOVES: [&str; 3] = ["release-unguarded", "activated-early", "released-move-undone"];
 
+/// Violations of the session rules S1 to S7.
+const OF_SESSIONS: [&str; 9] = [
+    "closed-session-runs",
+    "move-keeps-sessions",
+    "asked-before-closing",
+    "lanes-not-in-snapshot",
+    "missing-reply-not-run",
+    "reads-not-logged",
+    "script-reply-not-logged",
+    "served-waiter-unmarked",
+    "closed-session-waits",
+];
+
 /// Seeds that have shown rare bugs. A hunt begins there and wraps around, so an outdated one only costs time.
 const FIRST_SEEDS: [(&str, u64); 14] = [
     ("lease-without-restart-rule", 56),
@@ -54,12 +67,14 @@ fn hunt(bug: &str) -> Result<String, String> {
 }
 
 fn hunt_from(bug: &str, first: u64, seeds: u64) -> Result<String, String> {
+    let is_usual_run = !OF_LIFECYCLE.contains(&bug) && !OF_SESSIONS.contains(&bug);
     let output = Command::new(env!("CARGO_BIN_EXE_kvorum-sim"))
         .args(["check", "--hunt", "--first", &first.to_string(), "--seeds", &seeds.to_string(), "--bug", bug])
         .args(OF_MOVES.contains(&bug).then_some("--moves"))
         .args(OF_LIFECYCLE.contains(&bug).then_some("--lifecycle"))
+        .args(OF_SESSIONS.contains(&bug).then_some("--endpoint"))
         // A short promise leaves a wrong lease little time to show.
-        .args((bug != "reads-outlast-promise" && !OF_LIFECYCLE.contains(&bug)).then_some("--long-promises"))
+        .args((bug != "reads-outlast-promise" && is_usual_run).then_some("--long-promises"))
         .output()
         .map_err(|error| error.to_string())?;
     let out = String::from_utf8_lossy(&output.stdout);

@@ -36,6 +36,13 @@ fn operator_commands_under_faults_keep_the_life_cycle_invariants() {
 }
 
 #[test]
+fn endpoints_run_every_write_once_and_hide_faults() {
+    assert_passes(&simulator(&["gate", "--endpoint", "--seed", "2"]));
+    let seeds = repetitions("18", "200");
+    assert_passes(&simulator(&["check", "--endpoint", "--first", &first_seed(), "--seeds", seeds]));
+}
+
+#[test]
 fn caches_evict_under_faults_and_stay_equal() {
     assert_passes(&simulator(&["cache", "--first", &first_seed(), "--seeds", "14"]));
 }

@@ -1,19 +1,25 @@
 //! Client ports without sockets, for the simulation of whole clusters.
 
 use crate::connection;
-use crate::port::ServerContext;
+use crate::link::{self, NodeLinks};
 use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::forwarded::run_forwarded;
 use crate::port::state::PortState;
+use crate::port::{OpenPort, ServerContext};
+use crate::serve::endpoint;
 use crate::stats::clock;
 use crate::testing::{Scripted, port_of, server};
-use kvorum_cluster::{Mode, ShardId, View};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use kvorum_cluster::{Mode, ServerId, ShardId, View};
+use kvorum_endpoint::LinkStream;
 use kvorum_node::Node;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::io::DuplexStream;
 
 /// The client ports of a server.
@@ -27,6 +33,7 @@ struct Ports {
     node: Node,
     server: Arc<ServerContext>,
     open: Mutex<BTreeMap<PortKey, Arc<PortState<PortBackend>>>>,
+    endpoint: OnceLock<Arc<PortState<PortBackend>>>,
 }
 
 impl ClientPorts {
@@ -38,7 +45,12 @@ impl ClientPorts {
         let context = Arc::clone(&server);
         node.on_publication(move |publication| _ = context.channels.publish(&publication, usize::MAX, None));
         run_forwarded(node, &server);
-        ClientPorts(Arc::new(Ports { node: node.clone(), server, open: Mutex::default() }))
+        ClientPorts(Arc::new(Ports {
+            node: node.clone(),
+            server,
+            open: Mutex::default(),
+            endpoint: OnceLock::new(),
+        }))
     }
 
     /// Whether a client can connect to this port: a replica on this server has it.
@@ -50,16 +62,58 @@ impl ClientPorts {
     pub async fn serve(self, number: u16, stream: DuplexStream) {
         let Some(shared) = self.0.of(number) else { return };
         drop(self);
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let port = &shared.port;
-        if port.admit(address.ip(), clock::now()).is_ok() {
-            let client = port.clients.enter(address, address, 0);
-            connection::serve(Arc::clone(&shared), stream, client).await;
+        serve_client(shared, stream).await;
+    }
+
+    /// Opens the endpoint. The other end of a stream from `dial` belongs to [`serve_link`](Self::serve_link).
+    pub fn open_endpoint(
+        &self,
+        hold_ms: u64,
+        dial: impl Fn(ServerId, ShardId) -> BoxFuture<'static, io::Result<DuplexStream>> + Send + Sync + 'static,
+    ) {
+        let Ports { node, server, .. } = &*self.0;
+        server.settings.failover_hold_ms.set(hold_ms);
+        let ports = Arc::downgrade(&self.0);
+        let find_port = Box::new(move |shard| ports.upgrade()?.of_shard(shard));
+        let dial = Box::new(move |server, shard| {
+            dial(server, shard).map(|stream| Ok(Box::new(stream?) as LinkStream)).boxed()
+        });
+        let port = self.0.endpoint.get_or_init(|| endpoint::open_port(node, server));
+        endpoint::use_links(port, NodeLinks::with_dialer(node, server, find_port, dial));
+    }
+
+    /// Serves a client of the endpoint until it disconnects.
+    pub async fn serve_endpoint(self, stream: DuplexStream) {
+        if let Some(port) = self.0.endpoint.get().filter(|_| self.0.node.view().is_some()) {
+            port.join_cluster();
+            serve_client(Arc::clone(port), stream).await;
+        }
+    }
+
+    /// Serves a link from another server until it ends.
+    pub async fn serve_link(self, shard: ShardId, stream: DuplexStream) {
+        if let Some(port) = self.0.of_shard(shard) {
+            link::serve(port, Box::new(stream), None).await;
         }
     }
 }
 
+async fn serve_client(shared: Arc<PortState<PortBackend>>, stream: DuplexStream) {
+    let address = SocketAddr::from(([127, 0, 0, 1], 1));
+    let port = &shared.port;
+    if port.admit(address.ip(), clock::now()).is_ok() {
+        let client = port.clients.enter(address, address, 0);
+        connection::serve(Arc::clone(&shared), stream, client).await;
+    }
+}
+
 impl Ports {
+    fn of_shard(&self, shard: ShardId) -> Option<Arc<dyn OpenPort>> {
+        let view = self.node.view()?;
+        let replica = view.topology.shard(shard)?.replica_on(self.node.server().server_id?)?;
+        Some(self.of(self.node.config().base_port + replica.offset(shard))?)
+    }
+
     fn of(&self, number: u16) -> Option<Arc<PortState<PortBackend>>> {
         let (offset, view) = (number.checked_sub(self.node.config().base_port)?, self.node.view()?);
         let mut here = view.topology.replicas_on(self.node.server().server_id?);
