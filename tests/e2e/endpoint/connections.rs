@@ -30,7 +30,7 @@ async fn expect_error(client: &mut Connection, request: &str, class: &str) -> Re
 
 async fn await_blocked(observer: &mut Connection) -> Result<()> {
     let is_blocked =
-        async || call(observer, "CLIENT LIST").await.is_ok_and(|list| list.to_string().contains("flags=b"));
+        async || call(observer, "CLIENT LIST").await.is_ok_and(|list| list.to_string().contains("b db="));
     wait::until("a client is blocked", is_blocked).await
 }
 
@@ -218,9 +218,10 @@ async fn clients_can_connect_before_the_cluster_exists() -> Result<()> {
     let shape = Shape::standalone(1, "quorum-memory").with_leader_endpoints();
     let mut cluster = Cluster::prepare(kvorum_testkit::os::binary::kvorum(), shape)?;
     cluster.spawn_founders().await?;
+    let mut early =
+        wait::until("the endpoint listens", async || cluster.connect_endpoint(1).await.ok()).await?;
     let replies = converse(&cluster.leader_port(1), "CONFIG SET failover-hold-ms 50;SELECT 1;INCR n").await?;
     assert_eq!(replies, "+OK -CLUSTERDOWN The cluster is down");
-    let mut early = cluster.connect_endpoint(1).await?;
     call(&mut early, "CONFIG SET failover-hold-ms 60000").await?;
     early.send(&words("SELECT 1")).await?;
     succeed(&mut cluster.create())?;
