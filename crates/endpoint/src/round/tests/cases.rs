@@ -161,6 +161,16 @@ fn a_known_script_costs_no_extra_batch() {
 }
 
 #[test]
+fn a_script_exists_only_while_every_shard_can_fetch_it() {
+    let mut client = cluster();
+    client.pipeline(&[format!("EVAL {SCRIPT} 1 a"), format!("EVALSHA {SHA} 1 b")]);
+    client.world().broken = Some((2, Some(Outcome::Unavailable)));
+    assert_eq!(client.call(&format!("SCRIPT EXISTS {SHA}")), "*1 :0");
+    assert_eq!(client.call(&format!("SCRIPT LOAD {SCRIPT}")), format!("$40 {SHA}"));
+    assert_eq!(client.call(&format!("EVALSHA {SHA} 1 c")), "$-1");
+}
+
+#[test]
 fn randomkey_and_a_short_scan_reach_every_shard() {
     let mut client = cluster();
     assert_eq!(client.call("RANDOMKEY"), "$-1");

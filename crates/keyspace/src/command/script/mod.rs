@@ -240,7 +240,8 @@ fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 fn exists(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     out.array(args.len() - 2);
     for sha in &args[2..] {
-        let exists = parse_sha(sha).is_some_and(|sha| reader.keyspace().scripts.contains(&sha));
+        // A copy of another shard's script does not count, because no further shard can fetch it.
+        let exists = parse_sha(sha).is_some_and(|sha| reader.keyspace().scripts.source(&sha).is_some());
         out.int(exists.into());
     }
     Ok(())
