@@ -4,8 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
-use kvorum_testkit::fault::reshard::Resharder;
-use kvorum_testkit::random::Random;
+use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::wait::{TIMEOUT, until};
 use kvorum_testkit::{Cluster, Connection, Value};
 
@@ -98,16 +97,29 @@ async fn waits_and_watches_follow_their_slot(
 async fn each_slot_is_covered_once(cluster: &Cluster, client: &mut Connection) -> Result<()> {
     let keys: Vec<String> = (100..400).map(|n| format!("key{n}")).collect();
     let fill = format!("MSET {} value", keys.join(" value "));
-    let resharder = Resharder::start(cluster.addrs(), Random::new(1)).await?;
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    while resharder.migrations() < 4 {
-        ensure!(std::time::Instant::now() < deadline, "the migrations do not finish");
+    operate(cluster, "moves --wait")?;
+    let migrations = [("0-2000", "1"), ("8000-10000", "2"), ("12000-14000", "0")].map(|(slots, to)| {
+        cluster.kvorum(&[
+            "cluster",
+            "move-slots",
+            "--slots",
+            slots,
+            "--to",
+            to,
+            "--server",
+            &cluster.peer_addr(1),
+        ])
+    });
+    let operator = tokio::task::spawn_blocking(|| {
+        migrations.into_iter().try_for_each(|mut command| succeed(&mut command).map(drop))
+    });
+    while !operator.is_finished() {
         expect(client, &[(&fill, "OK"), ("DBSIZE", "(integer) 300"), ("RANDOMKEY", "\"key")]).await?;
         assert_eq!(sorted(call(client, "KEYS *").await?.items().context("KEYS")?), keys);
         assert_eq!(sorted(&scan(client).await?), keys);
         expect(client, &[("FLUSHALL", "OK"), ("DBSIZE", "(integer) 0")]).await?;
     }
-    Ok(())
+    operator.await?.context("a flush must not abort a migration")
 }
 
 async fn scan(client: &mut Connection) -> Result<Vec<Value>> {
@@ -134,7 +146,6 @@ async fn functions_reach_a_new_shard(cluster: &Cluster, client: &mut Connection)
     let calls =
         |reply| ["FCALL answer 1 a", "FCALL answer 1 b", "FCALL answer 1 c"].map(|line| (line, reply));
     assert_eq!(client.call_within(TIMEOUT, &["FUNCTION", "LOAD", LIBRARY]).await?, Value::bulk("library"));
-    operate(cluster, "moves --wait")?;
     operate(cluster, "add-shard --empty")?;
     operate(cluster, "move-slots --slots 3300 --to 3")?;
     expect(client, &calls("(integer) 42")).await?;
