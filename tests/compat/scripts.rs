@@ -14,9 +14,9 @@
 //! for replies that are marked as different.
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::golden::{play_on, play_on_both};
+use kvorum_testkit::golden::{play_on_both, play_through};
 use kvorum_testkit::redis::oracle::Redis;
-use kvorum_testkit::{Cluster, Proxy, Shape};
+use kvorum_testkit::{Cluster, Proxy, Shape, Via};
 
 const STANDALONE: [&str; 6] = [
     "crates/keyspace/tests/scripts",
@@ -55,11 +55,13 @@ async fn scripts_hold_through_endpoints_and_the_proxy() -> Result<()> {
     let proxy = Proxy::start(&clusters[3], &[]).await?;
     let mut runs = tokio::task::JoinSet::new();
     for (name, addr) in [("the leader's endpoint", local), ("the unix socket", socket)] {
-        runs.spawn_blocking(move || play_on(&STANDALONE, &addr).context(name));
+        runs.spawn_blocking(move || play_through(Via::Endpoint, &STANDALONE, &addr, None).context(name));
     }
-    for (name, addr) in [("a follower's endpoint", remote), ("the proxy", proxy.addr())] {
+    for (via, addr) in [(Via::Endpoint, remote), (Via::Proxy, proxy.addr())] {
         let redis = Redis::start(&[])?;
-        runs.spawn_blocking(move || play_on_both(&STANDALONE, &addr, &redis.addr()).context(name));
+        runs.spawn_blocking(move || {
+            play_through(via, &STANDALONE, &addr, Some(&redis.addr())).context(via.name())
+        });
     }
     let errors = runs.join_all().await.into_iter().filter_map(Result::err);
     let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();

@@ -71,7 +71,10 @@ const LONG_LEASE: &str = "election-timeout-max-ms = 2000";
 
 /// Three servers in standalone mode with endpoints and unix sockets, whose leader stays.
 async fn with_steady_endpoints() -> anyhow::Result<Cluster> {
-    let settings = ["leader-balance = false", "election-timeout-max-ms = 3000"].map(str::to_owned).into();
+    // A proxy's clients are never local.
+    let debug = "enable-debug-command = \"yes\"";
+    let settings =
+        ["leader-balance = false", "election-timeout-max-ms = 3000", debug].map(str::to_owned).into();
     let shape = Shape { settings, ..Shape::standalone(3, "quorum-memory") };
     Cluster::start(shape.with_leader_endpoints()).await
 }

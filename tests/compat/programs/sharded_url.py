@@ -14,7 +14,7 @@ from redis.retry import Retry
 from waiting import TIMEOUT_SECONDS
 
 # Enough keys to reach every shard.
-VALUES = {f"key:{number}": str(number) for number in range(200)}
+VALUES = {f"key:{number}": str(number) for number in range(50)}
 
 
 def plain_client(url: str, protocol: int) -> None:

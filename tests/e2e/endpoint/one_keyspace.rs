@@ -83,7 +83,7 @@ fn pipeline(random: &mut Random) -> Vec<String> {
 
 async fn compare(commands: &[String], client: &mut Connection, oracle: &mut Connection) -> Result<()> {
     let requests: Vec<_> = commands.iter().map(|command| words(command)).collect();
-    let replies = client.pipeline_within(TIMEOUT, &requests).await?;
+    let replies = client.pipeline_within(TIMEOUT, &requests).await.with_context(|| commands.join("\n"))?;
     let expected = oracle.pipeline_within(TIMEOUT, &requests).await?;
     for (index, (mut ours, mut theirs)) in replies.into_iter().zip(expected).enumerate() {
         if let ("KEYS *", Value::Array(ours), Value::Array(theirs)) =

@@ -26,6 +26,7 @@
 //! @member                      the reply is one of the expected lines
 //! @x86                         compares the reply with Redis only on x86-64, whose `long double` Kvorum has
 //! @differs <id>                does not compare the reply with Redis; docs/compatibility.md has the reason with this name
+//! @except proxy: <reason>      accepts any reply through a proxy; `endpoint` also covers the servers' endpoints
 //! ```
 //!
 //! The text of a reply is the same in RESP2 and RESP3. The types of RESP3 replies are compared with a real Redis ([`Played`]).
@@ -40,6 +41,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::client::blocking::Plain;
 use crate::client::connection::encode;
 use crate::client::reply::Reply;
+use crate::cluster::proxy::Via;
 use crate::os::binary::workspace;
 use crate::wait;
 
@@ -80,6 +82,7 @@ struct Exchange {
     expected: Vec<String>,
     rule: Rule,
     differs: bool,
+    except: Option<Via>,
 }
 
 /// How a reply is compared with the expected text.
@@ -161,6 +164,7 @@ impl Script {
         let mut script =
             Script { name: name.to_owned(), text: text.to_owned(), steps: Vec::new(), resp2_only: false };
         let (mut raw, mut replies, mut rule, mut differs) = (false, true, Rule::Equal, false);
+        let mut except = None;
         let mut lines = text.lines().enumerate().peekable();
         while let Some((line, content)) = lines.next() {
             let at = || format!("{name}:{}: {content}", line + 1);
@@ -185,6 +189,8 @@ impl Script {
                         rule = Rule::Range(low.parse().with_context(at)?, high.parse().with_context(at)?);
                     }
                     ("x86", "") => differs |= !cfg!(target_arch = "x86_64"),
+                    ("except", _) if rest.starts_with("endpoint: ") => except = Some(Via::Endpoint),
+                    ("except", _) if rest.starts_with("proxy: ") => except = Some(Via::Proxy),
                     ("differs", _) => {
                         let id = rest.split([' ', ':']).next().unwrap_or_default();
                         ensure!(reasons.contains_key(id), "{}: docs/compatibility.md knows no {id:?}", at());
@@ -211,6 +217,7 @@ impl Script {
                     expected,
                     rule: std::mem::replace(&mut rule, Rule::Equal),
                     differs: std::mem::take(&mut differs),
+                    except: except.take(),
                 }));
             } else {
                 ensure!(content.is_empty() || content.starts_with('#'), at());
@@ -246,6 +253,21 @@ impl Script {
     /// Whether the script does not work on connections that were switched to RESP3 before.
     pub fn is_resp2_only(&self) -> bool {
         self.resp2_only
+    }
+
+    /// The script without the expectations that `@except` lifts for an endpoint or a proxy.
+    fn through(&self, via: Via) -> Script {
+        let mut script = self.clone();
+        for step in &mut script.steps {
+            if let Step::Exchange(exchange) = step
+                && exchange.except.is_some_and(|except| except == via || except == Via::Endpoint)
+            {
+                exchange.rule = Rule::Like;
+                exchange.expected = vec!["*".to_owned()];
+                exchange.differs = true;
+            }
+        }
+        script
     }
 
     /// Plays the script. `oracle` says whether the subject is Redis itself; then `@differs` replies are not compared.
@@ -665,6 +687,20 @@ pub fn play_on_both(folders: &[&str], ours: &str, redis: &str) -> Result<()> {
 /// With all replies that differ from the scripts.
 pub fn play_on(folders: &[&str], addr: &str) -> Result<()> {
     play_each(folders, |_, script| Ok(script.play(&mut clean(addr, false)?, false).faults))
+}
+
+/// Like [`play_on_both`], or without `redis` like [`play_on`], for an endpoint or a proxy.
+///
+/// # Errors
+/// With all violations, apart from the replies marked `@except`.
+pub fn play_through(via: Via, folders: &[&str], addr: &str, redis: Option<&str>) -> Result<()> {
+    play_each(folders, |path, script| {
+        let script = script.through(via);
+        match redis.filter(|_| std::env::var_os("UPDATE_SCRIPTS").is_none()) {
+            Some(redis) => compare(path, &script, addr, redis),
+            None => Ok(script.play(&mut clean(addr, false)?, false).faults),
+        }
+    })
 }
 
 fn play_each(folders: &[&str], play: impl Fn(&Path, &Script) -> Result<Vec<String>>) -> Result<()> {
