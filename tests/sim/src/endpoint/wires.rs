@@ -1,4 +1,4 @@
-//! The links between simulated servers: ordered byte streams over the simulated network, with faults of their own.
+//! The links between servers: ordered byte streams over the simulated network, with faults of their own.
 
 use super::HOME;
 use crate::nemesis::Nemesis;
