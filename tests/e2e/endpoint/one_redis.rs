@@ -108,7 +108,7 @@ async fn info_adds_up_the_shards(clients: &mut [Connection]) -> Result<()> {
         assert!(["standalone", "master"].iter().all(|word| hello.contains(&Value::bulk(word))), "{hello:?}");
         assert_eq!(items(client, "ROLE").await?[0], Value::bulk("master"));
         for line in ["FAILOVER", "CLIENT PAUSE 1", "CLUSTER FAILOVER", "SHUTDOWN", "SYNC"] {
-            assert!(text(client, line).await?.contains("data port"), "{line}");
+            assert!(text(client, line).await?.contains("is not available"), "{line}");
         }
     }
     Ok(())
@@ -279,7 +279,7 @@ async fn a_followers_endpoint_administers_the_standalone_leader() -> Result<()> 
     assert_eq!(direct.receive().await?.integer(), Some(3));
 
     assert_eq!(text(client, "FAILOVER").await?, "OK");
-    expect_info(direct, &[("role", "slave")]).await?;
+    until("another server leads", async || cluster.leader_of(0).await.is_ok_and(|now| now != leader)).await?;
     let me = number(client, "CLIENT ID").await?;
     assert_eq!(number(client, &format!("CLIENT KILL ID {me} SKIPME no")).await?, 1);
     assert!(client.receive_within(TIMEOUT).await.is_err());

@@ -37,6 +37,8 @@ pub(crate) struct ClientFilter {
     pub(crate) min_age_s: u64,
     /// IDs that never match.
     pub(crate) except: Vec<u64>,
+    /// The proxy through which a user kills its own clients. Its connections carry the command.
+    pub(crate) own_proxy: Option<std::net::IpAddr>,
 }
 
 /// The argument of TYPE.
@@ -92,8 +94,10 @@ impl ClientQuery {
         let mut lines = ClientLines::new();
         for client in clients.into_iter().filter(|client| filter.matches(client) && !client.is_killed()) {
             let counts = names_them || !client.is_internal.is_on();
+            let is_revoked = filter.user.is_some() && filter.own_proxy != Some(client.peer.ip());
             match self.action {
-                ClientAction::Kill if counts || filter.user.is_some() => client.kill(),
+                // A proxy's client that kills itself gets the reply first.
+                ClientAction::Kill if counts || is_revoked => client.dismiss(),
                 ClientAction::Unblock(how) if !client.unblock(how) => continue,
                 _ => {}
             }

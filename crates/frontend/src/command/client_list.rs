@@ -136,6 +136,9 @@ fn parse_filter(options: Args<'_>, me: &Client, users: &Users) -> Result<ClientF
             _ => return Err(Error::SYNTAX),
         }
     }
+    if me.is_internal.is_on() && filter.user.as_deref() == Some(me.login().name()) {
+        filter.own_proxy = Some(me.peer.ip());
+    }
     if skips_me {
         filter.except = vec![me.id, me.acts_for.load(Ordering::Relaxed)];
     }

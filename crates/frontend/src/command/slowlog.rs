@@ -107,7 +107,7 @@ fn parse_entry(entry: &Reply) -> Option<SlowLogEntry> {
 
 /// Numbers the entries as one log would, because collectors find new ones by ID.
 fn merged(call: Call<'_>) -> Answer {
-    let count = parse_count(call.args)?;
+    let count = parse_count(call.args)?.min(call.context.port.settings.slowlog_max_len());
     Broadcast::new(&call).read(move |logs, out| {
         let mut id: u64 = 0;
         let mut entries = Vec::new();
@@ -126,5 +126,9 @@ fn merged(call: Call<'_>) -> Answer {
 }
 
 fn total_len(call: Call<'_>) -> Answer {
-    Broadcast::new(&call).read(|lens, out| out.int(decode(lens).filter_map(|len| len.integer::<i64>()).sum()))
+    let max_len = call.context.port.settings.slowlog_max_len();
+    Broadcast::new(&call).read(move |lens, out| {
+        let total: usize = decode(lens).filter_map(|len| len.integer::<usize>()).sum();
+        out.count(total.min(max_len));
+    })
 }

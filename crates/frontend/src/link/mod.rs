@@ -57,6 +57,7 @@ impl Link {
 pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: Option<Arc<Client>>) {
     if let Some(client) = &client {
         client.is_link.set(true);
+        client.is_internal.set(true);
         client.is_remote.set(true);
     }
     let link = {
