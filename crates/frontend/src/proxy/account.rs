@@ -108,14 +108,10 @@ impl Account {
         Err(if may_succeed_later { UpstreamError::Stale } else { UpstreamError::Revoked })
     }
 
-    /// Opens an authenticated connection that clients depend on. They are disconnected if no password works.
     async fn connect(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
         let mut connection = self.shared.servers.connect(address).await?;
-        let outcome = self.authenticate(&mut connection).await;
-        if matches!(outcome, Err(UpstreamError::Revoked)) {
-            self.shared.accounts.revoke(self);
-        }
-        outcome.map(|()| connection)
+        self.authenticate(&mut connection).await?;
+        Ok(connection)
     }
 
     /// A connection to the home server's endpoint that has just answered. It refreshes the user's rules.
@@ -137,6 +133,10 @@ impl Account {
         loop {
             match self.take_connection().await {
                 Ok(connection) => return Ok(connection),
+                // After a password change, clients take turns on the connections that remain.
+                Err(UpstreamError::Revoked) if !self.closed.is_cancelled() => {
+                    retries.after(UpstreamError::NoServer).await.map_err(|_| UpstreamError::Revoked)?;
+                }
                 Err(error) => retries.after(error).await?,
             }
         }
@@ -172,8 +172,7 @@ impl Account {
         }
         let account = Arc::clone(self);
         let open = async move {
-            let mut connection = account.shared.servers.connect(account.home().await?).await?;
-            account.authenticate(&mut connection).await?;
+            let mut connection = account.connect(account.home().await?).await?;
             connection.attach().await?;
             account.put_back(connection);
             Ok::<(), UpstreamError>(())
@@ -181,7 +180,7 @@ impl Account {
         self.spawn(async { _ = open.await });
     }
 
-    /// Fetches the user's current rules, and detects that it was deleted.
+    /// Fetches the user's current rules.
     pub(super) async fn refresh(&self) -> Result<(), UpstreamError> {
         self.take_connection().await.map(|connection| self.put_back(connection))
     }
@@ -247,7 +246,12 @@ impl Transport for UserLinks {
         let account = Arc::clone(&self.0);
         let address = account.shared.servers.addresses.client_port(&leader.address);
         let link = async move {
-            let mut connection = account.connect(address).await?;
+            let connected = account.connect(address).await;
+            if matches!(connected, Err(UpstreamError::Revoked)) {
+                // Without this shard, the clients are better off reconnecting with a current password.
+                account.shared.accounts.revoke(&account);
+            }
+            let mut connection = connected?;
             connection.step(&[b"KVORUM", b"LINK", LINK_VERSION.to_string().as_bytes()]).await?;
             Ok(Box::new(connection.resp.into_stream()) as LinkStream)
         };

@@ -93,7 +93,7 @@ impl Follower {
                 Ok(connection) => {
                     self.follow(connection).await;
                     account.followed.send_if_modified(|followed| followed.set(*index, None));
-                    pause = Duration::ZERO;
+                    pause = RETRY_PAUSE;
                 }
                 // Without either connection, a change to the user would go unnoticed.
                 Err(UpstreamError::Revoked) if account.followed.borrow().home().is_none() => {
@@ -102,7 +102,7 @@ impl Follower {
                 Err(error) => debug!(%error, "cannot follow a server"),
             }
             sleep(pause).await;
-            pause = (pause * 2).clamp(RETRY_PAUSE, MAX_PAUSE);
+            pause = (pause * 2).min(MAX_PAUSE);
         }
     }
 

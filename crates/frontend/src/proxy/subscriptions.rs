@@ -67,7 +67,10 @@ impl MirrorTask {
     async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         while !self.client.is_killed() {
             if self.feed.is_none() && self.is_listening() {
-                self.feed = Box::pin(self.connect()).await.ok();
+                match Box::pin(self.connect()).await {
+                    Err(UpstreamError::Revoked) => return self.client.kill(),
+                    outcome => self.feed = outcome.ok(),
+                }
             }
             let request = tokio::select! {
                 request = requests.recv() => request,

@@ -21,7 +21,9 @@ async fn it_waits_for_its_cluster_and_refuses_another() -> Result<()> {
     let mut cluster = Cluster::prepare(binary::kvorum(), Shape::standalone(1, "none"))?;
     let socket = cluster.dir().join("proxy.sock").display().to_string();
     let mut proxy = Proxy::start(&cluster, &[HOLD, "--unixsocket", &socket, "--threads=2"]).await?;
-    let impatient = Proxy::start(&cluster, &["--failover-hold-ms=0", "--maxclients=2"]).await?;
+    let impatient =
+        Proxy::start(&cluster, &["--failover-hold-ms=0", "--maxclients=2", "--maxmemory-clients=1mb"])
+            .await?;
     await_http(&proxy, "/readyz", 503, "cannot connect").await?;
     healthcheck(&proxy, &[])?;
     ensure!(healthcheck(&proxy, &["--ready"]).is_err());
@@ -37,8 +39,11 @@ async fn it_waits_for_its_cluster_and_refuses_another() -> Result<()> {
     wait::until("the proxy is ready", async || healthcheck(&proxy, &["--ready"])).await?;
     await_http(&impatient, "/readyz", 200, "ok").await?;
     let mut first = impatient.connect().await?;
-    let _second = impatient.connect().await?;
+    let mut second = impatient.connect().await?;
     ensure!(next(&mut impatient.connect().await?).await?.contains("max number of clients"));
+    // The proxy may close the connection before the last byte.
+    let _ = second.send_raw(&[b"*2\r\n$4\r\nECHO\r\n$9000000\r\n", &vec![b'x'; 2 << 20][..]].concat()).await;
+    wait::until("the client is evicted", async || impatient.log().contains("maxmemory-clients")).await?;
 
     // The seed answers, but the announced address does not.
     let wrong = format!("--upstream-addresses={}={}", cluster.addr(1, 0), cluster.http_addr(1));
