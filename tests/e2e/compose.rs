@@ -128,7 +128,10 @@ fn one_variable_publishes_the_endpoints_in_cluster_mode() -> Result<()> {
         let mut command = compose::program()?;
         command.arg("config").env("KVORUM_ENDPOINT", value).current_dir(binary::workspace());
         let config = succeed(&mut command)?;
-        ensure!(config.contains("6381") == is_published, "KVORUM_ENDPOINT={value}: {config}");
+        ensure!(
+            config.split(|c: char| !c.is_ascii_digit()).any(|port| port == "6381") == is_published,
+            "KVORUM_ENDPOINT={value}: {config}"
+        );
     }
     Ok(())
 }

@@ -10,7 +10,9 @@ use super::{HOLD, await_http, expect, expect_closed, log_in, next};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_behave_as_on_a_server() -> Result<()> {
-    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &["requirepass = 'hunter0'"]).await?;
+    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &[]).await?;
+    expect(&mut cluster.connect(1, 0).await?, "CONFIG SET requirepass hunter0 => OK\nCONFIG REWRITE => OK")
+        .await?;
     let proxy = Proxy::start(&cluster, &[HOLD, "--log-level=trace"]).await?;
     await_http(&proxy, "/readyz", 200, "ok").await?;
     let mut direct = cluster.connect(1, 0).await?;

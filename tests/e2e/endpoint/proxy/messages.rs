@@ -9,12 +9,13 @@ use super::{HOLD, expect, home_server, log_in, next};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
-    let mut cluster = standalone(&["requirepass = 'secret'", "enable-debug-command = 'yes'"]).await?;
+    let mut cluster = standalone(&["enable-debug-command = 'yes'"]).await?;
+    expect(&mut cluster.connect(1, 0).await?, "ACL SETUSER app on >secret ~* &* +@all => OK").await?;
     // With one seed, the other servers are known only from the cluster.
     let proxy = Proxy::start_with_seeds(&cluster, &[cluster.addr(1, 0)], &[HOLD]).await?;
-    let mut client = log_in(&proxy, "secret").await?;
-    let mut subscriber = log_in(&proxy, "secret").await?;
-    let mut monitor = log_in(&proxy, "secret").await?;
+    let mut client = log_in(&proxy, "app secret").await?;
+    let mut subscriber = log_in(&proxy, "app secret").await?;
+    let mut monitor = log_in(&proxy, "app secret").await?;
     expect(
         &mut subscriber,
         "SUBSCRIBE news => (integer) 1\nPSUBSCRIBE probe* => (integer) 2\nGET k => only (P|S)",
@@ -24,14 +25,18 @@ async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
     expect(&mut monitor, "MONITOR => OK").await?;
     for key in ["first", "second"] {
         call(&mut client, &format!("GET {key}")).await?;
-        let line = next(&mut monitor).await?;
+        // The proxy's own logins are shown too.
+        let mut line = String::new();
+        while !line.contains("GET") {
+            line = next(&mut monitor).await?;
+        }
         ensure!(line.contains(key), "each command is shown once: {line}");
     }
 
     for (round, fault) in [Fault::Freeze, Fault::Kill].into_iter().enumerate() {
         let home = home_server(&cluster, &mut client).await?;
         cluster.inflict(&fault(home))?;
-        let mut other = log_in(&proxy, "secret").await?;
+        let mut other = log_in(&proxy, "app secret").await?;
         expect(&mut other, "PUBLISH nobody x => (integer) 0").await?;
         ensure!(home_server(&cluster, &mut client).await? != home);
         await_push(&mut client, &format!("PUBLISH probe{round} x"), &mut subscriber, "[\"pmessage\"").await?;
@@ -46,7 +51,7 @@ async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
         expect(&mut client, "PUBSUB NUMSUB news => (integer) 0").await
     })
     .await?;
-    expect(&mut subscriber, "GET k => NOAUTH").await?;
+    expect(&mut subscriber, "ACL WHOAMI => default").await?;
 
     let home = home_server(&cluster, &mut client).await?;
     client.send(&["DEBUG", "SLEEP", "20"]).await?;
