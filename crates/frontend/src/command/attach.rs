@@ -6,7 +6,7 @@ use super::{Answer, Call, Next, in_order, serve};
 use kvorum_keyspace::{Command, Error};
 
 pub(super) const ATTACH: Command = serve("kvorum|attach", 2, &in_order(attach))
-    .flags("noscript loading stale no_multi no_auth")
+    .flags("noscript loading stale no_multi no_auth skip_monitor")
     .about("connection", "7.4.0", "Moves the connection to this server's endpoint");
 
 /// The reply depends on the endpoint's connection limits, so it is written during the transfer.

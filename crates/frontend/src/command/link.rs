@@ -20,7 +20,7 @@ static SUBCOMMANDS: &[Command] = &[
         "Lists the subcommands",
     ),
     serve("kvorum|link", 3, &in_order(link))
-        .flags("noscript loading stale no_multi no_auth")
+        .flags("noscript loading stale no_multi no_auth skip_monitor")
         .usage("version")
         .about("connection", "7.4.0", "Switches the connection to the link protocol"),
 ];

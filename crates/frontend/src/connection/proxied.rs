@@ -88,6 +88,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             [Flags::PUBLISHES, Flags::SUBSCRIPTION, Flags::BEGINS_TRANSACTION, Flags::RUNS_TRANSACTION];
         self.shared.port.upstream().is_some()
             && (matches!(command.run, Run::Read(_) | Run::Write(_))
+                || command.name == "auth"
                 || flags.into_iter().any(|flag| command.flags.has(flag)))
     }
 
