@@ -115,6 +115,7 @@ impl Form {
         let lower = text.to_lowercase();
         let percentage = || Some(format!("{}%", lower.strip_suffix('%')?.trim_end()));
         match self {
+            Form::Flag if lower == "auto" => vec!["auto".to_owned()],
             Form::Flag => Vec::from_iter(flag(text).map(|flag| flag.to_string())),
             Form::Number => Vec::from_iter(count(&lower)),
             Form::Time(unit) => Vec::from_iter(time(&lower, unit)),

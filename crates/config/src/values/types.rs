@@ -78,8 +78,14 @@ impl FromStr for OwnBind {
 }
 
 /// `leader-balance`; `None` for `auto`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct LeaderBalance(pub Option<bool>);
+
+impl fmt::Debug for LeaderBalance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
+    }
+}
 
 impl FromStr for LeaderBalance {
     type Err = std::str::ParseBoolError;
