@@ -1,7 +1,7 @@
 //! Commands about the client's own connection.
 
 use super::endpoint::topology;
-use super::{Answer, Call, DONE, Next, at_once, check_name, in_order, integer, serve};
+use super::{Answer, Call, DONE, Next, ProxyRole, at_once, check_name, in_order, integer, serve};
 use crate::acl::DEFAULT;
 use crate::command::session::Session;
 use crate::port::Port;
@@ -10,7 +10,7 @@ use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
 use kvorum_resp::{Protocol, RespSink};
 
 pub(super) static COMMANDS: &[Command] = &[
-    serve("ping", -1, &at_once(ping))
+    serve("ping", -1, &at_once(ping).in_proxy(ProxyRole::Ping))
         .flags("fast for_subscribers")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[message]")
@@ -20,12 +20,12 @@ pub(super) static COMMANDS: &[Command] = &[
         "1.0.0",
         "Replies with the given message",
     ),
-    serve("hello", -1, &in_order(hello))
+    serve("hello", -1, &in_order(hello).in_proxy(ProxyRole::Hello))
         .secret(super::secrets::of_hello)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[protover [AUTH username password] [SETNAME clientname]]")
         .about("connection", "6.0.0", "Selects the protocol version, and can authenticate"),
-    serve("auth", -2, &in_order(auth))
+    serve("auth", -2, &in_order(auth).in_proxy(ProxyRole::Auth))
         .secret(|_, n| n > 0)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
@@ -38,14 +38,12 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("quit", -1, &at_once(quit))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "1.0.0", "Disconnects the client"),
-    serve("reset", 1, &in_order(reset))
+    serve("reset", 1, &in_order(reset).in_proxy(ProxyRole::Reset))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "6.2.0", "Resets the state of the connection"),
-    serve("monitor", 1, &at_once(monitor).on_server()).flags("admin noscript loading stale").about(
-        "server",
-        "1.0.0",
-        "Shows all commands as they arrive",
-    ),
+    serve("monitor", 1, &at_once(monitor).in_proxy(ProxyRole::Monitor).on_server())
+        .flags("admin noscript loading stale")
+        .about("server", "1.0.0", "Shows all commands as they arrive"),
     serve("readonly", 1, &at_once(readonly).in_cluster().as_one_node(topology::accept))
         .flags("loading stale fast")
         .categories("connection")

@@ -10,7 +10,8 @@
 
 use super::session::{NO_AUTH, Session};
 use super::{
-    Answer, Call, DONE, DeferredReply, Next, in_order, integer, lookup, proxied, reply, serve, transaction,
+    Answer, Call, DONE, DeferredReply, Next, ProxyRole, in_order, integer, lookup, proxied, proxy_role,
+    reply, serve, transaction,
 };
 use crate::acl::{Context, Hash};
 use crate::auth::Users;
@@ -48,7 +49,8 @@ pub(super) const CHECK: Command = serve("kvorum|check", -4, &in_order(check))
     .usage("context command [arg [arg ...]]")
     .about("connection", "7.4.0", "Checks the permissions of a proxy's client");
 
-const NO_SHUTDOWN: Error = Error::new("ERR SHUTDOWN is not available through a proxy: connect to a server");
+const NEEDS_SERVER: Error =
+    Error::new("ERR this command is not available through a proxy: connect to a server");
 const NO_CLUSTER: Error = Error::new("CLUSTERDOWN This server is starting or belongs to no cluster");
 
 /// What a server tells a proxy. Everything except `access` is public, like `/readyz`.
@@ -266,7 +268,7 @@ fn run_admitted(
     out: &mut RespSink,
 ) -> Answer {
     match session.admit(super::table(), args, context.port) {
-        Ok(command) if command.name == "shutdown" => Err(NO_SHUTDOWN),
+        Ok(command) if proxy_role(command) == Some(ProxyRole::Rejected) => Err(NEEDS_SERVER),
         Ok(command) if proxied::is_forwarded(command) => {
             super::run(Call { session, command, args, context, out })
         }

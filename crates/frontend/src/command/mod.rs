@@ -44,6 +44,7 @@ pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use deferred_reply::{DeferredReply, Reply, UNBLOCKED, reply};
 pub(crate) use endpoint::is_upstream;
 pub(crate) use kvorum_keyspace::command::integer;
+pub(crate) use proxied::{ProxyRole, proxy_role};
 pub(crate) use pubsub::not_for_subscribers;
 pub(crate) use secrets::of_sentinel_set;
 pub(crate) use sync::Export;
@@ -94,6 +95,7 @@ struct Service {
     in_cluster: bool,
     names_leaders: bool,
     scope: endpoint::Scope,
+    proxy_role: Option<ProxyRole>,
 }
 
 /// When a command runs, if earlier requests of its connection are not answered yet. Its reply always stands behind theirs.
@@ -108,7 +110,14 @@ pub(crate) enum Timing {
 }
 
 const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> Service {
-    Service { run, timing, in_cluster: false, names_leaders: false, scope: endpoint::Scope::Process }
+    Service {
+        run,
+        timing,
+        in_cluster: false,
+        names_leaders: false,
+        scope: endpoint::Scope::Process,
+        proxy_role: None,
+    }
 }
 
 const fn at_once(run: fn(Call<'_>) -> Answer) -> Service {
@@ -127,6 +136,11 @@ impl Service {
     /// Answers an error in standalone mode.
     const fn in_cluster(self) -> Service {
         Service { in_cluster: true, ..self }
+    }
+
+    /// A proxy treats it specially.
+    const fn in_proxy(self, role: ProxyRole) -> Service {
+        Service { proxy_role: Some(role), ..self }
     }
 
     /// Clients route by its reply.

@@ -16,6 +16,23 @@ use std::sync::Arc;
 /// Further passwords in the same request or transaction count as wrong.
 const MAX_LOGINS: usize = 8;
 
+/// What a proxy does for a command apart from running or forwarding it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ProxyRole {
+    Auth,
+    Hello,
+    Monitor,
+    Ping,
+    Reset,
+    Subscription(Kind),
+    /// Servers do not accept it from a proxy.
+    Rejected,
+}
+
+pub(crate) fn proxy_role(command: &Command) -> Option<ProxyRole> {
+    super::service(command)?.proxy_role
+}
+
 /// The part of a session that concerns proxies.
 #[derive(Debug, Default)]
 pub(crate) struct ProxyState {
@@ -41,7 +58,7 @@ pub(super) fn is_forwarded(command: &Command) -> bool {
 }
 
 fn is_prepared(command: &Command) -> bool {
-    command.flags.has(Flags::SUBSCRIPTION) || matches!(command.name, "auth" | "hello" | "monitor" | "reset")
+    !matches!(proxy_role(command), None | Some(ProxyRole::Ping | ProxyRole::Rejected))
 }
 
 /// Whether [`run`] replaces the command's handler in a proxy.
@@ -93,7 +110,7 @@ impl Session {
 
     /// A subscriber's PING is answered after the messages that were published before it.
     fn is_flush(&self, command: &Command) -> bool {
-        self.client.is_subscriber() && command.name == "ping"
+        self.client.is_subscriber() && proxy_role(command) == Some(ProxyRole::Ping)
     }
 
     /// Does the server's part of a command, or of the commands that EXEC is about to run.
@@ -130,12 +147,10 @@ impl Session {
     }
 
     fn listen_change(&self, command: &Command, args: Args<'_>) -> Option<ListenChange> {
-        let kind = match command.name {
-            "subscribe" | "unsubscribe" => Kind::Channel,
-            "psubscribe" | "punsubscribe" => Kind::Pattern,
-            "ssubscribe" | "sunsubscribe" => Kind::Sharded,
-            "monitor" => return Some(ListenChange::Monitor),
-            "reset" => return Some(ListenChange::Reset),
+        let kind = match proxy_role(command)? {
+            ProxyRole::Subscription(kind) => kind,
+            ProxyRole::Monitor => return Some(ListenChange::Monitor),
+            ProxyRole::Reset => return Some(ListenChange::Reset),
             _ => return self.is_flush(command).then_some(ListenChange::Flush),
         };
         let names = args[1..].iter().map(|name| name.to_vec()).collect();
@@ -148,10 +163,12 @@ impl Session {
 
 /// The users and passwords that AUTH or HELLO will try.
 fn credentials<'a>(command: &Command, args: Args<'a>, port: &Port) -> Vec<(&'a [u8], &'a [u8])> {
-    match (command.name, args) {
-        ("auth", [_, password]) if port.server.users.needs_login() => vec![(DEFAULT, password)],
-        ("auth", [_, user, password]) => vec![(user, password)],
-        ("hello", [_, _, options @ ..]) => {
+    match (proxy_role(command), args) {
+        (Some(ProxyRole::Auth), [_, password]) if port.server.users.needs_login() => {
+            vec![(DEFAULT, password)]
+        }
+        (Some(ProxyRole::Auth), [_, user, password]) => vec![(user, password)],
+        (Some(ProxyRole::Hello), [_, _, options @ ..]) => {
             let mut options = options;
             let mut found = Vec::new();
             loop {

@@ -1,6 +1,6 @@
 //! SUBSCRIBE, PUBLISH and their relatives.
 
-use super::{Answer, Call, DONE, at_once, in_order, observing, serve};
+use super::{Answer, Call, DONE, ProxyRole, at_once, in_order, observing, serve};
 use crate::client::Client;
 use crate::client::pubsub::Kind;
 use crate::port::PortContext;
@@ -26,32 +26,56 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(CHANNEL)
         .usage("shardchannel message")
         .about("pubsub", "7.0.0", "Sends a message to a shard channel"),
-    subscribing("subscribe", -2, &in_order(subscribe).on_server())
-        .flags("for_subscribers subscription subscribes")
-        .usage("channel [channel ...]")
-        .about("pubsub", "2.0.0", "Subscribes to channels"),
-    subscribing("psubscribe", -2, &in_order(psubscribe).on_server())
-        .flags("for_subscribers subscription subscribes patterns")
-        .usage("pattern [pattern ...]")
-        .about("pubsub", "2.0.0", "Subscribes to channels that match patterns"),
-    subscribing("ssubscribe", -2, &in_order(ssubscribe).on_server())
-        .flags("for_subscribers subscription subscribes")
-        .keys(CHANNELS)
-        .usage("shardchannel [shardchannel ...]")
-        .about("pubsub", "7.0.0", "Subscribes to shard channels"),
-    subscribing("unsubscribe", -1, &in_order(unsubscribe).on_server())
-        .flags("for_subscribers subscription")
-        .usage("[channel [channel ...]]")
-        .about("pubsub", "2.0.0", "Unsubscribes from channels"),
-    subscribing("punsubscribe", -1, &in_order(punsubscribe).on_server())
-        .flags("for_subscribers subscription")
-        .usage("[pattern [pattern ...]]")
-        .about("pubsub", "2.0.0", "Unsubscribes from patterns"),
-    subscribing("sunsubscribe", -1, &in_order(sunsubscribe).on_server())
-        .flags("for_subscribers subscription")
-        .keys(CHANNELS)
-        .usage("[shardchannel [shardchannel ...]]")
-        .about("pubsub", "7.0.0", "Unsubscribes from shard channels"),
+    subscribing(
+        "subscribe",
+        -2,
+        &in_order(subscribe).in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
+    )
+    .flags("for_subscribers subscription subscribes")
+    .usage("channel [channel ...]")
+    .about("pubsub", "2.0.0", "Subscribes to channels"),
+    subscribing(
+        "psubscribe",
+        -2,
+        &in_order(psubscribe).in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
+    )
+    .flags("for_subscribers subscription subscribes patterns")
+    .usage("pattern [pattern ...]")
+    .about("pubsub", "2.0.0", "Subscribes to channels that match patterns"),
+    subscribing(
+        "ssubscribe",
+        -2,
+        &in_order(ssubscribe).in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
+    )
+    .flags("for_subscribers subscription subscribes")
+    .keys(CHANNELS)
+    .usage("shardchannel [shardchannel ...]")
+    .about("pubsub", "7.0.0", "Subscribes to shard channels"),
+    subscribing(
+        "unsubscribe",
+        -1,
+        &in_order(unsubscribe).in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
+    )
+    .flags("for_subscribers subscription")
+    .usage("[channel [channel ...]]")
+    .about("pubsub", "2.0.0", "Unsubscribes from channels"),
+    subscribing(
+        "punsubscribe",
+        -1,
+        &in_order(punsubscribe).in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
+    )
+    .flags("for_subscribers subscription")
+    .usage("[pattern [pattern ...]]")
+    .about("pubsub", "2.0.0", "Unsubscribes from patterns"),
+    subscribing(
+        "sunsubscribe",
+        -1,
+        &in_order(sunsubscribe).in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
+    )
+    .flags("for_subscribers subscription")
+    .keys(CHANNELS)
+    .usage("[shardchannel [shardchannel ...]]")
+    .about("pubsub", "7.0.0", "Unsubscribes from shard channels"),
     Command::new("pubsub", -2, Run::Container)
         .about("pubsub", "2.8.0", "Inspects pub/sub subscriptions")
         .subcommands(&[

@@ -1,7 +1,9 @@
 //! Commands about the process: TIME, SHUTDOWN, MODULE and LOLWUT.
 
 use super::endpoint::leaders;
-use super::{Answer, Call, DONE, DeferredReply, at_once, help, in_order, integer, observing, reply, serve};
+use super::{
+    Answer, Call, DONE, DeferredReply, ProxyRole, at_once, help, in_order, integer, observing, reply, serve,
+};
 use crate::port::REDIS_VERSION;
 use crate::stats::clock::wall_time;
 use kvorum_keyspace::command::series;
@@ -19,7 +21,7 @@ pub(super) static COMMANDS: &[Command] = &[
         "5.0.0",
         "Returns the compatible Redis version",
     ),
-    serve("shutdown", -1, &in_order(shutdown).at_endpoint(leaders::shutdown))
+    serve("shutdown", -1, &in_order(shutdown).in_proxy(ProxyRole::Rejected).at_endpoint(leaders::shutdown))
         .flags("admin noscript loading stale no_multi allow_busy")
         .usage("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
         .about("server", "1.0.0", "Stops the server"),

@@ -3,6 +3,7 @@
 use super::*;
 use crate::acl;
 use crate::auth::login;
+use crate::command::{ProxyRole, proxy_role};
 use crate::port::upstream::RunContext;
 use kvorum_keyspace::Error;
 
@@ -76,7 +77,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let Some(upstream) = port.upstream() else { return true };
         let outcome = self.session.prepare(upstream, &port, command, args).await;
         // The messages of a new subscription or MONITOR have to follow its confirmation.
-        if !command.flags.has(Flags::SUBSCRIBES) && !matches!(command.name, "monitor" | "exec") {
+        if !command.flags.has(Flags::SUBSCRIBES)
+            && !command.flags.has(Flags::RUNS_TRANSACTION)
+            && proxy_role(command) != Some(ProxyRole::Monitor)
+        {
             self.take_outbox();
         }
         outcome.inspect_err(|error| self.refuse_request(Some(command), error)).is_ok()
@@ -88,7 +92,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             [Flags::PUBLISHES, Flags::SUBSCRIPTION, Flags::BEGINS_TRANSACTION, Flags::RUNS_TRANSACTION];
         self.shared.port.upstream().is_some()
             && (matches!(command.run, Run::Read(_) | Run::Write(_))
-                || command.name == "auth"
+                || proxy_role(command) == Some(ProxyRole::Auth)
                 || flags.into_iter().any(|flag| command.flags.has(flag)))
     }
 
