@@ -60,7 +60,8 @@ impl Control {
 
     /// Whether a shutdown should wait for these open connections. The one that sent SHUTDOWN does not count.
     pub(crate) fn waits_for(&self, connections: u64) -> bool {
-        match *self.0.borrow() {
+        let state = *self.0.borrow();
+        match state {
             State::Serving => connections > 0,
             State::Asked => connections > 1,
             State::AskedNow | State::Stopping => false,

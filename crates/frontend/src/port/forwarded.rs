@@ -50,7 +50,7 @@ impl RunsForwarded for Host {
             out.belongs_to(0, || port);
         }
         let running = runtime.spawn(run(shard, batch, out));
-        running.map(|ran| ran.unwrap_or(Err(ForwardError::Unknown))).boxed()
+        async { running.await.unwrap_or(Err(ForwardError::Unknown)) }.boxed()
     }
 }
 
