@@ -116,6 +116,12 @@ impl ShardBatch {
         self.has_writes = false;
     }
 
+    /// Keeps the first `len` commands. The others must be reads.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.items.truncate(len);
+        self.packed.truncate(self.items.last().map_or(0, |item| item.end));
+    }
+
     /// The number of commands.
     pub fn len(&self) -> usize {
         self.items.len()

@@ -169,6 +169,7 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     let mut cluster = standalone(&[]).await?;
     let former = cluster.leader_of(0).await?;
     let next = cluster.follower_of(0).await?;
+    pipelined_watches_need_no_round_trip(&cluster, former, next).await?;
     let mut client = cluster.connect_endpoint(former).await?;
     client.pipeline(&["SELECT 2", "WATCH n", "MULTI", "INCR n"].map(words)).await?;
     let mut blocked = cluster.connect(former, 0).await?;
@@ -211,6 +212,25 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     call(&mut client, "CONFIG SET failover-hold-ms 300").await?;
     cluster.inflict(&Fault::Cut(vec![(former, next), (next, former)]))?;
     expect_error(&mut client, "GET n", "CLUSTERDOWN").await
+}
+
+async fn pipelined_watches_need_no_round_trip(cluster: &Cluster, leader: u16, follower: u16) -> Result<()> {
+    let endpoint = cluster.leader_port(follower);
+    for (requests, expected) in [
+        ("WATCH w;PING;WATCH v;MULTI;INCR w;EXEC", "+OK +PONG +OK +OK +QUEUED *1 :1"),
+        (
+            "INCR w;PING;WATCH w;MULTI;INCR w;EXEC;WATCH w;MULTI;INCR w;EXEC",
+            ":2 +PONG +OK +OK +QUEUED *1 :3 +OK +OK +QUEUED *1 :4",
+        ),
+        ("WATCH w;PING;UNWATCH;BLPOP never 0", "+OK +PONG +OK"),
+    ] {
+        assert_eq!(converse(&endpoint, requests).await?, expected, "{requests}");
+    }
+    let stats = call(&mut cluster.connect(leader, 0).await?, "INFO commandstats").await?;
+    ensure!(!stats.text().context("INFO is a text")?.contains("cmdstat_watch"), "{stats}");
+    let conflict = converse(&endpoint, "WATCH w;INCR w;WATCH w;MULTI;INCR w;EXEC").await?;
+    assert_eq!(conflict, "+OK :5 +OK +OK +QUEUED *-1");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -174,6 +174,12 @@ impl<S: Shards> Rounds<S> {
         self.queue.push_transaction(transaction, db, watched_on);
     }
 
+    /// Takes back the last `count` commands, which must be reads, and passes their databases and arguments to
+    /// `each`. Returns false and does nothing unless all commands form one batch that was not sent yet.
+    pub fn withdraw(&mut self, count: usize, each: &mut dyn FnMut(u16, Args<'_>)) -> bool {
+        self.queue.withdraw(count, each)
+    }
+
     /// Runs the commands, and passes on each reply as soon as it is next in order. Ready when none is left.
     pub fn poll(&mut self, cx: &mut Context<'_>, out: &mut impl Output) -> Poll<()> {
         self.is_closed = true;

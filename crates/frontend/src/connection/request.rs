@@ -319,7 +319,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     ) -> Option<Box<Prepared>> {
         let since = clock::now();
         if let Some(uplink) = &mut self.uplink {
-            uplink.is_stale = true;
+            uplink.is_stale |=
+                !command.flags.has(Flags::PUBLISHES) && !command.flags.has(Flags::BEGINS_TRANSACTION);
         }
         self.promotion.serves(command, context(&self.shared, &self.replica));
         self.publishes |= command.flags.has(Flags::PUBLISHES);

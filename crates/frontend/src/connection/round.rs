@@ -1,6 +1,7 @@
 //! The commands that a connection sends over links, and the session's replies between them.
 
 use super::batch::{BATCH_BYTES, BatchOptions, Observer};
+use crate::client::watches::Watches;
 use kvorum_endpoint::round::Rounds;
 use kvorum_keyspace::{Command, Flags};
 use std::collections::VecDeque;
@@ -38,7 +39,9 @@ pub(super) struct ReplyOrder {
     between: VecDeque<(usize, Between)>,
     replies: Vec<u8>,
     observer_bytes: usize,
-    has_watch: bool,
+    /// The number of WATCH commands, and of those that no other command follows.
+    watches: usize,
+    trailing_watches: usize,
 }
 
 /// What the session answers between two commands.
@@ -63,9 +66,23 @@ impl Round {
         };
         self.state == RoundState::Open
             && !(self.order.observer_bytes > 0 && may_publish())
+            && (self.order.between.is_empty() || !command.flags.has(Flags::BLOCKING))
             && self.options.protocol == options.protocol
             && self.options.no_touch == options.no_touch
             && self.commands.accepts(command)
+    }
+
+    /// Answers the WATCH commands without running them, if no other command follows one. Returns their number.
+    pub(super) fn withdraw_watches(&mut self, watches: &mut Watches) -> Option<usize> {
+        let count = self.order.watches;
+        if count != self.order.trailing_watches
+            || !self.order.muted.is_empty()
+            || !self.commands.withdraw(count, &mut |db, args| watches.withdraw(db, &args[1..]))
+        {
+            return None;
+        }
+        self.order.replace_watches();
+        Some(count)
     }
 
     /// Size of the requests, and of the session's replies.
@@ -79,7 +96,9 @@ impl ReplyOrder {
         if muted {
             self.muted.push_back(self.pushed);
         }
-        self.has_watch |= command.flags.has(Flags::WATCHES);
+        let is_watch = command.flags.has(Flags::WATCHES);
+        self.watches += usize::from(is_watch);
+        self.trailing_watches = if is_watch { self.trailing_watches + 1 } else { 0 };
         self.pushed += 1;
     }
 
@@ -87,7 +106,9 @@ impl ReplyOrder {
         let start = self.replies.len();
         self.replies.extend_from_slice(replies);
         match self.between.back_mut() {
-            Some((before, Between::Replies(last))) if *before == self.pushed => last.end = self.replies.len(),
+            Some((before, Between::Replies(last))) if *before == self.pushed && last.end == start => {
+                last.end = self.replies.len()
+            }
             _ => self.between.push_back((self.pushed, Between::Replies(start..self.replies.len()))),
         }
     }
@@ -114,7 +135,22 @@ impl ReplyOrder {
     }
 
     pub(super) fn has_watch(&self) -> bool {
-        self.has_watch
+        self.watches > 0
+    }
+
+    /// Puts `OK` in the place of each trailing WATCH.
+    fn replace_watches(&mut self) {
+        let all = self.pushed;
+        self.pushed -= std::mem::take(&mut self.trailing_watches);
+        self.watches = 0;
+        let first_later = self.between.partition_point(|(before, _)| *before <= self.pushed);
+        let mut later = self.between.split_off(first_later);
+        for commands in self.pushed + 1..=all {
+            self.push_replies(b"+OK\r\n");
+            while let Some((_, entry)) = later.pop_front_if(|(before, _)| *before == commands) {
+                self.between.push_back((self.pushed, entry));
+            }
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {

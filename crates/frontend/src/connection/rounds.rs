@@ -161,6 +161,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             bytes: 0,
         };
         let is_done = round.commands.poll(cx, &mut output).is_ready();
+        if is_done {
+            output.write_between();
+        }
         let RoundOutput { replies, bytes, .. } = output;
         if let Some(average) = bytes.checked_div(replies) {
             self.has_new_replies = true;
@@ -194,6 +197,16 @@ struct RoundOutput<'a, R, S> {
 }
 
 impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
+    /// Writes the replies of the session that precede all unanswered commands.
+    fn write_between(&mut self) {
+        while let Some(next) = self.order.pop_ready() {
+            match next {
+                Between::Replies(range) => self.connection.out.append_raw(self.order.replies(range)),
+                Between::Observer(observer) => self.connection.observe(observer),
+            }
+        }
+    }
+
     fn count(&mut self, command: &'static Command, encoded: &[u8], ran: bool) {
         let connection = &mut *self.connection;
         if let Some(latency) = self.latency.filter(|_| ran) {
@@ -225,18 +238,17 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
             self.connection.finishing = true;
             return;
         }
+        if self.replies == 0 {
+            // A round begins with replies of the session if its first commands were withdrawn.
+            self.write_between();
+        }
         self.replies += 1;
         self.bytes += encoded.len();
         self.count(command, encoded, ran);
         if self.order.answer() {
             self.connection.out.append_raw(encoded);
         }
-        while let Some(next) = self.order.pop_ready() {
-            match next {
-                Between::Replies(range) => self.connection.out.append_raw(self.order.replies(range)),
-                Between::Observer(observer) => self.connection.observe(observer),
-            }
-        }
+        self.write_between();
     }
 
     fn watched(&mut self, shard: ShardId, watched: Watched) {

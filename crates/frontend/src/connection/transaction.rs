@@ -65,10 +65,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Dispatched::Returned { .. } => true,
             _ => false,
         };
-        if self.pipeline.dispatched().any(is_watching)
-            || self.pipeline.round().is_some_and(|round| round.order.has_watch())
-        {
+        if self.pipeline.dispatched().any(is_watching) {
             return true;
+        }
+        if self.pipeline.round().is_some_and(|round| round.order.has_watch()) {
+            return !self.withdraw_watches_from_round(command);
         }
         let takes_replies = self.batch_takes_replies();
         let Some(open) = self.pipeline.open_batch_mut() else { return false };
@@ -86,5 +87,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         open.between.replace_commands(kept, all, if open.options.muted { b"" } else { b"+OK\r\n" });
         self.tally.call(watch, times as u64, Duration::ZERO);
         false
+    }
+
+    /// The same shortcut for the open round. Returns whether it applies. In cluster mode it does not, because
+    /// the watched keys take part in the slot check.
+    fn withdraw_watches_from_round(&mut self, command: &Command) -> bool {
+        if self.session.checks_slots
+            || !self.batch_takes_replies()
+            || !self.round_takes(command, self.options())
+        {
+            return false;
+        }
+        let Some(round) = self.pipeline.open_round_mut() else { return false };
+        let Some(times) = round.withdraw_watches(&mut self.session.watches) else { return false };
+        if let Some(watch) = crate::command::lookup(b"watch") {
+            self.tally.call(watch, times as u64, Duration::ZERO);
+        }
+        true
     }
 }

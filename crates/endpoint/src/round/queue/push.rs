@@ -83,6 +83,21 @@ impl Queue {
         self.push_request(command, merge);
     }
 
+    pub(in crate::round) fn withdraw(&mut self, count: usize, each: &mut dyn FnMut(u16, Args<'_>)) -> bool {
+        if self.sole_shard.is_none() || self.parts.len() != self.requests.len() {
+            return false;
+        }
+        let kept = self.parts.len() - count;
+        for command in (kept..self.parts.len()).map(|index| self.commands.get(index)) {
+            self.request_bytes -= command.packed.len() + size_of::<Part>();
+            each(command.db, &command.args());
+        }
+        self.commands.truncate(kept);
+        self.parts.truncate(kept);
+        self.requests.truncate(kept);
+        true
+    }
+
     fn route_transaction(
         &self,
         transaction: &Transaction,
