@@ -5,6 +5,7 @@
 //! so their names and parameters are persisted and frozen.
 
 mod scripts;
+mod seal;
 mod slots;
 
 use super::{Command, Flags, Run, Work, read, series, stream, work::count_option, write};

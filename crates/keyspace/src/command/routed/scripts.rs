@@ -6,11 +6,10 @@
 //! The source travels through the endpoint, which may be a proxy that runs as an ordinary user. It is sealed
 //! with the cluster's hash seed, so the permission for EVALSHA allows neither reading nor adding scripts.
 
-use super::checked_inner;
+use super::{checked_inner, seal};
 use crate::command::transaction;
 use crate::keyspace::scripts::{Sha, parse_sha, sha_of};
 use crate::{Args, Command, Error, Flags, Keyspace, Outcome, Reader, Sink, Writer};
-use sha1::{Digest, Sha1};
 
 /// The commands that name a script by its SHA-1.
 pub(super) const CALLS: &[&str] = &["evalsha", "evalsha_ro"];
@@ -39,14 +38,6 @@ fn named_sha(args: Args<'_>) -> Result<Sha, Error> {
     parse_sha(checked_inner(args)?[1]).ok_or(Error::SYNTAX)
 }
 
-/// Seals or unseals a SHA-1 and its source. The key stream depends on the SHA-1, so checking that after
-/// unsealing authenticates the source.
-fn toggle_seal(keyspace: &Keyspace, sha: &Sha, text: &[u8]) -> Vec<u8> {
-    let keyed = Sha1::new_with_prefix(keyspace.rules.seed).chain_update(sha);
-    let stream = (0u64..).flat_map(|block| keyed.clone().chain_update(block.to_le_bytes()).finalize());
-    text.iter().zip(stream).map(|(byte, mask)| byte ^ mask).collect()
-}
-
 pub(super) fn export(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     /// Sealing a longer source lets other tasks run meanwhile.
     const LONG_BYTES: usize = 64 << 10;
@@ -54,11 +45,8 @@ pub(super) fn export(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) ->
     let keyspace = reader.keyspace();
     match keyspace.scripts.source(&sha) {
         Some(source) => {
-            out.bulk(
-                &reader.context().run(source.len() > LONG_BYTES, || {
-                    toggle_seal(keyspace, &sha, &[&sha, &*source].concat())
-                }),
-            );
+            let is_long = source.len() > LONG_BYTES;
+            out.bulk(&reader.context().run(is_long, || seal::seal(&keyspace.rules.seed, &source)));
         }
         None if keyspace.scripts.contains(&sha) => out.ok(),
         None => out.int(keyspace.sequence().cast_signed()),
@@ -69,9 +57,9 @@ pub(super) fn export(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) ->
 pub(super) fn import(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let sha = named_sha(args)?;
     let (missed_at, sealed) = args[1].split_first_chunk().ok_or(BAD_SEAL)?;
-    let text = toggle_seal(reader.keyspace(), &sha, sealed);
-    let source = text.strip_prefix(&sha).filter(|source| sha_of(source) == sha).ok_or(BAD_SEAL)?;
-    reader.keyspace().scripts.add_copy(&sha, source, u64::from_be_bytes(*missed_at))?;
+    let source = seal::open(&reader.keyspace().rules.seed, sealed);
+    let source = source.filter(|source| sha_of(source) == sha).ok_or(BAD_SEAL)?;
+    reader.keyspace().scripts.add_copy(&sha, &source, u64::from_be_bytes(*missed_at))?;
     out.ok();
     Ok(())
 }
