@@ -181,6 +181,7 @@ impl Queue {
 /// Whether a blocking read may have a position that depends on when it runs.
 fn has_relative_ids(command: &Command, args: Args<'_>) -> bool {
     command.flags.has(Flags::BLOCKING)
-        && matches!(command.name, "xread" | "ts.read")
-        && args.iter().any(|arg| matches!(arg, [b'$' | b'+', ..]))
+        && args.iter().any(|arg| {
+            matches!((command.name, arg.first()), ("xread", Some(b'$')) | ("ts.read", Some(b'$' | b'+')))
+        })
 }

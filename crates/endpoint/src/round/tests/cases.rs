@@ -181,10 +181,10 @@ fn randomkey_and_a_short_scan_reach_every_shard() {
 }
 
 #[test]
-fn a_resubmitted_read_skips_nothing() {
+fn a_resubmitted_read_keeps_its_position() {
     for (read, writes) in [
         ("XREAD BLOCK 0 STREAMS b $", ["XADD b 1 old v", "XADD b 77 f v", "XADD b 88 f v"]),
-        ("XREAD BLOCK 0 STREAMS b +", ["DEL b", "XADD b 77 f v", "XADD b 88 f v"]),
+        ("XREAD BLOCK 0 STREAMS b +", ["DEL b", "XADD b 1 old v", "XADD b 77 f v"]),
         ("TS.READ b $ BLOCK 0 1", ["TS.ADD b 1 1", "TS.ADD b 77 1", "TS.ADD b 88 1"]),
     ] {
         let mut reader = cluster();

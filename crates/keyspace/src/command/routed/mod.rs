@@ -51,7 +51,7 @@ pub static FLUSHDB: RoutedCommand =
 /// FLUSHALL for the slots of the parameter.
 pub static FLUSHALL: RoutedCommand =
     routed("flushall-slots", &["flushall"], write("flushall", -3, slots::flushall).flags("audited"));
-/// Replies with the arguments of a blocking read, with `$` and `+` replaced by their current values.
+/// Replies with the arguments of a blocking read, with positions such as `$` replaced by their current values.
 pub static RESOLVE_IDS: RoutedCommand =
     routed("resolve-ids", &["xread", "ts.read"], read("resolve-ids", -5, resolve_ids).internal());
 /// Replies with the sealed source of a script, or with OK if the shard has only a copy. Otherwise it replies

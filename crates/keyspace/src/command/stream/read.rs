@@ -98,18 +98,13 @@ pub(super) fn xread_or_wait(writer: &mut Writer<'_>, args: Args<'_>, out: &mut d
         return Ok(());
     }
     // `$` means the last entry now, not the last one when the command runs again.
-    let request = Request::parse(args, false)?;
     let mut waiting: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
-    let first = args.len() - request.ids.len();
-    for (n, key) in request.keys.iter().enumerate().filter(|(n, _)| until_zero(request.ids[*n]) == b"$") {
-        let last = of_record(writer.reader().peek(key))?.map_or(Id::MIN, |stream| stream.entries.last);
-        waiting[first + n] = last.to_string().into_bytes();
-    }
+    resolve_ids(&writer.reader(), args, &mut waiting)?;
     writer.wait(Some(waiting), out);
     Ok(())
 }
 
-/// Replaces the IDs of XREAD that depend on when it runs. `+` stays if it has an entry to return.
+/// Replaces each `$` of XREAD by the last ID. `+` stays, because it asks for only the newest entry.
 pub(in crate::command) fn resolve_ids(
     reader: &Reader<'_>,
     args: Args<'_>,
@@ -117,10 +112,9 @@ pub(in crate::command) fn resolve_ids(
 ) -> Outcome {
     let request = Request::parse(args, false)?;
     for (key, id) in request.keys.iter().zip(&mut resolved[args.len() - request.ids.len()..]) {
-        let entries = of_record(reader.peek(key))?.map(|stream| &stream.entries);
-        let is_empty = entries.is_none_or(|entries| entries.newest().is_none());
-        if until_zero(id) == b"$" || until_zero(id) == b"+" && is_empty {
-            *id = entries.map_or(Id::MIN, |entries| entries.last).to_string().into_bytes();
+        if until_zero(id) == b"$" {
+            let last = of_record(reader.peek(key))?.map_or(Id::MIN, |stream| stream.entries.last);
+            *id = last.to_string().into_bytes();
         }
     }
     Ok(())
