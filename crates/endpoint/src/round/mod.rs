@@ -23,7 +23,7 @@ pub use wait::{Wait, wait};
 use crate::{BatchOptions, Message, Outcome, PendingBatch, Router, Routes, ShardBatch};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use job::{Job, JobResult};
+use job::{Flights, Job, JobResult};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{blocking, transaction::Transaction};
 use kvorum_keyspace::{Args, Command, Flags, Watched};
@@ -86,6 +86,8 @@ pub trait Shards: Clone + Send + Sync + 'static {
     fn send(&self, shard: ShardId, batch: ShardBatch) -> Self::Pending;
     /// See [`PendingBatch::cancel`].
     fn cancel(pending: &Self::Pending);
+    /// See [`PendingBatch::is_held`].
+    fn is_held(&self, pending: &Self::Pending) -> bool;
 }
 
 impl Shards for Router {
@@ -102,6 +104,10 @@ impl Shards for Router {
     fn cancel(pending: &PendingBatch) {
         pending.cancel();
     }
+
+    fn is_held(&self, pending: &PendingBatch) -> bool {
+        pending.is_held()
+    }
 }
 
 /// The unanswered keyspace commands of one connection.
@@ -112,7 +118,7 @@ pub struct Rounds<S: Shards = Router> {
     shards: S,
     queue: Queue,
     flights: SmallVec<[(Ticket, S::Pending); 1]>,
-    job: Option<BoxFuture<'static, JobResult>>,
+    job: Option<RunningJob<S::Pending>>,
     blocked: Option<Blocked>,
     /// No further command may join.
     is_closed: bool,
@@ -126,11 +132,9 @@ enum Blocked {
     Cancelled { with_error: bool },
 }
 
-impl Rounds {
-    /// Whether all batches in flight are unsent, because their shards have no reachable leader.
-    pub fn is_held(&self) -> bool {
-        !self.flights.is_empty() && self.flights.iter().all(|(_, pending)| pending.is_held())
-    }
+struct RunningJob<P> {
+    result: BoxFuture<'static, JobResult>,
+    flights: Arc<Flights<P>>,
 }
 
 impl<S: Shards> Rounds<S> {
@@ -212,7 +216,7 @@ impl<S: Shards> Rounds<S> {
             self.queue.settle(ticket, batch, outcome, out);
             false
         });
-        if let Some(Poll::Ready(result)) = self.job.as_mut().map(|job| job.poll_unpin(cx)) {
+        if let Some(Poll::Ready(result)) = self.job.as_mut().map(|job| job.result.poll_unpin(cx)) {
             self.job = None;
             self.queue.finish_job(result, out);
         }
@@ -224,7 +228,8 @@ impl<S: Shards> Rounds<S> {
             self.queue.reroute(shards.routes());
         }
         if let Some((kind, command, options)) = self.queue.start_job() {
-            self.job = Some(Job::new(shards.clone(), command, options).run(kind).boxed());
+            let job = Job::new(shards.clone(), command, options);
+            self.job = Some(RunningJob { flights: Arc::clone(&job.flights), result: job.run(kind).boxed() });
             return;
         }
         self.queue.plan(&mut |ticket, batch| {
@@ -244,6 +249,13 @@ impl<S: Shards> Rounds<S> {
                 S::cancel(pending);
             }
         }
+    }
+
+    /// Whether all batches in flight are unsent, because their shards have no reachable leader.
+    pub fn is_held(&self) -> bool {
+        let is_held = |pending: &S::Pending| self.shards.is_held(pending);
+        self.flights.iter().all(|(_, pending)| is_held(pending))
+            && self.job.as_ref().map_or(!self.flights.is_empty(), |job| job.flights.all(is_held))
     }
 
     /// The number of unanswered commands.

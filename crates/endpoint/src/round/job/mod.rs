@@ -1,8 +1,11 @@
 //! Commands that need several steps or several shards. A job starts when all earlier commands of its
 //! connection have replies.
 
+mod flights;
 mod keys;
 mod scripts;
+
+pub(super) use flights::Flights;
 
 use super::reply::{self, NOT_SERVED, Reply};
 use super::{RoundOptions, Shards};
@@ -11,6 +14,7 @@ use futures::FutureExt;
 use kvorum_cluster::{ShardId, SlotSet};
 use kvorum_keyspace::command::routed::{self, RoutedCommand};
 use kvorum_keyspace::{Args, Command, SLOTS};
+use std::sync::Arc;
 
 /// What a job does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,8 +69,9 @@ pub(super) enum JobResult {
     Fetched { has_all: bool },
 }
 
-pub(super) struct Job<S> {
+pub(super) struct Job<S: Shards> {
     shards: S,
+    pub(super) flights: Arc<Flights<S::Pending>>,
     /// Holds only the client's command.
     request: ShardBatch,
 }
@@ -106,7 +111,7 @@ impl<S: Shards> Job<S> {
     pub(super) fn new(shards: S, command: BatchCommand<'_>, options: &RoundOptions) -> Job<S> {
         let mut request = ShardBatch::new(options.batch.clone());
         request.push_packed(command.command, command.db, command.packed, command.slot);
-        Job { shards, request }
+        Job { shards, flights: Arc::new(Flights::new()), request }
     }
 
     pub(super) async fn run(self, kind: JobKind) -> JobResult {
@@ -171,7 +176,8 @@ impl<S: Shards> Job<S> {
         mut batch: ShardBatch,
     ) -> impl Future<Output = Option<Reply>> + use<S> {
         batch.options.slots = slots;
-        self.shards.send(shard, batch).map(|(batch, outcome)| Reply::of(outcome, batch.options.protocol))
+        let pending = self.flights.track(self.shards.send(shard, batch));
+        pending.map(|(batch, outcome)| Reply::of(outcome, batch.options.protocol))
     }
 
     fn shard_ids(&self) -> Vec<ShardId> {
@@ -214,12 +220,13 @@ impl<S: Shards> Job<S> {
                 return replies;
             }
             let mut flights = Vec::new();
-            for (shard, share) in shares {
-                flights.push((self.send(shard, Some(share.clone()), batch(&share)), shard, share));
+            for (shard, share) in &shares {
+                flights.push(self.send(*shard, Some(share.clone()), batch(share)));
             }
+            let outcomes = futures::future::join_all(flights).await;
             remaining.slots = SlotSet::EMPTY;
-            for (flight, shard, share) in flights {
-                let Some(reply) = flight.await else {
+            for (outcome, (shard, share)) in outcomes.into_iter().zip(shares) {
+                let Some(reply) = outcome else {
                     remaining.slots = remaining.slots.with(&share);
                     continue;
                 };

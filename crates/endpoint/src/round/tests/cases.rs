@@ -72,6 +72,19 @@ fn earlier_replies_do_not_wait_for_a_dead_shard() {
 }
 
 #[test]
+fn a_command_is_held_once_only_a_dead_shard_remains() {
+    for line in ["MSET a 1 b 2", "FLUSHALL", "SCRIPT FLUSH"] {
+        let mut client = cluster();
+        client.world().broken = Some((0, None));
+        client.push(line);
+        assert!(!client.poll());
+        assert!(!client.rounds.is_held(), "{line}");
+        assert!(client.replies().is_empty());
+        assert!(client.rounds.is_held(), "{line}");
+    }
+}
+
+#[test]
 fn large_commands_and_replies_are_limited() {
     let mut client = cluster();
     let value = "v".repeat(300 << 10);

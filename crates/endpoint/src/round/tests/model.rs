@@ -48,7 +48,7 @@ struct Migration {
     staging: Staging,
 }
 
-pub(super) struct Pending(oneshot::Receiver<(ShardBatch, Outcome)>, Arc<AtomicBool>);
+pub(super) struct Pending(oneshot::Receiver<(ShardBatch, Outcome)>, Arc<AtomicBool>, ShardId);
 
 impl Future for Pending {
     type Output = (ShardBatch, Outcome);
@@ -69,11 +69,15 @@ impl Shards for Model {
         let (outcome, receiver) = oneshot::channel();
         let is_cancelled = Arc::default();
         self.0.lock().flights.push(Flight { shard, batch, outcome, is_cancelled: Arc::clone(&is_cancelled) });
-        Pending(receiver, is_cancelled)
+        Pending(receiver, is_cancelled, shard)
     }
 
     fn cancel(pending: &Pending) {
         pending.1.store(true, Ordering::Relaxed);
+    }
+
+    fn is_held(&self, Pending(_, _, shard): &Pending) -> bool {
+        self.0.lock().broken == Some((shard.0, None))
     }
 }
 
