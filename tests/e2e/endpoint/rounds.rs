@@ -2,6 +2,8 @@
 //!
 //! In a new cluster, the keys `b`, `c` and `a` are on shards 0, 1 and 2.
 
+use std::cell::Cell;
+
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
@@ -21,6 +23,7 @@ async fn several_shards_look_like_one_server() -> Result<()> {
     let mut client = cluster.connect_endpoint(1).await?;
     let mut other = cluster.connect_endpoint(2).await?;
     scripts_are_shared(&mut client, &mut other).await?;
+    an_expired_wait_ignores_later_writes(&mut client, &mut other).await?;
     partial_results_are_rejected(&cluster, &mut client).await?;
     a_script_is_killed_on_any_shard(&mut client, &mut other).await?;
     waits_and_watches_follow_their_slot(&cluster, &mut client, &mut other).await?;
@@ -49,9 +52,28 @@ async fn scripts_are_shared(client: &mut Connection, other: &mut Connection) -> 
     expect(other, &[("MULTI", "OK"), (&on_c, "QUEUED"), ("EXEC", "[(integer) 1]"), ("SCRIPT FLUSH", "OK")])
         .await?;
     expect(client, &[(&exists, "[(integer) 0]"), (&on_a, "NOSCRIPT"), (&on_b, "NOSCRIPT")]).await?;
-    expect(client, &[("DEL a b c", "(integer) 3"), ("WAIT 2 0", "(integer) 2"), ("WAIT 3 20", "(integer)")])
-        .await?;
+    expect(client, &[("DEL a b c", "(integer) 3"), ("WAIT 2 0", "(integer) 2")]).await?;
     expect(client, &[("WAITAOF 1 2 0", "[(integer) 1, (integer) 2]")]).await
+}
+
+async fn an_expired_wait_ignores_later_writes(client: &mut Connection, other: &mut Connection) -> Result<()> {
+    let is_done = Cell::new(false);
+    let waits = async {
+        // On a slow machine, the followers may need longer than the timeout.
+        let result = until("five expired waits count both followers", async || {
+            expect(client, &[("WAIT 3 100", "(integer) 2"); 5]).await
+        })
+        .await;
+        is_done.set(true);
+        result
+    };
+    let writes = async {
+        while !is_done.get() {
+            expect(other, &[("MSET a 1 b 1 c 1", "OK"), ("DEL a b c", "(integer) 3")]).await?;
+        }
+        anyhow::Ok(())
+    };
+    tokio::try_join!(waits, writes).map(drop)
 }
 
 async fn partial_results_are_rejected(cluster: &Cluster, client: &mut Connection) -> Result<()> {

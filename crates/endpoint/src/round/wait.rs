@@ -6,6 +6,9 @@ use kvorum_cluster::ShardId;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How long after the deadline a leader's wait is cancelled, because a failover has restarted it.
+const GRACE: Duration = Duration::from_millis(250);
+
 /// What a client waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
@@ -46,7 +49,8 @@ pub async fn wait(
     }
 }
 
-/// Waits on one shard. The deadline is kept here, because a failover restarts the leader's wait.
+/// Waits on one shard. The leader applies the timeout, because a cancelled wait counts only the followers
+/// that have its latest entry: on a busy shard, often none.
 async fn count(
     router: &Router,
     options: &BatchOptions,
@@ -54,21 +58,23 @@ async fn count(
     what: Wait,
     deadline: Option<Instant>,
 ) -> Option<Reply> {
-    let call = |waits: bool| {
-        let wanted = |count: usize| if waits { count } else { 0 };
+    let call = |timeout: Option<Duration>| {
+        let wanted = |count: usize| if timeout == Some(Duration::ZERO) { 0 } else { count };
+        let timeout_ms = timeout.map_or(0, |timeout| timeout.as_nanos().div_ceil(1_000_000));
         let line = match what {
-            Wait::Replicas(replicas) => format!("WAIT {} 0", wanted(replicas)),
+            Wait::Replicas(replicas) => format!("WAIT {} {timeout_ms}", wanted(replicas)),
             Wait::OnDisk { local, replicas } => {
-                format!("WAITAOF {} {} 0", wanted(local.into()), wanted(replicas))
+                format!("WAITAOF {} {} {timeout_ms}", wanted(local.into()), wanted(replicas))
             }
         };
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         router.call(shard, options.clone(), 0, &args, Retry::Always)
     };
-    let mut pending = call(deadline.is_none_or(|deadline| deadline > Instant::now()));
+    let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    let mut pending = call(timeout);
     let mut ended = None;
-    if let Some(deadline) = deadline {
-        ended = tokio::time::timeout_at(deadline, &mut pending).await.ok();
+    if let Some(timeout) = timeout {
+        ended = tokio::time::timeout(timeout + GRACE, &mut pending).await.ok();
     }
     let (_, outcome) = match ended {
         Some(ended) => ended,
@@ -79,7 +85,7 @@ async fn count(
             pending.await
         }
     };
-    let outcome = if outcome == Outcome::Cancelled { call(false).await.1 } else { outcome };
+    let outcome = if outcome == Outcome::Cancelled { call(Some(Duration::ZERO)).await.1 } else { outcome };
     Reply::of(outcome, options.protocol)
 }
 
