@@ -30,16 +30,14 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             .flags(ADMIN)
             .usage("username [username ...]")
             .about("server", "6.0.0", "Removes users, and disconnects their clients"),
-        serve("acl|load", 2, &in_order(load).at_endpoint(load_at_endpoint)).flags(ADMIN).about(
-            "server",
-            "6.0.0",
-            "Replaces the cluster's users with those in aclfile",
-        ),
-        serve("acl|save", 2, &in_order(save).at_endpoint(save_at_endpoint)).flags(ADMIN).about(
-            "server",
-            "6.0.0",
-            "Writes the users to aclfile",
-        ),
+        serve("acl|load", 2, &in_order(load).at_endpoint(load_at_endpoint))
+            .flags(ADMIN)
+            .flags("callable")
+            .about("server", "6.0.0", "Replaces the cluster's users with those in aclfile"),
+        serve("acl|save", 2, &in_order(save).at_endpoint(save_at_endpoint))
+            .flags(ADMIN)
+            .flags("callable")
+            .about("server", "6.0.0", "Writes the users to aclfile"),
         serve("acl|help", 2, &at_once(help)).flags("loading stale").about(
             "server",
             "6.0.0",

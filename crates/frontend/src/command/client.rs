@@ -41,7 +41,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 .flags("noscript loading stale")
                 .about("connection", "2.6.9", "Returns the connection's name"),
             serve("client|unpause", 2, &at_once(unpause).on_servers(Ports::All, servers::standalone_only))
-                .flags("admin noscript loading stale")
+                .flags("admin noscript loading stale callable")
                 .about("connection", "6.2.0", "Resumes paused clients"),
             serve("client|help", 2, &at_once(help))
                 .flags("loading stale")
@@ -67,7 +67,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 .usage("[TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id [client-id ...]]")
                 .about("connection", "2.4.0", "Lists the connections"),
             serve("client|pause", -3, &at_once(pause).on_servers(Ports::EndpointAndLeaders, servers::standalone_only))
-                .flags("admin noscript loading stale")
+                .flags("admin noscript loading stale callable")
                 .usage("timeout [WRITE | ALL]")
                 .about("connection", "2.9.50", "Pauses all commands, or only writes"),
             serve("client|unblock", -3, &at_once(unblock).at_endpoint(unblock))

@@ -8,6 +8,7 @@ use kvorum_cluster::describe;
 use kvorum_keyspace::{Command, Error, Run, Sink, Slot, slot_of};
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Container)
+    .flags("callable")
     .about("cluster", "3.0.0", "Inspects and controls the cluster")
     .subcommands(&[
         serve(

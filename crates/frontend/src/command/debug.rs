@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::info;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Container)
-    .flags("admin noscript loading stale protected")
+    .flags("admin noscript loading stale protected callable")
     .about("server", "1.0.0", "Provides tools for test suites")
     .internal()
     .opaque()

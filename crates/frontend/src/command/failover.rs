@@ -14,7 +14,7 @@ use kvorum_keyspace::{Command, Error, Sink};
 use kvorum_node::LeaderTransferError;
 
 pub(super) static COMMANDS: &[Command] = &[serve("failover", -1, &in_order(failover).on_standalone_leader())
-    .flags("admin noscript stale")
+    .flags("admin noscript stale callable")
     .usage("[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]")
     .about("server", "6.2.0", "Promotes a replica to master")];
 

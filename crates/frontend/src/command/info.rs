@@ -22,7 +22,7 @@ use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] =
     &[serve("info", -1, &timed(info, timing).on_servers(Ports::EndpointAndLeaders, endpoint::info::totals))
-        .flags("loading stale shows_role")
+        .flags("loading stale shows_role callable")
         .categories("dangerous")
         .tips("nondeterministic_output request_policy:all_shards response_policy:special")
         .usage("[section [section ...]]")

@@ -9,6 +9,7 @@ use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::fmt::Write;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Container)
+    .flags("callable")
     .about("server", "2.8.13", "Inspects latency spikes")
     .subcommands(&[
         serve("latency|doctor", 2, &in_order(doctor).at_endpoint(leaders::reports))

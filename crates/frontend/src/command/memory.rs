@@ -9,6 +9,7 @@ use kvorum_keyspace::{Command, Run, Sink};
 use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
+    .flags("callable")
     .about("server", "4.0.0", "Inspects memory usage")
     .subcommands(&[
         serve("memory|doctor", 2, &in_order(doctor).at_endpoint(leaders::reports))

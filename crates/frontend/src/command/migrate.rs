@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(super) static COMMANDS: &[Command] = &[serve("migrate", -6, &in_order(migrate).on_standalone_leader())
-    .flags("write movablekeys")
+    .flags("write movablekeys callable")
     .keys(&[
         key(3, "RW access delete"),
         KeySpec {

@@ -11,19 +11,19 @@ use tracing::warn;
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("lastsave", 1, &in_order(lastsave).at_endpoint(leaders::minimum))
-        .flags("loading stale fast")
+        .flags("loading stale fast callable")
         .categories("admin dangerous")
         .tips("nondeterministic_output")
         .about("server", "1.0.0", "Returns the time of the last snapshot"),
     serve("save", 1, &in_order(save).at_endpoint(leaders::all))
-        .flags("admin noscript no_async_loading no_multi")
+        .flags("admin noscript no_async_loading no_multi callable")
         .about("server", "1.0.0", "Writes a snapshot"),
     serve("bgsave", -1, &in_order(bgsave).at_endpoint(leaders::all))
-        .flags("admin noscript no_async_loading")
+        .flags("admin noscript no_async_loading callable")
         .usage("[SCHEDULE]")
         .about("server", "1.0.0", "Writes a snapshot in the background"),
     serve("bgrewriteaof", 1, &in_order(bgrewriteaof).at_endpoint(leaders::all))
-        .flags("admin noscript no_async_loading")
+        .flags("admin noscript no_async_loading callable")
         .about("server", "1.0.0", "Compacts the log in the background"),
 ];
 

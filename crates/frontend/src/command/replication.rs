@@ -15,26 +15,26 @@ use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("role", 1, &observing(role))
-        .flags("noscript loading stale fast shows_role")
+        .flags("noscript loading stale fast shows_role callable")
         .categories("admin dangerous")
         .about("server", "2.8.12", "Reports whether the node is a master or replica"),
     serve("replicaof", 3, &at_once(replicaof))
-        .flags("admin noscript stale no_async_loading")
+        .flags("admin noscript stale no_async_loading callable")
         .usage("<host port | NO ONE>")
         .about("server", "5.0.0", "Unsupported, except NO ONE on a master"),
     serve("slaveof", 3, &at_once(replicaof))
-        .flags("admin noscript stale no_async_loading")
+        .flags("admin noscript stale no_async_loading callable")
         .deprecated("5.0.0", "REPLICAOF")
         .usage("<host port | NO ONE>")
         .about("server", "1.0.0", "Unsupported, except NO ONE on a master"),
     serve("wait", 3, &in_order(wait))
-        .flags("noscript")
+        .flags("noscript callable")
         .categories("blocking connection")
         .tips("request_policy:all_shards response_policy:agg_min")
         .usage("numreplicas timeout")
         .about("generic", "3.0.0", "Waits until the connection's writes are replicated"),
     serve("waitaof", 4, &in_order(waitaof))
-        .flags("blocking")
+        .flags("blocking callable")
         .categories("connection")
         .tips("request_policy:all_shards response_policy:agg_min")
         .usage("numlocal numreplicas timeout")

@@ -22,7 +22,7 @@ pub(super) static COMMANDS: &[Command] = &[
         "Returns the compatible Redis version",
     ),
     serve("shutdown", -1, &in_order(shutdown).in_proxy(ProxyRole::Rejected).at_endpoint(leaders::shutdown))
-        .flags("admin noscript loading stale no_multi allow_busy")
+        .flags("admin noscript loading stale no_multi allow_busy callable")
         .usage("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
         .about("server", "1.0.0", "Stops the server"),
     Command::new("module", -2, Run::Container)

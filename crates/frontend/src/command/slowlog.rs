@@ -9,6 +9,7 @@ use kvorum_resp::RespSink;
 use kvorum_resp::client::Reply;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Container)
+    .flags("callable")
     .about("server", "2.2.12", "Inspects the slow log")
     .subcommands(&[
         serve("slowlog|get", -2, &in_order(get).in_parts(Ports::All, get_with_times, merged))

@@ -4,44 +4,20 @@ use super::batch::{Job, Stop};
 use super::in_flight::Cancellation;
 use super::validate::{BAD_DATABASE, request_limit, unpack};
 use crate::command::session::{Action, Session};
-use crate::command::{DeferredReply, Next, Reply};
+use crate::command::{DeferredReply, Next, Reply, lookup};
 use crate::stats::clock;
 use kvorum_endpoint::Outcome;
-use kvorum_keyspace::{Command, Error, Sink};
+use kvorum_keyspace::{Command, Error, Flags, Sink};
 use kvorum_node::ReplySink;
 use std::future::poll_fn;
 
 const NOT_CALLABLE: Error = Error::new("ERR Protocol error: this command cannot be called over a link");
 
-/// The commands that concern the replica. Others could log in, or leave state behind for a client that does
-/// not exist here.
-const CALLABLE: &[&str] = &[
-    "acl|load",
-    "acl|save",
-    "bgrewriteaof",
-    "bgsave",
-    "client|pause",
-    "client|unpause",
-    "cluster",
-    "debug",
-    "failover",
-    "info",
-    "lastsave",
-    "latency",
-    "memory",
-    "migrate",
-    "replicaof",
-    "role",
-    "save",
-    "shutdown",
-    "slaveof",
-    "slowlog",
-    "wait",
-    "waitaof",
-];
-
+/// Only commands that concern the replica are callable. Others could log in, or leave state behind for a
+/// client that does not exist here.
 fn is_callable(command: &Command) -> bool {
-    CALLABLE.contains(&command.name) || CALLABLE.contains(&command.container())
+    command.flags.has(Flags::CALLABLE)
+        || lookup(command.container().as_bytes()).is_some_and(|top| top.flags.has(Flags::CALLABLE))
 }
 
 pub(super) async fn run(job: &Job<'_>) -> Result<Outcome, Stop> {

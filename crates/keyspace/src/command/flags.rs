@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 19;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 51] = [
+const NAMES: [&str; 54] = [
     "write",
     "readonly",
     "denyoom",
@@ -60,6 +60,9 @@ const NAMES: [&str; 51] = [
     "user_rules",
     "searches",
     "routed",
+    "all_keys",
+    "names_script",
+    "callable",
 ];
 
 impl Flags {
@@ -158,6 +161,12 @@ impl Flags {
     pub const SEARCHES: Flags = Flags::of("searches");
     /// Is an endpoint's [internal command](super::routed) around a client's command.
     pub const ROUTED: Flags = Flags::of("routed");
+    /// Reads or removes the keys of a whole database.
+    pub const ALL_KEYS: Flags = Flags::of("all_keys");
+    /// Its first argument is the SHA-1 of a script.
+    pub const NAMES_SCRIPT: Flags = Flags::of("names_script");
+    /// An endpoint may call this server command, or its subcommands, on a leader.
+    pub const CALLABLE: Flags = Flags::of("callable");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

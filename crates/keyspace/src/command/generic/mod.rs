@@ -133,15 +133,18 @@ pub(super) static COMMANDS: &[Command] =
             .usage("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
             .about("server", "3.0.0", "Creates a key from a DUMP payload sent by MIGRATE"),
         read("keys", 2, scan::keys)
+            .flags("all_keys")
             .categories("dangerous keyspace")
             .tips("request_policy:all_shards nondeterministic_output_order")
             .work(Work::LONG)
             .usage("pattern")
             .about("generic", "1.0.0", "Lists the keys that match a pattern"),
         read("randomkey", 1, scan::randomkey)
+            .flags("all_keys")
             .tips("request_policy:all_shards nondeterministic_output")
             .about("generic", "1.0.0", "Picks a random key"),
         read("scan", -2, scan::scan)
+            .flags("all_keys")
             .tips("nondeterministic_output request_policy:special").work(Work::Other(|reader, args| count_option(args).unwrap_or(0).min(reader.len())))
             .usage("cursor [MATCH pattern] [COUNT count] [TYPE type]")
             .about("generic", "2.8.0", "Scans the keys with a cursor"),

@@ -20,7 +20,7 @@ const BAD_SEAL: Error = Error::new("ERR the script was not exported by this clus
 pub fn for_each_sha(command: &Command, args: Args<'_>, f: &mut dyn FnMut(&'static str, &[u8])) {
     if command.transaction {
         transaction::for_each_command(args, &mut |command, args| for_each_sha(command, args, f));
-    } else if command.flags.has(Flags::RUNS_SCRIPT) && CALLS.contains(&command.name) {
+    } else if command.flags.has(Flags::NAMES_SCRIPT) {
         f(command.name, args[1]);
     }
 }

@@ -7,8 +7,7 @@ use std::ops::Range;
 
 /// Whether a command finds its keys itself, so that its result on one of several shards is partial.
 pub fn covers_all_keys(command: &Command) -> bool {
-    command.flags.has(Flags::SEARCHES)
-        || matches!(command.name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall")
+    command.flags.has(Flags::SEARCHES) || command.flags.has(Flags::ALL_KEYS)
 }
 
 /// Ascending, disjoint ranges of slot numbers.

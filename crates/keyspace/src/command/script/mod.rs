@@ -41,13 +41,14 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("script numkeys [key [key ...]] [arg [arg ...]]")
         .about("scripting", "7.0.0", "Runs a read-only Lua script"),
     Command::new("evalsha", -3, Run::Write(|writer, args, out| evalsha(Data::Writes(writer), args, out)))
+        .flags("names_script")
         .attempt(|reader, args, out| evalsha(Data::Attempts(reader), args, out))
         .flags(FLAGS)
         .keys(&[counted(2, "RW access update")])
         .usage("sha1 numkeys [key [key ...]] [arg [arg ...]]")
         .about("scripting", "2.6.0", "Runs a cached Lua script"),
     Command::new("evalsha_ro", -3, Run::Read(|reader, args, out| evalsha(Data::Reads(reader), args, out)))
-        .flags("readonly")
+        .flags("readonly names_script")
         .flags(FLAGS)
         .keys(&[counted(2, "RO access")])
         .usage("sha1 numkeys [key [key ...]] [arg [arg ...]]")

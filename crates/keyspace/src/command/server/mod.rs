@@ -8,18 +8,18 @@ use crate::{Args, Error, Outcome, Reader, Sink, Writer};
 
 pub(super) static COMMANDS: &[Command] = &[
     read("dbsize", 1, dbsize)
-        .flags("fast")
+        .flags("fast all_keys")
         .categories("keyspace")
         .tips("request_policy:all_shards response_policy:agg_sum")
         .about("server", "1.0.0", "Counts the database's keys"),
     write("flushall", -1, flushall)
-        .flags("audited")
+        .flags("audited all_keys")
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")
         .about("server", "1.0.0", "Empties all databases"),
     write("flushdb", -1, flushdb)
-        .flags("audited")
+        .flags("audited all_keys")
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")
