@@ -152,6 +152,7 @@ async fn clients_are_found_everywhere(
         worker.send(&words("BLPOP jobs 0")).await?;
     }
     assert_eq!(ids.iter().filter(|id| **id < 1 << 53).collect::<BTreeSet<_>>().len(), 4);
+    assert!(ids[..3].iter().all(|id| i32::try_from(*id).is_ok()), "{ids:?}");
     for client in &mut *clients {
         until("all workers are listed once", async || {
             let list = text(client, "CLIENT LIST").await?;
@@ -271,6 +272,17 @@ async fn a_followers_endpoint_administers_the_standalone_leader() -> Result<()> 
     }
     assert_eq!((number(client, "PUBLISH news x").await?, number(direct, "PUBLISH news x").await?), (2, 2));
     assert_eq!(number(client, "CLIENT KILL TYPE pubsub").await?, 2);
+
+    // The leader's data port keeps its small IDs, and endpoints find its clients by them.
+    let receiver = &mut cluster.connect(leader, 0).await?;
+    let id = number(receiver, "CLIENT ID").await?;
+    assert!(id < 10_000, "{id}");
+    call(receiver, "SUBSCRIBE __redis__:invalidate").await?;
+    assert_eq!(text(client, &format!("CLIENT TRACKING ON BCAST REDIRECT {id}")).await?, "OK");
+    call(client, "SET tracked 1").await?;
+    assert!(receiver.receive_within(TIMEOUT).await?.is_some());
+    call(client, "CLIENT TRACKING OFF").await?;
+    assert_eq!(number(client, &format!("CLIENT KILL ID {id}")).await?, 1);
 
     assert_eq!(text(client, "CLIENT PAUSE 100000 WRITE").await?, "OK");
     direct.send(&words("INCR a")).await?;

@@ -41,7 +41,7 @@ pub(crate) struct Clients {
 /// The state of one connection that others can see.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Unique in the cluster: see [`ids`].
+    /// Unique on its port, and at an endpoint in the whole cluster: see [`ids`].
     pub(crate) id: u64,
     /// The client's address.
     pub(crate) peer: SocketAddr,

@@ -1,10 +1,11 @@
 //! Turns CLIENT TRACKING on. At an endpoint, that involves the shards' leaders, and the server of a REDIRECT target.
 
 use super::{Answer, DONE, DeferredReply, reply};
-use crate::client::Client;
 use crate::client::tracking::{Receiver, Wishes};
+use crate::client::{Client, ids};
 use crate::port::{Port, PortContext, presence};
 use futures::future::{BoxFuture, OptionFuture};
+use kvorum_cluster::{Mode, ServerId, View};
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Error, Outcome, Sink};
 use kvorum_resp::RespSink;
@@ -20,9 +21,19 @@ pub(super) fn receiver(context: PortContext<'_>, id: u64) -> Result<Receiver, Er
     if !context.port.is_endpoint() || context.node.is_none() {
         return Err(NO_RECEIVER);
     }
+    let peer = context.replica.and_then(|replica| server_of(id, &replica.view())).ok_or(NO_RECEIVER)?;
     let server = Arc::clone(&context.port.server);
-    let deliver = move |keys| presence::invalidate(Arc::clone(&server), id, keys);
+    let deliver = move |keys| presence::invalidate(Arc::clone(&server), peer, id, keys);
     Ok(Receiver::remote(id, &context.port.server.allowance, deliver))
+}
+
+/// The server that has a client. Of the data ports, only that of a standalone leader counts.
+fn server_of(id: u64, view: &View) -> Option<ServerId> {
+    let topology = &view.topology;
+    if ids::is_of_data_port(id) && topology.mode == Mode::Standalone {
+        return Some(view.master(topology.shards.first()?).server);
+    }
+    topology.servers.keys().copied().find(|server| ids::is_of_server(id, *server))
 }
 
 /// Applies the options, and replies once later changes will be reported.

@@ -102,7 +102,7 @@ impl Port {
             started: Instant::now(),
             settings: Arc::clone(&server.settings),
             stats: PortStats::new(&server.commands.stats),
-            clients: Clients::of_port(number, Arc::clone(&server.client_ids), false),
+            clients: Clients::of_port(number, Arc::default(), false),
             server,
             monitors: Monitors::default(),
             tracking: Tracking::default(),

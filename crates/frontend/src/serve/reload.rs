@@ -75,7 +75,7 @@ impl LiveSettings {
             cluster_config: self.cluster_config.subscribe(),
             channels: Channels::default(),
             links: Default::default(),
-            client_ids: Arc::default(),
+            client_ids: Arc::new(crate::client::ids::ClientIds::of_endpoint()),
             peers: Default::default(),
             proxies: Default::default(),
             info_cache: Default::default(),

@@ -86,7 +86,7 @@ impl TrackingFeed {
             *pending = Vec::new();
             Record::LOST.encode(&mut pending);
         } else {
-            let client = if feed_of(author) == self.id { tag(author) } else { 0 };
+            let client = if feed_of(author) == self.id { author as u32 } else { 0 };
             Record { kind, client, key }.encode(&mut pending);
         }
         if !self.has_pending.swap(true, Ordering::AcqRel) {

@@ -37,7 +37,7 @@ pub(super) struct Record<'a> {
 
 /// The part of a client ID that distinguishes the clients of one link.
 pub(super) fn tag(client: u64) -> u32 {
-    client as u32
+    crate::client::ids::shortened(client)
 }
 
 impl<'a> Record<'a> {

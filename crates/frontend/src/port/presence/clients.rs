@@ -7,6 +7,7 @@ use crate::client::tracking::deliver_redirected;
 use crate::port::ServerContext;
 use bytes::Bytes;
 use futures::future::join_all;
+use kvorum_cluster::ServerId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,9 @@ pub(crate) async fn query_clients(server: &ServerContext, query: ClientQuery) ->
     let mut peers = server.peers.live();
     if let Some(wanted) = &query.filter.ids {
         peers.retain(|peer| {
-            wanted.iter().any(|id| ids::is_of_server(*id, *peer) || ids::of_proxy(*id) == *id)
+            wanted.iter().any(|id| {
+                ids::is_of_server(*id, *peer) || ids::is_of_data_port(*id) || ids::of_proxy(*id) == *id
+            })
         });
     }
     let request = PeerRequest::Clients(query.clone());
@@ -36,7 +39,13 @@ pub(crate) async fn query_local_clients(server: &ServerContext, query: &ClientQu
     for open in server.all_ports.open() {
         let is_shared = server.channels.spans_servers(open.port().is_endpoint());
         let clients = open.port().clients.all().into_iter();
-        lines.extend(query.run(clients.filter(|client| is_shared || client.is_internal.is_on())));
+        if is_shared {
+            lines.extend(query.run(clients));
+        } else if query.filter.ids.is_none() {
+            // Other data ports use the same IDs, so these lines need keys of their own.
+            let links = query.run(clients.filter(|client| client.is_internal.is_on()));
+            lines.extend(links.into_values().map(|line| (server.client_ids.next(), line)));
+        }
     }
     lines
 }
@@ -48,10 +57,18 @@ pub(crate) async fn client_exists(server: Arc<ServerContext>, id: u64) -> bool {
 }
 
 /// Sends invalidations to a client of any server; `None` invalidates all keys. Returns whether it got them.
-pub(crate) async fn invalidate(server: Arc<ServerContext>, id: u64, keys: Option<Vec<Bytes>>) -> bool {
-    let Some(peer) = server.peers.live().into_iter().find(|peer| ids::is_of_server(id, *peer)) else {
+pub(crate) async fn invalidate(
+    server: Arc<ServerContext>,
+    peer: ServerId,
+    id: u64,
+    keys: Option<Vec<Bytes>>,
+) -> bool {
+    if peer == server.peers.me() {
         return invalidate_local(&server, id, keys.as_deref());
-    };
+    }
+    if !server.peers.is_alive(peer) {
+        return false;
+    }
     let request = PeerRequest::Invalidate { client: id, is_flush: keys.is_none() };
     matches!(server.peers.request(peer, &request, &keys.unwrap_or_default(), TIMEOUT).await, Ok((true, _)))
 }
