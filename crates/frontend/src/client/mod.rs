@@ -51,7 +51,7 @@ pub(crate) struct Client {
     pub(crate) port: u16,
     /// Whether that port is an endpoint.
     pub(crate) is_endpoint: bool,
-    /// It is a proxy's link or attached connection.
+    /// It is a connection from a proxy.
     pub(crate) is_internal: Flag,
     /// The ID of the proxy's client whose command it runs; 0 for none.
     pub(crate) acts_for: AtomicU64,

@@ -130,6 +130,10 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let users = Arc::clone(&context.port.server.users);
     let client = Arc::clone(&session.client);
     let questions = args.get(3).map(|answer| take_answer(session, context.port, answer)).transpose()?;
+    // Proxies also verify passwords on connections that they never attach.
+    if !context.port.is_endpoint() {
+        client.is_internal.set(true);
+    }
     let mut views = node.views();
     let (digest, json) = Status::of(&node, &users, &client).ok_or(NO_CLUSTER)?.encode();
     if args.get(2) != Some(&digest.as_slice()) {
@@ -178,7 +182,7 @@ pub(crate) fn answer(port: &Port, user: &[u8], question: &[u8]) -> Vec<u8> {
 }
 
 fn check_attached(session: &Session, port: &Port) -> Result<(), Error> {
-    match session.client.is_internal.is_on() {
+    match port.is_endpoint() && session.client.is_internal.is_on() {
         _ if session.lacks_password(port) => Err(NO_AUTH),
         true => Ok(()),
         false => Err(Error::new("ERR this command requires KVORUM ATTACH")),
