@@ -211,7 +211,11 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
 
     call(&mut client, "CONFIG SET failover-hold-ms 300").await?;
     cluster.inflict(&Fault::Cut(vec![(former, next), (next, former)]))?;
-    expect_error(&mut client, "GET n", "CLUSTERDOWN").await
+    expect_error(&mut client, "GET n", "CLUSTERDOWN").await?;
+    wait::until("a load balancer's health check fails", async || {
+        expect_error(&mut cluster.connect_endpoint(former).await?, "PING", "CLUSTERDOWN").await
+    })
+    .await
 }
 
 async fn pipelined_watches_need_no_round_trip(cluster: &Cluster, leader: u16, follower: u16) -> Result<()> {

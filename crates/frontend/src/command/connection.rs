@@ -30,11 +30,10 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
         .about("connection", "1.0.0", "Authenticates with a password"),
-    serve("select", 2, &at_once(select)).flags("loading stale fast").usage("index").about(
-        "connection",
-        "1.0.0",
-        "Selects the database of the connection",
-    ),
+    serve("select", 2, &at_once(select).needing_databases())
+        .flags("loading stale fast")
+        .usage("index")
+        .about("connection", "1.0.0", "Selects the database of the connection"),
     serve("quit", -1, &at_once(quit))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "1.0.0", "Disconnects the client"),

@@ -94,6 +94,7 @@ struct Service {
     timing: fn(Args<'_>) -> Timing,
     in_cluster: bool,
     names_leaders: bool,
+    needs_databases: bool,
     scope: endpoint::Scope,
     proxy_role: Option<ProxyRole>,
 }
@@ -115,6 +116,7 @@ const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> S
         timing,
         in_cluster: false,
         names_leaders: false,
+        needs_databases: false,
         scope: endpoint::Scope::Process,
         proxy_role: None,
     }
@@ -141,6 +143,11 @@ impl Service {
     /// A proxy treats it specially.
     const fn in_proxy(self, role: ProxyRole) -> Service {
         Service { proxy_role: Some(role), ..self }
+    }
+
+    /// Its reply depends on the cluster's number of databases.
+    const fn needing_databases(self) -> Service {
+        Service { needs_databases: true, ..self }
     }
 
     /// Clients route by its reply.
@@ -198,6 +205,11 @@ pub(crate) fn timing(command: &Command, args: Args<'_>, port: &Port) -> Timing {
         Some(service) => (service.timing)(args),
         None => Timing::AtOnce,
     }
+}
+
+/// Whether an endpoint cannot answer this command before it belongs to a cluster.
+pub(crate) fn needs_cluster(command: &Command) -> bool {
+    command.is_read() || command.is_write() || service(command).is_some_and(|service| service.needs_databases)
 }
 
 /// Whether clients route by the reply of this command.

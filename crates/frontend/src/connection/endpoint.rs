@@ -5,42 +5,61 @@
 
 use super::hold::HOLD_INTERVAL;
 use super::*;
+use crate::command::{ProxyRole, lookup, needs_cluster, proxy_role};
 use kvorum_cluster::{Feature, FeatureLevel, ShardId};
 use kvorum_endpoint::round::{CROSS_SLOT, check_queued, crosses_slots};
 use kvorum_keyspace::Error;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
-    /// Whether the request needs a cluster that this server has not joined yet.
+    /// Whether the request needs a cluster that this server has not joined yet, or is a failing health check.
+    #[inline]
     pub(super) fn lacks_cluster_for(&self, args: Args<'_>) -> bool {
-        let needs_data =
-            |command: &Command| command.name == "select" || command.is_read() || command.is_write();
-        self.view.is_none()
-            && self.shared.port.is_endpoint()
+        if !self.shared.port.is_endpoint() {
+            return false;
+        }
+        let command = || lookup(args[0])?.resolve(args).ok();
+        let is_early = self.view.is_none()
             && self.shared.node().is_some()
-            && (self.shared.port.server.users.are_unknown()
-                || crate::command::lookup(args[0])
-                    .and_then(|top| top.resolve(args).ok())
-                    .is_some_and(needs_data))
+            && (self.shared.port.server.users.are_unknown() || command().is_some_and(needs_cluster));
+        is_early || self.fails_health_check() && command().and_then(proxy_role) == Some(ProxyRole::Ping)
     }
 
-    /// Waits up to the hold time for a cluster, and returns whether there is one. If not, it rejects the request
-    /// and ends the connection, so that no later command runs without its SELECT.
-    pub(super) async fn await_cluster(&mut self) -> bool {
+    /// Load balancers check the leader port with PING on a new connection, possibly after AUTH. It must fail
+    /// on a server that cannot reach the standalone leader.
+    fn fails_health_check(&self) -> bool {
+        let client = &self.client;
+        let reaches_leader = |view: &View| {
+            let shard = view.topology.shards.first().filter(|shard| !view.is_leaderless(shard.id));
+            let leader = shard.and_then(|shard| view.leader(shard));
+            leader.is_some_and(|leader| !view.outage.servers.contains(&leader.server))
+        };
+        client.meters.commands.load(Ordering::Relaxed) <= 1
+            && self.pipeline.is_empty()
+            && self.shared.node().is_some()
+            && !(self.session.checks_slots || client.uses_base_port.is_on() || client.is_subscriber())
+            && !self.view.as_deref().is_some_and(reaches_leader)
+    }
+
+    /// Waits up to the hold time until the request can run, and returns whether it can. If not, it rejects the
+    /// request and ends the connection, so that no later command runs without its SELECT.
+    pub(super) async fn await_cluster(&mut self, args: Args<'_>) -> bool {
         let deadline = clock::now() + self.shared.port.settings.failover_hold();
-        while self.shared.replica().is_none()
-            && !self.client.is_killed()
-            && !self.shared.draining.load(Ordering::Acquire)
-            && clock::now() < deadline
-        {
+        loop {
+            self.replica = self.shared.replica();
+            self.refresh_view();
+            if !self.lacks_cluster_for(args) {
+                return true;
+            }
+            if self.client.is_killed()
+                || self.shared.draining.load(Ordering::Acquire)
+                || clock::now() >= deadline
+            {
+                self.refuse_request(None, &Error::new(route::CLUSTER_DOWN));
+                self.finishing = true;
+                return false;
+            }
             tokio::time::sleep(HOLD_INTERVAL).await;
         }
-        self.replica = self.shared.replica();
-        self.refresh_view();
-        if self.view.is_none() {
-            self.refuse_request(None, &Error::new(route::CLUSTER_DOWN));
-            self.finishing = true;
-        }
-        self.view.is_some()
     }
 
     /// Adapts to the cluster's mode and level, which may have been unknown when the client connected.

@@ -14,7 +14,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         {
             return self.hold_request(args, until).await;
         }
-        if self.lacks_cluster_for(args) && !Box::pin(self.await_cluster()).await {
+        if self.lacks_cluster_for(args) && !Box::pin(self.await_cluster(args)).await {
             return;
         }
         if self.must_consult_upstream(args) && !Box::pin(self.consult_upstream(args)).await {
