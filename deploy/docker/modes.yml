@@ -28,12 +28,18 @@ services:
   cluster-endpoint-auto-1: *closed
   cluster-endpoint-auto-2: *closed
   cluster-endpoint-auto-3: *closed
+  cluster-endpoint-no-1: *closed
+  cluster-endpoint-no-2: *closed
+  cluster-endpoint-no-3: *closed
   cluster-endpoint-yes-1: *open-1
   cluster-endpoint-yes-2: *open-2
   cluster-endpoint-yes-3: *open-3
   standalone-endpoint-auto-1: *open-1
   standalone-endpoint-auto-2: *open-2
   standalone-endpoint-auto-3: *open-3
+  standalone-endpoint-no-1: *closed
+  standalone-endpoint-no-2: *closed
+  standalone-endpoint-no-3: *closed
   standalone-endpoint-yes-1: *open-1
   standalone-endpoint-yes-2: *open-2
   standalone-endpoint-yes-3: *open-3

@@ -124,7 +124,7 @@ async fn standalone_mode_publishes_leader_ports_that_need_the_password() -> Resu
 
 #[test]
 fn one_variable_publishes_the_endpoints_in_cluster_mode() -> Result<()> {
-    for (value, is_published) in [("", false), ("yes", true)] {
+    for (value, is_published) in [("", false), ("no", false), ("yes", true)] {
         let mut command = compose::program()?;
         command.arg("config").env("KVORUM_ENDPOINT", value).current_dir(binary::workspace());
         let config = succeed(&mut command)?;
