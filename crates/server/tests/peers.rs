@@ -59,7 +59,7 @@ async fn both(sub: &str) -> Vec<(String, Reply, Reply)> {
     let mut theirs = redis.connect().unwrap();
     let mut replies = Vec::new();
     for name in words(Some(&ours.call(&["COMMAND", "LIST"]).unwrap())) {
-        if !NEWER.contains(&name.as_str()) && !name.starts_with("ts.") {
+        if !NEWER.contains(&name.as_str()) && !name.starts_with("ts.") && !name.starts_with("kvorum") {
             let args = ["COMMAND", sub, &name];
             replies.push((name.clone(), ours.call(&args).unwrap(), theirs.call(&args).unwrap()));
         }

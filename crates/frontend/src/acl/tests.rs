@@ -40,9 +40,12 @@ fn every_command_of_every_port_needs_a_right() {
             assert!(forms.iter().any(|line| no_keys.check(command, &split(line)).is_err()), "{name}");
         }
     }
+    let exempt = COMMANDS.acl.entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH));
+    let mut exempt: Vec<&str> = exempt.map(|entry| entry.command.name).collect();
+    exempt.sort_unstable();
     assert_eq!(
-        COMMANDS.acl.entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH)).count(),
-        4
+        exempt.join(" "),
+        "auth hello kvorum|attach kvorum|check kvorum|link kvorum|run kvorum|status quit reset"
     );
 }
 

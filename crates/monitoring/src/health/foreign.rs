@@ -21,7 +21,7 @@ pub(crate) fn problems(servers: &[ServerRow]) -> Vec<Found> {
                 format!("Server {id} still has standalone enabled"),
                 None,
                 "If it loses its disk while the other servers cannot reach it, it creates a second cluster.",
-                vec![remedy("Set standalone = false, keep its dir and leader-port, and restart it.", None)],
+                vec![remedy("Set standalone = false, keep its dir and endpoint-port, and restart it.", None)],
             ));
         }
     }

@@ -26,6 +26,17 @@ async fn users_behave_as_on_a_server() -> Result<()> {
     )
     .await?;
 
+    expect(
+        &mut cluster.connect(1, 0).await?,
+        "KVORUM ATTACH => NOAUTH
+        AUTH app hunter1 => OK
+        KVORUM ATTACH => OK
+        KVORUM RUN 0 2 0 1 CONFIG SET requirepass hunter3 => NOPERM
+        KVORUM CHECK 0 ACL SETUSER app >hunter3 => NOPERM
+        KVORUM RUN 0 2 0 1 GET app:1 => does not accept",
+    )
+    .await?;
+
     let mut app = proxy.connect().await?;
     expect(
         &mut app,
