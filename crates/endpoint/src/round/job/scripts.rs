@@ -9,8 +9,8 @@ use crate::round::reply::{self, Reply};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::SlotSet;
-use kvorum_keyspace::Args;
 use kvorum_keyspace::command::routed;
+use kvorum_keyspace::{Args, lookup};
 use std::collections::BTreeSet;
 
 impl<S: Shards> Job<S> {
@@ -59,10 +59,16 @@ impl<S: Shards> Job<S> {
                 break (remaining, reply);
             }
         };
-        if decision.is_error() {
-            return decision;
-        }
         let last = args[args.len() - 1];
+        if decision.is_error() {
+            if self.is_same_library(&decision, last).await != Some(true) {
+                return decision;
+            }
+            // Clients take this error for success, but the first LOAD may not have reached every shard.
+            let replies = self.cover(remaining, |_| self.batch(args)).await;
+            let has_failed = |reply: &Reply| reply.is_error() && reply.encoded != decision.encoded;
+            return replies.into_iter().find(has_failed).unwrap_or(decision);
+        }
         let replacing: [&[u8]; 4] = match self.command().command.subname() {
             "load" => [args[0], args[1], b"REPLACE", last],
             _ if last.eq_ignore_ascii_case(b"flush") => [args[0], args[1], args[2], last],
@@ -71,6 +77,16 @@ impl<S: Shards> Job<S> {
         let mut replies = self.cover(remaining, |_| self.batch(&replacing)).await;
         replies.push(decision);
         reply::combine(&replies, true, reply::first)
+    }
+
+    /// Whether the library that already exists according to `error` has this source.
+    async fn is_same_library(&self, error: &Reply, source: &[u8]) -> Option<bool> {
+        let name = error.error_text()?.strip_prefix(b"ERR Library '")?.strip_suffix(b"' already exists")?;
+        let list: [&[u8]; 5] = [b"FUNCTION", b"LIST", b"LIBRARYNAME", name, b"WITHCODE"];
+        let command = lookup(list[0])?.resolve(&list).ok()?;
+        let (_, listed) = self.on_owner(self.batch_of(command, &list)).await;
+        let last_field = [format!("${}\r\n", source.len()).as_bytes(), source, b"\r\n"].concat();
+        Some(reply::elements(&listed.encoded)?.any(|library| library.ends_with(&last_field)))
     }
 
     /// FUNCTION DELETE and FLUSH.

@@ -184,6 +184,22 @@ fn a_script_exists_only_while_every_shard_can_fetch_it() {
 }
 
 #[test]
+fn loading_the_same_library_again_completes_a_partial_load() {
+    let load = |result: u8| {
+        format!("FUNCTION LOAD #!lua~name=lib\nredis.register_function('f',function()return~{result}~end)")
+    };
+    let mut client = cluster();
+    client.world().broken = Some((2, Some(Outcome::Unavailable)));
+    assert!(client.call(&load(1)).starts_with("-UNKNOWN"));
+    assert!(client.call(&load(1)).starts_with("-CLUSTERDOWN"));
+    client.world().broken = None;
+    for (result, reply) in [(2, "-ERR Function not found"), (1, ":1")] {
+        assert_eq!(client.call(&load(result)), "-ERR Library 'lib' already exists");
+        assert_eq!(client.call("FCALL f 1 a"), reply);
+    }
+}
+
+#[test]
 fn randomkey_and_a_short_scan_reach_every_shard() {
     let mut client = cluster();
     assert_eq!(client.call("RANDOMKEY"), "$-1");
