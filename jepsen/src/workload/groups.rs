@@ -181,7 +181,10 @@ impl Workload for Groups {
         let outcome = client.call_on(&key, &op.to_string().split(' ').collect::<Vec<_>>()).await;
         if matches!(&outcome, Outcome::Ok(Value::Error(error)) if error.starts_with("NOGROUP")) {
             // The first reader of a stream makes the group. It does no harm to make it twice.
-            client.call_on(&key, &["XGROUP", "CREATE", &key, "workers", "0", "MKSTREAM"]).await;
+            return match client.call_on(&key, &["XGROUP", "CREATE", &key, "workers", "0", "MKSTREAM"]).await {
+                Outcome::Ok(_) => Ending::Fail(super::MISSING_GROUP.to_owned()),
+                Outcome::Refused(why) | Outcome::Unknown(why) => Ending::Fail(why),
+            };
         }
         Ending::of(outcome, |reply| {
             let mut op = op;

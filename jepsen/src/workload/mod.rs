@@ -133,7 +133,8 @@ pub(crate) trait Op: Clone + Display + Send + Sync + 'static {
 const OVERDRAWN: &str = "too little money";
 const WATCH_CONFLICT: &str = "a watched key was changed";
 const EMPTY_TRANSACTION: &str = "nothing to do";
-const OWN_FAILURES: [&str; 3] = [OVERDRAWN, WATCH_CONFLICT, EMPTY_TRANSACTION];
+const MISSING_GROUP: &str = "the consumer group does not exist yet";
+const OWN_FAILURES: [&str; 4] = [OVERDRAWN, WATCH_CONFLICT, EMPTY_TRANSACTION, MISSING_GROUP];
 
 /// How an operation ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
