@@ -305,7 +305,7 @@ impl Trial {
         Ok(())
     }
 
-    /// Runs a leader transfer, during which no cluster or Sentinel client may see an error.
+    /// Runs a leader transfer, during which no client may see an error.
     async fn handover(
         &mut self,
         name: &'static str,
@@ -320,7 +320,7 @@ impl Trial {
         .await?;
         let (_, outcomes) = self.steps.last().expect("it was one");
         for (writer, (_, errors)) in self.writers.iter().zip(outcomes) {
-            ensure!(errors.is_empty() || writer.name == LEADER_PORT, "{name}: {}: {errors}", writer.name);
+            ensure!(errors.is_empty(), "{name}: {}: {errors}", writer.name);
         }
         Ok(())
     }

@@ -150,6 +150,7 @@ async fn rights_hold_in_transactions_scripts_relays_and_after_a_handover() -> Re
         login(&cluster.leader_port(cluster.server_of(&leader) % 3 + 1), "ann pw").await?,
     );
     expect(&mut relayed, "GET b", "NOPERM").await?;
+    expect(&mut relayed, "INFO stats", "acl_access_denied_key:1").await?;
     ann.pipeline(&["MULTI", "SET a 1", "SET ab 1", "PUBLISH news x"].map(words)).await?;
     expect(&mut admin, "ACL SETUSER ann resetkeys ~a resetchannels", "OK").await?;
     let replies = say(&mut ann, "EXEC").await?;
@@ -168,7 +169,7 @@ async fn rights_hold_in_transactions_scripts_relays_and_after_a_handover() -> Re
         ),
         "{log}"
     );
-    expect(&mut admin, "INFO stats", "acl_access_denied_key:3").await?;
+    expect(&mut admin, "INFO stats", "acl_access_denied_key:2").await?;
     // The former leader forwards the scripts of its clients.
     expect(&mut admin, "FAILOVER", "OK").await?;
     let mut forwarded = 0;

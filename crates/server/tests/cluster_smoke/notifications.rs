@@ -30,14 +30,16 @@ async fn every_endpoint_delivers_invalidations_and_notifications() -> Result<()>
     expect(&mut writer, &[("CONFIG SET notify-keyspace-events KA", "OK"), ("SET k 1", "OK")]).await?;
 
     let mut clients = Vec::new();
-    for number in cluster.numbers() {
+    let data_ports: Vec<String> =
+        cluster.numbers().map(|number| format!("127.0.0.1:{}", cluster.base_port(number))).collect();
+    for (number, data_port) in cluster.numbers().zip(&data_ports) {
         let mut replica = cluster.connect(number, 0).await?;
         let caught_up = [
             ("CONFIG GET notify-keyspace-events", r#"["notify-keyspace-events", "AK"]"#),
             ("GET k", r#""1""#),
         ];
         wait::until("the server has caught up", async || expect(&mut replica, &caught_up).await).await?;
-        for addr in [format!("127.0.0.1:{}", cluster.base_port(number)), cluster.leader_port(number)] {
+        for addr in [data_port.clone(), cluster.leader_port(number)] {
             clients.push((format!("{addr} with TLS"), cluster.connect_tls(&addr, None).await?));
             clients.push((addr.clone(), Connection::open(&addr).await?));
         }
@@ -61,9 +63,16 @@ async fn every_endpoint_delivers_invalidations_and_notifications() -> Result<()>
         }
         writer.pipeline(&pipeline(write)).await?;
         for (endpoint, client) in &mut clients {
-            for message in [r#"["invalidate", ["k"]]"#, r#"["message", "__keyspace@0__:k", "incrby"]"#] {
-                expect_next(client, message).await.with_context(|| format!("{endpoint}: {read}"))?;
+            let expected = [r#"["invalidate", ["k"]]"#, r#"["message", "__keyspace@0__:k", "incrby"]"#];
+            let mut messages = Vec::new();
+            for _ in expected {
+                messages.extend(client.receive_within(wait::TIMEOUT).await?.map(|push| push.to_string()));
             }
+            // Only a data port orders the two. They reach an endpoint over different connections.
+            if !data_ports.iter().any(|port| endpoint.starts_with(port.as_str())) {
+                messages.sort();
+            }
+            assert_eq!(messages, expected, "{endpoint}: {read}");
         }
     }
     Ok(())
