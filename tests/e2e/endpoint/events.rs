@@ -142,6 +142,17 @@ async fn check_tracking_modes(cluster: &Cluster, addr: &str, prefix: &str) -> Re
     Ok(())
 }
 
+/// A key that is evicted from the table while its read waits for the next round is invalidated after the reply.
+async fn check_eviction(addr: &str) -> Result<()> {
+    let mut client = tracking_client(addr, "").await?;
+    say(&mut client, "CONFIG SET tracking-table-max-keys 1", "OK").await?;
+    client.send_raw(b"INCR evicting\r\nCLIENT NO-TOUCH ON\r\nEXISTS {e}a {e}b\r\n").await?;
+    for expected in ["1", "OK", "0", "invalidate {e}a"] {
+        expect(&mut client, expected).await?;
+    }
+    Ok(())
+}
+
 async fn check_redirection(cluster: &Cluster, from: &str, to: &str, key: &str) -> Result<()> {
     let mut receiver = Connection::open(to).await?;
     let id = call(&mut receiver, "CLIENT ID").await?.integer().context("no ID")?;
@@ -166,6 +177,7 @@ async fn tracking_covers_the_cluster_and_follows_new_leaders() -> Result<()> {
     check_redirection(&cluster, &endpoint, &cluster.leader_port(leader), "remote").await?;
     check_tracking_modes(&cluster, &sidecar, "proxy").await.context("proxy")?;
     check_redirection(&cluster, &sidecar, &sidecar, "local").await?;
+    check_eviction(&endpoint).await?;
 
     let key = cluster.key_on(0, "failover").await?;
     let mut clients = [tracking_client(&endpoint, "BCAST").await?, tracking_client(&sidecar, "BCAST").await?];

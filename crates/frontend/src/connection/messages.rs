@@ -16,8 +16,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         // Messages precede requests that were not handled yet: one of them may end the subscription.
         let mut handled = self.pipeline.handled_deferred();
         let is_settled = !self.pipeline.has_dispatched() && handled == 0;
-        // They also precede a command that waits for the next round, because it may block there.
-        if self.uplink.is_some() && self.pipeline.defers_only_commands() {
+        // They also precede a blocking command that waits for the next round.
+        if self.uplink.is_some() && self.pipeline.defers_blocking_command() {
             handled = 0;
         }
         let is_blocked = match self.pipeline.round() {

@@ -397,11 +397,15 @@ impl Pipeline {
         last.map_or(0, |last| last + 1)
     }
 
-    /// Whether all deferred entries are keyspace commands, with no replies between them.
-    pub(super) fn defers_only_commands(&self) -> bool {
-        self.deferred
-            .iter()
-            .all(|entry| matches!(entry, Deferred::Batch { between, .. } if between.is_empty()))
+    /// Whether all deferred entries are keyspace commands, with no replies between them, and one may block.
+    pub(super) fn defers_blocking_command(&self) -> bool {
+        let may_block =
+            |batch: &Batch| batch.commands().any(|(command, ..)| command.flags.has(Flags::BLOCKING));
+        self.deferred.iter().any(|entry| matches!(entry, Deferred::Batch { batch, .. } if may_block(batch)))
+            && self
+                .deferred
+                .iter()
+                .all(|entry| matches!(entry, Deferred::Batch { between, .. } if between.is_empty()))
     }
 
     pub(super) fn defer(&mut self, deferred: Deferred, arrived: Instant) {
