@@ -188,7 +188,7 @@ impl ShardLink {
             self.leave_former_leader(now);
         }
         self.term = view.term;
-        self.retry_at = None;
+        self.needs_dispatch |= self.retry_at.take().is_some();
         self.backoff = MIN_BACKOFF;
         if self.outage == Hold::Expired {
             self.outage = Hold::Inactive;

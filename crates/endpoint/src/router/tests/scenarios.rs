@@ -70,6 +70,19 @@ async fn a_new_leader_is_asked_at_once_and_only_about_writes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_returned_batch_is_resent_when_a_late_view_ends_its_backoff() {
+    let mut fixture = Fixture::new();
+    let write = send(&fixture.router, "INCR a");
+    let mut leader = fixture.open("0-99").await;
+    let tag = leader.batch().await;
+    leader.send(Response::Reply(tag, Status::NotRun)).await;
+    sleep(Duration::from_millis(1)).await;
+    fixture.change_view(|view| view.shards[0].term += 1);
+    leader.answer(integer(1)).await;
+    assert_eq!(write.await.1, integer(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_blocked_command_is_not_silence_and_its_cancellation_survives_a_lost_link() {
     let mut fixture = Fixture::new();
     let blocked = send(&fixture.router, "BLPOP queue 0");
