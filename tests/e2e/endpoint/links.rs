@@ -144,6 +144,7 @@ async fn links_are_validated_authorized_and_bounded() -> Result<()> {
     malformed_batches_run_nothing(&cluster, admin).await?;
     a_link_has_only_its_own_permissions(&cluster, admin).await?;
     only_the_token_closes_and_queries_a_session(&cluster).await?;
+    a_verdict_does_not_overtake_a_large_reply(&cluster, admin).await?;
     waits_and_scripts_delay_no_other_batch(&cluster, admin).await?;
     buffers_are_bounded(&cluster, admin).await?;
     a_link_has_no_idle_timeout(&cluster, admin).await
@@ -247,6 +248,24 @@ async fn only_the_token_closes_and_queries_a_session(cluster: &Cluster) -> Resul
     assert_has(owner.run("INCR counter").await?, ":2");
     assert_has(other.verdict(&owner.key, &owner.tag()).await?, ":2");
     assert_eq!(owner.run("INCR counter").await?, NOT_RUN);
+    Ok(())
+}
+
+async fn a_verdict_does_not_overtake_a_large_reply(cluster: &Cluster, admin: &mut Connection) -> Result<()> {
+    // The reply exceeds the reply cache and the socket buffers.
+    let mut link = Link::open(cluster, "admin").await?;
+    assert_has(link.run("SETRANGE huge 15999999 x").await?, ":16000000");
+    link.send(false, 0, &[packed("GETDEL huge")]).await?;
+    link.read().await?;
+    let open = [&[2, 1], &link.key[..], &[1], &link.tag()[..]].concat();
+    link.write(&open).await?;
+    // A later commit gives the leader time to answer while the reply is stalled.
+    call(admin, "INCR counter").await?;
+    let mut message = link.read().await?;
+    while message[0] == 0 {
+        message = link.read().await?;
+    }
+    assert_eq!(message[0], 2, "expected a session without a verdict: {message:?}");
     Ok(())
 }
 

@@ -32,13 +32,15 @@ pub struct FrameWriter {
 #[derive(Debug)]
 struct Outgoing {
     stream: u64,
+    tag: Option<Tag>,
     total: usize,
     rest: Chain<Bytes, Bytes>,
 }
 
 impl FrameWriter {
     /// Queues a message. One with a `body` may be overtaken if it is large; the others keep their order.
-    pub(super) fn push(&mut self, body: Option<&Bytes>, head: impl FnOnce(&mut Encoder<'_>)) {
+    pub(super) fn push(&mut self, body: Option<(Tag, &Bytes)>, head: impl FnOnce(&mut Encoder<'_>)) {
+        let (tag, body) = body.unzip();
         self.head.clear();
         head(&mut Encoder(&mut self.head));
         let tail = body.map_or(&[][..], |body| body);
@@ -48,7 +50,7 @@ impl FrameWriter {
         }
         self.last_stream += 1;
         let rest = Bytes::from(std::mem::take(&mut self.head)).chain(body.cloned().unwrap_or_default());
-        let mut message = Outgoing { stream: self.last_stream, total, rest };
+        let mut message = Outgoing { stream: self.last_stream, tag, total, rest };
         match body {
             Some(_) => self.large.push_back(message),
             None => while message.put_part(&mut self.frames) {},
@@ -71,6 +73,11 @@ impl FrameWriter {
         {
             self.large.insert(self.large.len().min(STREAMS - 1), message);
         }
+    }
+
+    /// Whether a large batch or reply with this tag can still be overtaken.
+    pub fn is_sending(&self, tag: Tag) -> bool {
+        self.large.iter().any(|message| message.tag == Some(tag))
     }
 
     /// Whether nothing is queued.

@@ -81,7 +81,7 @@ pub struct BatchRequest<'a> {
 impl<'a> Request<'a> {
     /// Queues the message.
     pub fn encode(&self, out: &mut FrameWriter) {
-        let body = if let Request::Batch(batch) = self { Some(&batch.packed) } else { None };
+        let body = if let Request::Batch(batch) = self { Some((batch.tag, &batch.packed)) } else { None };
         out.push(body, |out| {
             match self {
                 Request::Batch(batch) => batch.encode(out.number(BATCH)),

@@ -61,7 +61,7 @@ impl Response {
     /// Queues the message.
     pub fn encode(&self, out: &mut FrameWriter) {
         let body = match self {
-            Response::Reply(_, Status::Done(Outcome::Replies(replies))) => Some(&replies.encoded),
+            Response::Reply(tag, Status::Done(Outcome::Replies(replies))) => Some((*tag, &replies.encoded)),
             _ => None,
         };
         out.push(body, |out| {

@@ -87,7 +87,10 @@ impl LinkSession {
             match result {
                 Ok((session, verdicts)) => {
                     for (tag, verdict) in unanswered.into_iter().zip(verdicts) {
-                        Response::Reply(tag, status(link, verdict)).encode(out);
+                        // An unknown verdict must not overtake a reply that was too large to cache.
+                        if !out.is_sending(tag) {
+                            Response::Reply(tag, status(link, verdict)).encode(out);
+                        }
                     }
                     Response::Opened(SessionKey { id: session.id(), token }, session.slots().clone())
                         .encode(out);
