@@ -28,7 +28,8 @@ async fn several_shards_look_like_one_server() -> Result<()> {
     a_script_is_killed_on_any_shard(&mut client, &mut other).await?;
     waits_and_watches_follow_their_slot(&cluster, &mut client, &mut other).await?;
     each_slot_is_covered_once(&cluster, &mut client).await?;
-    functions_reach_a_new_shard(&cluster, &mut client).await
+    functions_reach_a_new_shard(&cluster, &mut client).await?;
+    a_wait_outlives_its_shard(&cluster, &mut client, &mut other).await
 }
 
 /// Sends a pipeline, and checks that each reply contains its text.
@@ -173,4 +174,18 @@ async fn functions_reach_a_new_shard(cluster: &Cluster, client: &mut Connection)
     expect(client, &calls("(integer) 42")).await?;
     expect(client, &[("FUNCTION DELETE library", "OK")]).await?;
     expect(client, &calls("Function not found")).await
+}
+
+/// The key `b` is on shard 3 by now.
+async fn a_wait_outlives_its_shard(
+    cluster: &Cluster,
+    worker: &mut Connection,
+    other: &mut Connection,
+) -> Result<()> {
+    worker.send(&words("BLPOP {b}jobs 0")).await?;
+    until("the worker blocks", async || expect(other, &[("CLIENT LIST", "flags=b")]).await).await?;
+    operate(cluster, "remove-shard --shard 3")?;
+    expect(other, &[("RPUSH {b}jobs job", "(integer) 1")]).await?;
+    assert_eq!(next_reply(worker).await?, r#"["{b}jobs", "job"]"#);
+    Ok(())
 }
