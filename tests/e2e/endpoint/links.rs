@@ -150,6 +150,35 @@ async fn links_are_validated_authorized_and_bounded() -> Result<()> {
     a_link_has_no_idle_timeout(&cluster, admin).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_values_wait_for_memory() -> Result<()> {
+    const BATCHES: usize = 80;
+    let shape = Shape { servers: 1, shards: 1, ..Shape::default() };
+    let cluster = start(shape, &["server-memory = \"128mb\""]).await?;
+    let mut admin = cluster.connect(1, 0).await?;
+    assert_eq!(call(&mut admin, "ACL SETUSER app on >secret ~* +@all").await?, Value::ok());
+    let mut reader = Link::open(&cluster, "app").await?;
+    assert_has(reader.run("SETRANGE large 4999999 x").await?, ":5000000");
+    for _ in 0..BATCHES / 2 {
+        reader.send(false, 0, &[packed("GET large")]).await?;
+    }
+    let mut bytes = 0;
+    while bytes < BATCHES / 2 * 5_000_000 {
+        let message = reader.read().await?;
+        assert_eq!(message[0], 0, "expected a part of a reply: {message:?}");
+        bytes += message.len();
+    }
+
+    let mut writer = Link::open(&cluster, "app").await?;
+    assert_eq!(call(&mut admin, "CLIENT PAUSE 60000 WRITE").await?, Value::ok());
+    let batch = [pack(&[b"SET", b"large", &vec![0; 1 << 20]])];
+    for _ in 0..BATCHES {
+        writer.send(false, 0, &batch).await?;
+    }
+    assert_eq!(writer.status().await?, NOT_RUN);
+    Ok(())
+}
+
 async fn the_handshake_is_checked(cluster: &Cluster, admin: &mut Connection) -> Result<()> {
     assert_has(call(&mut cluster.connect(1, 0).await?, "KVORUM LINK 1").await?, "NOAUTH");
     for (line, expected) in [

@@ -80,6 +80,11 @@ impl FrameWriter {
         self.large.iter().any(|message| message.tag == Some(tag))
     }
 
+    /// Whether a large batch or reply is queued.
+    pub fn has_large(&self) -> bool {
+        !self.large.is_empty()
+    }
+
     /// Whether nothing is queued.
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty() && self.large.is_empty()
@@ -121,9 +126,16 @@ pub struct Frame {
     pub bytes: Bytes,
     /// The message exceeded the size limit or the memory for clients.
     pub is_truncated: bool,
+    /// It exceeded the size limit, so sending it again cannot help.
+    pub is_oversized: bool,
 }
 
 impl Frame {
+    /// A message that is not truncated.
+    pub fn whole(bytes: Bytes) -> Frame {
+        Frame { bytes, is_truncated: false, is_oversized: false }
+    }
+
     /// The tag of a truncated message. Only a message of the given kind can be dropped without ending the link.
     pub(super) fn truncated_tag(&self, kind: u8) -> Result<Tag, LinkError> {
         let mut fields = Decoder(&self.bytes);
@@ -168,7 +180,7 @@ impl FrameReader {
         while let Some((payload, rest)) = split_frame(&self.buffer[self.consumed..])? {
             self.consumed = self.buffer.len() - rest.len();
             let [PART, part @ ..] = payload else {
-                return Ok(Some(Frame { bytes: Bytes::copy_from_slice(payload), is_truncated: false }));
+                return Ok(Some(Frame::whole(Bytes::copy_from_slice(payload))));
             };
             let mut fields = Decoder(part);
             let stream = fields.number()?;
@@ -186,8 +198,10 @@ impl FrameReader {
             message.append(fields.rest())?;
             if message.missing == 0 {
                 return Ok(Some(match message.meter {
-                    Some(meter) => Frame { bytes: metered(message.bytes, meter), is_truncated: false },
-                    None => Frame { bytes: message.bytes.into(), is_truncated: true },
+                    Some(meter) => Frame::whole(metered(message.bytes, meter)),
+                    None => {
+                        Frame { bytes: message.bytes.into(), is_truncated: true, is_oversized: total > limit }
+                    }
                 }));
             }
             self.partial.insert(stream, message);

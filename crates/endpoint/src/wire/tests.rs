@@ -186,9 +186,7 @@ fn a_corrupt_response_is_rejected_or_can_be_encoded_again() {
         for _ in 0..300 {
             let mut bytes = frame.bytes.to_vec();
             bytes[random.draw() as usize % frame.bytes.len()] = random.draw() as u8;
-            match Response::decode(&Frame { bytes: bytes.into(), is_truncated: false })
-                .map(|response| [response])
-            {
+            match Response::decode(&Frame::whole(bytes.into())).map(|response| [response]) {
                 Ok(response) => assert_eq!(transmit(&response, 100, AMPLE), response),
                 Err(_) => rejected += 1,
             }

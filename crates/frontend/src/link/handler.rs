@@ -65,6 +65,8 @@ struct Handler {
     session: LinkSession,
     running: FuturesUnordered<BoxFuture<'static, Finished>>,
     running_bytes: usize,
+    /// The number of running batches that arrived in parts.
+    running_large: usize,
     memory: Charge,
     /// Yields when the tracking feed has a push.
     pushes: Option<BoxStream<'static, ()>>,
@@ -76,6 +78,7 @@ struct Finished {
     tag: Tag,
     session: u64,
     bytes: usize,
+    is_large: bool,
     status: Status,
 }
 
@@ -97,6 +100,7 @@ impl Handler {
             session: LinkSession::default(),
             running: FuturesUnordered::new(),
             running_bytes: 0,
+            running_large: 0,
             memory,
             pushes: None,
             stall_timer: None,
@@ -124,9 +128,12 @@ impl Handler {
             }
         }
         let was_full = !self.has_room();
+        let had_large = self.out.has_large();
         let is_flushed = self.send(cx)?;
         self.record_memory()?;
-        if has_read || is_flushed && !self.out.is_empty() || was_full && self.has_room() {
+        // Other threads free memory too, so `receive` may have stopped although `was_full` is false.
+        let may_resume = was_full && self.has_room() || had_large && !self.out.has_large();
+        if has_read || is_flushed && !self.out.is_empty() || may_resume {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
@@ -136,8 +143,10 @@ impl Handler {
         self.out.backlog_bytes() + self.socket.unsent_bytes()
     }
 
+    /// While memory is scarce, large replies are sent before further ones are produced.
     fn has_room(&self) -> bool {
-        self.backlog_bytes() < BACKLOG_BYTES
+        let is_scarce = self.out.has_large() && self.link.port().server.allowance.exceeds_quarters(1);
+        !is_scarce && self.backlog_bytes() < BACKLOG_BYTES
     }
 
     fn may_track(&self) -> bool {
@@ -200,6 +209,14 @@ impl Handler {
         let total = self.running_bytes + bytes;
         let lacks_memory =
             frame.is_truncated || total > GUARANTEED_BYTES && !self.memory.set(total + self.backlog_bytes());
+        // The batch waits at its endpoint while other large ones hold the memory.
+        if lacks_memory
+            && !frame.is_oversized
+            && (self.running_large > 0 || self.socket.reader.partial_bytes() > 0)
+        {
+            Response::Reply(tag, Status::NotRun).encode(&mut self.out);
+            return Ok(());
+        }
         let admitted = if lacks_memory {
             Err(NO_MEMORY.to_owned())
         } else {
@@ -211,10 +228,12 @@ impl Handler {
         }
         self.link.in_flight.insert(tag, session)?;
         self.running_bytes = total;
+        let is_large = frame.bytes.len() > PART_BYTES;
+        self.running_large += usize::from(is_large);
         let job = batch::run(Arc::clone(&self.link), self.session.get(session), frame.clone());
-        let finished = move |status| Finished { tag, session, bytes, status };
+        let finished = move |status| Finished { tag, session, bytes, is_large, status };
         // These may copy much or wait for the shard's lock.
-        self.running.push(if is_call || checks_scripts || frame.bytes.len() > PART_BYTES {
+        self.running.push(if is_call || checks_scripts || is_large {
             tokio::spawn(job).map(move |status| finished(status.unwrap_or(Status::InDoubt))).boxed()
         } else {
             job.map(finished).boxed()
@@ -224,11 +243,12 @@ impl Handler {
 
     /// Queues the replies that are ready.
     fn collect(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(Finished { tag, session, bytes, status })) =
+        while let Poll::Ready(Some(Finished { tag, session, bytes, is_large, status })) =
             self.running.poll_next_unpin(cx)
         {
             self.link.in_flight.remove(tag, session);
             self.running_bytes -= bytes;
+            self.running_large -= usize::from(is_large);
             if matches!(status, Status::NotRun) && !self.link.shard.serves_for_sure() {
                 self.session.close(&mut self.out);
             }

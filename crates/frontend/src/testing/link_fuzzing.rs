@@ -25,7 +25,7 @@ pub fn receive_link(bytes: &[u8]) -> usize {
         reader.buffer().extend_from_slice(bytes);
         std::iter::from_fn(|| reader.next(MESSAGE_BYTES).ok()?).collect()
     } else {
-        vec![Frame { bytes: bytes.to_vec().into(), is_truncated: false }]
+        vec![Frame::whole(bytes.to_vec().into())]
     };
     let port = port();
     let mut keyspace = Keyspace::new(Settings { databases: DATABASES, hash_seed: [7; 16] });
