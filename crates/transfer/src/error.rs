@@ -176,6 +176,7 @@ impl Error {
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Error::OnServer { cause, .. } => cause.is_transient(),
+            Error::Server(ServerError::ClusterEndpoint(_)) => false,
             Error::Server(_) | Error::Client(ClientError::NotSent(_)) => true,
             Error::Client(ClientError::UnknownOutcome(cause)) => {
                 !matches!(cause, Interruption::Decode(DecodeError::TooLarge(_) | DecodeError::TooDeep))
@@ -287,6 +288,7 @@ mod tests {
             Error::RetriesExhausted { timeout: Duration::ZERO, cause: replied("LOADING").into() },
             Error::PartialReplication(replied("NOPERM").into()),
             Error::Delivery(replied("OOM").into()),
+            Error::Server(ServerError::ClusterEndpoint(Address { host: "db".to_owned(), port: 1 })),
         ] {
             assert!(!error.is_transient() && !error.is_permanent_rejection(), "{error}");
         }
