@@ -231,8 +231,10 @@ impl Session {
                 crate::command::audit(&self.client, command, args);
                 return self.sentinel(command, args, around, out);
             }
-            // This port has no keys, and no commands that could be held or unblocked.
-            "client|pause" | "client|unpause" | "client|unblock" | "client|tracking" | "client|caching" => {
+            // There are no keys to track, but rueidis enables tracking on every connection and fails on an error.
+            "client|tracking" | "client|caching" => out.ok(),
+            // This port has no commands that could be held or unblocked.
+            "client|pause" | "client|unpause" | "client|unblock" => {
                 let name = command.subname().to_ascii_uppercase();
                 return Err(Error::owned(format!("ERR CLIENT {name} is not supported by a Sentinel")));
             }

@@ -309,6 +309,7 @@ fn small_commands() {
         "+PONG\r\n$1\r\na\r\n$7\r\ndefault\r\n+OK\r\n$1\r\na\r\n:1\r\n",
     );
     client.expect("CLIENT SETINFO lib-name x\nCLIENT SETINFO lib-ver 1", "+OK\r\n+OK\r\n");
+    client.expect("CLIENT TRACKING ON OPTIN\nCLIENT CACHING YES", "+OK\r\n+OK\r\n");
     client.expect("PUBLISH __sentinel__:hello x", ":1\r\n");
     client.expect("SENTINEL MYID", &format!("$40\r\n{}\r\n", "1".repeat(40)));
     client.expect(
