@@ -156,12 +156,24 @@ async fn a_dead_shard_stalls_only_its_clients() -> Result<()> {
         assert_eq!(call(&mut client, &format!("INCR {near}")).await?, Value::Integer(count));
     }
     assert_eq!(held.receive_within(Duration::from_millis(200)).await?, None);
+    assert_eq!(converse(&cluster.leader_port(3), "PING").await?, "+PONG");
     // A held command is dropped when its client disconnects.
     assert_eq!(converse(&cluster.leader_port(3), &format!("INCR {far}")).await?, "");
     cluster.spawn(2)?;
     assert_eq!(held.receive_within(TIMEOUT).await?, Some(Value::Integer(1)));
     assert_eq!(call(&mut client, &format!("INCR {far}")).await?, Value::Integer(2));
-    Ok(())
+
+    call(&mut client, "CONFIG SET failover-hold-ms 300").await?;
+    cluster.kill(1)?;
+    cluster.kill(2)?;
+    await_failed_health_check(&cluster, 3).await
+}
+
+async fn await_failed_health_check(cluster: &Cluster, server: u16) -> Result<()> {
+    wait::until("a load balancer's health check fails", async || {
+        expect_error(&mut cluster.connect_endpoint(server).await?, "PING", "CLUSTERDOWN").await
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,10 +224,7 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     call(&mut client, "CONFIG SET failover-hold-ms 300").await?;
     cluster.inflict(&Fault::Cut(vec![(former, next), (next, former)]))?;
     expect_error(&mut client, "GET n", "CLUSTERDOWN").await?;
-    wait::until("a load balancer's health check fails", async || {
-        expect_error(&mut cluster.connect_endpoint(former).await?, "PING", "CLUSTERDOWN").await
-    })
-    .await
+    await_failed_health_check(&cluster, former).await
 }
 
 async fn pipelined_watches_need_no_round_trip(cluster: &Cluster, leader: u16, follower: u16) -> Result<()> {

@@ -24,20 +24,20 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         is_early || self.fails_health_check() && command().and_then(proxy_role) == Some(ProxyRole::Ping)
     }
 
-    /// Load balancers check the leader port with PING on a new connection, possibly after AUTH. It must fail
-    /// on a server that cannot reach the standalone leader.
+    /// Load balancers check the endpoint with PING on a new connection, possibly after AUTH. It must fail
+    /// on a server that reaches no leader. One dead shard must not take all endpoints out of service.
     fn fails_health_check(&self) -> bool {
         let client = &self.client;
         let reaches_leader = |view: &View| {
-            let shard = view.topology.shards.first().filter(|shard| !view.is_leaderless(shard.id));
-            let leader = shard.and_then(|shard| view.leader(shard));
-            leader.is_some_and(|leader| !view.outage.servers.contains(&leader.server))
+            let shards = view.topology.shards.iter().filter(|shard| !view.is_leaderless(shard.id));
+            let mut leaders = shards.filter_map(|shard| view.leader(shard));
+            leaders.any(|leader| !view.outage.servers.contains(&leader.server))
         };
         client.meters.commands.load(Ordering::Relaxed) <= 1
             && self.pipeline.is_empty()
             && self.shared.node().is_some()
-            && !(self.session.checks_slots || client.uses_base_port.is_on() || client.is_subscriber())
-            && !self.view.as_deref().is_some_and(reaches_leader)
+            && !(client.uses_base_port.is_on() || client.is_subscriber())
+            && !self.view.as_deref().map_or(self.session.checks_slots, reaches_leader)
     }
 
     /// Waits up to the hold time until the request can run, and returns whether it can. If not, it rejects the
