@@ -173,7 +173,7 @@ pub(crate) struct Meters {
     pub(crate) commands: AtomicU64,
     /// Whether the gate holds the client, or the client waits in a blocking command.
     pub(crate) blocked: AtomicBool,
-    /// Whether it only waits for other servers, in a command that does not block in Redis.
+    /// Whether its wait has no counterpart in Redis: a command that involves other servers, or a proxy's poll.
     pub(crate) awaits_servers: Flag,
     /// Whether the client waits in a command that CLIENT UNBLOCK can end.
     pub(crate) waits: AtomicBool,
@@ -527,7 +527,7 @@ impl Client {
     }
 
     fn is_shown_blocked(&self) -> bool {
-        self.is_blocked() && !self.meters.awaits_servers.is_on() && !self.is_internal.is_on()
+        self.is_blocked() && !self.meters.awaits_servers.is_on()
     }
 
     /// The line of CLIENT LIST and CLIENT INFO, without a line break. The fields of Redis 7.0 come first, in their

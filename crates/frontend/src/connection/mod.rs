@@ -567,9 +567,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             .store(multi.map_or(0, |multi| multi.bytes) + self.session.watches.bytes(), Ordering::Relaxed);
         meters.watched.store(self.session.watches.len(), Ordering::Relaxed);
         meters.waits.store(waits, Ordering::Release);
-        meters
-            .awaits_servers
-            .set(is_blocked && !waits && self.pipeline.waiting_commands().any(|it| it.is_remote));
+        let is_hidden = |later: &DeferredReply| self.client.is_internal.is_on() || !waits && later.is_remote;
+        meters.awaits_servers.set(is_blocked && self.pipeline.waiting_commands().any(is_hidden));
         meters.blocked.store(is_blocked, Ordering::Relaxed);
         self.charge_requests();
         self.record_buffers();

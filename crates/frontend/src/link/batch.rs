@@ -116,11 +116,17 @@ impl<'a> Job<'a> {
 
     /// Waits until CLIENT PAUSE should be checked again.
     pub(super) async fn pause(&self, until: Instant) -> Result<(), Stop> {
+        let _counted = self.count_as_blocked();
         tokio::select! {
             biased;
             () = self.cancelled(Cancellation::Abandon) => Err(Stop::Cancelled),
             () = self.link.port().pause.changed(until) => Ok(()),
         }
+    }
+
+    /// Counts a proxy's client until the result is dropped. A server counts its own clients.
+    fn count_as_blocked(&self) -> Option<Arc<()>> {
+        self.link.client.is_some().then(|| self.link.port().clients.count_proxied_waiter())
     }
 
     fn paused_until(&self, checked: &Checked) -> Option<Instant> {
@@ -199,7 +205,7 @@ impl<'a> Job<'a> {
 
     /// The reply of a blocked command; `None` if the log ended its wait first.
     async fn wait(&self, Waiter { id, mut served, .. }: Waiter) -> Result<Option<Box<BatchOutcome>>, Stop> {
-        let _counted = self.link.client.is_some().then(|| self.link.port().clients.count_proxied_waiter());
+        let _counted = self.count_as_blocked();
         let mut ended = tokio::select! {
             biased;
             served = &mut served => Some(served),

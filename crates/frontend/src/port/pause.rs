@@ -121,6 +121,10 @@ impl Pause {
     /// Resolves when `holds` should be asked again: at `until`, or when a holder opens the gate.
     pub(crate) fn changed(&self, until: Instant) -> impl Future<Output = ()> + Send + 'static {
         let mut changes = self.changes.subscribe();
+        // Another thread may have opened the gate since `holds`.
+        if self.closings.lock().iter().flatten().all(|closing| closing.until < until) {
+            changes.mark_changed();
+        }
         async move {
             let _ = tokio::time::timeout_at(until.into(), changes.changed()).await;
         }
@@ -188,9 +192,11 @@ mod tests {
         assert!(clock::now() >= until);
         assert_eq!(held(&pause), [false; 3]);
         pause.close(Holder::Pause, Held::Commands, LONG);
-        let opened = pause.changed(pause.holds(lookup(b"get")).unwrap());
+        let until = pause.holds(lookup(b"get")).unwrap();
+        let opened = pause.changed(until);
         pause.open(Holder::Pause);
         tokio::time::timeout(LONG / 10, opened).await.unwrap();
+        tokio::time::timeout(LONG / 10, pause.changed(until)).await.expect("it opened before the wait began");
         assert_eq!(held(&pause), [false; 3]);
     }
 }
