@@ -38,6 +38,8 @@ pub(crate) fn proxy_role(command: &Command) -> Option<ProxyRole> {
 pub(crate) struct ProxyState {
     /// In a proxy: the connection was checked against the cluster's `default` user.
     pub(crate) is_admitted: bool,
+    /// In a proxy: the client has published since its last command that involved a server.
+    pub(crate) has_published: bool,
     /// In a proxy: where the current command runs.
     pub(super) context: RunContext,
     /// In a proxy: the users and passwords of the current request that a server has accepted.
@@ -69,6 +71,7 @@ pub(super) fn is_remote(command: &Command) -> bool {
 /// Publishes a message or forwards a command.
 pub(super) fn run(upstream: &dyn Upstream, Call { session, command, args, .. }: Call<'_>) -> Answer {
     if command.flags.has(Flags::PUBLISHES) {
+        session.proxy.has_published = true;
         let receivers = upstream.publish(&session.client, pubsub::publication(command, args));
         let counted = async move {
             let receivers = receivers.await;

@@ -182,6 +182,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Dispatches the batch or round that is being filled, if there is one.
     pub(super) async fn close_batch(&mut self) {
         if self.pipeline.round().is_some_and(|round| !round.has_started()) {
+            // A leader notifies and counts only the subscribers that it knows.
+            self.await_announcements().await;
             poll_fn(|cx| Poll::Ready(self.poll_round(cx))).await;
         }
         let Some(open) = self.pipeline.take_open_batch() else { return };

@@ -69,6 +69,7 @@ use crate::port::{OpenPort, PortContext};
 use crate::route::{self, Decision, Executor};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock, count_error};
+use futures::future::BoxFuture;
 use kvorum_cluster::{ExpectedRole, Mode, View};
 use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
 use kvorum_node::{Batch, ReadError, ReplySink};
@@ -158,6 +159,8 @@ struct Connection<R, S> {
     promotion: Promotion,
     /// The client has published since it last waited for the other servers.
     publishes: bool,
+    /// In a proxy: resolves when a server has the last message of the client's scripts and transactions.
+    last_message: Option<BoxFuture<'static, Result<usize, kvorum_keyspace::Error>>>,
 }
 
 /// Serves one client until it leaves, is disconnected, or the port closes.
@@ -205,6 +208,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             receive_turn: None,
             promotion: Promotion::new(context(shared, &shared.replica())),
             publishes: false,
+            last_message: None,
         };
         connection.requests.against(&connection.shared.port.server.allowance);
         connection.client.outbox.limit(&connection.shared.port.server.allowance);
@@ -399,15 +403,20 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             tokio::time::sleep(std::mem::take(&mut self.session.penalty)).await;
         }
         self.close_batch().await;
-        if self.client.has_unannounced.is_on() {
-            self.client.has_unannounced.set(false);
-            Box::pin(self.shared.port.server.channels.announcements.flushed()).await;
-        }
+        self.await_announcements().await;
         self.decoder = decoder;
         // Batches that completed at once may have made room for more.
         self.advance();
         self.take_outbox();
         !self.wants_bytes && self.may_handle_request() || self.may_take_up_deferred()
+    }
+
+    /// Waits until the other servers know the client's subscriptions.
+    async fn await_announcements(&mut self) {
+        if self.client.has_unannounced.is_on() {
+            self.client.has_unannounced.set(false);
+            Box::pin(self.shared.port.server.channels.announcements.flushed()).await;
+        }
     }
 
     fn refresh_view(&mut self) {

@@ -4,7 +4,7 @@ use super::*;
 use crate::acl;
 use crate::auth::login;
 use crate::command::{ProxyRole, proxy_role};
-use crate::port::upstream::RunContext;
+use crate::port::upstream::{ListenChange, RunContext};
 use kvorum_keyspace::Error;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
@@ -75,6 +75,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) async fn prepare_upstream(&mut self, command: &'static Command, args: Args<'_>) -> bool {
         let port = Arc::clone(&self.shared.port);
         let Some(upstream) = port.upstream() else { return true };
+        // The client's own messages travel on another connection, and this command must not overtake them.
+        if let Some(published) = self.last_message.take() {
+            _ = published.await;
+        }
+        if std::mem::take(&mut self.session.proxy.has_published) && self.client.is_subscriber() {
+            _ = upstream.listen(&self.client, ListenChange::Flush).await;
+            self.take_outbox();
+        }
         let outcome = self.session.prepare(upstream, &port, command, args).await;
         // The messages of a new subscription or MONITOR have to follow its confirmation.
         if !command.flags.has(Flags::SUBSCRIBES)

@@ -115,8 +115,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         self.last_command = command.name;
         self.client.meters.argument_bytes.store(args.iter().map(|arg| arg.len()).sum(), Ordering::Relaxed);
-        if timing == Timing::InOrder {
-            // The command may change which messages the client gets, or their form.
+        // The command may change which messages the client gets, or their form. A proxy uses PING to flush them.
+        if timing == Timing::InOrder || self.client.is_internal.is_on() && self.pipeline.is_empty() {
             self.take_outbox();
         }
         if is_proxy

@@ -260,7 +260,10 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
         connection.publishes = true;
         let publication = Publication { channel, message, sharded };
         match connection.shared.port.upstream() {
-            Some(upstream) => drop(upstream.publish(&connection.client, publication)),
+            Some(upstream) => {
+                connection.session.proxy.has_published = true;
+                connection.last_message = Some(upstream.publish(&connection.client, publication));
+            }
             None => _ = context(&connection.shared, &connection.replica).publish(&publication),
         }
     }

@@ -10,7 +10,8 @@ use super::{ChangeCount, Table, Tracking, is_expiration};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Effect, Error};
 use kvorum_node::Batch;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -41,6 +42,9 @@ pub(super) struct Interest {
     filter: Vec<u8>,
     runs_scripts: bool,
 }
+
+/// A feed, and its pending records once they are locked.
+type LockedFeed<'a> = (&'a Interest, Option<MutexGuard<'a, Vec<u8>>>);
 
 impl TrackingFeed {
     pub(crate) fn new() -> Arc<TrackingFeed> {
@@ -81,13 +85,16 @@ impl TrackingFeed {
     }
 
     fn push(&self, kind: Kind, author: u64, key: &[u8]) {
-        let mut pending = self.pending.lock();
+        self.append(&mut self.pending.lock(), kind, author, key);
+    }
+
+    fn append(&self, pending: &mut Vec<u8>, kind: Kind, author: u64, key: &[u8]) {
         if pending.len() + RECORD_BYTES + key.len() > PENDING_BYTES {
             *pending = Vec::new();
-            Record::LOST.encode(&mut pending);
+            Record::LOST.encode(pending);
         } else {
             let client = if feed_of(author) == self.id { author as u32 } else { 0 };
-            Record { kind, client, key }.encode(&mut pending);
+            Record { kind, client, key }.encode(pending);
         }
         if !self.has_pending.swap(true, Ordering::AcqRel) {
             self.wakeup.notify_one();
@@ -173,6 +180,9 @@ impl Table {
         if self.feeds.is_empty() {
             return;
         }
+        // A feed stays locked from its first record on, so that the keys of one write share a push.
+        let mut feeds: SmallVec<[LockedFeed<'_>; 8]> =
+            self.feeds.values().map(|interest| (interest, None)).collect();
         // Another event follows each `new`.
         for effect in effects.iter().filter(|effect| effect.event != "new") {
             let kind = match effect {
@@ -181,10 +191,12 @@ impl Table {
                 _ => Kind::Changed,
             };
             let (byte, bit) = position(&effect.key);
-            for Interest { feed, prefixes, filter, .. } in self.feeds.values() {
+            for (interest, pending) in &mut feeds {
+                let Interest { feed, prefixes, filter, .. } = *interest;
                 let was_read = filter.get(byte).is_some_and(|byte| byte & bit != 0);
                 if kind == Kind::Flushed || was_read || prefixes.matches(&effect.key) {
-                    feed.push(kind, effect.author, &effect.key);
+                    let pending = pending.get_or_insert_with(|| feed.pending.lock());
+                    feed.append(pending, kind, effect.author, &effect.key);
                 }
             }
         }
