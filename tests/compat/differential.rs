@@ -56,7 +56,7 @@ fn compare_commands(count: u64, mut leader: impl FnMut() -> Result<String>) -> R
 }
 
 /// Compares conversations on each endpoint with Redis. Every endpoint gets different ones.
-fn converse_on(endpoints: &[String], default_count: u64) -> Result<()> {
+fn converse_on(endpoints: &[String], leader: Option<&str>, default_count: u64) -> Result<()> {
     let (count, first_seed) = match std::env::var("KVORUM_CONVERSATIONS") {
         Ok(count) => (count.parse()?, Random::for_run("differential").1),
         Err(_) => (default_count, 1),
@@ -64,7 +64,8 @@ fn converse_on(endpoints: &[String], default_count: u64) -> Result<()> {
     let redis = Redis::up_to_7_4()?;
     for (seed, endpoint) in (first_seed..).zip(endpoints) {
         let pair = Pair { ours: endpoint.clone(), redis: redis.addr() };
-        let differences = tokio::task::block_in_place(|| differential::converse(&pair, seed, count))?;
+        let differences = tokio::task::block_in_place(|| differential::converse(&pair, leader, seed, count))
+            .map_err(|error| error.context(format!("{endpoint}, seed {first_seed}")))?;
         ensure!(differences.is_empty(), "{endpoint}, seed {first_seed}\n\n{}", differences.join("\n\n"));
     }
     Ok(())
@@ -73,14 +74,18 @@ fn converse_on(endpoints: &[String], default_count: u64) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_conversations_go_as_with_redis() -> Result<()> {
     let cluster = Cluster::start(Shape::standalone(1, "quorum-memory")).await?;
-    converse_on(&[cluster.leader(0).await?], 25)
+    converse_on(&[cluster.leader(0).await?], None, 25)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_conversations_go_through_endpoints_and_the_proxy() -> Result<()> {
-    let cluster = super::with_steady_endpoints().await?;
+    let mut shape = super::steady_endpoints();
+    // Each thread has its own link, and nothing shows when the invalidations on another link have arrived.
+    shape.settings.push("threads = 1".to_owned());
+    let cluster = Cluster::start(shape).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
-    converse_on(&[&cluster.leader_endpoints().await?[..], &[proxy.addr()]].concat(), 8)
+    let leader = cluster.leader(0).await?;
+    converse_on(&[&cluster.leader_endpoints().await?[..], &[proxy.addr()]].concat(), Some(&leader), 8)
 }
 
 #[test]

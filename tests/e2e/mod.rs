@@ -69,12 +69,16 @@ use kvorum_testkit::{Cluster, Shape};
 /// For tests whose leader must stay, even when the machine stalls for a second.
 const LONG_LEASE: &str = "election-timeout-max-ms = 2000";
 
-/// Three servers in standalone mode with endpoints and unix sockets, whose leader stays.
 async fn with_steady_endpoints() -> anyhow::Result<Cluster> {
+    Cluster::start(steady_endpoints()).await
+}
+
+/// Three servers in standalone mode with endpoints and unix sockets, whose leader stays.
+fn steady_endpoints() -> Shape {
     // A proxy's clients are never local.
     let debug = "enable-debug-command = \"yes\"";
     let settings =
         ["leader-balance = false", "election-timeout-max-ms = 3000", debug].map(str::to_owned).into();
     let shape = Shape { settings, ..Shape::standalone(3, "quorum-memory") };
-    Cluster::start(shape.with_leader_endpoints()).await
+    shape.with_leader_endpoints()
 }

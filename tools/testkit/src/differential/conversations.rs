@@ -2,6 +2,9 @@
 //!
 //! In each step one connection sends a pipeline. Then both are asked for a marker, and everything that they received before it is compared:
 //! the replies, the messages and the invalidations, each in their order.
+//!
+//! An endpoint gets keyspace notifications from the leader asynchronously. There, a [`Barrier`] awaits them before the
+//! markers and before a subscription to them changes, and their order is compared apart from that of published messages.
 
 use std::time::Duration;
 
@@ -18,6 +21,8 @@ use crate::wait::{self, Fatal};
 const STEPS: u64 = 40;
 const KEYS: &[&[u8]] = &[b"a", b"ab", b"b", b"c"];
 const MARKER: &str = "marker";
+/// The prefix of the channels of keyspace notifications.
+const NOTIFICATIONS: &str = "__key";
 
 /// Lines of commands, separated by `;`. `key` and `room` stand for random names, `other` for the id of the other connection.
 const ON_DATA: &[&str] = &[
@@ -133,15 +138,16 @@ struct Heard {
 }
 
 /// Holds `count` conversations with both servers. Returns a short form of those in which they differ.
+/// If our address is an endpoint or a proxy, `leader` is the data port of the leader behind it.
 ///
 /// # Errors
 /// When a server does not answer.
-pub fn converse(pair: &Pair, seed: u64, count: u64) -> Result<Vec<String>> {
+pub fn converse(pair: &Pair, leader: Option<&str>, seed: u64, count: u64) -> Result<Vec<String>> {
     let (mut random, mut differences) = (Random::new(seed), Vec::new());
     for _ in 0..count {
         let conversation = Conversation::random(&mut random);
-        if let Some(difference) = conversation.difference(pair)? {
-            differences.push(conversation.shrink(pair, difference)?);
+        if let Some(difference) = conversation.difference(pair, leader)? {
+            differences.push(conversation.shrink(pair, leader, difference)?);
         }
         if differences.len() == 5 {
             break;
@@ -184,6 +190,11 @@ fn on_data(random: &mut Random, collections: &mut Commands) -> Group {
     consumer_first(command)
 }
 
+/// Whether a group subscribes to keyspace notifications, or unsubscribes from them.
+fn changes_notifications(group: &Group) -> bool {
+    group.iter().flatten().any(|word| word == b"RESET" || word.starts_with(NOTIFICATIONS.as_bytes()))
+}
+
 impl Conversation {
     fn random(random: &mut Random) -> Conversation {
         let mut collections = Commands::on_collections(random.fork(), KEYS);
@@ -215,8 +226,11 @@ impl Conversation {
     }
 
     /// The first step in which the servers differ, and what was heard in it.
-    fn difference(&self, pair: &Pair) -> Result<Option<(usize, String)>> {
+    fn difference(&self, pair: &Pair, leader: Option<&str>) -> Result<Option<(usize, String)>> {
         let (mut ours, mut redis) = (Talkers::meet(&pair.ours, self)?, Talkers::meet(&pair.redis, self)?);
+        ours.barrier = leader.map(|leader| Barrier::open(&pair.ours, leader)).transpose()?;
+        ours.separates_notifications = leader.is_some() && !self.events.is_empty();
+        redis.separates_notifications = ours.separates_notifications;
         for (at, step) in self.steps.iter().enumerate() {
             let theirs = redis.take(step).with_context(|| format!("Redis, {step:?}"))?;
             let mut heard = ours.take(step).with_context(|| format!("after\n{}", self.script(at + 1)))?;
@@ -233,7 +247,12 @@ impl Conversation {
         Ok(None)
     }
 
-    fn shrink(mut self, pair: &Pair, (at, mut heard): (usize, String)) -> Result<String> {
+    fn shrink(
+        mut self,
+        pair: &Pair,
+        leader: Option<&str>,
+        (at, mut heard): (usize, String),
+    ) -> Result<String> {
         self.steps.truncate(at + 1);
         let sizes: Vec<usize> = self.steps.iter().map(|step| step.groups.len()).collect();
         for (step, size) in sizes.into_iter().enumerate().rev() {
@@ -244,7 +263,7 @@ impl Conversation {
                     continue;
                 };
                 step.groups.drain(gone);
-                if let Some((at, smaller)) = without.difference(pair)? {
+                if let Some((at, smaller)) = without.difference(pair, leader)? {
                     without.steps.truncate(at + 1);
                     (self, heard) = (without, smaller);
                 }
@@ -268,11 +287,35 @@ impl Conversation {
     }
 }
 
+/// Waits for the messages on their way to an endpoint, by publishing one behind them on each path.
+struct Barrier {
+    subscriber: Plain,
+    publishers: [Plain; 2],
+}
+
+impl Barrier {
+    fn open(endpoint: &str, leader: &str) -> Result<Barrier> {
+        let mut subscriber = Plain::open_endpoint(endpoint)?;
+        subscriber.call(&["SUBSCRIBE", MARKER])?;
+        Ok(Barrier { subscriber, publishers: [Plain::open_endpoint(endpoint)?, Plain::open(leader)?] })
+    }
+
+    fn wait(&mut self) -> Result<()> {
+        for publisher in &mut self.publishers {
+            publisher.call(&["PUBLISH", MARKER, ""])?;
+            self.subscriber.receive().context("waiting for the barrier")?;
+        }
+        Ok(())
+    }
+}
+
 /// The connections of a conversation to one server.
 struct Talkers {
     operator: Plain,
     connections: [Plain; 2],
     ids: [String; 2],
+    barrier: Option<Barrier>,
+    separates_notifications: bool,
     /// Such a connection gets no pipelines: Kvorum may send it more invalidations for them than Redis, or fewer for the same keys.
     has_tracked: [bool; 2],
     /// Such a connection has run a script or a transaction, all of whose keys count as read at its end. Or a consumer group has changed.
@@ -296,6 +339,8 @@ impl Talkers {
             operator,
             connections,
             ids,
+            barrier: None,
+            separates_notifications: false,
             has_tracked: [false; 2],
             may_be_told_more: false,
             has_stopped: [false; 2],
@@ -314,8 +359,10 @@ impl Talkers {
             .any(|argv| is(argv, "XGROUP") || is(argv, "XACK") || is(argv, "XSETID"));
         self.may_be_told_more |= self.has_tracked[own] && step.groups.iter().flatten().any(is_compound);
         // Redis gathers the keys of a whole pipeline for clients that track prefixes.
-        let at_once = if self.has_tracked.contains(&true) { 1 } else { usize::MAX };
-        for groups in step.groups.chunks(at_once) {
+        let is_pipelined = !self.has_tracked.contains(&true);
+        let separates = self.separates_notifications;
+        let joins = |_: &Group, next: &Group| is_pipelined && !(separates && changes_notifications(next));
+        for groups in step.groups.chunk_by(joins) {
             if groups.iter().flatten().any(tracks) && self.has_stopped[own] {
                 continue;
             }
@@ -337,9 +384,17 @@ impl Talkers {
             if !is_answered {
                 self.until_marker(own, &mut heard[own])?;
             }
-            for n in [1 - own, own, 1 - own] {
+            if let Some(barrier) = &mut self.barrier {
+                barrier.wait()?;
+            }
+            for n in [1 - own, own, 1 - own, own] {
                 self.connections[n].send(&encode(&["PING", MARKER]))?;
                 self.until_marker(n, &mut heard[n])?;
+            }
+        }
+        if separates {
+            for heard in &mut heard {
+                heard.messages.sort_by_key(|message| message.contains(NOTIFICATIONS));
             }
         }
         Ok(heard)
@@ -355,8 +410,9 @@ impl Talkers {
                     return Ok(true);
                 }
             }
-            let clients = self.operator.call(&["INFO", "clients"]).context(Fatal)?.render();
+            let clients = self.operator.call(&["INFO", "clients", "stats"]).context(Fatal)?.render();
             ensure!(clients.contains("blocked_clients:1"), "{clients}");
+            ensure!(!clients.contains("endpoint_stale_shards:1"), "the leader's values are cached");
             Ok(false)
         })?;
         self.operator.call(&["CLIENT", "UNPAUSE"])?;
@@ -370,8 +426,12 @@ impl Talkers {
 }
 
 impl Drop for Talkers {
-    /// The next conversation must not count these subscribers.
+    /// The next conversation must not count these subscribers. Unlike a disconnect, RESET waits for the other servers.
     fn drop(&mut self) {
+        for n in 0..2 {
+            let _ = self.connections[n].send(&[encode(&["RESET"]), encode(&["PING", MARKER])].concat());
+            let _ = self.until_marker(n, &mut Heard::default());
+        }
         for id in &self.ids {
             let _ = self.operator.call(&["CLIENT", "KILL", "ID", id]);
         }
