@@ -19,6 +19,7 @@ use crate::client::proxies::ProxyHandle;
 use crate::client::{Client, ids};
 use crate::port::upstream::RunContext;
 use crate::port::{Port, PortContext};
+use crate::stats::clock;
 use kvorum_cluster::{Mode, StoredUser};
 use kvorum_endpoint::ClusterView;
 use kvorum_keyspace::{Args, Command, Error, Sink};
@@ -125,6 +126,15 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
 fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     if args.len() > 4 {
         return Err(Error::SYNTAX);
+    }
+    // Each connection of a proxy starts with this command. Its clients' logins must not fill the reserve.
+    if !std::mem::replace(&mut session.proxy.is_admitted, true)
+        && !session.client.is_internal.is_on()
+        && let Err(refusal) = context.port.check_untrusted(session.client.peer.ip(), clock::now())
+    {
+        context.port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
+        out.error(refusal.text().as_bytes());
+        return Ok(Next::Close);
     }
     let node = context.node.ok_or(NO_CLUSTER)?.clone();
     let users = Arc::clone(&context.port.server.users);

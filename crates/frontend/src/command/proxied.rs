@@ -36,7 +36,8 @@ pub(crate) fn proxy_role(command: &Command) -> Option<ProxyRole> {
 /// The part of a session that concerns proxies.
 #[derive(Debug, Default)]
 pub(crate) struct ProxyState {
-    /// In a proxy: the connection was checked against the cluster's `default` user.
+    /// In a proxy: the connection was checked against the cluster's `default` user. On a server: a proxy's
+    /// connection was checked against the limits for untrusted addresses.
     pub(crate) is_admitted: bool,
     /// In a proxy: the client has published since its last command that involved a server.
     pub(crate) has_published: bool,

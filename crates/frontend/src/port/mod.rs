@@ -166,6 +166,16 @@ impl Port {
         admitted.inspect_err(|_| self.server.allowance.return_file())
     }
 
+    /// Checks that the port would admit a connection that it already counts even if its address were not trusted.
+    pub(crate) fn check_untrusted(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
+        if self.settings.trusted_addresses.get().contain(address) {
+            self.admit_by(&Rules::untrusted(&self.settings), address, now)?;
+            self.limits.leave(address, b"");
+            self.server.allowance.return_file();
+        }
+        Ok(())
+    }
+
     /// How many connections the port can have, by `maxclients` and the limit of open files.
     pub(crate) fn most_connections(&self) -> u64 {
         self.settings.maxclients.get().min(self.server.allowance.connection_limit())

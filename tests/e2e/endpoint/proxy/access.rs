@@ -93,6 +93,12 @@ async fn users_behave_as_on_a_server() -> Result<()> {
         expect(&mut direct, r"INFO clients => connected_clients:2\r").await
     })
     .await?;
+
+    // A trusted address is exempt from this limit, but the logins of its proxy's clients are not.
+    expect(&mut direct, "CONFIG SET maxclients-per-address 1 => OK").await?;
+    let mut verifier = cluster.connect(1, 0).await?;
+    expect(&mut verifier, "PING => NOAUTH\nKVORUM STATUS => maxclients-per-address").await?;
+    expect_closed(&mut verifier).await?;
     ensure!(!(proxy.log() + &cluster.log(1)).contains("hunter"), "a log contains a password");
     Ok(())
 }
