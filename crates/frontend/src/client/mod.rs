@@ -147,6 +147,8 @@ pub(crate) struct Meters {
     used_ms: AtomicU64,
     /// When the client last got a message, on the same scale; 0 for never.
     heard_ms: AtomicU64,
+    /// Number of clients that a proxy has reported on this connection.
+    pub(crate) proxied_clients: AtomicUsize,
     /// Number of watched keys.
     pub(crate) watched: AtomicUsize,
     /// Bytes received but not parsed yet.

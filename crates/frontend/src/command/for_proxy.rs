@@ -1,8 +1,8 @@
 //! The commands with which a proxy follows a server and forwards server commands, and their encoding.
 //!
-//! - `KVORUM STATUS [digest [answer]]` replies with a digest, a [`Status`] in JSON, and a question about the
-//!   proxy's clients. Given the current digest it is a long poll, and an unchanged status is null. A
-//!   connection that passes an answer, which may be empty, receives questions.
+//! - `KVORUM STATUS [digest [answer [clients]]]` replies with a digest, a [`Status`] in JSON, and a question about
+//!   the proxy's clients. Given the current digest it is a long poll, and an unchanged status is null. A
+//!   connection that passes an answer, which may be empty, receives questions. INFO counts `clients`.
 //! - `KVORUM RUN context protocol db client-id command...` replies with the encoded reply as a bulk string.
 //! - `KVORUM CHECK context command...` only checks the permissions, so that ACL LOG has the denial.
 //!
@@ -37,7 +37,7 @@ const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_s
 
 pub(super) const STATUS: Command = serve("kvorum|status", -2, &in_order(status))
     .flags(FLAGS)
-    .usage("[digest [answer]]")
+    .usage("[digest [answer [clients]]]")
     .about("connection", "7.4.0", "Reports the cluster's state to a proxy");
 pub(super) const RUN: Command = serve("kvorum|run", -7, &in_order(run))
     .secret(|_, n| n > 6)
@@ -124,7 +124,7 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
 }
 
 fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    if args.len() > 4 {
+    if args.len() > 5 {
         return Err(Error::SYNTAX);
     }
     // Each connection of a proxy starts with this command. Its clients' logins must not fill the reserve.
@@ -140,6 +140,10 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let users = Arc::clone(&context.port.server.users);
     let client = Arc::clone(&session.client);
     let questions = args.get(3).map(|answer| take_answer(session, context.port, answer)).transpose()?;
+    if let Some(count) = args.get(4) {
+        let count = u32::try_from(integer(count)?).map_err(|_| Error::SYNTAX)?;
+        client.meters.proxied_clients.store(count as usize, Ordering::Relaxed);
+    }
     // Proxies also verify passwords on connections that they never attach.
     if !context.port.is_endpoint() {
         client.is_internal.set(true);

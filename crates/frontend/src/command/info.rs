@@ -187,11 +187,12 @@ fn clients(facts: &Facts<'_>) -> String {
     let port = facts.context.port;
     let (input, output) = port.clients.largest_buffers();
     let clients = port.clients.all();
+    let proxied = clients.iter().map(|client| client.meters.proxied_clients.load(Ordering::Relaxed));
     let watched = clients.iter().map(|client| client.meters.watched.load(Ordering::Relaxed));
     section(
         "Clients",
         &[
-            ("connected_clients", &port.clients.len()),
+            ("connected_clients", &(clients.len() + proxied.sum::<usize>())),
             ("cluster_connections", &0),
             ("maxclients", &port.settings.maxclients.get()),
             ("client_recent_max_input_buffer", &input),

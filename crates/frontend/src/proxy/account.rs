@@ -19,6 +19,7 @@ use kvorum_resp::BufferMeter;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -39,6 +40,8 @@ pub(super) struct Account {
     idle: Mutex<Vec<ServerConnection>>,
     router: Mutex<Option<Router>>,
     pub(super) publisher: Publisher,
+    /// The number of its clients at the last cleanup.
+    pub(super) clients: AtomicUsize,
     /// Notified whenever a followed server answers.
     pub(super) heartbeat: Notify,
     pub(super) closed: CancellationToken,
@@ -54,6 +57,7 @@ impl Account {
             idle: Mutex::default(),
             router: Mutex::default(),
             publisher: Publisher::default(),
+            clients: AtomicUsize::new(0),
             heartbeat: Notify::new(),
             closed: CancellationToken::new(),
         })

@@ -11,8 +11,9 @@ use crate::port::Port;
 use kvorum_cluster::{StoredUser, StoredUsers};
 use kvorum_config::Password;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::info;
@@ -119,18 +120,21 @@ impl Accounts {
         account.close();
     }
 
-    /// Closes the accounts without clients. That of a `default` user without a password only loses its links.
+    /// Counts each account's clients, and closes the accounts without any. That of a `default` user without a
+    /// password only loses its links.
     pub(super) fn close_unused(&self) {
         let is_open = !self.port.server.users.needs_login();
         let logins = self.port.clients.all().into_iter().map(|client| client.login());
-        let used: BTreeSet<Vec<u8>> = logins
-            .filter(|login| is_open || login.proof.is_some())
-            .map(|login| login.name().to_vec())
-            .collect();
+        let mut counts: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
+        for login in logins.filter(|login| is_open || login.proof.is_some()) {
+            *counts.entry(login.name().to_vec()).or_default() += 1;
+        }
         let mut entries = self.entries.lock();
         let before = entries.len();
         entries.retain(|name, entry| {
-            if used.contains(name) || !entry.account.publisher.is_empty() {
+            let clients = counts.get(name).copied().unwrap_or(0);
+            entry.account.clients.store(clients, Ordering::Relaxed);
+            if clients > 0 || !entry.account.publisher.is_empty() {
                 entry.last_used = Instant::now();
             }
             if entry.last_used.elapsed() < UNUSED_AFTER {

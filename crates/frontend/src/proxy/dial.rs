@@ -141,11 +141,11 @@ impl ServerConnection {
     }
 
     /// Waits until the status changes, the server has a question about this proxy's clients, or the poll time
-    /// is over. `answer` answers the previous question. Returns the next one; both are empty if there is none.
-    /// A connection that passes `None` gets no questions.
-    pub(super) async fn poll(&mut self, answer: Option<&[u8]>) -> Result<Vec<u8>, UpstreamError> {
+    /// is over. `report` has the answer to the previous question and the number of clients. Returns the next
+    /// question, which is empty if there is none. A connection with an empty report gets no questions.
+    pub(super) async fn poll(&mut self, report: &[&[u8]]) -> Result<Vec<u8>, UpstreamError> {
         let args = [&b"KVORUM"[..], b"STATUS", self.digest.as_bytes()];
-        self.resp.queue(&Vec::from_iter(args.into_iter().chain(answer)));
+        self.resp.queue(&[&args[..], report].concat());
         let reply = timeout(POLL_TIME + POLL_GRACE, self.resp.read_reply()).await??;
         if *reply.element(1) != Reply::Null {
             (self.digest, self.status) = parse_status(&reply)?;

@@ -154,7 +154,10 @@ impl Follower {
         while self.claim(connection) {
             account.shared.record(account, &connection.status);
             account.heartbeat.notify_waiters();
-            let question = connection.poll(Some(&answer)).await?;
+            // Only one server may count the clients.
+            let is_home = account.followed.borrow().home == self.index;
+            let clients = if is_home { account.clients.load(Ordering::Relaxed) } else { 0 };
+            let question = connection.poll(&[answer.as_slice(), clients.to_string().as_bytes()]).await?;
             answer = crate::command::for_proxy::answer(&account.shared.port, &account.name, &question);
         }
         Ok(())
@@ -246,7 +249,7 @@ async fn observe(
             sleep(POLL_TIME).await;
             return Err(UpstreamError::Stale);
         }
-        connection.poll(None).await?;
+        connection.poll(&[]).await?;
     }
 }
 

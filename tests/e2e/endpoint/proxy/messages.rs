@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::{Connection, Fault, Nemesis, Proxy, Value, wait};
 
 use super::super::{call, standalone};
@@ -22,6 +23,7 @@ async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
     )
     .await?;
     messages_keep_their_order(&mut client, &mut subscriber).await?;
+    info_counts_each_client_once(&proxy, &mut client).await?;
     expect(&mut monitor, "MONITOR => OK").await?;
     for key in ["first", "second"] {
         call(&mut client, &format!("GET {key}")).await?;
@@ -60,6 +62,19 @@ async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
     let reply = next(&mut client).await?;
     ensure!(reply.contains("UNKNOWN"), "{reply}");
     expect(&mut client, "PING => PONG").await
+}
+
+async fn info_counts_each_client_once(proxy: &Proxy, client: &mut Connection) -> Result<()> {
+    let mut idle = Vec::new();
+    for _ in 0..100 {
+        idle.push(proxy.connect().await?);
+    }
+    wait::until("INFO counts the proxy's clients", async || {
+        let count: usize = info_fields(&call(client, "INFO clients").await?)["connected_clients"].parse()?;
+        ensure!(count / idle.len() == 1, "{count} clients");
+        Ok(())
+    })
+    .await
 }
 
 async fn messages_keep_their_order(client: &mut Connection, subscriber: &mut Connection) -> Result<()> {
