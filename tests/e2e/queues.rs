@@ -57,25 +57,24 @@ async fn waits_end_by_time_by_command_and_with_the_client() -> Result<()> {
     Ok(())
 }
 
-/// A waiting client loses its leader: it gets a definite error, and the element goes to nobody. Behind the command nothing has run.
+/// A blocked command continues at the next leader in standalone mode, and is redirected in cluster mode.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiting_client_hears_that_its_leader_is_gone() -> Result<()> {
+async fn a_blocked_client_follows_a_leader_transfer() -> Result<()> {
     let mut standalone = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
     let first = standalone.leader(0).await?;
-    let (mut waiting, _) = wait_for(&first, &["BLPOP", "a", "0"]).await?;
+    let (mut waiting, _) = wait_for(&first, &["BLPOP", "a", "600"]).await?;
     waiting.send(&["SET", "behind", "1"]).await?;
     standalone.handover(0)?;
     standalone.ready().await?;
     let second = standalone.leader(0).await?;
     ensure!(first != second, "{first} still leads");
-    let reply = waiting.receive().await?;
-    ensure!(reply.error().is_some_and(|error| error.starts_with("READONLY")), "{reply:?}");
     let mut client = Connection::open(&second).await?;
+    shows(&mut client, "INFO clients", "total_blocking_keys:1").await?;
+    assert_eq!(client.call(&["EXISTS", "behind"]).await?, Value::Integer(0));
     assert_eq!(client.call(&["RPUSH", "a", "x"]).await?, Value::Integer(1));
-    assert_eq!(
-        client.call(&["BLPOP", "a", "0"]).await?,
-        Value::Array(vec![Value::bulk("a"), Value::bulk("x")])
-    );
+    assert_eq!(waiting.receive().await?, Value::Array(vec![Value::bulk("a"), Value::bulk("x")]));
+    assert_eq!(waiting.receive().await?, Value::ok());
+    assert_eq!(client.call(&["LLEN", "a"]).await?, Value::Integer(0));
 
     let mut cluster = Cluster::start(Shape::default()).await?;
     let first = cluster.leader(0).await?;

@@ -185,7 +185,7 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     let mut client = cluster.connect_endpoint(former).await?;
     client.pipeline(&["SELECT 2", "WATCH n", "MULTI", "INCR n"].map(words)).await?;
     let mut blocked = cluster.connect(former, 0).await?;
-    blocked.send(&words("BLPOP never 0")).await?;
+    blocked.send(&words("XREAD BLOCK 0 STREAMS never $")).await?;
     let mut worker = cluster.connect(former, 0).await?;
     await_blocked(&mut worker).await?;
     // With an incomplete request, the worker is not idle.

@@ -118,6 +118,8 @@ pub(super) struct Running {
     pub(super) since: Instant,
     /// The entry for the slow log, if the command may belong there.
     pub(super) slow: Option<SlowCommand>,
+    /// A copy of a blocking command that can continue at the next leader.
+    pub(super) resumable: Option<Box<Batch>>,
 }
 
 pub(super) enum Work {
@@ -218,6 +220,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.pipeline.is_settled() {
             batch.comes_next();
         }
+        let resumable = self.copy_if_resumable(&batch, &commands);
         let bytes = batch.size_bytes() + between.len();
         let out = self.sink(options.protocol);
         let mut work: Pin<Box<dyn Future<Output = _> + Send>> = match options.executor {
@@ -241,6 +244,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             arrived,
             since,
             slow: None,
+            resumable,
         };
         let dispatched = match first {
             Poll::Pending => Dispatched::Running(running),
@@ -348,7 +352,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let outcome = match outcome {
             Ok(mut out) => match out.take_waiter() {
                 Some(waiter) => return Dispatched::Running(self.wait(running, waiter)),
-                None => Ok(out),
+                None => match self.resume(&running, &out) {
+                    Some(batch) => Err(Failure::NotLeader(batch)),
+                    None => Ok(out),
+                },
             },
             failure => failure,
         };

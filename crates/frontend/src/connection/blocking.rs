@@ -3,15 +3,20 @@
 //! The shard knows who waits, and serves a client in the same entry as the write that fills the key. The connection has the rest: the time-out,
 //! CLIENT UNBLOCK, and the end of the connection. Each of them ends the wait by a command in the log, whose place there decides whether the client
 //! was served before.
+//!
+//! A leader change ends all waits. In standalone mode, a command that consumes elements is then routed again.
 
 use super::Connection;
-use super::batch::{Running, Work};
+use super::batch::{Commands, Running, Work};
 use crate::command::{DeferredReply, Reply, UNBLOCKED, reply};
 use crate::connection::Socket;
 use crate::port::backend::{Backend, own};
+use crate::port::outcome::BatchOutcome;
 use crate::route::{READ_ONLY, UNKNOWN, to_leader};
-use kvorum_keyspace::{Sink, Slot};
-use kvorum_node::{Served, Waiter};
+use crate::stats::clock;
+use kvorum_keyspace::command::blocking::timeout;
+use kvorum_keyspace::{Args, Command, Flags, Sink, Slot};
+use kvorum_node::{Batch, Served, Waiter};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -46,6 +51,52 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let later = DeferredReply::of_waiter(outcome(waiter, slot, unblocked, guard), unblock);
         Running { work: Work::Later(later), ..running }
     }
+
+    /// Copies a blocking command for [`resume`](Self::resume). Reads are left out, because a position such as
+    /// XREAD's `$` would skip entries.
+    pub(super) fn copy_if_resumable(&self, batch: &Batch, commands: &Commands) -> Option<Box<Batch>> {
+        let first = commands.get(0)?;
+        if !(first.flags.has(Flags::BLOCKING) && first.is_write() && self.affinity.expects_leader()) {
+            return None;
+        }
+        let (command, db, args) = batch.commands().next()?;
+        let mut copy = Batch::new();
+        copy.push(command, db, &args);
+        Some(Box::new(copy))
+    }
+
+    /// The batch that continues a wait at the next leader, if a leader change has ended it.
+    pub(super) fn resume(&mut self, running: &Running, out: &BatchOutcome) -> Option<Batch> {
+        let copy = running.resumable.as_ref()?;
+        let still_waits = matches!(&running.work, Work::Later(later) if later.can_be_unblocked());
+        let lost_leader = out.errors().any(|(_, text)| text == READ_ONLY.as_bytes());
+        if !(still_waits && lost_leader && self.uses_links(running.options)) {
+            return None;
+        }
+        let (command, db, args) = copy.commands().next()?;
+        let remaining = remaining_timeout(command, &args, clock::since(running.since));
+        let mut args: Vec<&[u8]> = args.to_vec();
+        if let Some((index, text)) = &remaining {
+            args[*index] = text.as_bytes();
+        }
+        let mut batch = running.options.batch();
+        batch.push(command, db, &args);
+        Some(batch)
+    }
+}
+
+/// The position and new value of the timeout argument; `None` if the command waits forever.
+fn remaining_timeout(command: &Command, args: Args<'_>, waited: Duration) -> Option<(usize, String)> {
+    // Zero would mean forever.
+    let left_ms = timeout(command, args)?.saturating_sub(waited).as_millis().max(1);
+    if command.flags.has(Flags::TIMEOUT_OPTION) {
+        let before_option = args.windows(3).position(|words| {
+            words[1].eq_ignore_ascii_case(b"block") && !words[0].eq_ignore_ascii_case(b"group")
+        })?;
+        return Some((before_option + 2, left_ms.to_string()));
+    }
+    let index = if command.flags.has(Flags::TIMEOUT_FIRST) { 1 } else { args.len() - 1 };
+    Some((index, format!("{}.{:03}", left_ms / 1000, left_ms % 1000)))
 }
 
 /// Waits for the reply, the time-out or CLIENT UNBLOCK.
@@ -107,5 +158,25 @@ async fn answer(served: Option<Served>, slot: Option<Slot>, replica: &dyn Backen
         }
         (Some(Served::Not), None) => reply(|out| out.error(READ_ONLY.as_bytes())),
         (None, _) => reply(|out| out.error(UNKNOWN.as_bytes())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resumed_command_keeps_its_deadline() {
+        for (line, expected) in [
+            ("BLPOP a b 0", None),
+            ("BLPOP a b 5", Some((3, "3.050"))),
+            ("BLMPOP 1 1 a LEFT", Some((1, "0.001"))),
+            ("XREADGROUP GROUP g c BLOCK 2000 STREAMS block >", Some((5, "50"))),
+        ] {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let command = kvorum_keyspace::lookup(args[0]).unwrap();
+            let remaining = remaining_timeout(command, &args, Duration::from_millis(1950));
+            assert_eq!(remaining.as_ref().map(|(index, text)| (*index, text.as_str())), expected, "{line}");
+        }
     }
 }

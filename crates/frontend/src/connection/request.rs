@@ -397,6 +397,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             arrived: self.arrived,
             since: clock::now(),
             slow,
+            resumable: None,
         }));
     }
 

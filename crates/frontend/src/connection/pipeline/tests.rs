@@ -38,6 +38,7 @@ fn running(command: &str, number: u8) -> Dispatched {
         arrived: Instant::now(),
         since: Instant::now(),
         slow: None,
+        resumable: None,
     })
 }
 
