@@ -190,6 +190,10 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     await_blocked(&mut worker).await?;
     // With an incomplete request, the worker is not idle.
     worker.send_raw(b"RPUSH jobs").await?;
+    let mut tracker = cluster.connect(former, 0).await?;
+    tracker.hello3().await?;
+    call(&mut tracker, "CLIENT TRACKING ON").await?;
+    tracker.send_raw(b"GET").await?;
     cluster.transfer(0, next).await?;
 
     assert_eq!(call(&mut client, "EXEC").await?, Value::Array(vec![Value::Integer(1)]));
@@ -204,6 +208,10 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
         [Value::Integer(2), Value::Array(vec![Value::bulk("jobs"), Value::bulk("one")])]
     );
     assert_eq!(replies[5], Value::Array(vec![Value::Integer(1), Value::bulk("x")]));
+
+    // A forwarded write invalidates its keys in advance, even if it changes nothing.
+    tracker.send_raw(b" cached\r\nDEL cached\r\n").await?;
+    while !tracker.receive().await?.to_string().contains("cached") {}
 
     let file = cluster.dir().join("dump.rdb");
     succeed(cluster.kvorum(&["export", "--from", &cluster.leader_port(former), "--to"]).arg(&file))?;

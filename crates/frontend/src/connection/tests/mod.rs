@@ -10,6 +10,7 @@ mod hold;
 mod memory;
 mod order;
 mod promotion;
+mod proxied;
 mod tracking;
 
 use crate::connection::listener::{check_admission, listen};
@@ -63,7 +64,11 @@ impl Server {
 
     /// An in-memory connection from 127.0.0.`host`. Only 127.0.0.1 is trusted.
     async fn client_from(&self, host: u8) -> Client {
-        let peer = SocketAddr::from(([127, 0, 0, host], CLIENT_PORT));
+        self.client_at([127, 0, 0, host]).await
+    }
+
+    async fn client_at(&self, address: [u8; 4]) -> Client {
+        let peer = SocketAddr::from((address, CLIENT_PORT));
         let (client_end, mut server_end) = tokio::io::duplex(BUFFER_BYTES);
         match check_admission(&self.shared.port, peer) {
             Ok(()) => {

@@ -725,6 +725,27 @@ async fn polling_an_empty_queue_writes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_without_effect_is_returned_by_a_leader_that_cannot_renew_its_lease() {
+    let town = Town::new(Durability::QuorumFsync).await;
+    town.must_set(0).await;
+    sleep(Duration::from_secs(10)).await;
+    let leader = town.leader(&[1, 2, 3]).await;
+    let shard = town.shard(leader).unwrap();
+    town.isolate(leader);
+    // Answers that are already on their way must not renew the lease.
+    sleep(Duration::from_millis(5)).await;
+    while shard.group().read_lease().is_ok() {
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert!(matches!(shard.group().read_lease(), Err(kvorum_raft::NotLeased::Lapsed)));
+    let mut batch = batch("DEL missing");
+    batch.comes_next();
+    let outcome = shard.submit(batch, Box::new(Text::default())).await;
+    let Err(crate::SubmitError::NotLeader(_, out)) = outcome else { panic!("the batch was not returned") };
+    assert_eq!(out.mark(), 0, "the unconfirmed reply is withdrawn");
+}
+
+#[tokio::test(start_paused = true)]
 async fn any_server_accepts_a_leader_transfer() {
     let town = Town::new(Durability::QuorumFsync).await;
     for key in 0..6 {
