@@ -1,6 +1,6 @@
 // Counts visits with StackExchange.Redis, with the settings of docs/clients.md. CI does not build this program.
 //
-//     kvorum dev --mode standalone
+//     kvorum dev
 //     dotnet new console --output visits && cp Program.cs visits && cd visits
 //     dotnet add package StackExchange.Redis && dotnet run
 
@@ -9,11 +9,12 @@ using StackExchange.Redis;
 // Without this, a burst of synchronous calls starves the thread pool, and calls time out although the server has answered.
 ThreadPool.SetMinThreads(workerThreads: 200, completionPortThreads: 200);
 
-string servers = args.Length > 0 ? args[0] : "127.0.0.1:7100,127.0.0.1:7200,127.0.0.1:7300";
+// The proxy or an endpoint. The timeout below exceeds failover-hold-ms, so a failover only delays a call.
+string address = args.Length > 0 ? args[0] : "127.0.0.1:6379";
 
 // One multiplexer serves the whole application. One for each request is a leak.
 using ConnectionMultiplexer redis = await ConnectionMultiplexer.ConnectAsync(
-    $"{servers},name=visits,abortConnect=false,configCheckSeconds=1,connectTimeout=1000,syncTimeout=2000");
+    $"{address},name=visits,abortConnect=false,syncTimeout=10000");
 IDatabase database = redis.GetDatabase();
 
 while (true)
