@@ -72,9 +72,9 @@ pub(crate) fn fail(
     users.denials.record(denied, client, users.settings.acllog_max_len.get());
     let failures = users.failures.count(address);
     if failures.is_power_of_two() {
-        // A name that no user has may be a password in the wrong place.
+        // An unknown name may be a misplaced password. It may also be valid: a proxy knows only its active users.
         let user = users.get(name).map(|_| String::from_utf8_lossy(name));
-        warn!(%address, user = ?user.as_deref().unwrap_or("(no such user)"), failures, "authentication failed");
+        warn!(%address, user = ?user.as_deref().unwrap_or("(redacted)"), failures, "authentication failed");
     }
     (PAUSE_STEP * failures.saturating_sub(FREE_FAILURES)).min(LONGEST_PAUSE)
 }
