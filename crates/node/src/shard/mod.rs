@@ -540,7 +540,7 @@ impl Shard {
             (Upload::NotNeeded, None)
         };
         let cancellation = Cancellation::default();
-        let has_concurrent_writers = self.0.concurrency.is_likely();
+        let has_concurrent_writers = self.0.concurrency.is_likely(batch.tag().map(|tag| tag.lane));
         let submission = Submission {
             batch,
             out,

@@ -19,8 +19,8 @@ pub(crate) struct Concurrency {
 /// The last batch.
 #[derive(Default)]
 struct Last {
-    /// The task of the client that submitted it.
-    client: Option<task::Id>,
+    /// The task that submitted it, and its lane. The clients of a link share one task.
+    client: (Option<task::Id>, Option<u32>),
     /// Number of batches that came from another client than the one before.
     turns: u32,
 }
@@ -31,8 +31,8 @@ impl Concurrency {
     }
 
     /// Whether other clients probably submit batches together with the one that the current task submits now.
-    pub(crate) fn is_likely(&self) -> bool {
-        let client = task::try_id();
+    pub(crate) fn is_likely(&self, lane: Option<u32>) -> bool {
+        let client = (task::try_id(), lane);
         let mut last = self.last.lock();
         let is_other = std::mem::replace(&mut last.client, client) != client;
         last.turns = last.turns.wrapping_add(is_other.into());
