@@ -542,7 +542,7 @@ fn reply_end(bytes: &[u8], mut at: usize) -> Option<usize> {
         let line = line_at(bytes, at + 1);
         at += line.len() + 3;
         missing -= 1;
-        let number = || std::str::from_utf8(line).ok().and_then(|text| text.parse::<usize>().ok());
+        let number = || parse_length(line);
         match kind {
             b'$' | b'=' => at = at.checked_add(number().map_or(0, |len| len.saturating_add(2)))?,
             b'*' | b'~' | b'>' => missing = missing.checked_add(number().unwrap_or(0))?,
@@ -551,6 +551,14 @@ fn reply_end(bytes: &[u8], mut at: usize) -> Option<usize> {
         }
     }
     (at <= bytes.len()).then_some(at)
+}
+
+/// `None` for the negative length of a null.
+fn parse_length(digits: &[u8]) -> Option<usize> {
+    let append = |number: usize, digit: &u8| {
+        number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)? as usize)
+    };
+    digits.iter().try_fold(0, append).filter(|_| !digits.is_empty())
 }
 
 #[cfg(test)]

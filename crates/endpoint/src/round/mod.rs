@@ -151,6 +151,20 @@ impl<S: Shards> Rounds<S> {
         }
     }
 
+    /// Discards the state of the answered commands. Returns whether it may be [reopened](Self::reopen).
+    pub fn recycle(&mut self) -> bool {
+        self.blocked = None;
+        self.is_empty() && self.flights.is_empty() && self.job.is_none() && self.queue.clear()
+    }
+
+    /// Like [`new`](Self::new), but reuses the buffers.
+    pub fn reopen(&mut self, options: RoundOptions) {
+        self.queue.set_options(options);
+        self.queue.reroute(self.shards.routes());
+        self.is_closed = false;
+        self.has_started = false;
+    }
+
     /// Whether a command may be pushed now. Always true for the first one.
     #[inline]
     pub fn accepts(&self, command: &Command) -> bool {
@@ -256,6 +270,11 @@ impl<S: Shards> Rounds<S> {
         let is_held = |pending: &S::Pending| self.shards.is_held(pending);
         self.flights.iter().all(|(_, pending)| is_held(pending))
             && self.job.as_ref().map_or(!self.flights.is_empty(), |job| job.flights.all(is_held))
+    }
+
+    /// Where the commands are sent.
+    pub fn shards(&self) -> &S {
+        &self.shards
     }
 
     /// The number of unanswered commands.

@@ -21,6 +21,8 @@ pub(super) struct Uplink {
     router: Router,
     caller: Arc<Caller>,
     tracks: bool,
+    /// The last round, for its buffers.
+    spare: Option<Box<Round>>,
     /// A command of the session has run, which may have changed any of these.
     pub(super) is_stale: bool,
 }
@@ -53,7 +55,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 round.state = RoundState::Outdated;
             }
             let caller = same.map_or_else(|| self.session.batch_options().caller, |same| same.caller);
-            self.uplink = Some(Uplink { router, caller, tracks, is_stale: false });
+            self.uplink = Some(Uplink { router, caller, tracks, spare: None, is_stale: false });
         }
         self.uplink.as_ref().map(|uplink| &uplink.router)
     }
@@ -104,6 +106,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     fn begin_round(&mut self, options: BatchOptions) {
         self.router();
+        let spare = self.uplink.as_mut().and_then(|uplink| uplink.spare.take());
         let Some(uplink) = &self.uplink else { return };
         let batch = kvorum_endpoint::BatchOptions {
             caller: Arc::clone(&uplink.caller),
@@ -120,8 +123,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             EndpointOrder::Slot => Order::Slot,
         };
         let keyless_shard = self.base_port_view().and_then(|view| Some(view.topology.shards.first()?.id));
+        let round_options = RoundOptions { batch, order, keyless_shard };
+        if let Some(mut round) = spare {
+            round.commands.reopen(round_options);
+            round.options = options;
+            round.state = RoundState::Open;
+            round.arrived = self.arrived;
+            return self.pipeline.set_round(round);
+        }
         let round = Box::new(Round {
-            commands: Rounds::new(uplink.router.clone(), RoundOptions { batch, order, keyless_shard }),
+            commands: Rounds::new(uplink.router.clone(), round_options),
             order: ReplyOrder::default(),
             options,
             state: RoundState::Open,
@@ -176,12 +187,26 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.client.meters.commands.fetch_add(replies as u64, Ordering::Relaxed);
             }
         }
-        if !is_done {
+        if is_done {
+            self.end_round(round);
+        } else {
             self.pipeline.set_round(round);
-        } else if !self.shared.port.is_endpoint() {
-            self.arrivals.note_forwarded(clock::now());
         }
         is_done || replies > 0 || self.out.is_cut()
+    }
+
+    fn end_round(&mut self, mut round: Box<Round>) {
+        if !self.shared.port.is_endpoint() {
+            self.arrivals.note_forwarded(clock::now());
+        }
+        // In a proxy, the router stands for a user, and AUTH may have replaced it during the round.
+        if let Some(uplink) = &mut self.uplink
+            && uplink.router.id() == round.commands.shards().id()
+            && round.commands.recycle()
+        {
+            round.order = ReplyOrder::default();
+            uplink.spare = Some(round);
+        }
     }
 }
 

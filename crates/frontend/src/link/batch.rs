@@ -107,7 +107,8 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn sink(&self, origin: &Origin<'_>) -> Box<BatchOutcome> {
-        origin.sink(&self.link.open, self.link.feed.author(self.request.client))
+        let author = self.link.feed.author(self.request.client);
+        Box::new(origin.sink(&self.link.open, author, self.request.databases.len()))
     }
 
     pub(super) async fn cancelled(&self, level: Cancellation) {

@@ -146,10 +146,10 @@ impl Transport for NodeTransport {
         }
         let request = BatchRequest::new(&reads.options);
         let origin = Origin::new(port, &request, None).filter(|_| !batch.runs_lua())?;
-        let mut out = origin.sink(&open, 0);
+        let mut out = origin.sink(&open, 0, commands.len());
         out.take_at_most(Some(READ_REPLY_BYTES));
         let since = clock::now();
-        if !replica.try_read(&batch, &mut *out) || out.has_unserved() {
+        if !replica.try_read(&batch, &mut out) || out.has_unserved() {
             return None;
         }
         port.show_link_batch(&batch, &origin, false);

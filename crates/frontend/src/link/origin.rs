@@ -11,6 +11,7 @@ use kvorum_endpoint::wire::{BatchRequest, PART_BYTES, metered};
 use kvorum_endpoint::{Message, Outcome, Replies};
 use kvorum_keyspace::Command;
 use kvorum_node::Publication;
+use kvorum_resp::RespSink;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use std::time::Instant;
 
 /// A read-only batch ends early when its replies reach this size.
 pub(super) const READ_REPLY_BYTES: usize = 1 << 20;
+/// The room that a sink reserves for each reply.
+const RESERVED_REPLY_BYTES: usize = 32;
 
 /// The client that sent a batch. It displays as its address.
 pub(crate) struct Origin<'a> {
@@ -75,11 +78,15 @@ impl<'a> Origin<'a> {
         client
     }
 
-    /// An empty sink for its replies.
-    pub(super) fn sink(&self, open: &Arc<dyn OpenPort>, author: u64) -> Box<BatchOutcome> {
+    /// An empty sink for this many replies.
+    pub(super) fn sink(&self, open: &Arc<dyn OpenPort>, author: u64, replies: usize) -> BatchOutcome {
         let allowance = &self.port.server.allowance;
         let memory_limit = usize::try_from(allowance.reply_bytes(self.proxy.is_none())).unwrap_or(usize::MAX);
-        let mut out = Box::new(BatchOutcome::new(self.request.protocol));
+        let mut out = BatchOutcome::default();
+        *out = RespSink::with_capacity(
+            self.request.protocol,
+            (replies * RESERVED_REPLY_BYTES).min(PART_BYTES / 16),
+        );
         out.limit(memory_limit.min(self.request.reply_limit.unwrap_or(usize::MAX)), || allowance.meter());
         out.watch_for_slow(self.port.settings.slow_after());
         out.belongs_to(author, || Arc::clone(open));

@@ -21,6 +21,9 @@ use std::sync::Arc;
 const LARGE_BYTES: usize = 256 << 10;
 /// How often a script is fetched for one command. Only a flush or a failover in between needs a repetition.
 const MAX_FETCHES: u8 = 8;
+/// Larger buffers are freed instead of reused, because an idle connection would keep them.
+const REUSED_PARTS: usize = 16;
+const REUSED_BYTES: usize = 1 << 10;
 
 pub(super) struct Queue {
     options: RoundOptions,
@@ -100,6 +103,27 @@ impl Queue {
             request_bytes: 0,
             reply_bytes: 0,
         }
+    }
+
+    /// Empties a queue whose commands are all answered. Returns whether its buffers are worth keeping.
+    pub(super) fn clear(&mut self) -> bool {
+        self.routes = None;
+        self.requests.clear();
+        self.answered = 0;
+        self.parts.clear();
+        self.head = 0;
+        self.commands.clear();
+        self.sole_shard = None;
+        self.ends_in_large = false;
+        self.request_bytes = 0;
+        self.reply_bytes = 0;
+        self.parts.capacity() <= REUSED_PARTS && self.commands.packed.capacity() <= REUSED_BYTES
+    }
+
+    /// Sets the options of an empty queue.
+    pub(super) fn set_options(&mut self, options: RoundOptions) {
+        self.commands.options = options.batch.clone();
+        self.options = options;
     }
 
     pub(super) fn reroute(&mut self, routes: Option<Arc<Routes>>) {

@@ -241,3 +241,14 @@ async fn a_resubmitted_command_keeps_its_timeout_and_can_be_unblocked() {
     client.rounds.unblock(true);
     assert_eq!(client.replies(), [format!("-{UNBLOCKED}")]);
 }
+
+#[test]
+fn only_small_buffers_are_reused() {
+    let mut client = Client::new(Mode::Standalone, 1);
+    client.pipeline(&["GET k"; 16]);
+    assert!(client.rounds.recycle());
+    client.pipeline(&["GET k"; 17]);
+    assert!(!client.rounds.recycle());
+    assert_eq!(client.call(&format!("SET k {}", "x".repeat(2000))), "+OK");
+    assert!(!client.rounds.recycle());
+}

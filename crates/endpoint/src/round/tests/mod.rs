@@ -73,7 +73,9 @@ impl Client {
     /// Adds a command, or a transaction if the line has several that are separated by `; `. There, `WATCH key`
     /// stands for an absent key that was watched on shard 0, and `+text` for an encoded reply.
     fn push(&mut self, line: &str) {
-        if self.rounds.is_empty() {
+        if self.rounds.is_empty() && self.rounds.recycle() {
+            self.rounds.reopen(self.options.clone());
+        } else if self.rounds.is_empty() {
             self.rounds = Rounds::new(self.model.clone(), self.options.clone());
         }
         if !line.contains("; ") {
