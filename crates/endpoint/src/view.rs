@@ -76,15 +76,16 @@ impl ClusterView {
         }
     }
 
-    /// Combines the newer topology with each shard's highest term. The view of a different cluster, such as
-    /// a restored one, replaces this view.
+    /// Combines the newer topology with each shard's latest known leader. The view of a different cluster,
+    /// such as a restored one, replaces this view.
     #[must_use]
     pub fn merged(&self, other: &ClusterView) -> ClusterView {
         if self.cluster_id != other.cluster_id {
             return other.clone();
         }
         let (newer, older) = if other.version >= self.version { (other, self) } else { (self, other) };
-        let rank = |shard: &ShardView| (shard.term, shard.leader.is_some());
+        // A server that does not hear the leader reports the next term, which may never begin.
+        let rank = |shard: &ShardView| (shard.leader.is_some(), shard.term);
         let mut merged = newer.clone();
         for shard in &mut merged.shards {
             if let Some(known) = older.shard(shard.id).filter(|known| rank(known) > rank(shard)) {

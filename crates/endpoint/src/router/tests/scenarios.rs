@@ -279,3 +279,12 @@ fn merged_views_have_the_newest_topology_and_the_highest_terms() {
     assert_eq!(merged.shards, shards([1, 5]));
     assert_eq!(merged.merged(&view()), merged);
 }
+
+#[test]
+fn merged_views_keep_a_leader_that_one_server_does_not_hear() {
+    let mut partitioned = view();
+    partitioned.shards[0].term += 1;
+    partitioned.shards[0].leader = None;
+    assert_eq!(view().merged(&partitioned), view());
+    assert_eq!(partitioned.merged(&view()), view());
+}
