@@ -274,8 +274,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 client.kill();
                 return self.wire.close(&mut self.out, &self.shared.port.stats).await.map(|()| None);
             }
-            if turn_is_over {
-                // There is more to do, but other tasks run first.
+            if turn_is_over || self.wire.drops_replies() {
+                // Other tasks run first. A closed socket never makes this one wait.
                 tokio::task::yield_now().await;
             }
             poll_fn(|cx| {

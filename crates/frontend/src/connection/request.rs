@@ -41,6 +41,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             action => action,
         };
         match action {
+            Action::Run(command) if self.wire.drops_replies() && only_replies(command) => {}
             Action::Run(command) => self.take_command(command, args).await,
             Action::Serve { command, timing } => match self.publishes_in_batch(command, args) {
                 Some(row) => self.take_command(row, args).await,
@@ -455,4 +456,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn record_reply_bytes(&mut self, bytes: usize) {
         self.reply_bytes = bytes.max((3 * self.reply_bytes + bytes) / 4);
     }
+}
+
+/// Whether a command affects neither other clients nor the later commands of its own.
+fn only_replies(command: &Command) -> bool {
+    let has = |flag| command.flags.has(flag);
+    command.is_read()
+        && has(Flags::READONLY)
+        && ![Flags::BLOCKING, Flags::RUNS_SCRIPT, Flags::WATCHES].into_iter().any(has)
 }

@@ -48,6 +48,11 @@ impl<S: Socket> Wire<S> {
         self.sent
     }
 
+    /// Whether the client has disconnected, so that its replies are dropped.
+    pub(super) fn drops_replies(&self) -> bool {
+        self.write_closed
+    }
+
     /// Bytes of `out` that the client has not taken.
     pub(crate) fn unsent(&self, out: &RespSink) -> usize {
         out.bytes().len() - self.sent
@@ -99,7 +104,7 @@ impl<S: Socket> Wire<S> {
                     }
                     return progress;
                 }
-                // The client has closed the connection. The requests that it sent before are still read and run.
+                // The client has closed the connection. The writes that it sent before are still read and run.
                 Poll::Ready(Ok(0) | Err(_)) => self.write_closed = true,
                 Poll::Ready(Ok(written)) => {
                     self.sent += written;

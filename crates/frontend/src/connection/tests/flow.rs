@@ -123,6 +123,20 @@ async fn writes_run_though_their_replies_are_not_read() {
     eventually("all of them run", || ran.load(Ordering::Relaxed) == WRITES as u64).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_remaining_reads_of_a_disconnected_client_are_skipped() {
+    let replica = Scripted::leading(Mode::Cluster);
+    let server = Server::start(Some(&replica)).await;
+    with_large_value(&server).await;
+    let mut client = server.client().await;
+    client.send(&format!("{}INCR last{{bar}}\r\n", "GET bar\r\n".repeat(1_000))).await;
+    drop(client);
+    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
+    assert!(replica.log().iter().any(|line| *line == "INCR last{bar}"));
+    let ran = server.shared.port.stats.commands_processed.load(Ordering::Relaxed);
+    assert!(ran < 500, "{ran} commands ran");
+}
+
 #[tokio::test]
 async fn requests_sent_before_the_end_run_though_their_replies_are_not_read() {
     let replica = Scripted::leading(Mode::Cluster);
