@@ -169,6 +169,26 @@ async fn large_values_wait_for_memory() -> Result<()> {
         bytes += message.len();
     }
 
+    // These reads have all started before the first reply exists.
+    assert_has(call(&mut admin, "SETRANGE medium 1999999 x").await?, "2000000");
+    let mut slow = Link::open(&cluster, "app").await?;
+    assert_eq!(call(&mut admin, "CLIENT PAUSE 1000 ALL").await?, Value::ok());
+    for _ in 0..BATCHES {
+        slow.send(false, 0, &[packed("GET medium")]).await?;
+    }
+    let mut postponed = 0;
+    let mut bytes = 0;
+    while postponed + bytes / 2_000_000 < BATCHES {
+        let message = slow.read().await?;
+        if message[0] == 0 {
+            bytes += message.len();
+        } else {
+            assert_eq!(String::from_utf8_lossy(&message[3..]), NOT_RUN);
+            postponed += 1;
+        }
+    }
+    assert!(postponed < BATCHES);
+
     let mut writer = Link::open(&cluster, "app").await?;
     assert_eq!(call(&mut admin, "CLIENT PAUSE 60000 WRITE").await?, Value::ok());
     let batch = [pack(&[b"SET", b"large", &vec![0; 1 << 20]])];

@@ -15,6 +15,8 @@ use kvorum_endpoint::wire::{BatchRequest, Frame, Request, Status};
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Command, Error, Sink};
 use kvorum_node::{Batch, Served, Shard, ShardSession, SubmitError, Waiter};
+use kvorum_resp::RespSink;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -182,6 +184,7 @@ impl<'a> Job<'a> {
 
     /// Scripts and long reads keep the task that starts them busy, so they get their own.
     async fn execute(&self, batch: Batch, mut out: Box<BatchOutcome>) -> Result<Box<BatchOutcome>, Stop> {
+        let allowance = &self.link.port().server.allowance;
         let is_read = batch.writes() == 0;
         if is_read {
             out.take_at_most(Some(READ_REPLY_BYTES));
@@ -190,17 +193,22 @@ impl<'a> Job<'a> {
             if !is_read {
                 return write(self.shard, batch, out).await;
             }
-            if self.shard.try_read(&batch, &mut *out) {
+            if self.link.large_replies.has_room(allowance) && self.shard.try_read(&batch, &mut *out) {
                 return Ok(out);
             }
         }
         let shard = self.shard.clone();
-        let task = tokio::spawn(async move {
-            if !is_read {
-                return write(&shard, batch, out).await;
-            }
-            shard.read(&batch, &mut *out).await.map(|()| out).map_err(|_| Stop::NotRun)
-        });
+        let task = if is_read {
+            let (meter, is_postponed) = self.link.large_replies.meter(allowance);
+            **out = RespSink::draft(&out, Some(meter));
+            out.take_at_most(Some(READ_REPLY_BYTES));
+            tokio::spawn(async move {
+                let has_run = shard.read(&batch, &mut *out).await.is_ok();
+                if has_run && !is_postponed.load(Ordering::Relaxed) { Ok(out) } else { Err(Stop::NotRun) }
+            })
+        } else {
+            tokio::spawn(async move { write(&shard, batch, out).await })
+        };
         task.await.unwrap_or(Err(Stop::InDoubt))
     }
 

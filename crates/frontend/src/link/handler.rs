@@ -130,6 +130,7 @@ impl Handler {
         let was_full = !self.has_room();
         let had_large = self.out.has_large();
         let is_flushed = self.send(cx)?;
+        self.link.large_replies.set_queued(self.out.has_large());
         self.record_memory()?;
         // Other threads free memory too, so `receive` may have stopped although `was_full` is false.
         let may_resume = was_full && self.has_room() || had_large && !self.out.has_large();
@@ -254,6 +255,7 @@ impl Handler {
             }
             self.push_changes();
             Response::Reply(tag, status).encode(&mut self.out);
+            self.link.large_replies.set_queued(self.out.has_large());
         }
     }
 

@@ -7,6 +7,7 @@ mod batch;
 mod call;
 mod handler;
 mod in_flight;
+mod large_replies;
 mod node;
 pub(crate) mod origin;
 mod session;
@@ -21,6 +22,7 @@ use in_flight::InFlight;
 use kvorum_cluster::Mode;
 use kvorum_endpoint::LinkStream;
 use kvorum_node::{Node, Shard};
+use large_replies::LargeReplies;
 use std::sync::Arc;
 
 /// What the handler of a link shares with its batches.
@@ -34,6 +36,7 @@ struct Link {
     client: Option<Arc<Client>>,
     feed: Arc<TrackingFeed>,
     in_flight: InFlight,
+    large_replies: Arc<LargeReplies>,
 }
 
 impl Drop for Link {
@@ -73,6 +76,7 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
             client,
             feed: TrackingFeed::new(),
             in_flight: InFlight::default(),
+            large_replies: Arc::default(),
         }
     };
     handler::run(Arc::new(link), stream).await;
