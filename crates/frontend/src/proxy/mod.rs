@@ -239,5 +239,7 @@ async fn close_unused(shared: Arc<Shared>) {
         sleep(CLEANUP_INTERVAL).await;
         shared.verifiers.lock().clear();
         shared.accounts.close_unused();
+        // The allocator returns freed memory only while it is in use.
+        _ = tokio::task::spawn_blocking(kvorum_allocator::release).await;
     }
 }

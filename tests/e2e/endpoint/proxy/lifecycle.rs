@@ -5,6 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
+use kvorum_testkit::os::process::resident_bytes;
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, wait};
 use tokio::net::UnixStream;
 
@@ -44,6 +45,14 @@ async fn it_waits_for_its_cluster_and_refuses_another() -> Result<()> {
     // The proxy may close the connection before the last byte.
     let _ = second.send_raw(&[b"*2\r\n$4\r\nECHO\r\n$9000000\r\n", &vec![b'x'; 2 << 20][..]].concat()).await;
     wait::until("the client is evicted", async || impatient.log().contains("maxmemory-clients")).await?;
+
+    let allowed = resident_bytes(proxy.pid())? + 20_000_000;
+    expect(&mut early, "SETRANGE large 39999999 x => 40000000").await?;
+    ensure!(early.call_within(wait::TIMEOUT, &["GET", "large"]).await?.error().is_none());
+    wait::until("the idle proxy returns its memory", async || {
+        resident_bytes(proxy.pid()).is_ok_and(|bytes| bytes < allowed)
+    })
+    .await?;
 
     // The seed answers, but the announced address does not.
     let wrong = format!("--upstream-addresses={}={}", cluster.addr(1, 0), cluster.http_addr(1));
