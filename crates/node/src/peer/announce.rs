@@ -15,10 +15,10 @@ use crate::local::views::Views;
 use crate::local::{LocalServer, REMOVED};
 use crate::membership::serving::Serving;
 use crate::peer::addresses::Addresses;
-use crate::peer::liveness::Peers;
+use crate::peer::liveness::{Peers, own_leadership};
 use crate::shard::Shard;
 use crate::shard::clock::WallClocks;
-use kvorum_cluster::{Feature, FeatureLevel, ReplicaId, ServerId, ShardId, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, Leader, ReplicaId, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Host;
 use kvorum_raft::wal::Wal;
@@ -240,22 +240,22 @@ impl Announcements {
 
     fn leaders(&self) -> Vec<rpc::ShardLeader> {
         let led = self.shards.led().into_iter();
-        led.map(|shard| {
+        led.filter_map(|shard| {
             let status = shard.status();
+            let Leader { term, replica } = own_leadership(&status)?;
             // Read the applied index before the lease: a lease that holds now also held when the index was read.
             let unconfirmed = shard.unconfirmed_for();
             let index = unconfirmed.map(|_| status.applied);
             let unconfirmed_ms =
                 unconfirmed.map_or(0, |time| time.as_micros().div_ceil(1000).try_into().unwrap_or(u32::MAX));
-            let (term, replica) = (status.term, shard.replica().0);
-            rpc::ShardLeader {
+            Some(rpc::ShardLeader {
                 shard: shard.id().0.into(),
                 term,
-                replica,
+                replica: replica.0,
                 index,
                 heard_ms: None,
                 unconfirmed_ms,
-            }
+            })
         })
         .chain(self.peers.heard_leaders())
         .collect()

@@ -11,7 +11,7 @@ use kvorum_cluster::{
     Evidence, Heartbeat, Leader, Leaders, Liveness, ReplicaId, ServerId, ServingLeaders, ShardId, Topology,
 };
 use kvorum_proto::admin as rpc;
-use kvorum_raft::{Group, Host};
+use kvorum_raft::{Group, Host, Status};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,8 +152,7 @@ impl Peers {
             }
             let server_of = |replica| topology.server_of(ReplicaId(replica)).map(|server| server.id);
             self.hear_members(shard.group(), server_of);
-            if let Some(ago) = shard.served_ago() {
-                let leader = Leader { term: shard.status().term, replica: shard.replica() };
+            if let Some((ago, leader)) = shard.served_ago().zip(own_leadership(&shard.status())) {
                 self.heard.serving.lock().tells(shard.id(), leader, self.local.now().saturating_sub(ago));
             }
         }
@@ -232,5 +231,26 @@ impl Shard {
             return None;
         }
         if self.holds_lease() { Some(Duration::ZERO) } else { self.group().quorum_age() }
+    }
+}
+
+/// What a replica may announce about itself. The role and the term must come from one status: a leader that is
+/// deposed between two reads would claim its successor's term, and peers keep that until the next election.
+pub(super) fn own_leadership(status: &Status) -> Option<Leader> {
+    let replica = ReplicaId(status.leader?);
+    status.ready.then_some(Leader { term: status.term, replica })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deposed_leader_does_not_claim_the_next_term() {
+        let leading = Status { term: 3, leader: Some(3), ready: true, ..Status::default() };
+        assert_eq!(own_leadership(&leading), Some(Leader { term: 3, replica: ReplicaId(3) }));
+        for leader in [None, Some(1)] {
+            assert_eq!(own_leadership(&Status { term: 4, leader, ..Status::default() }), None);
+        }
     }
 }
