@@ -197,7 +197,8 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     cluster.transfer(0, next).await?;
 
     assert_eq!(call(&mut client, "EXEC").await?, Value::Array(vec![Value::Integer(1)]));
-    ensure!(blocked.receive().await?.error().is_some_and(|error| error.starts_with("READONLY")));
+    let reply = blocked.receive_within(TIMEOUT).await?.context("XREAD is still blocked")?;
+    ensure!(reply.error().is_some_and(|error| error.starts_with("READONLY")), "{reply}");
     ensure!(call(&mut blocked, "PING").await.is_err());
     assert_eq!(worker.ask_within(TIMEOUT, b" one\r\n").await?, Value::Integer(1));
     let replies = worker

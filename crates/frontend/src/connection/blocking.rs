@@ -56,7 +56,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// XREAD's `$` would skip entries.
     pub(super) fn copy_if_resumable(&self, batch: &Batch, commands: &Commands) -> Option<Box<Batch>> {
         let first = commands.get(0)?;
-        if !(first.flags.has(Flags::BLOCKING) && first.is_write() && self.affinity.expects_leader()) {
+        if !(first.flags.has(Flags::BLOCKING)
+            && first.flags.has(Flags::WRITE)
+            && self.affinity.expects_leader())
+        {
             return None;
         }
         let (command, db, args) = batch.commands().next()?;
