@@ -181,6 +181,11 @@ impl ProposerTask {
         while expects_more && self.waiting.len() > collected {
             collected = self.waiting.len();
             tokio::task::yield_now().await;
+            // Requests that have just been read need another turn to pass through their link.
+            let has_link = self.waiting.iter().any(|submission| submission.batch.tag().is_some());
+            if self.submissions.is_empty() && has_link {
+                tokio::task::yield_now().await;
+            }
             while let Ok(submission) = self.submissions.try_recv() {
                 self.waiting.push(submission);
             }
