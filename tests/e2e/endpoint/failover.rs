@@ -1,6 +1,6 @@
 //! Single failovers and link failures. The suite `exactly_once` injects series of them under load.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use kvorum_testkit::fault::SIDECAR;
 use kvorum_testkit::{Fault, Nemesis, Proxy, Value, wait};
 
@@ -44,4 +44,22 @@ async fn a_reply_that_is_lost_with_its_link_is_recovered() -> Result<()> {
         assert_eq!(client.call(&["INCR", &key]).await?, Value::Integer(3));
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_leader_that_cannot_reach_its_successor_disconnects_its_clients() -> Result<()> {
+    let mut cluster = standalone(&[]).await?;
+    cluster.transfer(0, 1).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    call(&mut client, "CONFIG SET failover-hold-ms 1000").await?;
+    // With an incomplete request, the client is never closed for being idle.
+    client.send_raw(b"INCR").await?;
+    cluster.transfer(0, 2).await?;
+    cluster.inflict(&Fault::Cut(vec![(1, 2), (2, 1)]))?;
+    for _ in 0..10 {
+        if client.send_raw(b" counter\r\nINCR").await.is_err() || client.receive().await.is_err() {
+            return Ok(());
+        }
+    }
+    bail!("the client is still connected")
 }

@@ -247,6 +247,9 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
         }
         if !ran {
             connection.record_rejection(command, error);
+            // A former leader cannot reach its successor. The client may, once it reconnects.
+            connection.read_closed |=
+                error == route::CLUSTER_DOWN.as_bytes() && connection.affinity.is_forwarding();
         } else if is_unknown || self.latency.is_some() {
             connection.tally.fail(command);
         } else {
