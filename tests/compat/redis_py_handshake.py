@@ -6,7 +6,9 @@ Fails by exception; prints one line at the end.
 import sys
 
 import redis
+from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError, ResponseError
+from redis.retry import Retry
 
 
 def main(host, port):
@@ -28,9 +30,10 @@ def main(host, port):
         try:
             good = redis.Redis(host=host, port=port, protocol=protocol, password="secret")
             assert good.ping()
+            once = Retry(NoBackoff(), 0)
             for password in ("wrong", None):
                 try:
-                    redis.Redis(host=host, port=port, protocol=protocol, password=password).ping()
+                    redis.Redis(host=host, port=port, protocol=protocol, password=password, retry=once).ping()
                     raise SystemExit(f"password {password} must not do")
                 except (AuthenticationError, ResponseError):
                     pass
