@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::wait::{self, TIMEOUT};
-use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Proxy, Shape, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::{call, sharded, standalone};
+use super::{call, sharded, standalone, start};
 
 /// Sends inline commands separated by `;`, closes the sending half, and returns all reply lines.
 async fn converse(addr: &str, requests: &str) -> Result<String> {
@@ -274,5 +274,40 @@ async fn clients_can_connect_before_the_cluster_exists() -> Result<()> {
     let refusal = cluster.connect_endpoint(1).await?.receive().await?;
     ensure!(refusal.error().is_some_and(|error| error.contains("max number of clients")), "{refusal}");
     ensure!(early.receive_within(TIMEOUT).await.is_err(), "idle clients are disconnected");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_between_writes_cost_no_log_entries() -> Result<()> {
+    const PAIRS: u64 = 200;
+    let cluster = start(Shape::standalone(1, "quorum-memory"), &[]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let mut subscriber = cluster.connect_endpoint(1).await?;
+    call(&mut subscriber, "SUBSCRIBE room").await?;
+    let mut leader = cluster.connect(1, 0).await?;
+    let mut log_index = async || -> Result<u64> {
+        let info = call(&mut leader, "INFO replication").await?;
+        let text = info.text().context("INFO is a text")?;
+        Ok(text
+            .lines()
+            .find_map(|line| line.strip_prefix("master_repl_offset:"))
+            .context("no offset")?
+            .parse()?)
+    };
+    for addr in [cluster.leader_port(1), proxy.addr()] {
+        let requests: Vec<_> =
+            (1..=PAIRS).map(|n| format!("INCR {addr};PUBLISH room {n};SELECT 0")).collect();
+        let expected: Vec<_> = (1..=PAIRS).map(|n| format!(":{n} :1 +OK")).collect();
+        let before = log_index().await?;
+        assert_eq!(converse(&addr, &requests.join(";")).await?, expected.join(" "));
+        let entries = log_index().await? - before;
+        ensure!(entries < PAIRS / 2, "{entries} entries");
+        for n in 1..=PAIRS {
+            let message = vec![Value::bulk("message"), Value::bulk("room"), Value::bulk(n.to_string())];
+            assert_eq!(subscriber.receive_within(TIMEOUT).await?, Some(Value::Array(message)));
+        }
+        let muted = "GET none;PUBLISH hall x;CLIENT REPLY SKIP;PUBLISH hall y;ECHO z";
+        assert_eq!(converse(&addr, muted).await?, "$-1 :0 $1 z");
+    }
     Ok(())
 }

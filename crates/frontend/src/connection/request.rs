@@ -102,7 +102,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let is_proxy = self.shared.port.upstream().is_some();
         let timing = if is_proxy { self.timing_in_proxy(command, timing) } else { timing };
-        if timing == Timing::Observing && self.observe_in_round(command, args) {
+        let publishes = command.flags.has(Flags::PUBLISHES) && self.shared.port.is_endpoint();
+        if (timing == Timing::Observing || publishes) && self.observe_in_round(command, args) {
             return;
         }
         let waits =
@@ -133,15 +134,27 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// Runs a command of the queue whose earlier requests are answered.
-    pub(super) fn observe(&mut self, Observer { command, args, muted }: Observer) {
+    pub(super) fn observe(&mut self, observer: Observer) {
+        let later = self.start_observer(observer);
+        debug_assert!(later.is_none(), "outside a round, an observer replies immediately");
+    }
+
+    /// Like [`observe`](Self::observe). Returns the reply if it comes later, as that of PUBLISH does in a proxy.
+    pub(super) fn start_observer(
+        &mut self,
+        Observer { command, args, muted }: Observer,
+    ) -> Option<DeferredReply> {
         let args: SmallVec<[&[u8]; 8]> = args.iter().map(Vec::as_slice).collect();
         // Its reply comes before those of all requests that are pending.
         let pending = std::mem::replace(&mut self.pipeline, Pipeline::new(self.arrived));
         let was_muted = std::mem::replace(&mut self.session.muted, muted);
         self.serve_command(command, &args);
         self.session.muted = was_muted;
-        debug_assert!(self.pipeline.is_empty(), "an observer replies immediately");
-        self.pipeline = pending;
+        let mut own = std::mem::replace(&mut self.pipeline, pending);
+        match own.has_dispatched().then(|| own.start_settling(0))?.work {
+            Work::Later(later) => Some(later),
+            Work::Batch(_) => unreachable!("an observer submits no batch"),
+        }
     }
 
     /// Whether the session may answer a request now; `waits` says that all earlier ones must be answered for that. Dispatches the open batch

@@ -2,6 +2,7 @@
 
 use super::batch::{BATCH_BYTES, BatchOptions, Observer};
 use crate::client::watches::Watches;
+use crate::command::DeferredReply;
 use kvorum_endpoint::round::Rounds;
 use kvorum_keyspace::{Command, Flags};
 use std::collections::VecDeque;
@@ -42,6 +43,14 @@ pub(super) struct ReplyOrder {
     /// The number of WATCH commands, and of those that no other command follows.
     watches: usize,
     trailing_watches: usize,
+    pub(super) awaited: VecDeque<AwaitedReply>,
+}
+
+/// The reply of an observer that has started, and the finished replies that wait behind it.
+pub(super) struct AwaitedReply {
+    pub(super) reply: DeferredReply,
+    pub(super) muted: bool,
+    pub(super) following: Vec<u8>,
 }
 
 /// What the session answers between two commands.
@@ -158,6 +167,7 @@ impl ReplyOrder {
     }
 
     fn size_bytes(&self) -> usize {
-        self.replies.len() + self.observer_bytes
+        let waiting: usize = self.awaited.iter().map(|awaited| awaited.following.len()).sum();
+        self.replies.len() + self.observer_bytes + waiting
     }
 }

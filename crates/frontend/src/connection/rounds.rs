@@ -4,7 +4,7 @@
 //! straight to the output buffer. Leaders count the commands that they run, so a server counts only rejections
 //! and unknown outcomes here.
 
-use super::round::{Between, ReplyOrder, Round, RoundState};
+use super::round::{AwaitedReply, Between, ReplyOrder, Round, RoundState};
 use super::*;
 use kvorum_cluster::{Feature, FeatureLevel, ShardId};
 use kvorum_config::EndpointOrder;
@@ -171,10 +171,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             replies: 0,
             bytes: 0,
         };
-        let is_done = round.commands.poll(cx, &mut output).is_ready();
-        if is_done {
+        let is_answered = round.commands.poll(cx, &mut output).is_ready();
+        if is_answered {
             output.write_between();
         }
+        let has_awaited = output.write_awaited(cx);
+        let is_done = is_answered && output.order.awaited.is_empty();
         let RoundOutput { replies, bytes, .. } = output;
         if let Some(average) = bytes.checked_div(replies) {
             self.has_new_replies = true;
@@ -192,7 +194,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         } else {
             self.pipeline.set_round(round);
         }
-        is_done || replies > 0 || self.out.is_cut()
+        is_done || has_awaited || replies > 0 || self.out.is_cut()
     }
 
     fn end_round(&mut self, mut round: Box<Round>) {
@@ -225,11 +227,38 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
     /// Writes the replies of the session that precede all unanswered commands.
     fn write_between(&mut self) {
         while let Some(next) = self.order.pop_ready() {
+            let mark = self.connection.out.mark();
             match next {
                 Between::Replies(range) => self.connection.out.append_raw(self.order.replies(range)),
-                Between::Observer(observer) => self.connection.observe(observer),
+                Between::Observer(observer) => {
+                    let muted = observer.muted;
+                    if let Some(reply) = self.connection.start_observer(observer) {
+                        self.order.awaited.push_back(AwaitedReply { reply, muted, following: Vec::new() });
+                    }
+                }
+            }
+            if let Some(last) = self.order.awaited.back_mut() {
+                last.following.extend_from_slice(&self.connection.out.bytes()[mark..]);
+                self.connection.out.mute_since(mark);
             }
         }
+    }
+
+    /// Writes the awaited replies that have arrived, and those behind them. Returns whether there were any.
+    fn write_awaited(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut has_written = false;
+        while let Some(first) = self.order.awaited.front_mut()
+            && let Poll::Ready(reply) = first.reply.poll(cx)
+        {
+            if !first.muted {
+                reply(&mut self.connection.out);
+            }
+            self.connection.out.append_raw(&first.following);
+            self.order.awaited.pop_front();
+            has_written = true;
+        }
+        self.connection.has_new_replies |= has_written;
+        has_written
     }
 
     fn count(&mut self, command: &'static Command, encoded: &[u8], ran: bool) {
@@ -274,7 +303,10 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
         self.bytes += encoded.len();
         self.count(command, encoded, ran);
         if self.order.answer() {
-            self.connection.out.append_raw(encoded);
+            match self.order.awaited.back_mut() {
+                Some(last) => last.following.extend_from_slice(encoded),
+                None => self.connection.out.append_raw(encoded),
+            }
         }
         self.write_between();
     }
@@ -305,7 +337,7 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
 
     fn has_room(&self) -> bool {
         // Replies that are queued behind the round cannot leave before it ends.
-        !self.connection.has_unsent() || self.connection.may_take_replies()
+        self.order.awaited.is_empty() && (!self.connection.has_unsent() || self.connection.may_take_replies())
     }
 
     fn overflow(&mut self) {
