@@ -84,7 +84,7 @@ async fn compare_paths(args: &Args, program: &Path) -> Result<Vec<String>> {
         Subject::ours("remote leader", &cluster)?.through(&cluster.leader_port(FOLLOWER), None)?,
         Subject::ours("proxy", &cluster)?.through(&proxy.addr(), Some(proxy.pid()))?,
     ];
-    let cpu_us = measure(args, &subjects).await?;
+    let cpu_us = measure(args, &subjects, Schedule::OneByOne).await?;
     check_leader(&cluster).await?;
     let mut exceeded = Vec::new();
     for (row, case) in CASES.iter().enumerate() {
@@ -102,8 +102,9 @@ async fn compare_paths(args: &Args, program: &Path) -> Result<Vec<String>> {
 async fn compare_binaries(args: &Args, baseline: &Path, program: &Path) -> Result<Option<String>> {
     let before = start(baseline, standalone()).await?;
     let after = start(program, standalone()).await?;
-    let cpu_us =
-        measure(args, &[loaded("baseline", &before).await?, loaded("data port", &after).await?]).await?;
+    let subjects = [loaded("baseline", &before).await?, loaded("data port", &after).await?];
+    // The speed of a shared machine varies by far more than the limit, so both run at the same time.
+    let cpu_us = measure(args, &subjects, Schedule::InPairs).await?;
     check_leader(&before).await?;
     check_leader(&after).await?;
     let ratios: Vec<f64> = (0..CASES.len()).map(|row| cpu_us.ratio(row, 1, DIRECT)).collect();
@@ -112,18 +113,32 @@ async fn compare_binaries(args: &Args, baseline: &Path, program: &Path) -> Resul
     Ok((mean > BASELINE_LIMIT).then(|| format!("data port: {mean:.3} > {BASELINE_LIMIT}")))
 }
 
+/// How many subjects are under load at a time.
+#[derive(Clone, Copy)]
+enum Schedule {
+    OneByOne = 1,
+    InPairs = 2,
+}
+
 /// Prints the CPU time per request without and with the load generator, and returns the latter.
-async fn measure(args: &Args, subjects: &[Subject]) -> Result<Rounds> {
+async fn measure(args: &Args, subjects: &[Subject], schedule: Schedule) -> Result<Rounds> {
     let mut servers_us = Rounds::new(CASES.len(), subjects.len());
     let mut all_us = servers_us.clone();
     let mut order: Vec<_> = subjects.iter().enumerate().collect();
     for round in 1..=args.rounds {
         for (row, case) in CASES.iter().enumerate() {
-            for &(column, subject) in &order {
-                let load = Load::new(case.depth, closed(args.seconds));
-                let outcome = subject.measure(&Template::parse(case.request), "", load).await?;
-                servers_us.push(row, column, outcome.server_us);
-                all_us.push(row, column, outcome.server_us + outcome.load.cpu_ns() / 1e3);
+            let template = Template::parse(case.request);
+            for group in order.chunks(schedule as usize) {
+                let run = async |index: usize| {
+                    let Some(&(column, subject)) = group.get(index) else { return anyhow::Ok(None) };
+                    let load = Load::new(case.depth, closed(args.seconds));
+                    Ok(Some((column, subject.measure(&template, "", load).await?)))
+                };
+                let (first, second) = tokio::try_join!(run(0), run(1))?;
+                for (column, outcome) in first.into_iter().chain(second) {
+                    servers_us.push(row, column, outcome.server_us);
+                    all_us.push(row, column, outcome.server_us + outcome.load.cpu_ns() / 1e3);
+                }
             }
         }
         order.reverse();
