@@ -70,7 +70,7 @@ async fn pipelines(addrs: [&str; 3], rounds: u32) -> Result<f64> {
     }
     let first = format!("{REPEATS} times in one pipeline, ms");
     let mut table =
-        Table::new([&first, "Kvorum", "relayed", "Redis, `appendfsync always`", "Kvorum's ratio to INCR"]);
+        Table::new([&first, "Kvorum", "endpoint", "Redis, `appendfsync always`", "Kvorum's ratio to INCR"]);
     let ratio = |row| times.spread(row, 0).middle / times.spread(0, 0).middle;
     for (row, pipeline) in PIPELINES.iter().enumerate() {
         let [direct, relayed, redis] = [0, 1, 2].map(|column| times.spread(row, column).shown(digits));
@@ -98,7 +98,7 @@ fn gets(cluster: &Cluster, addrs: [&str; 2], rounds: u32) -> Result<f64> {
             times.push(row, column, used()?.saturating_sub(before).as_secs_f64() * 1e6 / f64::from(gets));
         }
     }
-    let mut table = Table::new(["µs of all servers for a GET", "direct", "relayed", "ratio"]);
+    let mut table = Table::new(["µs of all servers for a GET", "direct", "endpoint", "ratio"]);
     let ratio = |row| times.spread(row, 1).middle / times.spread(row, 0).middle;
     for (row, (name, ..)) in loads.iter().enumerate() {
         let [direct, relayed] = [0, 1].map(|column| times.spread(row, column).shown(digits));
