@@ -163,11 +163,10 @@ impl Tracked {
             0 => "CLIENT TRACKING ON".to_owned(),
             _ => format!("CLIENT TRACKING ON BCAST PREFIX cache:{{{group}}}"),
         };
-        let reply = connection.call_within(limit, &words(&request)).await?;
-        match reply.error() {
-            Some(error) => Err(io::Error::other(error.to_owned())),
-            None => Ok(Tracked { group, connection, kept: BTreeMap::new() }),
-        }
+        // An endpoint replies once all leaders track, so an invalidation can come first.
+        let mut tracked = Tracked { group, connection, kept: BTreeMap::new() };
+        let reply = tracked.ask(limit, &request.split(' ').collect::<Vec<_>>()).await?;
+        if reply == Value::ok() { Ok(tracked) } else { Err(io::Error::other(reply.to_string())) }
     }
 
     /// Reads a value, and finds out whether the client was told when it differs from the kept one. Returns also whether the connection can be
@@ -222,7 +221,7 @@ impl Tracked {
         self.connection.send(argv).await?;
         loop {
             match self.connection.receive_within(limit).await? {
-                // Neither GET nor PING answers with an array.
+                // None of these requests is answered with an array.
                 Some(message @ Value::Array(_)) => self.forget(&message),
                 Some(reply) => return Ok(reply),
                 None => return Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
