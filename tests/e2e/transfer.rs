@@ -1,4 +1,4 @@
-//! `kvorum import` and `kvorum export`, with real servers of Redis. The scenarios are in `tests/transfer/scenarios.py`.
+//! `kvorum import` and `kvorum export`, with real servers of Redis. The scenarios are in `tests/transfer/scenarios/`.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use kvorum_testkit::os::ports::PortBlock;
 fn run(scenario: &str) -> Result<()> {
     let ports = PortBlock::take()?;
     let status = Command::new(binary::python()?)
-        .arg(workspace().join("tests/transfer/scenarios.py"))
+        .arg(workspace().join("tests/transfer/run.py"))
         .arg(scenario)
         .env("KVORUM_BIN", binary::kvorum())
         .env("KVORUM_BASE_PORT", ports.base().to_string())
@@ -20,50 +20,50 @@ fn run(scenario: &str) -> Result<()> {
 
 #[test]
 fn files_of_redis_and_valkey_give_equal_data() -> Result<()> {
-    run("files")
+    run("files.versions")
 }
 
 #[test]
 fn standalone_mode_takes_databases_and_any_command() -> Result<()> {
-    run("databases")
+    run("files.databases")
 }
 
 #[test]
 fn nothing_is_written_before_a_refusal() -> Result<()> {
-    run("refusals")
+    run("files.refusals")
 }
 
 #[test]
 fn redis_loads_an_export() -> Result<()> {
-    run("export")
+    run("export.to_file")
 }
 
 #[test]
 fn a_replica_survives_kills_of_importer_and_leader() -> Result<()> {
-    run("psync")
+    run("live.psync")
 }
 
 #[test]
 fn a_scan_survives_kills_of_importer_and_leader() -> Result<()> {
-    run("scan")
+    run("live.scan")
 }
 
 #[test]
 fn lost_replies_and_late_requests_double_no_write() -> Result<()> {
-    run("late_requests")
+    run("live.late_requests")
 }
 
 #[test]
 fn writes_and_differences_prevent_the_cut_over() -> Result<()> {
-    run("cutover")
+    run("live.cutover")
 }
 
 #[test]
 fn a_redis_cluster_is_a_source() -> Result<()> {
-    run("cluster")
+    run("live.cluster")
 }
 
 #[test]
 fn both_sides_have_tls_and_users() -> Result<()> {
-    run("secured")
+    run("live.secured")
 }
