@@ -1,6 +1,6 @@
 //! Backups of a cluster, and new clusters from them. `docs/backup.md` is the manual, and `docs/internals/formats.md` has the format.
 //!
-//! A [`Store`] is a directory or a prefix in S3, with one folder for each backup. [`take`] fills such a folder from a running cluster, and the
+//! A [`Store`] is a directory or a prefix in an object store, with one folder for each backup. [`take`] fills such a folder from a running cluster, and the
 //! [`Schedule`] does so regularly. A [`Backup`] reads one, and a [`Restoration`] writes the data directories of a new cluster from it.
 //!
 //! Contract: a folder is a backup only when it has a manifest, which is written last. No byte of a backup is used before its checksum is
@@ -17,5 +17,5 @@ pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};
 pub use restore::{Restoration, Shape};
 pub use schedule::Schedule;
-pub use store::Store;
+pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, remove_old, take};

@@ -1,24 +1,54 @@
-//! The place of backups: a directory, or a prefix in S3. Names of files are relative to it, with `/` behind a folder.
+//! A backup location: a directory, or a prefix in S3 or Azure Blob Storage. File names are relative to it, with `/`
+//! after each folder.
 
+mod azure;
+mod bucket;
 mod directory;
+mod error;
+mod mount;
+mod object;
+mod retry;
 mod s3;
+mod variables;
+
+pub use object::{ObjectReader, ObjectWriter, is_object_url};
 
 use anyhow::{Context, Result, ensure};
+use bucket::Bucket;
+use directory::Directory;
+use error::StoreError;
+use mount::MountPin;
 use std::fmt;
+use std::path::Path;
+use std::sync::OnceLock;
+use variables::Variables;
 
-/// A place of backups. Opening one touches nothing.
+/// A backup location.
 pub struct Store {
     files: Box<dyn Files>,
     shown: String,
 }
 
+/// A finished file in a listing.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoredFile {
+    /// Its name, relative to the listed folder.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
 /// The operations that both kinds of store have.
 trait Files: Send + Sync {
     fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>>;
+    fn put(&self, name: &str, content: &[u8]) -> Result<()>;
     /// `None` when there is no such file.
     fn len(&self, name: &str) -> Result<Option<u64>>;
     fn read(&self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>>;
-    fn folders(&self) -> Result<Vec<String>>;
+    fn read_all(&self, name: &str, limit_bytes: u64) -> Result<Option<Vec<u8>>>;
+    /// `None` when there is no such directory.
+    fn folders(&self, folder: &str) -> Result<Option<Vec<String>>>;
+    fn list(&self, folder: &str) -> Result<Vec<StoredFile>>;
     /// Removes a file, if it exists.
     fn remove(&self, name: &str) -> Result<()>;
     fn remove_folder(&self, name: &str) -> Result<()>;
@@ -31,23 +61,38 @@ pub(crate) trait NewFile {
 }
 
 impl Store {
-    /// The store at a path, or at `s3://BUCKET/PREFIX`. S3 takes its endpoint, region and keys from the variables `AWS_…`.
+    /// The store at a path, at `s3://BUCKET/PREFIX` or at `az://CONTAINER/PREFIX`. Endpoints and credentials come from
+    /// environment variables. Opening touches nothing.
     ///
     /// # Errors
     /// When the location has another scheme, or the variables name no credentials.
     pub fn open(location: &str) -> Result<Store> {
-        ensure!(!location.is_empty(), "the backup location must not be empty");
-        let files: Box<dyn Files> = match location.split_once("://") {
-            None => Box::new(directory::Directory(location.into())),
-            Some((scheme, rest)) => {
-                ensure!(
-                    scheme == "s3",
-                    "unsupported backup location {location}: expected a directory or s3://BUCKET/PREFIX"
-                );
-                Box::new(s3::Bucket::open(rest, std::env::vars_os()).with_context(|| location.to_owned())?)
-            }
+        ensure!(!location.is_empty(), StoreError::EmptyLocation);
+        let files: Box<dyn Files> = if location.contains("://") {
+            Box::new(Bucket::open(location, &Variables::of_process())?)
+        } else {
+            Box::new(Directory { root: location.into(), pin: OnceLock::new() })
         };
         Ok(Store { files, shown: location.trim_end_matches('/').to_owned() })
+    }
+
+    /// The store that a server writes to. A directory is created only once, and its mount point is recorded in
+    /// `data_dir`.
+    ///
+    /// # Errors
+    /// Those of [`Store::open`], or when the directory or its mount has disappeared.
+    pub fn open_pinned(location: &str, data_dir: &Path) -> Result<Store> {
+        let mut store = Store::open(location)?;
+        if !store.is_remote() {
+            let pin = MountPin::persistent(location.as_ref(), data_dir)?;
+            store.files = Box::new(Directory { root: location.into(), pin: pin.into() });
+        }
+        Ok(store)
+    }
+
+    /// Whether this is an object store.
+    pub fn is_remote(&self) -> bool {
+        is_object_url(&self.shown)
     }
 
     /// The location of a file or a folder, for people.
@@ -71,17 +116,69 @@ impl Store {
 
     /// The folders, in the order of their names.
     pub(crate) fn folders(&self) -> Result<Vec<String>> {
-        let mut folders = self.files.folders().with_context(|| self.to_string())?;
+        let folders = self.files.folders("").with_context(|| self.to_string())?;
+        let mut folders = folders.with_context(|| format!("{self}: No such file or directory"))?;
         folders.sort();
         Ok(folders)
     }
 
+    /// The direct subfolders of a folder, sorted. A missing folder has none.
+    ///
+    /// # Errors
+    /// Those of the file system or the service.
+    pub fn folders_in(&self, folder: &str) -> Result<Vec<String>> {
+        let mut folders =
+            self.files.folders(folder).with_context(|| self.location(folder))?.unwrap_or_default();
+        folders.sort();
+        Ok(folders)
+    }
+
+    /// The files in a folder and its subfolders, sorted by name. A missing folder has none.
+    ///
+    /// # Errors
+    /// Those of the file system or the service.
+    pub fn list(&self, folder: &str) -> Result<Vec<StoredFile>> {
+        let mut files = self.files.list(folder).with_context(|| self.location(folder))?;
+        files.sort();
+        Ok(files)
+    }
+
+    /// Writes a file atomically and durably. Of concurrent writers, the last one wins.
+    ///
+    /// # Errors
+    /// Those of the file system or the service.
+    pub fn put(&self, name: &str, content: &[u8]) -> Result<()> {
+        self.files.put(name, content).with_context(|| format!("writing {}", self.location(name)))
+    }
+
+    /// Reads a whole file, if it exists. Fails if it is larger than `limit_bytes`.
+    ///
+    /// # Errors
+    /// Those of the file system or the service.
+    pub fn get(&self, name: &str, limit_bytes: u64) -> Result<Option<Vec<u8>>> {
+        self.files.read_all(name, limit_bytes).with_context(|| self.location(name))
+    }
+
+    /// Removes a file, if it exists.
+    ///
+    /// # Errors
+    /// Those of the file system or the service.
+    pub fn remove_file(&self, name: &str) -> Result<()> {
+        self.files.remove(name).with_context(|| format!("removing {}", self.location(name)))
+    }
+
+    /// Removes a folder with everything in it, if it exists.
+    ///
+    /// # Errors
+    /// Those of the file system or the service.
+    pub fn remove_folder(&self, folder: &str) -> Result<()> {
+        self.files.remove_folder(folder).with_context(|| format!("removing {}", self.location(folder)))
+    }
+
     /// Removes a backup. Its manifest goes first, so that an interruption leaves no backup that seems whole.
     pub(crate) fn remove(&self, folder: &str) -> Result<()> {
-        let removed = self.files.remove(&format!("{folder}/{}", crate::manifest::MANIFEST));
-        removed
-            .and_then(|()| self.files.remove_folder(folder))
-            .with_context(|| format!("removing {}", self.location(folder)))
+        self.remove_file(&format!("{folder}/{}", crate::manifest::MANIFEST))?;
+        self.remove_folder(folder)
     }
 }
 
@@ -97,7 +194,12 @@ pub(crate) mod tests {
 
     /// A store of each kind.
     pub(crate) fn stores(dir: &tempfile::TempDir) -> [Store; 2] {
-        let in_memory = s3::Bucket::of(Box::new(object_store::memory::InMemory::new()), "a/b").unwrap();
+        let client = bucket::Client {
+            objects: Box::new(object_store::memory::InMemory::new()),
+            blob_deletion: None,
+            retry: retry::RetryPolicy { timeout: std::time::Duration::ZERO },
+        };
+        let in_memory = Bucket::of(client, "a/b").unwrap();
         [
             Store::open(dir.path().join("new").to_str().unwrap()).unwrap(),
             Store { files: Box::new(in_memory), shown: "s3://x/a/b".into() },
@@ -112,7 +214,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_file_exists_only_when_it_is_finished() {
-        let content: Vec<u8> = (0..251).cycle().take(s3::PART_BYTES + 400_000).collect();
+        let content: Vec<u8> = (0..251).cycle().take(bucket::PART_BYTES + 400_000).collect();
         for store in stores(&tempfile::tempdir().unwrap()) {
             store.create("one/given-up").unwrap().write(&content).unwrap();
             put(&store, "two/large", &content);
@@ -121,7 +223,7 @@ pub(crate) mod tests {
                 ["one/given-up", "two/large", "two/empty"].map(|name| store.len(name).unwrap()),
                 [None, Some(content.len() as u64), Some(0)]
             );
-            let at = s3::PART_BYTES - 5;
+            let at = bucket::PART_BYTES - 5;
             assert_eq!(store.read("two/large", at as u64, 300_000).unwrap(), content[at..at + 300_000]);
             assert!(store.folders().unwrap().contains(&"two".to_owned()));
             store.remove("two").unwrap();
@@ -130,7 +232,38 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn another_scheme_is_no_directory() {
-        assert!(Store::open("gs://bucket").err().unwrap().to_string().contains("s3://BUCKET"));
+    fn nested_files_are_listed_overwritten_and_removed() {
+        for store in stores(&tempfile::tempdir().unwrap()) {
+            let file = |name: &str, bytes| StoredFile { name: name.to_owned(), bytes };
+            let mut concurrent = store.create("log/1/a").unwrap();
+            concurrent.write(b"last").unwrap();
+            for name in ["log/1/a", "log/b", "logs/c"] {
+                store.put(name, b"first").unwrap();
+            }
+            assert_eq!(store.list("log").unwrap(), [file("1/a", 5), file("b", 5)]);
+            assert_eq!(store.folders_in("log/").unwrap(), ["1"]);
+            concurrent.finish().unwrap();
+            assert_eq!(store.get("log/1/a", 4).unwrap().unwrap(), b"last");
+            assert!(store.get("log/1/a", 3).is_err());
+            store.remove_folder("log").unwrap();
+            store.remove_file("log/b").unwrap();
+            assert_eq!(store.get("log/b", 5).unwrap(), None);
+            assert!(store.list("log").unwrap().is_empty());
+            assert_eq!(store.list("").unwrap(), [file("logs/c", 5)]);
+        }
+    }
+
+    #[test]
+    fn a_rejected_location_is_not_printed() {
+        for (location, expected) in [
+            ("gs://bucket", "s3://BUCKET"),
+            ("https://127.0.0.1/a?sig=SECRET", "az://CONTAINER"),
+            ("az://a/b?sig=SECRET", "must not contain credentials"),
+            ("s3://id:SECRET@bucket", "must not contain credentials"),
+            ("az:///b", "container name"),
+        ] {
+            let error = format!("{:#}", Store::open(location).err().unwrap());
+            assert!(error.contains(expected) && !error.contains("SECRET"), "{error}");
+        }
     }
 }

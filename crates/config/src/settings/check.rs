@@ -59,10 +59,18 @@ impl Config {
                 format!("{} conflicts with another port of this server", self.endpoint_port),
             );
         }
-        if self.backup_to.contains("://") && !self.backup_to.starts_with("s3://") {
+        if let Some((scheme, _)) = self.backup_to.split_once("://")
+            && !["s3", "az"].contains(&scheme)
+        {
             return refuse(
                 "backup-to",
-                format!("{:?} is neither a directory nor s3://BUCKET/PREFIX", self.backup_to),
+                format!("{scheme}://… is not a directory, s3://BUCKET/PREFIX or az://CONTAINER/PREFIX"),
+            );
+        }
+        if self.backup_to.starts_with("az://") && self.backup_to.contains('?') {
+            return refuse(
+                "backup-to",
+                "must not contain a SAS token; set AZURE_STORAGE_SAS_TOKEN".to_owned(),
             );
         }
         if self.unix_socket_mode().is_none() {

@@ -320,7 +320,7 @@ settings! {
         /// Retention of the console's metrics, events and slow commands; 0 disables on-disk history
         /// [default: 7]
         history_days: u64 = 7, 0..=31;
-        /// Directory or `s3://BUCKET/PREFIX` for scheduled backups. The meta group leader takes them, so use
+        /// Directory, `s3://…` or `az://…` URL for scheduled backups. The meta group leader takes them, so use
         /// the same value on all servers [default: ]
         backup_to: String = String::new();
         /// Seconds between scheduled backups [default: 3600]

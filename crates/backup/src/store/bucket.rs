@@ -1,0 +1,237 @@
+//! Files under a prefix of an S3 bucket or an Azure container.
+
+use super::error::StoreError;
+use super::retry::RetryPolicy;
+use super::variables::Variables;
+use super::{Files, NewFile, StoredFile, azure, s3};
+use anyhow::{Context, Result, anyhow, ensure};
+use futures::TryStreamExt;
+use object_store::path::Path;
+use object_store::{GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::runtime::Runtime;
+
+/// Bytes of a part of an upload. S3 accepts 10,000 parts, and Azure 50,000.
+pub(super) const PART_BYTES: usize = 16 << 20;
+
+/// The configured client of a service.
+pub(super) struct Client {
+    pub(super) objects: Box<dyn ObjectStore>,
+    /// Replaces the deletion of `objects`.
+    pub(super) blob_deletion: Option<azure::BlobDeletion>,
+    pub(super) retry: RetryPolicy,
+}
+
+#[derive(Clone)]
+pub(super) struct Bucket {
+    client: Arc<Client>,
+    pub(super) prefix: Path,
+    runtime: Arc<Runtime>,
+}
+
+pub(super) struct Upload {
+    bucket: Bucket,
+    path: Path,
+    part: Vec<u8>,
+    /// Begins with the first full part.
+    parts: Option<Box<dyn MultipartUpload>>,
+}
+
+impl Bucket {
+    /// Opens `s3://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`, without sending a request.
+    pub(super) fn open(url: &str, variables: &Variables) -> Result<Bucket> {
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let client = match scheme {
+            "s3" => s3::client,
+            "az" => azure::client,
+            _ => return Err(StoreError::Scheme(scheme.to_owned()).into()),
+        };
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let has_query = rest.split_once('?').is_some_and(|(_, query)| query.contains('='));
+        ensure!(!has_query && !name.contains('@'), StoreError::CredentialsInLocation);
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:$".contains(&byte);
+        ensure!(!name.is_empty() && name.bytes().all(is_valid), StoreError::BucketName);
+        kvorum_tls::install_provider();
+        Bucket::of(client(name, variables).with_context(|| url.to_owned())?, prefix)
+    }
+
+    pub(super) fn of(client: Client, prefix: &str) -> Result<Bucket> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("starting the async runtime")?;
+        Ok(Bucket { client: Arc::new(client), prefix: Path::parse(prefix)?, runtime: Arc::new(runtime) })
+    }
+
+    fn path(&self, name: &str) -> Result<Path> {
+        Ok(Path::parse(format!("{}/{name}", self.prefix))?)
+    }
+
+    /// Sends an idempotent request, with retries.
+    fn send<T, F>(&self, request: impl Fn() -> F) -> object_store::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        self.client.retry.run(|| self.runtime.block_on(request()))
+    }
+
+    pub(super) fn head(&self, path: &Path) -> Result<Option<ObjectMeta>> {
+        if_found(self.send(|| self.client.objects.head(path)))
+    }
+
+    /// Fails if `e_tag` is given and the object has been replaced since.
+    pub(super) fn get(&self, path: &Path, range: Range<u64>, e_tag: Option<String>) -> Result<Vec<u8>> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let len = range.end - range.start;
+        let options = &GetOptions { range: Some(range.into()), if_match: e_tag, ..GetOptions::default() };
+        let request =
+            || async move { self.client.objects.get_opts(path, options.clone()).await?.bytes().await };
+        let bytes = self.send(request).map_err(flatten)?;
+        ensure!(bytes.len() as u64 == len, std::io::Error::from(std::io::ErrorKind::UnexpectedEof));
+        Ok(bytes.into())
+    }
+
+    pub(super) fn upload(&self, path: Path) -> Upload {
+        Upload { bucket: self.clone(), path, part: Vec::new(), parts: None }
+    }
+
+    fn put_whole(&self, path: &Path, content: &PutPayload) -> Result<()> {
+        self.send(|| self.client.objects.put(path, content.clone())).map(drop).map_err(flatten)
+    }
+
+    fn objects_under(&self, folder: &Path) -> Result<Vec<ObjectMeta>> {
+        self.send(|| self.client.objects.list(Some(folder)).try_collect::<Vec<_>>()).map_err(flatten)
+    }
+
+    fn delete(&self, path: &Path) -> Result<()> {
+        let outcome = match &self.client.blob_deletion {
+            Some(deletion) => self.send(|| deletion.delete(path)),
+            None => self.send(|| self.client.objects.delete(path)),
+        };
+        if_found(outcome).map(drop)
+    }
+}
+
+impl Files for Bucket {
+    fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>> {
+        Ok(Box::new(self.upload(self.path(name)?)))
+    }
+
+    /// Uses one request: in Azure, committing a multipart upload discards the parts of a concurrent one.
+    fn put(&self, name: &str, content: &[u8]) -> Result<()> {
+        self.put_whole(&self.path(name)?, &content.to_vec().into())
+    }
+
+    fn len(&self, name: &str) -> Result<Option<u64>> {
+        Ok(self.head(&self.path(name)?)?.map(|object| object.size))
+    }
+
+    fn read(&self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>> {
+        self.get(&self.path(name)?, offset..offset + len as u64, None)
+    }
+
+    fn read_all(&self, name: &str, limit_bytes: u64) -> Result<Option<Vec<u8>>> {
+        let path = &self.path(name)?;
+        let request = || async move {
+            let object = self.client.objects.get(path).await?;
+            if object.meta.size > limit_bytes {
+                return Ok(Err(StoreError::TooLarge { bytes: object.meta.size, limit_bytes }));
+            }
+            Ok(Ok(Vec::from(object.bytes().await?)))
+        };
+        Ok(if_found(self.send(request))?.transpose()?)
+    }
+
+    fn folders(&self, folder: &str) -> Result<Option<Vec<String>>> {
+        let folder = self.path(folder)?;
+        let listed = self.send(|| self.client.objects.list_with_delimiter(Some(&folder))).map_err(flatten)?;
+        Ok(Some(listed.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect()))
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<StoredFile>> {
+        let folder = self.path(folder)?;
+        let relative = |object: &ObjectMeta| {
+            let name: Path = object.location.prefix_match(&folder)?.collect();
+            (!name.is_root()).then(|| StoredFile { name: name.into(), bytes: object.size })
+        };
+        Ok(self.objects_under(&folder)?.iter().filter_map(relative).collect())
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        self.delete(&self.path(name)?)
+    }
+
+    fn remove_folder(&self, name: &str) -> Result<()> {
+        for object in self.objects_under(&self.path(name)?)? {
+            self.delete(&object.location)?;
+        }
+        Ok(())
+    }
+}
+
+impl Upload {
+    fn send_part(&mut self, part: Vec<u8>) -> Result<()> {
+        let sent = self.bucket.runtime.block_on(async {
+            let parts = match &mut self.parts {
+                Some(parts) => parts,
+                none => none.insert(self.bucket.client.objects.put_multipart(&self.path).await?),
+            };
+            parts.put_part(part.into()).await
+        });
+        sent.map_err(flatten)
+    }
+}
+
+impl NewFile for Upload {
+    fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+        // Some services demand that all parts but the last have one size.
+        while self.part.len() + bytes.len() > PART_BYTES {
+            let mut part = std::mem::take(&mut self.part);
+            let (head, rest) = bytes.split_at(PART_BYTES - part.len());
+            part.extend_from_slice(head);
+            self.send_part(part)?;
+            bytes = rest;
+        }
+        self.part.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        let last = std::mem::take(&mut self.part);
+        if self.parts.is_none() {
+            return self.bucket.put_whole(&self.path, &last.into());
+        }
+        self.send_part(last)?;
+        if let Some(parts) = &mut self.parts {
+            self.bucket.runtime.block_on(parts.complete()).map_err(flatten)?;
+        }
+        self.parts = None;
+        Ok(())
+    }
+}
+
+impl Drop for Upload {
+    /// The parts of an unfinished upload are invisible, but cost money. Azure has no request that deletes them.
+    fn drop(&mut self) {
+        if let Some(parts) = &mut self.parts {
+            let _ = self.bucket.runtime.block_on(parts.abort());
+        }
+    }
+}
+
+fn if_found<T>(outcome: object_store::Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        outcome => outcome.map(Some).map_err(flatten),
+    }
+}
+
+/// The message of an `object_store` error repeats most of its sources, so printing the chain would repeat them again.
+fn flatten(error: object_store::Error) -> anyhow::Error {
+    let message = error.to_string();
+    let cause = anyhow::Error::new(error).root_cause().to_string();
+    if message.contains(&cause) { anyhow!(message) } else { anyhow!("{message}: {cause}") }
+}
