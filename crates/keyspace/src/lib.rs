@@ -49,6 +49,7 @@ pub use moves::staging::{LIBRARY_CONFLICT, Staging, StagingSnapshot};
 pub use rdb::decoded::{Decoded, Decoder};
 pub use rdb::file::RdbFile;
 pub use rdb::length::RdbLength;
+pub use rdb::listpack::decode as listpack_decode;
 pub use rdb::lzf::decompress as lzf_decompress;
 pub use rdb::{RDB_CRC, RdbChecksum};
 pub use sink::{Called, Clients, NullSink, Readable, Seen, Severity, Sink, Watched};

@@ -222,7 +222,7 @@ fn put_back_len(len: usize, out: &mut Vec<u8>) {
 }
 
 /// The elements as texts; `None` if the bytes are no listpack, or if there are more than `most`.
-pub(crate) fn decode(listpack: &[u8], most: usize) -> Option<Vec<Vec<u8>>> {
+pub fn decode(listpack: &[u8], most: usize) -> Option<Vec<Vec<u8>>> {
     let mut texts = Vec::new();
     visit(listpack, |item| {
         texts.push(item.text().to_vec());
