@@ -12,6 +12,7 @@ mod restore;
 mod schedule;
 mod store;
 mod take;
+mod visit;
 
 pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};
@@ -19,3 +20,4 @@ pub use restore::{Restoration, Shape};
 pub use schedule::Schedule;
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, remove_old, take};
+pub use visit::VisitError;

@@ -117,8 +117,12 @@ impl<'a> Backup<'a> {
         file: &ShardFile,
         keeps: &mut dyn FnMut(u16, Slot, Tally) -> bool,
     ) -> Result<ShardMachine> {
+        self.load_for(file, Purpose::Select(keeps))
+    }
+
+    pub(crate) fn load_for(&self, file: &ShardFile, purpose: Purpose<'_>) -> Result<ShardMachine> {
         let mut content = self.content(file)?;
-        let loaded = Loading::begin(&mut content).and_then(|loading| loading.finish(Purpose::Select(keeps)));
+        let loaded = Loading::begin(&mut content).and_then(|loading| loading.finish(purpose));
         loaded.map_err(|error| {
             let place = format!("{} before offset {}", self.store.location(&content.name), content.offset);
             content.fault.unwrap_or_else(|| anyhow!(error).context(place))

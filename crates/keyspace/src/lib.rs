@@ -55,6 +55,6 @@ pub use rdb::{RDB_CRC, RdbChecksum};
 pub use sink::{Called, Clients, NullSink, Readable, Seen, Severity, Sink, Watched};
 pub use slot::{SLOTS, Slot, slot_of};
 pub use snapshot::chunks::{RestoreError, read_number};
-pub use snapshot::{Purpose, Snapshot};
+pub use snapshot::{Purpose, Snapshot, StoredKey};
 pub use value::double::format as format_double;
 pub use value::{Encoding, EncodingLimits, MAX_STRING_BYTES};

@@ -8,6 +8,10 @@
 //! Left out: counters of reads, which are not part of the replicated state.
 
 pub(crate) mod chunks;
+mod rebuild;
+mod stored_key;
+
+pub use stored_key::StoredKey;
 
 use crate::{
     CopyHost, Feature, FeatureLevel, Keyspace, RestoreError, SLOTS, Settings, Slot,
@@ -25,6 +29,7 @@ use crate::{
     value::{Builder, Data, Encoding, NewValue, Rules},
 };
 use std::{
+    borrow::Cow,
     io::{self, BufRead, Write},
     sync::Arc,
 };
@@ -57,6 +62,8 @@ pub enum Purpose<'a> {
     Salvage(&'a mut Vec<(u16, Vec<u8>)>),
     /// For some of its keys. The function gets the database, the slot and the accounted bytes of each key, and says whether to keep it.
     Select(&'a mut dyn FnMut(u16, Slot, Tally) -> bool),
+    /// To look at each key and its value. The keys are not kept, and an error ends the reading.
+    Visit(&'a mut dyn FnMut(&StoredKey<'_>) -> io::Result<()>),
 }
 
 /// Texts of a collection that a check holds at a time; an even number.
@@ -272,6 +279,19 @@ fn read_database<R: BufRead>(
             let is_kept = match (&data, &mut *purpose) {
                 (Some(data), Purpose::Select(keeps)) => {
                     keeps(db, slot, Tally::of_parts(&key, data.content(), deadline_ms))
+                }
+                (Some(data), Purpose::Visit(visit)) => {
+                    let data = Cow::Borrowed(data);
+                    visit(&StoredKey {
+                        db,
+                        slot,
+                        name: &key,
+                        deadline_ms,
+                        form,
+                        data,
+                        rules: &keyspace.rules,
+                    })?;
+                    false
                 }
                 _ => !is_check,
             };
