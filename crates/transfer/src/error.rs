@@ -33,6 +33,8 @@ pub(crate) enum Error {
     #[error(transparent)]
     Target(#[from] TargetError),
     #[error(transparent)]
+    Selection(#[from] crate::selection::SelectionError),
+    #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -133,6 +135,17 @@ pub(crate) enum TargetError {
         counted(*.0, "key")
     )]
     NotEmpty(u64),
+    #[error(
+        "the target has {} inside the selection; delete them, choose another --prefix or --db, or use --replace \
+         to merge an RDB file",
+        counted(*.0, "key")
+    )]
+    SelectionNotEmpty(u64),
+    #[error(
+        "the target has an unfinished import of this source with other --match, --db, --prefix or --functions \
+         flags; repeat those flags to resume it, or give it up with kvorum import --abandon"
+    )]
+    OtherSelection,
     #[error("the target has an unfinished import from another source or --spool ({source_id}); {FLUSH_HINT}")]
     OtherImport { source_id: String },
     #[error("the previous import failed and cannot continue ({recorded_reply}); {FLUSH_HINT}")]

@@ -7,6 +7,7 @@
 //! | `format` | reads RDB and AOF files as streams, with bounded memory |
 //! | `net` | blocking connections to Redis and Kvorum |
 //! | `destination` | delivers commands to the shards of Kvorum, each of them once |
+//! | `selection` | chooses the keys and databases to copy, and maps their names |
 //! | [`import`] | checks a source, copies it, follows it, and guides the cut-over |
 //! | [`export`] | merges the snapshots of all shards into one file |
 //!
@@ -19,6 +20,7 @@ mod format;
 pub mod import;
 mod net;
 mod report;
+mod selection;
 
 pub use error::TransferError;
 pub use format::{FormatError, ReadError, check_aof, check_rdb};

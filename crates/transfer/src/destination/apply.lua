@@ -17,6 +17,14 @@ if sequence > last + 1 then
 end
 -- A full shard refuses the first write of a script, so this one comes before anything changes.
 redis.call('HSET', marker, 'owner', ARGV[1])
+-- The pseudo-command PURGE deletes the keys that match a pattern.
+local function purge(_, pattern)
+  for _, key in ipairs(redis.call('KEYS', pattern)) do
+    if key ~= marker then
+      redis.call('UNLINK', key)
+    end
+  end
+end
 local words, try, unpack, type = ARGV, redis.pcall, unpack, type
 local at, count, failure, db = 7, #words, nil, '0'
 while at <= count do
@@ -30,7 +38,8 @@ while at <= count do
     redis.call('DEL', marker)
     redis.call('SELECT', db)
   end
-  local reply = try(unpack(words, at + 1, stop))
+  local run = name == 'PURGE' and purge or try
+  local reply = run(unpack(words, at + 1, stop))
   if type(reply) == 'table' and reply.err then
     failure = name .. ' ' .. string.gsub(string.sub(words[at + 2] or '', 1, 80), '[^ -~]', '?') .. ': ' .. reply.err
     break

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use super::Target;
 use crate::error::{Result, TargetError};
 use crate::net::connection::integer;
-use crate::net::keyspace;
 use crate::report::warn;
+use crate::selection::Selection;
 
 const PREFIX: &str = "kvorum-import:{";
 const CLAIM: &str = include_str!("claim.lua");
@@ -54,6 +54,7 @@ pub(crate) struct Place {
 pub(crate) struct Inspection {
     target: Arc<Target>,
     existing: Existing,
+    selection: Selection,
     shards: Vec<Found>,
 }
 
@@ -63,11 +64,12 @@ struct Found {
     owner: String,
     source: String,
     failure: String,
+    /// The keys inside the selection.
     keys: u64,
 }
 
 impl Inspection {
-    pub(crate) fn of(target: &Arc<Target>, existing: Existing) -> Result<Inspection> {
+    pub(crate) fn of(target: &Arc<Target>, existing: Existing, selection: &Selection) -> Result<Inspection> {
         let mut shards = Vec::new();
         for (shard, mut leader) in target.leaders().into_iter().enumerate() {
             // These tags reach every slot.
@@ -77,16 +79,16 @@ impl Inspection {
             shards.push(leader.run(|connection| {
                 let fields = connection.call(&["HMGET", &marker, "owner", "source", "failure"])?;
                 let [owner, source, failure] = [0, 1, 2].map(|index| fields.element(index).text());
-                let keys = keyspace::sizes(connection)?.values().sum();
+                let keys = selection.count_on_target(connection)?;
                 Ok(Found { marker: marker.clone(), owner, source, failure, keys })
             })?);
         }
-        Ok(Inspection { target: Arc::clone(target), existing, shards })
+        Ok(Inspection { target: Arc::clone(target), existing, selection: selection.clone(), shards })
     }
 
     /// The source of the import that this one would continue.
     pub(crate) fn unfinished(&self) -> Option<&str> {
-        let sources = self.shards.iter().map(|found| found.source.as_str());
+        let sources = self.shards.iter().map(|found| Selection::unqualified(&found.source));
         sources.filter(|_| self.existing != Existing::Flush).find(|source| !source.is_empty())
     }
 
@@ -96,8 +98,11 @@ impl Inspection {
             return Ok(());
         }
         for found in self.shards.iter().filter(|found| !found.owner.is_empty()) {
-            if found.source != source {
+            if Selection::unqualified(&found.source) != source {
                 return Err(TargetError::OtherImport { source_id: found.source.clone() }.into());
+            }
+            if found.source != self.selection.qualify(source) {
+                return Err(TargetError::OtherSelection.into());
             }
             if !found.failure.is_empty() {
                 return Err(TargetError::FailedImport { recorded_reply: found.failure.clone() }.into());
@@ -106,7 +111,10 @@ impl Inspection {
         let keys: u64 =
             self.shards.iter().filter(|found| found.owner.is_empty()).map(|found| found.keys).sum();
         if keys > 0 && self.existing == Existing::Refuse {
-            return Err(TargetError::NotEmpty(keys).into());
+            return Err(match self.selection.is_everything() {
+                true => TargetError::NotEmpty(keys).into(),
+                false => TargetError::SelectionNotEmpty(keys).into(),
+            });
         }
         Ok(())
     }
@@ -114,6 +122,7 @@ impl Inspection {
     /// Takes over all shards, for a source with this number of streams. This is the first write.
     pub(crate) fn claim(self, source: &str, streams: usize) -> Result<Arc<Claim>> {
         self.admit(source)?;
+        let source: &str = &self.selection.qualify(source);
         let (owner, streams) = (unique_id(), streams.to_string());
         let flush = if self.existing == Existing::Flush { "flush" } else { "keep" };
         let (mut markers, mut places) = (Vec::new(), Vec::new());

@@ -1,6 +1,7 @@
 //! Decides which shards get a command of the source, and in which words.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use redis_protocol::redis_keyslot;
 
@@ -9,6 +10,8 @@ use crate::error::Result;
 use crate::format::number;
 use crate::net::connection::integer;
 use crate::net::slots::Slots;
+use crate::selection::Selection;
+use crate::selection::commands::{SelectedEffect, selected_effects};
 
 /// Most words of a command. Lua passes at most 8,000 values to a function.
 const MAX_WORDS: usize = 7_900;
@@ -40,11 +43,12 @@ struct KeyRange {
     step: usize,
 }
 
-/// The abilities of a target.
+/// The abilities of a target, and the part of the source that it gets.
 pub(crate) struct Router {
     slots: Slots,
     databases: u32,
     commands: HashMap<Vec<u8>, KeyRange>,
+    selection: Selection,
 }
 
 impl Router {
@@ -61,22 +65,61 @@ impl Router {
             _ if slots.is_cluster => 1,
             reply => reply.and_then(|reply| integer(reply.element(1))).unwrap_or(USUAL_DATABASES),
         };
-        Ok(Router { slots, databases, commands })
+        Ok(Router { slots, databases, commands, selection: Selection::default() })
+    }
+
+    pub(crate) fn with_selection(self, selection: Selection) -> Router {
+        Router { selection, ..self }
+    }
+
+    pub(crate) fn selection(&self) -> &Selection {
+        &self.selection
+    }
+
+    /// The databases of the target.
+    pub(crate) fn databases(&self) -> Range<u32> {
+        0..self.databases
+    }
+
+    /// The positions of a command's keys; none if the target does not know the command.
+    pub(crate) fn key_positions(&self, words: &[&[u8]]) -> Vec<usize> {
+        let name: &[u8] = if words[0] == b"RESTORE-ASKING" { b"RESTORE" } else { words[0] };
+        self.commands.get(name).map_or_else(Vec::new, |range| key_positions(words, *range))
     }
 
     pub(crate) fn shards(&self) -> usize {
         self.slots.shards()
     }
 
-    /// The reason why the target cannot take keys of this database.
-    pub(crate) fn refuses_database(&self, db: u32) -> Option<String> {
-        (db >= self.databases).then(|| match self.slots.is_cluster {
-            true => format!("data in database {db} (requires standalone mode)"),
-            false => format!("data in database {db} (out of range on the target)"),
+    /// The reason why the target cannot take the selected keys of this database of the source.
+    pub(crate) fn refuses_database(&self, source_db: u32) -> Option<String> {
+        self.lacks_database(self.selection.target_db(source_db)?)
+    }
+
+    /// The reason why the target cannot take the selected part of this command of the source.
+    pub(crate) fn refuses_command(&self, source_db: u32, words: Words<'_>) -> Option<String> {
+        let refusal =
+            |route: Route<'_>| if let Route::Unsupported(reason) = route { Some(reason) } else { None };
+        if self.selection.is_everything() {
+            return refusal(self.route(source_db, words));
+        }
+        selected_effects(self, source_db, &words).into_iter().find_map(|effect| match effect {
+            SelectedEffect::Command { db, words } => {
+                refusal(self.route(db, words.iter().map(Vec::as_slice).collect()))
+            }
+            SelectedEffect::Purge { .. } => None,
+            SelectedEffect::Unsupported(reason) => Some(reason),
         })
     }
 
-    /// `words` begins with the name in capitals.
+    fn lacks_database(&self, db: u32) -> Option<String> {
+        (db >= self.databases).then(|| match self.slots.is_cluster {
+            true => format!("data in database {db} (requires standalone mode, or a mapping with --db)"),
+            false => format!("data in database {db} (out of range on the target; map it with --db)"),
+        })
+    }
+
+    /// `words` begins with the name in capitals. The database and the keys are those of the target.
     pub(crate) fn route<'a>(&self, db: u32, mut words: Words<'a>) -> Route<'a> {
         let name = words[0];
         let unsupported = |why: &str| Route::Unsupported(format!("{} {why}", shown(name)));
@@ -90,13 +133,13 @@ impl Router {
             _ => {}
         }
         let mut databases = [db].into_iter().chain(other_databases(&words));
-        if let Some(reason) = databases.find_map(|db| self.refuses_database(db)) {
+        if let Some(reason) = databases.find_map(|db| self.lacks_database(db)) {
             return Route::Unsupported(reason);
         }
         let Some(range) = self.commands.get(words[0]) else {
             return unsupported("commands (unknown to the target)");
         };
-        let keys = keys(&words, *range);
+        let keys: Words<'a> = key_positions(&words, *range).into_iter().map(|at| words[at]).collect();
         let shard = match keys[..] {
             [] if name == b"SWAPDB" && !self.slots.is_cluster => 0,
             [] => return unsupported("commands (cannot be replayed)"),
@@ -119,42 +162,41 @@ impl Router {
     }
 }
 
-fn shown(name: &[u8]) -> String {
+pub(crate) fn shown(name: &[u8]) -> String {
     name[..name.len().min(40)].escape_ascii().to_string()
 }
 
-fn is_any(word: &[u8], options: &[&str]) -> bool {
+pub(crate) fn is_any(word: &[u8], options: &[&str]) -> bool {
     options.iter().any(|option| word.eq_ignore_ascii_case(option.as_bytes()))
 }
 
-/// The words that follow one of these options, from an index on.
-fn values_of<'a>(words: &[&'a [u8]], from: usize, options: &[&str]) -> Words<'a> {
-    let pairs = words.get(from..).unwrap_or_default().windows(2);
-    pairs.filter(|pair| is_any(pair[0], options)).map(|pair| pair[1]).collect()
+/// The positions of the words that follow one of these options, from an index on.
+fn values_of(words: &[&[u8]], from: usize, options: &[&str]) -> Vec<usize> {
+    (from + 1..words.len()).filter(|at| is_any(words[at - 1], options)).collect()
 }
 
 fn other_databases(words: &[&[u8]]) -> Vec<u32> {
     let named = match words {
         [b"SWAPDB", both @ ..] => both.to_vec(),
         [b"MOVE", _, db] => vec![*db],
-        [b"COPY", ..] => values_of(words, 3, &["DB"]),
+        [b"COPY", ..] => values_of(words, 3, &["DB"]).into_iter().map(|at| words[at]).collect(),
         _ => Vec::new(),
     };
     named.into_iter().filter_map(number).collect()
 }
 
-fn keys<'a>(words: &[&'a [u8]], range: KeyRange) -> Words<'a> {
+fn key_positions(words: &[&[u8]], range: KeyRange) -> Vec<usize> {
     let counted = |at: usize, step: usize| {
         let count = words.get(at).and_then(|word| number(word)).unwrap_or(0);
-        words.iter().copied().skip(at + 1).step_by(step).take(count).collect()
+        (at + 1..words.len()).step_by(step).take(count).collect()
     };
-    let more: Words<'a> = match words[0] {
+    let more: Vec<usize> = match words[0] {
         b"ZUNIONSTORE" | b"ZINTERSTORE" | b"ZDIFFSTORE" => counted(2, 1),
         b"LMPOP" | b"ZMPOP" => counted(1, 1),
         b"MSETEX" => return counted(1, 2),
         b"SORT" => values_of(words, 2, &["STORE"]),
         b"GEORADIUS" | b"GEORADIUSBYMEMBER" => values_of(words, 5, &["STORE", "STOREDIST"]),
-        b"XGROUP" => words.get(2).copied().into_iter().collect(),
+        b"XGROUP" if words.len() > 2 => vec![2],
         _ => Vec::new(),
     };
     let end = match range.last {
@@ -162,11 +204,11 @@ fn keys<'a>(words: &[&'a [u8]], range: KeyRange) -> Words<'a> {
         last @ 0.. => last.unsigned_abs() + 1,
         last => (words.len() + 1).saturating_sub(last.unsigned_abs()),
     };
-    words.iter().copied().take(end).skip(range.first).step_by(range.step.max(1)).chain(more).collect()
+    (range.first..end.min(words.len())).step_by(range.step.max(1)).chain(more).collect()
 }
 
 /// One command for each key. The source passes a conditional command on only when its condition has held.
-fn by_key<'a>(words: &[&'a [u8]]) -> Option<Vec<Words<'a>>> {
+pub(crate) fn by_key<'a>(words: &[&'a [u8]]) -> Option<Vec<Words<'a>>> {
     let sets = |pairs: &[&'a [u8]], options: &[&'a [u8]]| {
         let options = options.iter().copied().filter(|option| !is_any(option, &["NX", "XX"]));
         let set =
@@ -219,26 +261,31 @@ fn repeatable(words: Words<'_>) -> Words<'_> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A target with two shards, or one in standalone mode. Of the keys here, only `b` is in the first shard.
-    fn router(is_cluster: bool) -> Router {
+    pub(crate) fn router(is_cluster: bool) -> Router {
         let node = |port| vec![format!("host:{port}").parse().unwrap()];
         let second = if is_cluster { 2 } else { 1 };
         let mut slots = Slots::of_ranges(vec![(0..=8191, node(1)), (8192..=16383, node(second))]).unwrap();
         slots.is_cluster = is_cluster;
         let rows = [
-            ("SET ZADD RPUSH MOVE SORT ZUNIONSTORE XADD", 1, 1, 1),
+            ("SET ZADD RPUSH MOVE SORT ZUNIONSTORE XADD LPOP SADD RESTORE", 1, 1, 1),
             ("DEL", 1, -1, 1),
             ("MSET", 1, -1, 2),
-            ("RENAME", 1, 2, 1),
+            ("RENAME LMOVE SMOVE", 1, 2, 1),
             ("XGROUP MSETEX SWAPDB EVAL", 0, 0, 0),
         ];
         let commands = rows.into_iter().flat_map(|(names, first, last, step)| {
             names.split(' ').map(move |name| (name.into(), KeyRange { first, last, step }))
         });
-        Router { slots, databases: if is_cluster { 1 } else { 16 }, commands: commands.collect() }
+        Router {
+            slots,
+            databases: if is_cluster { 1 } else { 16 },
+            commands: commands.collect(),
+            selection: Selection::default(),
+        }
     }
 
     fn routed(is_cluster: bool, db: u32, command: &str) -> String {

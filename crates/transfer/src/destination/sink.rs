@@ -12,6 +12,8 @@ use super::marker::{Claim, Place, is_marker};
 use crate::error::Result;
 use crate::format::rdb::{Entry, Usage};
 use crate::format::value::{Dump, Value};
+use crate::net::keyspace::Scan;
+use crate::selection::Selection;
 
 /// Most bytes that all streams together have on their way.
 const BACKLOG_BYTES: u64 = 16 << 20;
@@ -28,6 +30,8 @@ pub(crate) struct Sink {
     batch_bytes: u64,
     /// The place behind the current unit.
     place: Place,
+    /// The place before the current unit, until the unit adds its first command.
+    unit_start: Option<Place>,
 }
 
 struct Shard {
@@ -61,6 +65,7 @@ impl Sink {
             backlog_bytes,
             batch_bytes,
             place,
+            unit_start: None,
         })
     }
 
@@ -77,6 +82,7 @@ impl Sink {
                 self.backlog.wait(self.backlog_bytes)?;
             }
         }
+        self.unit_start = Some(self.place);
         self.place = place;
         Ok(())
     }
@@ -89,6 +95,7 @@ impl Sink {
     }
 
     pub(crate) fn command(&mut self, shard: usize, db: u32, words: &[&[u8]]) {
+        self.unit_start = None;
         if let Some(batch) = self.batch(shard) {
             batch.command(db, words);
         }
@@ -125,6 +132,42 @@ impl Sink {
             None => &[b"REPLACE", b"ABSTTL"],
         };
         Ok(batch.with_dump(db, &[b"RESTORE", &key, deadline], dump, options)?)
+    }
+
+    /// Deletes the selected keys of a database. Requires [`Delivery::ExactlyOnce`].
+    pub(crate) fn purge(&mut self, db: u32, selection: &Selection) -> Result<()> {
+        for shard in 0..self.shards.len() {
+            if self.batch(shard).is_none() {
+                continue;
+            }
+            if let Some(unit_start) = self.unit_start {
+                // These batches record the place before the unit, so an interrupted purge is repeated.
+                let unit_end = std::mem::replace(&mut self.place, unit_start);
+                self.purge_by_pages(shard, db, selection)?;
+                self.place = unit_end;
+            } else {
+                // A transaction cannot span batches, so the script has to find the keys.
+                for pattern in selection.target_patterns() {
+                    self.command(shard, db, &[b"PURGE", &pattern]);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn purge_by_pages(&mut self, shard: usize, db: u32, selection: &Selection) -> Result<()> {
+        self.send(shard);
+        self.backlog.wait(0)?;
+        let mut leader = self.claim.target.leader(shard);
+        let mut scan = Scan::new(db);
+        while let Some(keys) = leader.run(|connection| scan.page(connection))? {
+            for key in keys.iter().filter(|key| selection.to_source(db, key).is_some()) {
+                self.shards[shard].batch.command(db, &[b"UNLINK", key]);
+            }
+            self.send(shard);
+            self.backlog.wait(self.backlog_bytes)?;
+        }
+        Ok(())
     }
 
     /// Runs a subcommand of FUNCTION on every shard. No script can do that, so the command must bear repetition.

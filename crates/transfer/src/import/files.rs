@@ -12,7 +12,7 @@ use super::progress::{Gauge, Phase, Progress};
 use super::replay::{self, Replay};
 use super::{Args, Plan};
 use crate::destination::marker::Place;
-use crate::destination::route::{Route, Router};
+use crate::destination::route::Router;
 use crate::destination::sink::{Delivery, Sink};
 use crate::error::{Context, Error, FileError, Result, SourceError};
 use crate::format::aof::{self, Command};
@@ -117,7 +117,7 @@ impl Files {
                 Unit::Commands(commands) => {
                     for command in &commands {
                         findings.commands += 1;
-                        if let Route::Unsupported(reason) = router.route(command.db, command.words()) {
+                        if let Some(reason) = router.refuses_command(command.db, command.words()) {
                             findings.add(reason, replay::subject(command));
                         }
                     }

@@ -18,6 +18,7 @@ use crate::destination::route::Router;
 use crate::error::{Result, SourceError, TransferError};
 use crate::net::access::{Address, KvorumArgs, Secret, SourceArgs, Url};
 use crate::report::{note, say};
+use crate::selection::SelectionArgs;
 use findings::Findings;
 
 /// Arguments of `kvorum import`.
@@ -42,6 +43,8 @@ pub struct Args {
     /// Skip unsupported data instead of failing
     #[arg(long)]
     skip_unsupported: bool,
+    #[command(flatten)]
+    selection: SelectionArgs,
     #[command(flatten)]
     live: LiveArgs,
     #[command(flatten)]
@@ -112,6 +115,7 @@ struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     fn new(args: &'a Args) -> Result<Plan<'a>> {
+        let selection = args.selection.load(args.flush)?;
         let target = Target::discover(&args.to, args.credentials.load()?)?;
         let existing = match args {
             Args { flush: true, .. } => Existing::Flush,
@@ -120,8 +124,8 @@ impl<'a> Plan<'a> {
         };
         Ok(Plan {
             args,
-            router: Arc::new(Router::of(&target)?),
-            inspection: Inspection::of(&target, existing)?,
+            router: Arc::new(Router::of(&target)?.with_selection(selection.clone())),
+            inspection: Inspection::of(&target, existing, &selection)?,
             target,
         })
     }

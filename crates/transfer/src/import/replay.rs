@@ -1,4 +1,6 @@
 //! Hands the keys and commands of one stream to its sink, and stops at those that the target cannot take.
+//!
+//! Callers pass the databases and names of the source; the selection is applied here.
 
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use crate::format::aof::Command;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value::Value;
 use crate::report::{quoted, warn};
+use crate::selection::commands::{SelectedEffect, selected_effects};
 
 pub(super) struct Replay {
     pub(super) sink: Sink,
@@ -22,6 +25,9 @@ pub(super) struct Replay {
 
 /// The reason why the target cannot take a key.
 pub(super) fn refusal(router: &Router, entry: &Entry) -> Option<String> {
+    if !router.selection().contains(entry.db, &entry.key) {
+        return None;
+    }
     router.refuses_database(entry.db).or_else(|| match &entry.value {
         Value::Unsupported(kind) => Some(kind.clone()),
         _ => None,
@@ -40,29 +46,48 @@ impl Replay {
     }
 
     pub(super) fn record(&mut self, record: Record) -> Result<()> {
-        match record {
-            Record::Library(source) => self.sink.function(&[b"FUNCTION", b"LOAD", b"REPLACE", &source]),
-            Record::Key(entry) => match refusal(&self.router, &entry) {
-                Some(reason) => self.skip(reason, &entry.key),
-                None => {
-                    self.gauge.keys.add(1);
-                    self.sink.key(entry)
-                }
-            },
+        if let Record::Key(entry) = &record
+            && let Some(reason) = refusal(&self.router, entry)
+        {
+            return self.skip(reason, &entry.key);
+        }
+        match self.router.selection().apply(record) {
+            Some(Record::Library(source)) => self.sink.function(&[b"FUNCTION", b"LOAD", b"REPLACE", &source]),
+            Some(Record::Key(entry)) => {
+                self.gauge.keys.add(1);
+                self.sink.key(entry)
+            }
+            None => Ok(()),
         }
     }
 
     pub(super) fn delete(&mut self, db: u32, key: &[u8]) -> Result<()> {
         match self.router.refuses_database(db) {
             Some(_) => Ok(()),
-            None => self.route(db, vec![b"DEL", key], key),
+            None => self.route_selected(db, vec![b"DEL", key], key),
         }
     }
 
     pub(super) fn command(&mut self, command: &Command) -> Result<()> {
         let words = command.words();
         let subject = words.get(1).copied().unwrap_or_default();
-        self.route(command.db, words, subject)
+        self.route_selected(command.db, words, subject)
+    }
+
+    fn route_selected(&mut self, source_db: u32, words: Vec<&[u8]>, subject: &[u8]) -> Result<()> {
+        if self.router.selection().is_everything() {
+            return self.route(source_db, words, subject);
+        }
+        for effect in selected_effects(&self.router, source_db, &words) {
+            match effect {
+                SelectedEffect::Command { db, words } => {
+                    self.route(db, words.iter().map(Vec::as_slice).collect(), subject)?
+                }
+                SelectedEffect::Purge { db } => self.sink.purge(db, self.router.selection())?,
+                SelectedEffect::Unsupported(reason) => self.skip(reason, subject)?,
+            }
+        }
+        Ok(())
     }
 
     fn route(&mut self, db: u32, words: Vec<&[u8]>, subject: &[u8]) -> Result<()> {
