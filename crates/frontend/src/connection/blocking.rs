@@ -14,7 +14,7 @@ use crate::port::backend::{Backend, own};
 use crate::port::outcome::BatchOutcome;
 use crate::route::{READ_ONLY, UNKNOWN, to_leader};
 use crate::stats::clock;
-use kvorum_keyspace::command::blocking::timeout;
+use kvorum_keyspace::command::blocking::{timeout, timeout_index};
 use kvorum_keyspace::{Args, Command, Flags, Sink, Slot};
 use kvorum_node::{Batch, Served, Waiter};
 use std::sync::Arc;
@@ -92,13 +92,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 fn remaining_timeout(command: &Command, args: Args<'_>, waited: Duration) -> Option<(usize, String)> {
     // Zero would mean forever.
     let left_ms = timeout(command, args)?.saturating_sub(waited).as_millis().max(1);
+    let index = timeout_index(command, args)?;
     if command.flags.has(Flags::TIMEOUT_OPTION) {
-        let before_option = args.windows(3).position(|words| {
-            words[1].eq_ignore_ascii_case(b"block") && !words[0].eq_ignore_ascii_case(b"group")
-        })?;
-        return Some((before_option + 2, left_ms.to_string()));
+        return Some((index, left_ms.to_string()));
     }
-    let index = if command.flags.has(Flags::TIMEOUT_FIRST) { 1 } else { args.len() - 1 };
     Some((index, format!("{}.{:03}", left_ms / 1000, left_ms % 1000)))
 }
 

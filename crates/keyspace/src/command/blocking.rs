@@ -32,15 +32,27 @@ fn stop_waiting(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
 
 /// How long a command wants to wait; `None` for ever.
 pub fn timeout(command: &Command, args: Args<'_>) -> Option<Duration> {
-    let milliseconds = if command.flags.has(Flags::TIMEOUT_OPTION) {
-        // The key of TS.READ comes first, and may have any name.
-        let options = args.get(if command.group == super::series::MODULE { 3 } else { 0 }..)?;
-        let option = options.windows(2).find(|pair| pair[0].eq_ignore_ascii_case(b"block"))?;
-        number::parse(option[1])?
-    } else {
-        seconds(args[if command.flags.has(Flags::TIMEOUT_FIRST) { 1 } else { args.len() - 1 }], 0).ok()?
-    };
+    let text = args.get(timeout_index(command, args)?)?;
+    let is_option = command.flags.has(Flags::TIMEOUT_OPTION);
+    let milliseconds = if is_option { number::parse(text)? } else { seconds(text, 0).ok()? };
     u64::try_from(milliseconds).ok().filter(|&time| time > 0).map(Duration::from_millis)
+}
+
+/// The position of the timeout in the valid arguments of a blocking command. The last BLOCK option counts.
+pub fn timeout_index(command: &Command, args: Args<'_>) -> Option<usize> {
+    if !command.flags.has(Flags::TIMEOUT_OPTION) {
+        return Some(if command.flags.has(Flags::TIMEOUT_FIRST) { 1 } else { args.len() - 1 });
+    }
+    // Keys, groups and consumers can be named like options. The key of TS.READ comes first.
+    let mut index = if command.group == super::series::MODULE { 3 } else { 1 };
+    let mut found = None;
+    while let Some(word) = args.get(index).filter(|word| !word.eq_ignore_ascii_case(b"streams")) {
+        index += if word.eq_ignore_ascii_case(b"group") { 3 } else { 1 };
+        if word.eq_ignore_ascii_case(b"block") {
+            found = Some(index);
+        }
+    }
+    found
 }
 
 /// Checks a time-out in seconds. Returns milliseconds.
@@ -95,5 +107,7 @@ mod tests {
         assert_eq!(time("BLMPOP 3 1 a LEFT"), Some(3000));
         assert_eq!(time("XREAD COUNT 1 BLOCK 70 STREAMS a 0"), Some(70));
         assert_eq!(time("XREAD COUNT 1 BLOCK 0 STREAMS a 0"), None);
+        assert_eq!(time("XREAD BLOCK 0 BLOCK 70 STREAMS block 5"), Some(70));
+        assert_eq!(time("XREADGROUP GROUP block block BLOCK 70 STREAMS a >"), Some(70));
     }
 }
