@@ -61,7 +61,7 @@ pub use peer::console::AnswersConsole;
 pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 pub use peer::link::LinkGreeting;
 pub use peer::presence::PresenceTransport;
-pub use peer::publish::{EndpointEvent, EventSender, Publication};
+pub use peer::publish::{EndpointEvent, EventSender, MessageId, Publication};
 pub use peer::relay::ClientAddresses;
 pub use peer::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
 pub use peer::wait::{ReplicaCount, WaitKind};

@@ -5,6 +5,7 @@
 //!   connection that passes an answer, which may be empty, receives questions. INFO counts `clients`.
 //! - `KVORUM RUN context protocol db client-id command...` replies with the encoded reply as a bulk string.
 //! - `KVORUM CHECK context command...` only checks the permissions, so that ACL LOG has the denial.
+//! - `KVORUM PUBLISHER token sequence` numbers the connection's next messages, starting at `sequence`.
 //!
 //! They need no ACL permission themselves, and grant none.
 
@@ -23,6 +24,7 @@ use crate::stats::clock;
 use kvorum_cluster::{Mode, StoredUser};
 use kvorum_endpoint::ClusterView;
 use kvorum_keyspace::{Args, Command, Error, Sink};
+use kvorum_node::MessageId;
 use kvorum_node::Node;
 use kvorum_resp::{Protocol, RespSink};
 use serde::{Deserialize, Serialize};
@@ -44,6 +46,10 @@ pub(super) const RUN: Command = serve("kvorum|run", -7, &in_order(run))
     .flags(FLAGS)
     .usage("context protocol db client command [arg [arg ...]]")
     .about("connection", "7.4.0", "Runs a server command for a proxy's client");
+pub(super) const PUBLISHER: Command = serve("kvorum|publisher", 4, &in_order(publisher))
+    .flags(FLAGS)
+    .usage("token sequence")
+    .about("connection", "7.4.0", "Numbers the next messages of a proxy");
 pub(super) const CHECK: Command = serve("kvorum|check", -4, &in_order(check))
     .secret(|_, n| n > 3)
     .flags(FLAGS)
@@ -128,7 +134,7 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         return Err(Error::SYNTAX);
     }
     // Each connection of a proxy starts with this command. Its clients' logins must not fill the reserve.
-    if !std::mem::replace(&mut session.proxy.is_admitted, true)
+    if !std::mem::replace(&mut session.proxy.has_passed_limits, true)
         && !session.client.is_internal.is_on()
         && let Err(refusal) = context.port.check_untrusted(session.client.peer.ip(), clock::now())
     {
@@ -277,6 +283,17 @@ fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         })
     };
     DeferredReply { ends_with_client, ..DeferredReply::new(wrapped).before_next() }.answer()
+}
+
+fn publisher(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    check_attached(session, context.port)?;
+    let sequence = u64::try_from(integer(args[3])?).map_err(|_| Error::SYNTAX)?;
+    // Subscribers see the ID. It is a hash, so that they cannot fence the publisher with it.
+    let digest = ring::digest::digest(&ring::digest::SHA256, args[2]);
+    let publisher = u64::from_be_bytes(std::array::from_fn(|index| digest.as_ref()[index]));
+    session.proxy.next_message = Some(MessageId { publisher, sequence, is_proxied: true });
+    out.ok();
+    DONE
 }
 
 fn run_admitted(

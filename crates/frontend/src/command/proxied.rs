@@ -11,6 +11,7 @@ use crate::client::pubsub::Kind;
 use crate::port::Port;
 use crate::port::upstream::{ListenChange, RunContext, Upstream};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, Outcome, Sink};
+use kvorum_node::MessageId;
 use std::sync::Arc;
 
 /// Further passwords in the same request or transaction count as wrong.
@@ -36,8 +37,7 @@ pub(crate) fn proxy_role(command: &Command) -> Option<ProxyRole> {
 /// The part of a session that concerns proxies.
 #[derive(Debug, Default)]
 pub(crate) struct ProxyState {
-    /// In a proxy: the connection was checked against the cluster's `default` user. On a server: a proxy's
-    /// connection was checked against the limits for untrusted addresses.
+    /// In a proxy: the connection was checked against the cluster's `default` user.
     pub(crate) is_admitted: bool,
     /// In a proxy: the client has published since its last command that involved a server.
     pub(crate) has_published: bool,
@@ -47,9 +47,19 @@ pub(crate) struct ProxyState {
     verified: Vec<(Vec<u8>, Hash)>,
     /// On a server: the questions for the proxy behind this connection.
     pub(super) questions: Option<Arc<ProxyHandle>>,
+    /// On a server: the proxy's connection was checked against the limits for untrusted addresses.
+    pub(super) has_passed_limits: bool,
+    /// On a server: the ID of the proxy's next message.
+    pub(super) next_message: Option<MessageId>,
 }
 
 impl ProxyState {
+    pub(super) fn take_message_id(&mut self) -> Option<MessageId> {
+        let id = self.next_message?;
+        self.next_message = Some(MessageId { sequence: id.sequence + 1, ..id });
+        Some(id)
+    }
+
     pub(super) fn is_verified(&self, user: &[u8], password: &[u8]) -> bool {
         self.verified.contains(&(user.to_vec(), Hash::of(password)))
     }

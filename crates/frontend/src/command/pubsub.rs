@@ -129,11 +129,13 @@ pub(super) fn publication(command: &Command, args: Args<'_>) -> Publication {
         channel: bytes(args[1]),
         message: bytes(args[2]),
         sharded: command.flags.has(Flags::SHARDED),
+        id: None,
     }
 }
 
-fn publish(Call { command, args, context, out, .. }: Call<'_>) -> Answer {
-    out.count(context.publish(&publication(command, args)));
+fn publish(Call { session, command, args, context, out }: Call<'_>) -> Answer {
+    let id = session.proxy.take_message_id();
+    out.count(context.publish(Publication { id, ..publication(command, args) }));
     DONE
 }
 

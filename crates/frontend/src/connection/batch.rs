@@ -437,7 +437,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.publishes |= out.take_has_published();
         for publication in out.take_publications() {
             self.publishes = true;
-            context(&self.shared, &self.replica).publish(&publication);
+            context(&self.shared, &self.replica).publish(publication);
         }
         for slow in out.take_slow() {
             self.shared.port.record_slow(slow, &self.client);

@@ -318,13 +318,13 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
     fn publish(&mut self, Message { channel, message, sharded }: Message) {
         let connection = &mut *self.connection;
         connection.publishes = true;
-        let publication = Publication { channel, message, sharded };
+        let publication = Publication { channel, message, sharded, id: None };
         match connection.shared.port.upstream() {
             Some(upstream) => {
                 connection.session.proxy.has_published = true;
                 connection.last_message = Some(upstream.publish(&connection.client, publication));
             }
-            None => _ = context(&connection.shared, &connection.replica).publish(&publication),
+            None => _ = context(&connection.shared, &connection.replica).publish(publication),
         }
     }
 

@@ -120,7 +120,7 @@ impl Transport for NodeTransport {
         let Some(endpoint) = self.server.all_ports.endpoint() else { return };
         let backend = endpoint.backend();
         for Message { channel, message, sharded } in messages {
-            endpoint.context(backend.as_deref()).publish(&Publication { channel, message, sharded });
+            endpoint.context(backend.as_deref()).publish(Publication { channel, message, sharded, id: None });
         }
     }
 

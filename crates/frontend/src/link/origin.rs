@@ -171,6 +171,6 @@ pub(super) fn charged(port: &Port, encoded: Vec<u8>) -> Bytes {
 }
 
 pub(super) fn messages(publications: Vec<Publication>) -> Vec<Message> {
-    let convert = |Publication { channel, message, sharded }| Message { channel, message, sharded };
+    let convert = |Publication { channel, message, sharded, .. }| Message { channel, message, sharded };
     publications.into_iter().map(convert).collect()
 }

@@ -206,7 +206,7 @@ impl Port {
 
     /// Sends a message to the subscribers of this server; returns how many there are.
     pub(crate) fn publish_here(&self, publication: &Publication) -> usize {
-        self.server.channels.publish(publication, outbox_limit(&self.settings), None)
+        self.server.channels.publish(publication, outbox_limit(&self.settings), None).unwrap_or(0)
     }
 
     /// `tracking-table-max-keys`.
@@ -312,13 +312,14 @@ pub(crate) struct PortContext<'a> {
 
 impl PortContext<'_> {
     /// Sends a message to all subscribers of the cluster. Returns how many of them count on this port.
-    pub(crate) fn publish(&self, publication: &Publication) -> usize {
-        if let Some(replica) = self.replica {
-            replica.publish(publication);
-        }
-        let delivered = self.port.publish_here(publication);
-        let Publication { channel, sharded, .. } = publication;
+    pub(crate) fn publish(&self, mut publication: Publication) -> usize {
         let channels = &self.port.server.channels;
+        publication.id.get_or_insert_with(|| channels.order.next_id());
+        if let Some(replica) = self.replica {
+            replica.publish(&publication);
+        }
+        let delivered = self.port.publish_here(&publication);
+        let Publication { channel, sharded, .. } = &publication;
         if self.port.is_endpoint() {
             channels.receivers(channel, *sharded, true)
         } else {

@@ -48,6 +48,7 @@ impl Port {
     pub(super) fn for_each_notification(&self, effects: &[Effect], send: &dyn Fn(Publication)) {
         let classes = self.settings.notify_keyspace_events.get().0;
         let wants = |letter| EventClasses::bit(letter).is_some_and(|bit| classes & bit != 0);
+        let id = || Some(self.server.channels.order.next_id());
         for effect in effects {
             let Some((_, name)) = event(effect.event).filter(|(class, _)| wants(*class)) else {
                 continue;
@@ -57,10 +58,20 @@ impl Port {
                 Bytes::from([format!("__key{kind}@{}__:", effect.db).as_bytes(), last].concat())
             };
             if wants(b'K') {
-                send(Publication { channel: channel("space", &key), message: name.clone(), sharded: false });
+                send(Publication {
+                    channel: channel("space", &key),
+                    message: name.clone(),
+                    sharded: false,
+                    id: id(),
+                });
             }
             if wants(b'E') {
-                send(Publication { channel: channel("event", &name), message: key, sharded: false });
+                send(Publication {
+                    channel: channel("event", &name),
+                    message: key,
+                    sharded: false,
+                    id: id(),
+                });
             }
         }
     }

@@ -300,7 +300,12 @@ impl Sink for BatchOutcome {
 
     fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) {
         let bytes = Bytes::copy_from_slice;
-        self.publications.push(Publication { channel: bytes(channel), message: bytes(message), sharded });
+        self.publications.push(Publication {
+            channel: bytes(channel),
+            message: bytes(message),
+            sharded,
+            id: None,
+        });
     }
 
     fn place_messages(&mut self, effects: usize) {
@@ -504,7 +509,7 @@ impl ReplySink for BatchOutcome {
             }
             let Some(publication) = publications.next() else { return };
             notify(effects);
-            context.publish(&publication);
+            context.publish(publication);
             self.has_published = true;
         }
     }

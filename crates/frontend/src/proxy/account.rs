@@ -279,7 +279,7 @@ impl Transport for UserLinks {
 
     fn publish(&self, messages: Vec<Message>) {
         for Message { channel, message, sharded } in messages {
-            drop(self.0.publish(Publication { channel, message, sharded }));
+            drop(self.0.publish(Publication { channel, message, sharded, id: None }));
         }
     }
 }

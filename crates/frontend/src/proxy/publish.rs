@@ -1,7 +1,8 @@
 //! Sends the messages of one user to its home server, pipelined on one connection.
 //!
 //! Contract: messages leave in the order in which they were queued, and none is sent twice. A message whose
-//! reply is lost reports no receivers.
+//! reply is lost reports no receivers. They are numbered, so that servers drop those that a former home
+//! server delivers late.
 
 use super::account::Account;
 use super::dial::ServerConnection;
@@ -37,6 +38,12 @@ struct Queued {
     message: Publication,
     receivers: oneshot::Sender<Result<usize, Error>>,
     memory: Reservation,
+}
+
+/// The arguments of KVORUM PUBLISHER.
+struct Numbering {
+    token: u128,
+    next: u64,
 }
 
 impl Publisher {
@@ -77,6 +84,7 @@ impl Account {
 
     async fn send_messages(self: Arc<Self>, mut messages: mpsc::UnboundedReceiver<Queued>) {
         let mut pending = VecDeque::new();
+        let mut numbering = Numbering { token: rand::random(), next: 0 };
         while let Some(first) = messages.recv().await {
             pending.push_back(first);
             let mut connection = match self.await_connection(&Retries::within(self.shared.hold_time())).await
@@ -89,7 +97,7 @@ impl Account {
                 }
             };
             let address = connection.address.clone();
-            let sending = self.send_until_idle(&mut connection, &mut messages, &mut pending);
+            let sending = self.send_until_idle(&mut connection, &mut messages, &mut pending, &mut numbering);
             match self.while_home_is(&address, sending).await {
                 Ok(()) => self.put_back(connection),
                 Err(_) => self.fail(pending.drain(..), &Ok(0)),
@@ -102,7 +110,15 @@ impl Account {
         connection: &mut ServerConnection,
         messages: &mut mpsc::UnboundedReceiver<Queued>,
         pending: &mut VecDeque<Queued>,
+        numbering: &mut Numbering,
     ) -> Result<(), UpstreamError> {
+        connection.resp.queue(&[
+            "KVORUM",
+            "PUBLISHER",
+            &numbering.token.to_string(),
+            &numbering.next.to_string(),
+        ]);
+        let mut awaits_numbering = true;
         while !pending.is_empty() {
             let mut bytes = 0;
             while bytes < LAG_BYTES
@@ -114,6 +130,10 @@ impl Account {
             for Queued { message, .. } in &*pending {
                 let command: &[u8] = if message.sharded { b"SPUBLISH" } else { b"PUBLISH" };
                 connection.resp.queue(&[command, &message.channel, &message.message]);
+                numbering.next += 1;
+            }
+            if std::mem::take(&mut awaits_numbering) {
+                connection.resp.read_reply().await?;
             }
             while !pending.is_empty() {
                 let outcome = connection.next_reply().await?.map(|reply| reply.integer().unwrap_or(0));

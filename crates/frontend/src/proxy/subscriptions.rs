@@ -1,8 +1,8 @@
 //! Mirrors a client's subscriptions, or its MONITOR, on a connection to its home server.
 //!
 //! Contract: only messages reach the client. Confirmations come from the client's own session, so restoring
-//! the subscriptions on another server is invisible. The old connection is closed first: messages can be lost
-//! in between, but are never duplicated.
+//! the subscriptions on another server is invisible. Messages can be lost in between, but are never duplicated
+//! or reordered.
 
 use super::Shared;
 use super::account::Account;
@@ -11,11 +11,13 @@ use super::error::{RETRY_PAUSE, Retries, UpstreamError};
 use crate::client::Client;
 use crate::client::monitor::OUTBOX_BYTES;
 use crate::client::pubsub::Kind;
+use crate::client::pubsub::order::Delivered;
 use crate::port::outbox_limit;
 use crate::port::upstream::ListenChange;
 use kvorum_keyspace::{Outcome, Sink};
 use kvorum_resp::RespSink;
 use kvorum_resp::client::Reply;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -42,6 +44,7 @@ impl Mirror {
             names: Default::default(),
             is_monitor: false,
             feed: None,
+            delivered: Arc::default(),
         };
         tokio::spawn(task.run(requests));
         Mirror(sender)
@@ -61,6 +64,7 @@ struct MirrorTask {
     names: [BTreeSet<Vec<u8>>; 3],
     is_monitor: bool,
     feed: Option<Feed>,
+    delivered: Arc<Mutex<Delivered>>,
 }
 
 impl MirrorTask {
@@ -108,7 +112,9 @@ impl MirrorTask {
         let account = self.shared.account_of(&self.client)?;
         let connection = account.take_connection().await?;
         account.keep_spare();
-        let mut feed = Feed { account, connection, client: Arc::clone(&self.client) };
+        self.delivered.lock().reconnect();
+        let delivered = Arc::clone(&self.delivered);
+        let mut feed = Feed { account, connection, delivered, client: Arc::clone(&self.client) };
         let mut outcome = if self.is_monitor { feed.call("MONITOR", &[]).await? } else { Ok(()) };
         for (command, names) in SUBSCRIBE.into_iter().zip(&self.names) {
             if !names.is_empty() {
@@ -196,6 +202,7 @@ impl MirrorTask {
 struct Feed {
     account: Arc<Account>,
     connection: ServerConnection,
+    delivered: Arc<Mutex<Delivered>>,
     client: Arc<Client>,
 }
 
@@ -210,12 +217,14 @@ impl Feed {
 
     /// Reads this many replies, or up to the first error, and delivers the messages between them.
     async fn replies(&mut self, mut count: usize) -> Result<Outcome, UpstreamError> {
-        let Feed { account, connection, client } = self;
+        let Feed { account, connection, delivered, client } = self;
         let address = connection.address.clone();
         let reading = async {
             while count > 0 {
                 match connection.next_reply().await? {
-                    Ok(reply) => count -= usize::from(!deliver(&reply, client, &account.shared)),
+                    Ok(reply) => {
+                        count -= usize::from(!deliver(&reply, client, &mut delivered.lock(), &account.shared))
+                    }
                     Err(error) => return Ok(Err(error)),
                 }
                 // Lets the client's connection empty its outbox during a burst.
@@ -228,17 +237,18 @@ impl Feed {
 }
 
 /// Puts a message or a MONITOR line into the client's outbox. Returns false for any other reply.
-fn deliver(reply: &Reply, client: &Client, shared: &Shared) -> bool {
+fn deliver(reply: &Reply, client: &Client, delivered: &mut Delivered, shared: &Shared) -> bool {
     if reply.bytes().first().is_some_and(u8::is_ascii_digit) {
         client.send(&[b"+", reply.bytes(), b"\r\n"].concat(), OUTBOX_BYTES);
         return true;
     }
     let is_message = reply.element(0).bytes().ends_with(b"message");
-    if is_message {
+    let parts = if reply.element(0).bytes() == b"pmessage" { 4 } else { 3 };
+    if is_message && delivered.admit(reply.element(parts).bytes()) {
         let mut out = RespSink::new(client.protocol());
-        out.push(reply.elements().len());
-        for part in reply.elements() {
-            out.bulk(part.bytes());
+        out.push(parts);
+        for index in 0..parts {
+            out.bulk(reply.element(index).bytes());
         }
         client.send(out.bytes(), outbox_limit(&shared.port.settings));
     }

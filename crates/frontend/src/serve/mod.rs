@@ -154,7 +154,7 @@ impl Frontend {
         forwarded::run_forwarded(&self.node, &self.server);
         let server = Arc::clone(&self.server);
         self.node.on_publication(move |publication| {
-            server.channels.publish(&publication, outbox_limit(&server.settings), None);
+            server.channels.publish(&publication, outbox_limit(&server.settings), None).is_some()
         });
         Ok(())
     }

@@ -129,7 +129,8 @@ impl Node {
     }
 
     /// Sets the receiver of messages from other servers. Only the first call has an effect.
-    pub fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
+    /// A message for which it returns false counts as lost.
+    pub fn on_publication(&self, subscribers: impl Fn(Publication) -> bool + Send + Sync + 'static) {
         self.0.publisher.on_publication(subscribers)
     }
 

@@ -21,6 +21,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::warn;
 
+pub use rpc::MessageId;
+
 /// Bytes of messages that may wait for all servers that do not answer, and the part of the data limit that they may take.
 const QUEUE_BYTES: usize = 64 << 20;
 const QUEUE_PART: u64 = 32;
@@ -46,17 +48,19 @@ pub struct Publication {
     pub message: Bytes,
     /// Whether the channel belongs to a shard (SPUBLISH).
     pub sharded: bool,
+    /// Assigned when the message is sent to subscribers.
+    pub id: Option<MessageId>,
 }
 
 impl From<Publication> for rpc::Publication {
-    fn from(Publication { channel, message, sharded }: Publication) -> rpc::Publication {
-        rpc::Publication { channel, message, sharded, is_event: false }
+    fn from(Publication { channel, message, sharded, id }: Publication) -> rpc::Publication {
+        rpc::Publication { channel, message, sharded, id, is_event: false }
     }
 }
 
 impl From<rpc::Publication> for Publication {
-    fn from(rpc::Publication { channel, message, sharded, .. }: rpc::Publication) -> Publication {
-        Publication { channel, message, sharded }
+    fn from(rpc::Publication { channel, message, sharded, id, .. }: rpc::Publication) -> Publication {
+        Publication { channel, message, sharded, id }
     }
 }
 
@@ -78,11 +82,11 @@ impl EventSender {
     /// called within a runtime.
     pub fn send(&self, to: ServerId, event: EndpointEvent) {
         let Some(publisher) = self.0.upgrade() else { return };
-        let (channel, message) = match event {
-            EndpointEvent::Notification(Publication { channel, message, .. }) => (channel, message),
-            EndpointEvent::Commands(lines) => (Bytes::new(), lines),
+        let mut event = match event {
+            EndpointEvent::Notification(publication) => publication.into(),
+            EndpointEvent::Commands(message) => rpc::Publication { message, ..Default::default() },
         };
-        let event = rpc::Publication { channel, message, sharded: false, is_event: true };
+        event.is_event = true;
         let mut queues = publisher.queues.lock();
         let queue = queues.entry(to).or_insert_with(|| publisher.open_queue(to));
         if queue.bytes() + size(&event) > publisher.queue_limit() {
@@ -108,7 +112,7 @@ pub(crate) struct Publisher {
     lost: AtomicU64,
     /// Whether the lane of a server that answers is long.
     lags: AtomicBool,
-    subscribers: OnceLock<Box<dyn Fn(Publication) + Send + Sync>>,
+    subscribers: OnceLock<Box<dyn Fn(Publication) -> bool + Send + Sync>>,
     listeners: OnceLock<Box<dyn Fn(EndpointEvent) + Send + Sync>>,
     /// The latest request of each other server: the number of its start, and the number of the request.
     heard: Mutex<BTreeMap<u64, (u64, u64)>>,
@@ -138,7 +142,7 @@ impl Publisher {
     }
 
     /// Sets the receiver of messages from other servers. Only the first call has an effect.
-    pub(crate) fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
+    pub(crate) fn on_publication(&self, subscribers: impl Fn(Publication) -> bool + Send + Sync + 'static) {
         let _ = self.subscribers.set(Box::new(subscribers));
     }
 
@@ -275,7 +279,11 @@ impl Publisher {
             *latest = this;
             for publication in request.publications {
                 match self.listeners.get() {
-                    _ if !publication.is_event => subscribers(publication.into()),
+                    _ if !publication.is_event => {
+                        if !subscribers(publication.into()) {
+                            self.lost.fetch_add(1, Ordering::Relaxed);
+                        }
+                    }
                     Some(listeners) if publication.channel.is_empty() => {
                         listeners(EndpointEvent::Commands(publication.message))
                     }

@@ -3,6 +3,7 @@
 mod access;
 mod lifecycle;
 mod messages;
+mod order;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::http;

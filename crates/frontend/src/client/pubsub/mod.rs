@@ -6,15 +6,17 @@
 
 pub(crate) mod announcements;
 pub(crate) mod counts;
+pub(crate) mod order;
 #[cfg(test)]
 mod tests;
 
 use self::announcements::Announcements;
 use self::counts::RemoteCounts;
+use self::order::MessageOrder;
 use crate::client::{Client, Flag};
 use bytes::Bytes;
 use kvorum_keyspace::{Sink, glob};
-use kvorum_node::Publication;
+use kvorum_node::{MessageId, Publication};
 use kvorum_resp::{Protocol, RespSink};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -42,6 +44,7 @@ pub(crate) struct Channels {
     tables: RwLock<[BTreeMap<Bytes, Subscribers>; 3]>,
     remote: RwLock<RemoteCounts>,
     pub(crate) announcements: Announcements,
+    pub(crate) order: MessageOrder,
     /// Whether the subscribers of data ports are announced, as they are in standalone mode.
     shares_data_ports: AtomicBool,
     /// Whether another server has announced monitors. Every command checks it.
@@ -118,14 +121,24 @@ impl Channels {
     }
 
     /// Sends a message to the subscribers here. `most` is how many bytes may wait for each. With `port`, only the clients of
-    /// that port get it. Returns how many got the message.
-    pub(crate) fn publish(&self, publication: &Publication, most: usize, port: Option<u16>) -> usize {
+    /// that port get it. Returns how many got the message, or `None` if a newer one has overtaken it.
+    pub(crate) fn publish(&self, publication: &Publication, most: usize, port: Option<u16>) -> Option<usize> {
+        self.order.unless_overtaken(publication.id, || self.deliver(publication, most, port))
+    }
+
+    fn deliver(&self, publication: &Publication, most: usize, port: Option<u16>) -> usize {
         let tables = self.tables.read();
         let kind = if publication.sharded { Kind::Sharded } else { Kind::Channel };
         let mut receivers = 0;
         if let Some(clients) = tables[kind as usize].get(&publication.channel[..]) {
             let name: &[u8] = if publication.sharded { b"smessage" } else { b"message" };
-            receivers += send(clients, &[name, &publication.channel, &publication.message], most, port);
+            receivers += send(
+                clients,
+                &[name, &publication.channel, &publication.message],
+                publication.id,
+                most,
+                port,
+            );
         }
         if !publication.sharded {
             let patterns = tables[Kind::Pattern as usize].iter();
@@ -133,7 +146,7 @@ impl Channels {
                 patterns.filter(|(pattern, _)| glob::matches(pattern, &publication.channel, false))
             {
                 let parts = [b"pmessage", &pattern[..], &publication.channel, &publication.message];
-                receivers += send(clients, &parts, most, port);
+                receivers += send(clients, &parts, publication.id, most, port);
             }
         }
         receivers
@@ -145,17 +158,28 @@ impl Channels {
     }
 }
 
-/// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full.
-fn send(subscribers: &Subscribers, parts: &[&[u8]], most: usize, port: Option<u16>) -> usize {
+/// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full. Proxies also get its ID.
+fn send(
+    subscribers: &Subscribers,
+    parts: &[&[u8]],
+    id: Option<MessageId>,
+    most: usize,
+    port: Option<u16>,
+) -> usize {
     let mut receivers = 0;
-    let mut encoded: [Option<Vec<u8>>; 2] = [None, None];
+    let mut encoded: [[Option<Vec<u8>>; 2]; 2] = Default::default();
     for client in subscribers.clients.values().filter(|client| port.is_none_or(|port| client.port == port)) {
         receivers += 1;
         let protocol = client.protocol();
-        let message = encoded[usize::from(protocol == Protocol::Resp3)].get_or_insert_with(|| {
+        let id = id.filter(|_| client.is_internal.is_on());
+        let id_parts = usize::from(id.is_some());
+        let message = encoded[usize::from(protocol == Protocol::Resp3)][id_parts].get_or_insert_with(|| {
             let mut out = RespSink::new(protocol);
-            out.push(parts.len());
+            out.push(parts.len() + id_parts);
             parts.iter().for_each(|part| out.bulk(part));
+            if let Some(id) = id {
+                out.bulk(&order::encode(id));
+            }
             out.bytes().to_vec()
         });
         client.send(message, most);

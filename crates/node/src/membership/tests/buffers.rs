@@ -112,7 +112,8 @@ async fn messages_for_unreachable_servers_stay_within_the_pool() {
     let pool = limit_pool(&town, 1, 4 * MIB);
     let node = town.node(1);
     town.isolate(1);
-    let message = Publication { channel: "c".into(), message: vec![0; 10_000].into(), sharded: false };
+    let message =
+        Publication { channel: "c".into(), message: vec![0; 10_000].into(), sharded: false, id: None };
     while !node.publishing_lags() {
         node.publish(&message);
     }

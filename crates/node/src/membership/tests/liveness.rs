@@ -257,7 +257,10 @@ async fn messages_that_were_held_up_do_not_arrive_after_later_ones() {
     let node = town.node(1);
     let heard: Arc<Mutex<Vec<Bytes>>> = Arc::default();
     let subscriber = Arc::clone(&heard);
-    node.on_publication(move |publication| subscriber.lock().push(publication.message));
+    node.on_publication(move |publication| {
+        subscriber.lock().push(publication.message);
+        true
+    });
     let cluster_id = node.view().unwrap().topology.cluster_id.clone();
     // The number of the sender's start, and of its request.
     for (life, number) in [(1, 1), (1, 3), (1, 2), (1, 3), (2, 1), (1, 4), (2, 1), (2, 2)] {

@@ -45,7 +45,7 @@ impl SinkContents<'_> {
 
     pub(super) fn pack(&self, out: &mut Vec<u8>) {
         put_text(out, self.encoded);
-        for Publication { channel, message, sharded } in self.publications {
+        for Publication { channel, message, sharded, .. } in self.publications {
             out.push(if *sharded { SHARD_MESSAGE } else { MESSAGE });
             put_text(out, channel);
             put_text(out, message);
@@ -70,6 +70,7 @@ pub(super) fn unpack<'a>(
                 channel: Bytes::copy_from_slice(take_text(&mut record)?),
                 message: Bytes::copy_from_slice(take_text(&mut record)?),
                 sharded: kind == SHARD_MESSAGE,
+                id: None,
             }),
             WATCHED => watched.push(Watched::unpack(&mut record).ok()?),
             _ => return None,

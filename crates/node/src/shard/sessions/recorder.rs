@@ -169,7 +169,7 @@ impl Sink for Recorder<'_> {
         self.message_bytes += channel.len() + message.len() + ITEM_BYTES;
         if self.sink.admits(self.message_bytes) {
             let [channel, message] = [channel, message].map(Bytes::copy_from_slice);
-            self.publications.push(Publication { channel, message, sharded });
+            self.publications.push(Publication { channel, message, sharded, id: None });
         }
     }
 
