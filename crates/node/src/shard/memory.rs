@@ -80,6 +80,7 @@ pub(crate) struct Size {
     keys: u64,
     evictable: u64,
     order: Option<Order>,
+    is_importing: bool,
     level: u16,
     ended: Option<Ended>,
 }
@@ -95,6 +96,7 @@ impl Size {
             keys: keys as u64,
             evictable: evictable as u64,
             order,
+            is_importing: keyspace.limits().keeps_expired,
             level: machine.level(),
             ended: machine.last_move().map(Ended::of),
         }
@@ -110,6 +112,7 @@ pub(crate) struct Memory {
     keys: AtomicU64,
     evictable: AtomicU64,
     evicts: AtomicBool,
+    is_importing: AtomicBool,
     counts_uses: AtomicBool,
     /// The last choice of victims found too few.
     is_exhausted: AtomicBool,
@@ -165,6 +168,7 @@ impl Memory {
         });
         self.keys.store(size.keys, Relaxed);
         self.evictable.store(size.evictable, Relaxed);
+        self.is_importing.store(size.is_importing, Relaxed);
         self.evicts.store(size.order.is_some(), Relaxed);
         self.counts_uses.store(size.order == Some(Order::Lfu), Relaxed);
     }
@@ -282,6 +286,7 @@ impl Memory {
         // Writes wait while eviction is behind, so the data cannot creep upwards with these limits.
         let lagging = |limit: u64| limit.max(self.bytes()).saturating_add(lag + self.uploading.load(Relaxed));
         match (self.evicts(), self.is_exhausted.load(Relaxed)) {
+            (false, _) if self.is_importing.load(Relaxed) => with_import_margin(budget),
             (false, _) => budget,
             (true, true) if lag > 0 => budget,
             (true, false) if lag > 0 => {
@@ -311,6 +316,17 @@ impl Memory {
     }
 }
 
+/// A full server exceeds its limits by its last writes, and its export has to fit the same configuration. The
+/// margin is the one that eviction lag may use, which `import-mode` suspends.
+fn with_import_margin(budget: Budget) -> Budget {
+    let raised = |limit: u64| limit.saturating_add(limit / 16);
+    Budget {
+        max_memory: raised(budget.max_memory),
+        ceiling: raised(budget.ceiling),
+        room: raised(budget.room),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -323,6 +339,7 @@ mod tests {
         keys: 1,
         evictable: 1,
         order: Some(Order::Lru),
+        is_importing: false,
         level: 3,
         ended: None,
     };
@@ -377,6 +394,7 @@ mod tests {
             keys: 1,
             evictable: 1,
             order: Some(Order::Lfu),
+            is_importing: false,
             level: 0,
             ended: None,
         };
