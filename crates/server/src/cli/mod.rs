@@ -17,6 +17,7 @@ mod migrate;
 mod output;
 mod process;
 mod proxy;
+mod redact;
 mod secret;
 mod server;
 mod terminal;
@@ -150,7 +151,7 @@ pub(crate) fn run() -> ExitCode {
 /// Parses the arguments of the process, with the flags of redis-server and the defaults of this machine's server. Exits when they are wrong.
 fn parse() -> Cli {
     let mut args = process::ARGUMENTS.clone();
-    let redacted = Source::redact(&args);
+    let redacted = redact::arguments(&args);
     if redacted != args {
         // Where this fails, the passwords stay visible, as the manual says.
         let _ = kvorum_platform::process::overwrite_arguments(&redacted);
@@ -158,7 +159,9 @@ fn parse() -> Cli {
     if args.get(1).is_some_and(|command| command == "server" || command == "config") {
         args = Source::normalize(args);
     }
-    let mut matches = Cli::command().get_matches_from(&args);
+    let mut matches = Cli::command()
+        .try_get_matches_from(&args)
+        .unwrap_or_else(|error| redact::usage_error(error, &args).exit());
     let defaults = local::flags(&matches);
     if !defaults.is_empty() {
         matches =
