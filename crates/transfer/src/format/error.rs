@@ -33,14 +33,27 @@ pub enum ReadError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum FormatError {
+    // Whole files.
+    #[error("not an RDB file or an AOF")]
+    UnknownFormat,
+    #[error("this is a {0} file; unpack it first, or pipe its content to --from -")]
+    Archive(&'static str),
+    #[error("the file was converted to text, for example by > in PowerShell; copy it again as binary data")]
+    ConvertedToText,
+    #[error(
+        "unexpected data after the end of the snapshot; pass concatenated files separately, or cut the file at \
+         this offset"
+    )]
+    DataAfterSnapshot,
+
     // RDB files and DUMP payloads.
-    #[error("unsupported header {}; expected Redis up to 8.8 or Valkey up to 9", .0.escape_ascii())]
+    #[error("unsupported header {}; expected Redis up to 8.10 or Valkey up to 9", .0.escape_ascii())]
     UnsupportedHeader([u8; 9]),
     #[error("checksum mismatch; the file is corrupt")]
     ChecksumMismatch,
     #[error("the file was saved during a slot migration")]
     SlotMigration,
-    #[error("unknown value type {0}")]
+    #[error("unknown value type or opcode {0}; the file is corrupt, or uses an unsupported feature")]
     UnknownType(u8),
     #[error("invalid database number")]
     InvalidDatabase,

@@ -1,9 +1,10 @@
 //! The files of Redis and Valkey: RDB, AOF, and the manifest of an AOF directory.
 //!
 //! Contract: any bytes give records or an error with an offset. Memory follows the bytes that have arrived, never a length that they announce.
-//! Left out: the insides of packed collections. The checksum covers them, and RESTORE checks each element.
+//! Left out: the insides of packed collections. The checksum covers them, and the importer decodes each value as RESTORE does.
 
 pub(crate) mod aof;
+pub(crate) mod container;
 mod error;
 pub(crate) mod input;
 pub(crate) mod manifest;

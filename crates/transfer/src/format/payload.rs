@@ -6,11 +6,23 @@ use std::os::unix::fs::FileExt;
 
 /// More bytes than these go to the file.
 const MEMORY_BYTES: usize = 1 << 20;
+/// Without a writable directory, a value of up to this size stays in memory.
+const MAX_MEMORY_BYTES: usize = 512 << 20;
 const PIECE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write a large value to a temporary file: {0}")]
+#[error("cannot write a temporary file: {0}; set TMPDIR to a writable directory with free space")]
 struct SpillError(io::Error);
+
+/// An unnamed file in `TMPDIR`, or else in the working directory, because a container may have no `/tmp`.
+pub(crate) fn temporary_file() -> io::Result<File> {
+    tempfile::tempfile().or_else(|_| tempfile::tempfile_in("."))
+}
+
+/// Adds the remedy to an error of a temporary file.
+pub(crate) fn temporary_file_error(error: io::Error) -> io::Error {
+    io::Error::other(SpillError(error))
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Payload {
@@ -37,13 +49,19 @@ impl Payload {
 
     pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tail.extend_from_slice(bytes);
-        if self.tail.len() > MEMORY_BYTES {
-            let explain = |error| io::Error::other(SpillError(error));
-            let (file, len) = match &mut self.file {
-                Some(open) => open,
-                none => none.insert((tempfile::tempfile().map_err(explain)?, 0)),
-            };
-            file.write_all(&self.tail).map_err(explain)?;
+        if self.tail.len() <= MEMORY_BYTES {
+            return Ok(());
+        }
+        let has_just_outgrown = self.tail.len() - bytes.len() <= MEMORY_BYTES;
+        if self.file.is_none() && (has_just_outgrown || self.tail.len() > MAX_MEMORY_BYTES) {
+            match temporary_file() {
+                Ok(file) => self.file = Some((file, 0)),
+                Err(_) if self.tail.len() <= MAX_MEMORY_BYTES => {}
+                Err(error) => return Err(temporary_file_error(error)),
+            }
+        }
+        if let Some((file, len)) = &mut self.file {
+            file.write_all(&self.tail).map_err(temporary_file_error)?;
             *len += self.tail.len() as u64;
             self.tail.clear();
         }

@@ -8,11 +8,14 @@ use super::input::Input;
 use super::value::{self, Dump, HASH_OF_VALKEY, KEY_META, Value, Values, Walker};
 use super::{CRC, Checksum, FormatError, ReadError, number};
 
-/// The version of Redis 8.8.
-const NEWEST_OF_REDIS: u16 = 14;
+/// The version of Redis 8.10.
+const NEWEST_OF_REDIS: u16 = 15;
 /// The version of Valkey 9.
 pub(crate) const OF_VALKEY: u16 = 80;
 const FIRST_WITH_CHECKSUM: u16 = 5;
+
+/// Lower numbers are value types, which a key follows.
+const FIRST_OPCODE: u8 = 100;
 
 // Opcodes, named as in the RDB format.
 const SLOT_INFO: u8 = 244;
@@ -26,6 +29,9 @@ const EXPIRETIME_MS: u8 = 252;
 const EXPIRETIME: u8 = 253;
 const SELECTDB: u8 = 254;
 const EOF: u8 = 255;
+// Hints of Redis Enterprise, each with one number.
+const RAM_LRU: u8 = 107;
+const SLOT_NUM: u8 = 121;
 
 #[derive(Debug)]
 pub(crate) enum Record {
@@ -73,6 +79,8 @@ pub(crate) struct Reader<'a, R> {
     pub(crate) version: u16,
     /// Complete when [`next`](Self::next) has returned `None`.
     pub(crate) ending: Ending,
+    /// The key whose value [`next`](Self::next) has failed to read.
+    pub(crate) failed_key: Option<Vec<u8>>,
 }
 
 impl<'a, R: Read> Reader<'a, R> {
@@ -84,7 +92,7 @@ impl<'a, R: Read> Reader<'a, R> {
             None => (&header == b"VALKEY080").then_some(OF_VALKEY),
         };
         let version = version.ok_or_else(|| input.malformed(FormatError::UnsupportedHeader(header)))?;
-        Ok(Reader { input, values, db: 0, version, ending: Ending::default() })
+        Ok(Reader { input, values, db: 0, version, ending: Ending::default(), failed_key: None })
     }
 
     /// The offset behind the last record.
@@ -111,6 +119,7 @@ impl<'a, R: Read> Reader<'a, R> {
                 }
                 IDLE => usage = Some(Usage::IdleSeconds(walker.len()?)),
                 FREQ => usage = Some(Usage::Frequency(self.input.byte()?)),
+                RAM_LRU | SLOT_NUM => walker.lens(1)?,
                 RESIZEDB => walker.lens(2)?,
                 SLOT_INFO => walker.lens(3)?,
                 AUX => {
@@ -131,16 +140,29 @@ impl<'a, R: Read> Reader<'a, R> {
                 }
                 KEY_META => walker.key_metadata()?,
                 _ => {
-                    let offset = self.input.offset() - 1;
-                    let key = Walker::skipping(self.input).name()?;
-                    let value = match kind {
-                        HASH_OF_VALKEY if !is_valkey => None,
-                        _ => value::read(self.input, kind, self.version, self.values)?,
-                    };
-                    let unknown = || ReadError::Malformed { offset, problem: FormatError::UnknownType(kind) };
-                    let value = value.ok_or_else(unknown)?;
+                    let (key, value) = self.key_and_value(kind)?;
                     return Ok(Some(Record::Key(Entry { db: self.db, key, value, deadline_ms, usage })));
                 }
+            }
+        }
+    }
+
+    fn key_and_value(&mut self, kind: u8) -> Result<(Vec<u8>, Value), ReadError> {
+        let offset = self.input.offset() - 1;
+        let unknown = || ReadError::Malformed { offset, problem: FormatError::UnknownType(kind) };
+        if kind >= FIRST_OPCODE {
+            return Err(unknown());
+        }
+        let key = Walker::skipping(self.input).name()?;
+        let value = match kind {
+            HASH_OF_VALKEY if self.version != OF_VALKEY => Ok(None),
+            _ => value::read(self.input, kind, self.version, self.values),
+        };
+        match value.and_then(|value| value.ok_or_else(unknown)) {
+            Ok(value) => Ok((key, value)),
+            Err(error) => {
+                self.failed_key = Some(key);
+                Err(error)
             }
         }
     }

@@ -3,13 +3,14 @@
 //! A value is not decoded, except a short string. Streams of Redis 8.6 and later become streams of Redis 7.2, which RESTORE reads: they
 //! lose the ids that XADD IDMP remembers.
 
-use std::io::Read;
+use std::io::{self, Read, Write};
 
 use kvorum_keyspace::{RdbLength, lzf_decompress};
 
 use super::input::Input;
 use super::payload::Payload;
-use super::{FormatError, ReadError};
+use super::rdb::OF_VALKEY;
+use super::{CRC, FormatError, ReadError};
 
 /// The longest key, and the longest library of functions.
 const MAX_NAME_BYTES: u64 = 8 << 20;
@@ -19,6 +20,9 @@ const MAX_VALUE_BYTES: u64 = (512 << 20) - DUMP_FRAME_BYTES;
 const MAX_TEXT_BYTES: u64 = 4 << 10;
 /// The type before the value of a dump, and the version and checksum behind it.
 pub(crate) const DUMP_FRAME_BYTES: u64 = 11;
+
+/// The newest version of Redis's dumps that RESTORE accepts.
+const NEWEST_RESTORABLE: u16 = 14;
 
 pub(crate) const STRING: u8 = 0;
 const MODULE: u8 = 7;
@@ -62,6 +66,16 @@ pub(crate) struct Dump {
 }
 
 impl Dump {
+    /// The argument of RESTORE, in memory.
+    pub(crate) fn to_bytes(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity((self.body.len() + DUMP_FRAME_BYTES) as usize);
+        bytes.push(self.kind);
+        self.body.pass(|piece| bytes.write_all(piece))?;
+        bytes.extend(self.version.to_le_bytes());
+        bytes.extend(CRC.checksum(&bytes).to_le_bytes());
+        Ok(bytes)
+    }
+
     pub(crate) fn of_text(text: &[u8]) -> Dump {
         let mut body = Vec::with_capacity(text.len() + 5);
         write_string(text, &mut body);
@@ -92,7 +106,7 @@ pub(crate) fn read_dump<R: Read>(input: &mut Input<R>, len: u64) -> Result<Value
     let version = u16::from_le_bytes(input.array()?);
     input.skip(8)?;
     if let Value::Dump(dump) = &mut value {
-        dump.version = version;
+        dump.version = restorable(version);
     }
     if input.offset() == end { Ok(value) } else { Err(input.malformed(FormatError::TrailingBytes)) }
 }
@@ -160,7 +174,25 @@ pub(super) fn read<R: Read>(
         return unsupported("values larger than 512 MiB".to_owned());
     }
     let kind = if matches!(kind, STREAM_8_6 | STREAM_8_8) { STREAM_7_2 } else { kind };
-    Ok(Some(Value::Dump(Dump { kind, body: walker.kept, version })))
+    Ok(Some(Value::Dump(Dump { kind, body: walker.kept, version: restorable(version) })))
+}
+
+/// The version to send to RESTORE. A new version of Redis adds types, and leaves the known ones unchanged.
+fn restorable(version: u16) -> u16 {
+    if version == OF_VALKEY { version } else { version.min(NEWEST_RESTORABLE) }
+}
+
+/// The number of entries in a block of a stream, which is the first element of its listpack.
+fn entries_in(block: &[u8]) -> Option<u64> {
+    const HEADER_BYTES: usize = 6;
+    let little_endian = match *block.get(HEADER_BYTES..)? {
+        [low @ ..0x80, ..] => [low, 0, 0, 0],
+        [high @ 0xc0..0xd0, low, ..] => [low, high & 0x0f, 0, 0],
+        [0xf1, low, high, ..] => [low, high, 0, 0],
+        [0xf2, low, middle, high, ..] => [low, middle, high, 0],
+        _ => return None,
+    };
+    Some(u32::from_le_bytes(little_endian).into())
 }
 
 /// The id of a module's type has nine characters of six bits, then ten bits of version.
@@ -257,9 +289,17 @@ impl<'a, R: Read> Walker<'a, R> {
     fn stream(&mut self, kind: u8) -> Result<u64, ReadError> {
         let is_keeping = self.is_keeping;
         let mut released = 0u64;
-        self.each(|block| block.strings(2))?;
-        // The length and the last id; since 7.0 also the first id, the highest deleted one, and the number of additions.
-        self.lens(if kind == STREAM_5_0 { 3 } else { 8 })?;
+        let mut counted = Some(0u64);
+        self.each(|block| {
+            block.string()?;
+            counted = counted.zip(block.stream_block()?).map(|(sum, entries)| sum.saturating_add(entries));
+            Ok(())
+        })?;
+        // Redis loads a stream whose stored length is wrong, and RESTORE does not.
+        let stored = self.read_len()?;
+        self.keep_head(Head::Plain(counted.unwrap_or(stored)))?;
+        // The last id; since 7.0 also the first id, the highest deleted one, and the number of additions.
+        self.lens(if kind == STREAM_5_0 { 2 } else { 7 })?;
         self.each(|group| {
             group.string()?;
             group.lens(if kind == STREAM_5_0 { 2 } else { 3 })?;
@@ -289,6 +329,21 @@ impl<'a, R: Read> Walker<'a, R> {
         Ok(released)
     }
 
+    /// Returns the number of the block's entries, unless the block is skipped, corrupt or too large to buffer.
+    fn stream_block(&mut self) -> Result<Option<u64>, ReadError> {
+        let head = self.head()?;
+        let (stored, len) = self.lengths(head)?;
+        if !self.is_keeping || stored.max(len) > MAX_NAME_BYTES {
+            return self.keep_string(head, stored, len).map(|()| None);
+        }
+        let mut bytes = Vec::new();
+        self.input.append(stored, &mut bytes)?;
+        self.keep_lengths(head, stored, len)?;
+        self.keep(&bytes)?;
+        let block = if let Head::Compressed = head { lzf_decompress(&bytes, len) } else { Some(bytes) };
+        Ok(block.and_then(|block| entries_in(&block)))
+    }
+
     fn array(&mut self) -> Result<(), ReadError> {
         let (elements, has_cursor) = (self.len()?, self.len()? != 0);
         self.lens(has_cursor.into())?;
@@ -315,12 +370,17 @@ impl<'a, R: Read> Walker<'a, R> {
     }
 
     fn keep_string(&mut self, head: Head, stored: u64, len: u64) -> Result<(), ReadError> {
+        self.keep_lengths(head, stored, len)?;
+        self.bytes(stored)
+    }
+
+    fn keep_lengths(&mut self, head: Head, stored: u64, len: u64) -> Result<(), ReadError> {
         self.keep_head(head)?;
         if let Head::Compressed = head {
             self.keep_head(Head::Plain(stored))?;
             self.keep_head(Head::Plain(len))?;
         }
-        self.bytes(stored)
+        Ok(())
     }
 
     /// The number of bytes that a string has in the file, and after decompression.
