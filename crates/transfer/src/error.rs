@@ -38,7 +38,7 @@ pub(crate) enum Error {
     File(#[from] FileError),
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("invalid source URL: {0}")]
+    #[error("invalid URL or connection string: {0}")]
     Url(#[from] UrlError),
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -53,6 +53,14 @@ pub(crate) enum Error {
     OnServer { operation: String, address: Address, cause: Box<Error> },
     #[error("{}: {cause}", path.display())]
     InFile { path: PathBuf, cause: Box<Error> },
+    /// Adds the key, and is classified like its cause.
+    #[error("{cause} (key {})", quoted(key))]
+    AtKey { key: Vec<u8>, cause: Box<Error> },
+    #[error(
+        "{endpoint} is an endpoint or proxy, and the data ports behind it are unreachable ({cause}); run the \
+         command inside the cluster's network"
+    )]
+    BehindEndpoint { endpoint: Address, cause: Box<Error> },
     #[error("snapshot of shard {shard}: {cause}")]
     InSnapshot { shard: usize, cause: ReadError },
     #[error("giving up after {timeout:?}: {cause}")]
@@ -80,6 +88,8 @@ pub(crate) enum ServerError {
     SlotsNotCovered,
     #[error("{0} is an endpoint or proxy, which hides the cluster's shards; use a server's base port")]
     ClusterEndpoint(Address),
+    #[error("{0} belongs to another cluster")]
+    OtherCluster(Address),
     #[error("no data received for {0:?}")]
     Silent(Duration),
     #[error("expected an integer in the reply")]
@@ -188,7 +198,7 @@ impl Error {
     /// only what is idempotent.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Error::OnServer { cause, .. } => cause.is_transient(),
+            Error::OnServer { cause, .. } | Error::AtKey { cause, .. } => cause.is_transient(),
             Error::Server(ServerError::ClusterEndpoint(_)) => false,
             Error::Server(_) | Error::Client(ClientError::NotSent(_)) => true,
             Error::Client(ClientError::UnknownOutcome(cause)) => {
@@ -219,9 +229,17 @@ impl Error {
     /// The server's error reply, if it sent one.
     pub(crate) fn reply(&self) -> Option<&ErrorReply> {
         match self {
-            Error::OnServer { cause, .. } => cause.reply(),
+            Error::OnServer { cause, .. } | Error::AtKey { cause, .. } => cause.reply(),
             Error::Client(error) => error.reply(),
             _ => None,
+        }
+    }
+
+    /// Adds the key, if it is known.
+    pub(crate) fn at_key(self, key: Option<Vec<u8>>) -> Error {
+        match key {
+            Some(key) => Error::AtKey { key, cause: self.into() },
+            None => self,
         }
     }
 

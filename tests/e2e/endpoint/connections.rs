@@ -74,8 +74,7 @@ async fn a_connection_keeps_its_state_and_order_across_shards() -> Result<()> {
 
     attached_clients_keep_their_user(&cluster, &mut admin).await?;
     let file = cluster.dir().join("dump.rdb");
-    let export = succeed(cluster.kvorum(&["export", "--from", &cluster.leader_port(1), "--to"]).arg(file));
-    ensure!(export.as_ref().is_err_and(|error| format!("{error:#}").contains("base port")), "{export:?}");
+    succeed(cluster.kvorum(&["export", "--from", &cluster.leader_port(1), "--to"]).arg(file))?;
     slow_clients_stall_only_themselves(&cluster, &mut admin).await
 }
 

@@ -572,9 +572,22 @@ fn latencystats(facts: &Facts<'_>) -> String {
 fn cluster(facts: &Facts<'_>) -> String {
     if facts.context.port.is_endpoint() {
         let mode = if facts.context.mode() == Mode::Cluster { "cluster" } else { "standalone" };
-        return section("Cluster", &[("cluster_enabled", &0), ("kvorum_mode", &mode)]);
+        return section("Cluster", &[("cluster_enabled", &0), ("kvorum_mode", &mode)]) + &base_ports(facts);
     }
     section("Cluster", &[("cluster_enabled", &u8::from(facts.context.mode() == Mode::Cluster))])
+}
+
+/// One line for each server that is up, so that import and export can find the shards behind an endpoint.
+fn base_ports(facts: &Facts<'_>) -> String {
+    let mut text = String::new();
+    let Some(replica) = facts.context.replica.filter(|_| facts.context.mode() == Mode::Cluster) else {
+        return text;
+    };
+    for server in replica.view().topology.servers.values().filter(|server| server.up) {
+        write!(text, "kvorum_server{}:host={},port={}\r\n", server.id, server.host, server.base_port)
+            .expect("a String takes everything");
+    }
+    text
 }
 
 fn keyspace(facts: &Facts<'_>) -> String {

@@ -4,9 +4,9 @@
 
 use std::io;
 
-use crate::format::CRC;
 use crate::format::payload::Payload;
 use crate::format::value::{DUMP_FRAME_BYTES, Dump};
+use crate::format::{CRC, number};
 
 const APPLY: &str = include_str!("apply.lua");
 /// Most keys of one MSET.
@@ -25,11 +25,23 @@ pub(crate) enum Delivery {
 pub(super) struct Request {
     pub(super) parts: Vec<Payload>,
     pub(super) replies: usize,
+    /// The part and the offset at which each command of a pipeline begins.
+    starts: Vec<(usize, usize)>,
 }
 
 impl Request {
     pub(super) fn len(&self) -> u64 {
         self.parts.iter().map(Payload::len).sum()
+    }
+
+    /// The first key of the command with this index in a pipeline. A script names the key in its own error.
+    pub(super) fn key_of(&self, command: usize) -> Option<Vec<u8>> {
+        let (part, offset) = *self.starts.get(command)?;
+        let encoded = &self.parts[part].in_memory()?[offset..];
+        // The lines are the word count, the name's length, the name, and the key's length.
+        let mut lines = encoded.splitn(5, |byte| *byte == b'\n').skip(3);
+        let len: usize = number(lines.next()?.strip_prefix(b"$")?.trim_ascii_end())?;
+        Some(lines.next()?.get(..len)?.to_vec())
     }
 }
 
@@ -40,6 +52,7 @@ pub(super) struct Batch {
     parts: Vec<Payload>,
     tail: Vec<u8>,
     commands: usize,
+    starts: Vec<(usize, usize)>,
     words: usize,
     db: u32,
     /// The keys and values of an MSET that may still grow.
@@ -50,7 +63,17 @@ pub(super) struct Batch {
 impl Batch {
     pub(super) fn new(delivery: Delivery) -> Batch {
         let (parts, tail, pairs) = (Vec::new(), Vec::new(), Vec::new());
-        Batch { delivery, parts, tail, commands: 0, words: 0, db: 0, pairs, pair_count: 0 }
+        Batch {
+            delivery,
+            parts,
+            tail,
+            commands: 0,
+            starts: Vec::new(),
+            words: 0,
+            db: 0,
+            pairs,
+            pair_count: 0,
+        }
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -113,7 +136,7 @@ impl Batch {
         self.close_mset();
         self.select(0);
         self.parts.push(self.tail.into());
-        Request { parts: self.parts, replies: self.commands }
+        Request { parts: self.parts, replies: self.commands, starts: self.starts }
     }
 
     /// The request of a batch for [`Delivery::ExactlyOnce`]. `head` has the marker and the script's first arguments.
@@ -124,7 +147,7 @@ impl Batch {
         ["EVAL", APPLY, "1"].iter().chain(head).for_each(|word| put(word.as_bytes(), &mut start));
         self.parts.insert(0, start.into());
         self.parts.push(self.tail.into());
-        Request { parts: self.parts, replies: 1 }
+        Request { parts: self.parts, replies: 1, starts: Vec::new() }
     }
 
     fn select(&mut self, db: u32) {
@@ -147,7 +170,10 @@ impl Batch {
         self.commands += 1;
         self.words += words;
         match self.delivery {
-            Delivery::AtLeastOnce => put_head(b'*', words as u64, &mut self.tail),
+            Delivery::AtLeastOnce => {
+                self.starts.push((self.parts.len(), self.tail.len()));
+                put_head(b'*', words as u64, &mut self.tail);
+            }
             Delivery::ExactlyOnce => put(itoa::Buffer::new().format(words).as_bytes(), &mut self.tail),
         }
     }
@@ -181,5 +207,6 @@ mod tests {
         let words: Vec<_> = text.lines().filter(|line| !line.starts_with('$')).collect();
         assert_eq!(words.join(" "), "*5 MSET a 1 b 2 *2 SELECT 3 *3 MSET c 3 *2 INCR c *2 SELECT 0");
         assert_eq!(request.replies, 5);
+        assert_eq!([0, 3].map(|command| request.key_of(command).unwrap()), [b"a", b"c"]);
     }
 }

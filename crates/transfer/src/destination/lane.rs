@@ -86,8 +86,11 @@ fn deliver(mut leader: Leader, requests: &Receiver<Request>, backlog: &Backlog) 
             let written: Result<()> =
                 parts.try_for_each(|part| part.pass(|piece| Ok(connection.client.send_encoded(piece)?)));
             // A server that closes the connection may have said why.
-            let answered = (0..window[0].replies).try_for_each(|_| connection.client.read_reply().map(drop));
-            answered.map_err(Error::from).and(written).on_server("write", &connection.address)
+            let answered = (0..window[0].replies).try_for_each(|command| {
+                let reply = connection.client.read_reply();
+                reply.map(drop).map_err(|error| Error::from(error).at_key(window[0].key_of(command)))
+            });
+            answered.and(written).on_server("write", &connection.address)
         });
         match outcome {
             Ok(()) => {

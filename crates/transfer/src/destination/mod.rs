@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::error::{Error, Result, ServerError, TargetError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::Connection;
+use crate::net::endpoint;
 use crate::net::retry::Retry;
 use crate::net::slots::{self, Slots};
 
@@ -38,7 +39,7 @@ impl Target {
             let connection = connection.and_then(|mut open| open.call(&["PING"]).map(|_| open));
             let read = match connection {
                 Err(error) if error.reply().is_none() => return Err(error),
-                connection => connection.and_then(|mut connection| Slots::read(&mut connection)),
+                connection => connection.and_then(|open| Slots::read(&mut endpoint::bypass(open, &access)?)),
             };
             match read {
                 Ok(slots) => break slots,
@@ -56,8 +57,12 @@ impl Target {
 
     /// A field of INFO server, from each replica that answers.
     pub(crate) fn ids(&self, field: &str) -> Vec<String> {
-        let id = |node| Connection::open(node, &self.access).ok()?.info("server", field).ok()?;
+        let id = |node| self.connect(node).ok()?.info("server", field).ok()?;
         self.slots.nodes.iter().flatten().filter_map(id).collect()
+    }
+
+    pub(crate) fn connect(&self, node: &Address) -> Result<Connection> {
+        Connection::open(node, &self.access)
     }
 
     pub(crate) fn leader(&self, shard: usize) -> Leader {

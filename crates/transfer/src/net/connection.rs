@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_resp::client::{BlockingClient, Client, ClientLimits, Reply};
+use kvorum_resp::client::{BlockingClient, Client, ClientError, ClientLimits, ErrorReply, Reply};
 use kvorum_tls::Stream;
 use tokio::net::TcpStream;
 
@@ -42,7 +42,8 @@ impl Connection {
         let connect = Client::connect(dial, Some(CONNECT_TIMEOUT), limits);
         let mut client = runtime.block_on(connect).on_server("request", address)?;
         let password = access.password.as_ref().map(|password| password.0.as_str());
-        runtime.block_on(client.authenticate(access.user.as_deref(), password)).on_server("AUTH", address)?;
+        let login = runtime.block_on(client.authenticate(access.user.as_deref(), password));
+        login.map_err(without_arguments).on_server("AUTH", address)?;
         Ok(Connection { address: address.clone(), client: BlockingClient::new(client, runtime), db: 0 })
     }
 
@@ -64,6 +65,15 @@ impl Connection {
     pub(crate) fn info(&mut self, section: &str, field: &str) -> Result<Option<String>> {
         let text = self.call(&["INFO", section])?.text();
         Ok(text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned))
+    }
+}
+
+/// A server on which AUTH is renamed quotes the password in its error.
+fn without_arguments(error: ClientError) -> ClientError {
+    const UNKNOWN: &[u8] = b"ERR unknown command";
+    match error.reply() {
+        Some(reply) if reply.as_bytes().starts_with(UNKNOWN) => ErrorReply::new(UNKNOWN).into(),
+        _ => error,
     }
 }
 

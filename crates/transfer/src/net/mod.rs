@@ -2,10 +2,12 @@
 
 pub(crate) mod access;
 pub(crate) mod connection;
+pub(crate) mod endpoint;
 pub(crate) mod keyspace;
 pub(crate) mod retry;
 pub(crate) mod slots;
 pub(crate) mod snapshot;
+mod url;
 
 use std::io;
 use std::sync::LazyLock;
