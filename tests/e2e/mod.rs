@@ -49,6 +49,7 @@ mod programs;
 mod queues;
 mod readme_tour;
 mod recover;
+mod recover_shard;
 mod released;
 mod reshard;
 #[path = "../compat/scripts.rs"]

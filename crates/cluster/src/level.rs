@@ -32,6 +32,7 @@ const CHANGES: &[(u16, &str)] = &[
     (3, "A replica stays where it is when the server that it was moving to is lost."),
     (3, "A slot migration fails instead of evicting keys when the data grows during it."),
     (3, "Slot migrations are pipelined, follow FUNCTION commands, and fail if their target is flushed."),
+    (3, "A shard can be recovered in place. After a full restart, shards wait for a meta group quorum."),
     (3, "The endpoint serves all shards and hides failovers, and `kvorum proxy` can connect."),
 ];
 

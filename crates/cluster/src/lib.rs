@@ -57,6 +57,7 @@ pub use topology::place::{MAX_SHARDS, place, slots_of_shard};
 pub use topology::ports::REPLICAS_PER_SERVER;
 pub use topology::recovered::Successor;
 pub use topology::redundancy::{DEFAULT_REPLICAS, ObservedGroups, Shortage, ShortageCause};
+pub use topology::shard_recovery::{RecoveryDecision, RecoverySource, ShardRecovery};
 pub use topology::zones::is_zone;
 pub use topology::{
     Backups, Durability, Layout, Location, Mode, ParseDurabilityError, ParseModeError, Replica, Server,

@@ -77,6 +77,8 @@ pub enum Feature {
     AllocatedSizes,
     /// A shard records which batches of an endpoint have run.
     Sessions,
+    /// A shard that lost its majority can get a new Raft group.
+    ShardRecovery,
 }
 
 impl Feature {
@@ -114,6 +116,7 @@ impl Feature {
             | Feature::EvictingMigration
             | Feature::StagedFlush
             | Feature::Sessions
+            | Feature::ShardRecovery
             | Feature::StagedLibraries => 3,
         }
     }

@@ -25,6 +25,7 @@ mod moves;
 mod node;
 mod peer;
 mod platform;
+mod recovery;
 mod shard;
 mod time;
 mod version;
@@ -66,6 +67,9 @@ pub use peer::relay::ClientAddresses;
 pub use peer::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
 pub use peer::wait::{ReplicaCount, WaitKind};
 pub use platform::{Observer, Platform, boot_id};
+pub use recovery::{
+    RecoveryPlan, RecoveryRejection, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk,
+};
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Served, Waiter};
 pub use shard::copy::CopyError;

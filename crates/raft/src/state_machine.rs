@@ -79,6 +79,12 @@ pub trait Machine: Send + Sync + 'static {
     /// not block.
     fn voted(&self, _term: u64) {}
 
+    /// Whether this replica may campaign and vote. Otherwise it still follows a leader, and takes part in a transfer
+    /// that the leader asks for. Must not block.
+    fn may_elect(&self) -> bool {
+        true
+    }
+
     /// Freezes the current state, between two entries. Must not take longer than an entry, so it copies references to the data,
     /// not the data.
     fn snapshot(&self) -> Box<dyn Image>;

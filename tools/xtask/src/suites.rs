@@ -81,6 +81,7 @@ const SUITES: &[Suite] = &[
     suite("metrics", Concurrent, &[]),
     suite("power_loss", Concurrent, &[]),
     suite("recover", Concurrent, &[]),
+    suite("recover_shard", Concurrent, &[]),
     suite("shutdown", Concurrent, &[]),
     suite("addresses", Concurrent, &[]),
     suite("handshakes", Concurrent, &[Redis, Python]),

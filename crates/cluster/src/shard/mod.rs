@@ -11,6 +11,7 @@ pub mod checks;
 pub mod entry;
 mod history;
 pub(crate) mod moves;
+mod recovered;
 pub(crate) mod sessions;
 pub(crate) mod settle;
 mod snapshot;

@@ -16,9 +16,12 @@ use crate::{
     },
     users,
 };
-use crate::{DEFAULT_REPLICAS, MoveEnd, MoveRefusal, Moves, REPLICAS_PER_SERVER, Transfer};
+use crate::{DEFAULT_REPLICAS, MoveEnd, MoveRefusal, Moves, REPLICAS_PER_SERVER, RecoveryDecision, Transfer};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The format of entries and snapshots of a level: 1 for level 1, and above it 2, which names the level.
 fn format_of(level: u16) -> u32 {
@@ -203,6 +206,17 @@ pub enum MetaCommand {
         /// The shard.
         shard: ShardId,
     },
+    /// Gives shards that lost their majority new Raft groups: all of them, or none.
+    RecoverShards {
+        /// One for each shard.
+        decisions: Vec<RecoveryDecision>,
+        /// The servers that were found to be stopped. None of them may be up.
+        stopped: BTreeSet<ServerId>,
+        /// The slot migrations of these shards that finish. Their other ones fail.
+        finished_moves: BTreeSet<u64>,
+        /// Seed of the new replicas' node ids.
+        id_seed: u64,
+    },
     /// Queues moves of slots: all of them, or none.
     MoveSlots {
         /// The moves, in their order.
@@ -340,6 +354,7 @@ impl MetaCommand {
             MetaCommand::SetUsers { .. } => Feature::AclUsers.level(),
             MetaCommand::BackedUp { .. } => Feature::BackupTimes.level(),
             MetaCommand::KeepReplica { .. } => Feature::KeepReplica.level(),
+            MetaCommand::RecoverShards { .. } => Feature::ShardRecovery.level(),
             MetaCommand::Relocate { .. } => Feature::Zones.level(),
             MetaCommand::AddShard { .. } | MetaCommand::RemoveShard { .. } => Feature::SlotMigration.level(),
             MetaCommand::MoveSlots { may_evict: true, .. } => Feature::EvictingMigration.level(),
@@ -555,6 +570,14 @@ impl MetaCommand {
                     Ok(layout.queue_moves(transfers, *bandwidth, *leaving, *may_evict)?)
                 })
             }
+            MetaCommand::RecoverShards { decisions, stopped, finished_moves, id_seed } => {
+                if let Some(server) = stopped.iter().find(|server| topology.is_up(**server)) {
+                    return Err(MetaRefusal::NotStopped(*server));
+                }
+                changed(topology, |layout| {
+                    layout.recover_shards(topology, decisions, finished_moves, *id_seed)
+                })
+            }
             MetaCommand::CancelMoves { source } => changed(topology, |layout| {
                 layout.cancel_moves(*source);
                 Ok(())
@@ -642,6 +665,10 @@ pub enum MetaRefusal {
     TakesNoReplicas(ServerId),
     #[error("shard {0} is not being removed, or still has slots or a slot migration")]
     NotDrained(ShardId),
+    #[error("shard {0} was recovered or removed concurrently")]
+    AlreadyRecovered(ShardId),
+    #[error("server {0} is up again")]
+    NotStopped(ServerId),
     #[error("{0} cannot be {1}")]
     Setting(String, i64),
     #[error("server {0} has just joined, and its version is unknown")]
@@ -890,6 +917,7 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         last_server: 0,
         last_shard: 0,
         last_group: 0,
+        recoveries: Vec::new(),
         freed_ports: BTreeMap::new(),
         wanted_replicas: if stores_count { replicas } else { 0 },
         replicas_grow: is_default && replicas < DEFAULT_REPLICAS,

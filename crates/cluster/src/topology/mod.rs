@@ -7,6 +7,7 @@ pub(crate) mod place;
 pub(crate) mod ports;
 pub(crate) mod recovered;
 pub(crate) mod redundancy;
+pub(crate) mod shard_recovery;
 mod shards;
 pub mod spread;
 pub(crate) mod zones;
@@ -92,6 +93,9 @@ pub struct Layout {
     /// The users of ACL.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub users: crate::StoredUsers,
+    /// The recoveries of shards, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recoveries: Vec<crate::ShardRecovery>,
     /// The times of the last backups.
     #[serde(default, skip_serializing_if = "Backups::is_none")]
     pub backups: Backups,

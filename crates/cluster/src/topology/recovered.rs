@@ -71,6 +71,7 @@ impl Topology {
             servers: BTreeMap::from([(server.id, server)]),
             shards,
             last_replica: 0,
+            recoveries: Vec::new(),
             last_server: 0,
             freed_ports: BTreeMap::new(),
             level: FEATURE_LEVEL,

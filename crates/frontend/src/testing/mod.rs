@@ -97,6 +97,7 @@ impl Scripted {
             last_server: 0,
             last_shard: 0,
             last_group: 0,
+            recoveries: Vec::new(),
             freed_ports: Default::default(),
             settings: Default::default(),
             users: Default::default(),

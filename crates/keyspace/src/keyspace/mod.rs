@@ -306,6 +306,15 @@ impl Keyspace {
         Ok(())
     }
 
+    /// Continues with a higher change sequence. For WATCH, every key has changed.
+    pub fn skip_to_sequence(&mut self, sequence: u64) {
+        self.sequence = self.sequence.max(sequence);
+        self.touch(self.databases() - 1);
+        for database in &mut self.databases {
+            database.swapped(self.sequence);
+        }
+    }
+
     fn touched(&self) -> &[Database] {
         &self.databases[..self.touched]
     }

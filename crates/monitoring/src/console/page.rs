@@ -5,6 +5,7 @@ use crate::events::incidents::{Kind, incidents};
 use crate::events::journal::{Fact, Note, Notes};
 use crate::health::overview::{self, ClusterRow, Overview, Report};
 use crate::health::problems::{self, Observations};
+use crate::health::quorum::InPlaceRecovery;
 use crate::health::{balance, launcher, redundancy};
 use crate::history::Span;
 use crate::samples;
@@ -70,6 +71,8 @@ impl Console {
             server.commit = build.map(|build| build.commit);
             server.has_other_topology = self.node.has_other_topology(ServerId(server.id));
             server.foreign_cluster = self.node.foreign_cluster_at(ServerId(server.id));
+            server.had_fenced_replica = view.topology.had_fenced_replica(ServerId(server.id));
+            server.is_emptied = !server.up && self.node.is_emptied(ServerId(server.id));
             let others = self.others.lock();
             let other = others.get(&server.id);
             let command = other.and_then(|other| other.start_command.clone());
@@ -87,8 +90,9 @@ impl Console {
             .filter_map(|shard| Some((shard.id, *reports.get(&shard.leader?)?.shares.get(&shard.id)?)));
         let peer = self.node.config().peer_addr();
         let uneven = &balance::uneven(&view.topology, &shares.collect(), &peer);
+        let missing = self.node.shortages();
         let shortages = &[
-            redundancy::problems(&self.node.shortages(), &servers, &peer),
+            redundancy::problems(&missing, &servers, &peer),
             redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
         ]
         .concat();
@@ -97,6 +101,7 @@ impl Console {
             servers: &servers,
             shards: &shards,
             hold_ms,
+            recovery: InPlaceRecovery::of(&view.topology, &missing),
             stopped: &stopped,
             crowded,
             is_importing,

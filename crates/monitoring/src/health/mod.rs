@@ -8,4 +8,5 @@ mod memory;
 pub(crate) mod overview;
 pub(crate) mod problems;
 pub(crate) mod proofs;
+pub(crate) mod quorum;
 pub(crate) mod redundancy;

@@ -222,6 +222,12 @@ pub struct ServerRow {
     /// Another cluster that answers at its address.
     #[serde(skip)]
     pub(crate) foreign_cluster: Option<String>,
+    /// Whether it runs without its data, and waits to rejoin.
+    #[serde(skip)]
+    pub(crate) is_emptied: bool,
+    /// Whether it had a replica of a shard that was recovered.
+    #[serde(skip)]
+    pub(crate) had_fenced_replica: bool,
     /// See [`Report::claimed_by`].
     #[serde(skip)]
     pub(crate) claimed_by: Option<String>,
@@ -366,6 +372,8 @@ pub(crate) fn join(
                 settings: report.and_then(|report| report.settings.clone()),
                 password_mark: report.and_then(|report| report.password_mark.clone()),
                 foreign_cluster: None,
+                is_emptied: false,
+                had_fenced_replica: false,
                 claimed_by: report.and_then(|report| report.claimed_by.clone()),
                 standalone: report.is_some_and(|report| report.standalone),
                 exposures: report.map(|report| report.exposures.clone()).unwrap_or_default(),

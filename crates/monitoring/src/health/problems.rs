@@ -5,6 +5,7 @@
 
 use super::launcher::FLAGS_ONLY;
 use super::overview::{ServerRow, ShardRow};
+use super::quorum::{self, InPlaceRecovery};
 use crate::events::incidents::several;
 use kvorum_cluster::{SETTINGS, ServerId, Topology};
 use kvorum_config::show_cluster_value;
@@ -65,6 +66,7 @@ pub(crate) struct Observations<'a> {
     pub(crate) shards: &'a [ShardRow],
     /// How long commands wait for a leader before they get an error.
     pub(crate) hold_ms: u64,
+    pub(crate) recovery: InPlaceRecovery,
     /// Servers that stopped in order.
     pub(crate) stopped: &'a BTreeSet<u64>,
     /// See [`crowded_zones`].
@@ -102,7 +104,8 @@ pub(crate) type FirstSeen = BTreeMap<String, u64>;
 /// All problems, the worst first.
 pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSeen) -> Vec<Problem> {
     let mut found = super::foreign::problems(scene.servers);
-    found.extend(leaderless(scene));
+    found.extend(quorum::leaderless(scene));
+    found.extend(quorum::emptied(scene));
     found.extend(down(scene));
     found.extend(servers(scene));
     found.extend(scene.servers.iter().filter_map(connections));
@@ -140,79 +143,11 @@ pub(crate) fn found(
     (Problem { level, title, since_ms: 0, means: means.into(), remedies }, since)
 }
 
-fn leaderless(scene: &Observations<'_>) -> Vec<Found> {
-    let down: BTreeSet<u64> =
-        scene.servers.iter().filter(|server| !server.up).map(|server| server.id).collect();
-    let is_down = |server: u64| down.contains(&server);
-    let without: Vec<&ShardRow> =
-        scene.shards.iter().filter(|shard| shard.leaderless_since_ms.is_some()).collect();
-    if without.is_empty() {
-        return Vec::new();
-    }
-    let ids: BTreeSet<u64> = without.iter().map(|shard| shard.id.into()).collect();
-    let since = without.iter().filter_map(|shard| shard.leaderless_since_ms).min();
-    let has_few = |shard: &&&ShardRow| {
-        let voters = shard.replicas.iter().filter(|replica| replica.votes);
-        2 * voters.clone().filter(|replica| !is_down(replica.server)).count() <= voters.count()
-    };
-    let missing: BTreeSet<u64> = without
-        .iter()
-        .filter(has_few)
-        .flat_map(|shard| shard.replicas.iter().map(|replica| replica.server))
-        .filter(|server| is_down(*server))
-        .collect();
-    let mut remedies = Vec::new();
-    if without.iter().flat_map(|shard| &shard.replicas).any(|replica| replica.failed.is_some())
-        && missing.is_empty()
-    {
-        remedies.push(remedy(
-            "Replicas have stopped. See `kvorum cluster status` for the cause, and docs/recovery.md for the \
-             recovery steps.",
-            None,
-        ));
-    } else if missing.is_empty() {
-        remedies
-            .push(remedy("A leader election is in progress. It usually takes about half a second.", None));
-    } else {
-        remedies.push(restart_remedy(
-            format!(
-                "Too few replicas are up. Start {} again; service resumes once a majority is back.",
-                several("server", &missing)
-            ),
-            scene
-                .servers
-                .iter()
-                .find(|server| missing.contains(&server.id))
-                .map(|server| server.start_command.clone()),
-        ));
-        if 2 * down.len() >= scene.servers.len() {
-            remedies.push(remedy(
-                format!(
-                    "If those servers are running, server {} is partitioned from them: check the status on \
-                     another server.",
-                    scene.me
-                ),
-                None,
-            ));
-        }
-        remedies.push(remedy(
-            "A server that restarted with an empty disk counts as down. Only if the missing data is \
-             permanently lost, recover the cluster from the remaining replicas:",
-            Some("kvorum cluster recover --help".to_owned()),
-        ));
-    }
-    let means = format!(
-        "Commands on its keys wait for up to {} s and then fail. No acknowledged write is lost.",
-        scene.hold_ms.div_ceil(1000)
-    );
-    let means = if ids.len() > 1 { means.replace("its keys", "their keys") } else { means };
-    let title =
-        format!("{} no leader", several("Shard", &ids) + if ids.len() > 1 { " have" } else { " has" });
-    vec![found(Level::Bad, title, since, means, remedies)]
-}
-
 fn down(scene: &Observations<'_>) -> Vec<Found> {
-    let down = scene.servers.iter().filter(|server| !server.up && server.foreign_cluster.is_none());
+    let down = scene
+        .servers
+        .iter()
+        .filter(|server| !server.up && !server.is_emptied && server.foreign_cluster.is_none());
     let is_up = |id: u64| scene.servers.iter().any(|server| server.id == id && server.up);
     // Whether a shard that is led now stops when one more of its replicas is lost.
     let is_on_edge = scene.shards.iter().any(|shard| {
@@ -228,6 +163,10 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
         let title = format!("Server {} {}", server.id, if was_stopped { "is stopped" } else { "is down" });
         let means = match (is_served, is_on_edge) {
             (false, _) => "Without it, shards lack a majority.",
+            (true, true) if server.had_fenced_replica => {
+                "The cluster is available. One more server failure can cause an outage."
+            }
+            (true, false) if server.had_fenced_replica => "The cluster is available.",
             (true, true) => {
                 "The cluster is available and no data is lost. One more server failure can cause an outage."
             }
@@ -450,7 +389,7 @@ pub(crate) fn redis_cli(address: &str, command: &str) -> String {
 }
 
 /// A remedy that restarts a server. Servers do not report their flags, which may contain passwords.
-fn restart_remedy(text: String, command: Option<String>) -> Remedy {
+pub(super) fn restart_remedy(text: String, command: Option<String>) -> Remedy {
     if command.as_deref() == Some(FLAGS_ONLY) {
         remedy(format!("{}. Use the original command line.", text.trim_end_matches([':', '.'])), None)
     } else {
@@ -617,6 +556,7 @@ mod tests {
             servers,
             shards,
             hold_ms: 5_000,
+            recovery: InPlaceRecovery::Possible,
             stopped: &stopped,
             crowded: &BTreeMap::new(),
             is_importing: false,
@@ -662,7 +602,19 @@ mod tests {
         cluster.1[0].replicas.pop();
         cluster.1[0].leaderless_since_ms = Some(5_500);
         let last = found_in(&cluster, &[]).remove(0).remedies.pop().unwrap();
-        assert_eq!(last.command.unwrap(), "kvorum cluster recover --help");
+        assert_eq!(last.command.unwrap(), "kvorum cluster recover-shard --server 10.0.0.1:7198 --shard 0");
+    }
+
+    #[test]
+    fn servers_that_lost_their_data_are_not_to_be_started() {
+        let mut cluster = cluster([true, false, false]);
+        cluster.0[1].is_emptied = true;
+        assert!(found_in(&cluster, &[])[0].remedies[0].text.contains("Start server 3 again"));
+        cluster.0[2].is_emptied = true;
+        let found = found_in(&cluster, &[]);
+        assert!(found[0].means.ends_with("acknowledged writes may be lost."), "{found:?}");
+        assert_eq!(found[0].remedies.len(), 1, "{found:?}");
+        assert_eq!(found[1].title, "Server 2 has lost its data");
     }
 
     #[test]
@@ -695,6 +647,7 @@ mod tests {
                 servers: &cluster.0,
                 shards: &cluster.1,
                 hold_ms: 5_000,
+                recovery: InPlaceRecovery::Possible,
                 stopped: &stopped,
                 crowded: &BTreeMap::new(),
                 is_importing: false,

@@ -7,6 +7,7 @@ use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::leadership::timeline::TimelineEvent;
 use crate::moves::{MigrationRequest, MovesStatus, ReshardPlan, ReshardRequest};
 use crate::peer::endpoint::endpoint;
+use crate::recovery::{RecoveryCall, RecoveryPlan, RecoveryRequest, UploadChunk};
 use crate::version::Build;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -202,6 +203,45 @@ impl AdminClient {
             let reply = self.client.trust_log(request).await.map_err(|status| self.error(&status))?;
             Ok(reply.into_inner().shards.into_iter().map(|shard| ShardId(shard as u16)).collect())
         })
+    }
+
+    /// Plans the recovery of shards that lost their majority and, unless it is a dry run, commits it.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn recover_shards(
+        &mut self,
+        request: RecoveryRequest,
+    ) -> BoxFuture<'_, Result<RecoveryPlan, AdminError>> {
+        Box::pin(self.ask_recovery(RecoveryCall::Recover(request), Bytes::new()))
+    }
+
+    /// Stores a part of the data from which a shard is to be recovered.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn upload(&mut self, chunk: UploadChunk, data: &[u8]) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(self.ask_recovery(RecoveryCall::Upload(chunk), Bytes::copy_from_slice(data)))
+    }
+
+    /// Whether every server that is up knows the recoveries that this one knows.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn is_recovery_propagated(&mut self) -> BoxFuture<'_, Result<bool, AdminError>> {
+        Box::pin(self.ask_recovery(RecoveryCall::IsPropagated, Bytes::new()))
+    }
+
+    async fn ask_recovery<T: serde::de::DeserializeOwned>(
+        &mut self,
+        call: RecoveryCall,
+        data: Bytes,
+    ) -> Result<T, AdminError> {
+        let advice = "its version cannot recover a shard in place: use `kvorum cluster recover`";
+        let reply = self.client.recover(call.encode(String::new(), data)).await;
+        let reply = reply.map_err(|status| self.error_or_advice(&status, advice))?;
+        serde_json::from_slice(&reply.into_inner().json)
+            .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
     }
 
     /// Adds a new server to the cluster and returns its number. Any server of the cluster accepts this request. With

@@ -7,6 +7,7 @@ use crate::admin::status::{ClusterStatus, cluster_status};
 use crate::control::wire::to_u16;
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
+use crate::data_dir::set_aside;
 use crate::node::Node;
 use crate::peer::rpc::PeerCall;
 use crate::version::Build;
@@ -134,6 +135,7 @@ impl AdminService {
             meta_members: meta_members.clone(),
             create: create.clone().into(),
             joins: false,
+            keeps_old_data: false,
             server_hex: seen[n as usize - 1].clone(),
         };
         // Adopt this server first. From then on it adopts the others by itself, even if this request is interrupted
@@ -179,6 +181,8 @@ impl AdminService {
             }
             None => {}
         }
+        let keeps_old_data =
+            new.was.as_ref().is_some_and(|was| view.topology.had_fenced_replica(ServerId(was.server_id)));
         let server_hex = new.server_hex.clone();
         let kvorum_cluster::NewServer { host, base_port, peer, .. } =
             new.new_server(ServerId(0)).map_err(Rejection::Address)?;
@@ -190,7 +194,8 @@ impl AdminService {
             rebalance: request.rebalance,
         };
         let server_id = self.node.change(Change::Add(add)).await?.server;
-        let adopt = rpc::AdoptRequest { cluster_id, server_id, joins: true, ..Default::default() };
+        let adopt =
+            rpc::AdoptRequest { cluster_id, server_id, joins: true, keeps_old_data, ..Default::default() };
         client.adopt(adopt).await?;
         info!(server = server_id, addr = request.addr, "server added to the cluster");
         Ok(ServerId(server_id))
@@ -314,6 +319,13 @@ impl Admin for AdminService {
         Ok(Response::new(self.node.0.changes.answer_joined(request.into_inner()).await?))
     }
 
+    async fn recover(
+        &self,
+        request: Request<rpc::RecoverRequest>,
+    ) -> Result<Response<rpc::RecoverReply>, Status> {
+        Ok(Response::new(self.node.0.recoveries.answer(request.into_inner()).await?))
+    }
+
     async fn trust_log(
         &self,
         request: Request<rpc::TrustLogRequest>,
@@ -389,6 +401,7 @@ impl Node {
                 PeerCall::Replace(call) => call.complete(|it| node.changes.answer_replace(it)).await,
                 PeerCall::Joined(call) => call.complete(|it| node.changes.answer_joined(it)).await,
                 PeerCall::Change(call) => call.complete(|it| node.changes.answer_change(it)).await,
+                PeerCall::Recover(call) => call.complete(|it| node.recoveries.answer(it)).await,
                 PeerCall::Transfer(call) => call.complete(|it| node.transfers.answer_transfer(it)).await,
                 PeerCall::Forward(call) => call.complete(|it| node.forwarder.answer_forward(it)).await,
                 PeerCall::Publish(call) => {
@@ -407,6 +420,10 @@ impl Node {
         let hex = self.server().server_hex;
         if !request.server_hex.is_empty() && request.server_hex != hex {
             return Err(Rejection::WrongServer.into());
+        }
+        if let Some(was) = self.0.lifecycle.former_place().filter(|_| request.keeps_old_data) {
+            let keep = || set_aside::keep(&*self.0.local.platform().disk, &self.config().dir, &was, &hex);
+            kvorum_raft::block_in_place(keep).map_err(Indefinite::storage)?;
         }
         let create = if request.joins {
             serde_json::Value::Null

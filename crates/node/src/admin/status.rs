@@ -338,8 +338,9 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
     }))
     .await;
     let waiting = topology.servers.values().zip(&described).filter_map(|(server, description)| {
-        let was = description.as_ref()?.was.as_ref()?;
-        Some(format!("server {} is waiting to rejoin with a new server ID: {}", server.id, was.why))
+        let description = description.as_ref().filter(|it| it.cluster_id.is_none())?;
+        let why = description.was.as_ref().map_or("it has no data", |was| was.why.as_str());
+        Some(format!("server {} is waiting to rejoin with a new server ID: {why}", server.id))
     });
     let waiting: Vec<String> = waiting.collect();
     let build_of = |server: ServerId| {

@@ -121,6 +121,8 @@ pub enum Rejection {
     MigrationInProgress,
     #[error(transparent)]
     Plan(PlanError),
+    #[error(transparent)]
+    Recovery(crate::RecoveryRejection),
 
     #[error(transparent)]
     Topology(MetaRefusal),

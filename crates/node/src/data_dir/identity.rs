@@ -71,6 +71,7 @@ impl Membership {
             server_hex: member.hex.clone(),
         });
         rpc::AdoptRequest {
+            keeps_old_data: false,
             cluster_id: self.cluster_id.clone(),
             server_id: member.server,
             meta_members: members.collect(),

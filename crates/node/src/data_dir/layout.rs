@@ -6,3 +6,9 @@ pub(crate) const META_GROUP: u64 = 0;
 /// The subdirectory for copies of replicas with acknowledged writes that their shards lack. It has the layout
 /// of a data directory, and no server deletes it.
 pub(crate) const DIVERGED: &str = "diverged";
+
+/// The subdirectory for the old replicas of recovered shards. No server deletes it.
+pub(crate) const FENCED: &str = "fenced";
+
+/// The subdirectory for data from a backup, until a shard is recovered from it.
+pub(crate) const UPLOADS: &str = "uploads";

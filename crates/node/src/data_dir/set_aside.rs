@@ -6,7 +6,7 @@
 //! Its data are *set aside*: moved unchanged to `set-aside/`, which has the layout of a data directory. The server
 //! continues with an empty directory. That directory belongs to no cluster, but `renewal.json` names the former one.
 //! The leader of the meta group finds the server at its address and takes it in under a new number
-//! (`membership/rejoin.rs`). The old data are not needed after that and are removed.
+//! (`membership/rejoin.rs`). The old data are removed after that, unless a shard was recovered without them.
 //!
 //! Contract: the loss is recorded durably before anything is moved, and each start completes unfinished steps, so a
 //! crash between two steps does no harm. No data are removed before the cluster has given up the old server. The data
@@ -15,6 +15,7 @@
 use crate::config::NodeConfig;
 use crate::data_dir::atomic_file::{keep_room_for, read, write_durably};
 use crate::data_dir::identity::{Identity, Membership};
+use crate::data_dir::layout::FENCED;
 use crate::data_dir::running::Running;
 use crate::data_dir::topology::TopologyFile;
 use crate::error::StartError;
@@ -180,6 +181,21 @@ fn take_reserve(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     move_spares(disk, &dir.join(ASIDE).join("wal"), &dir.join("wal"))
 }
 
+/// Moves the data that were set aside to a place where [`finish`] does not remove them.
+pub(crate) fn keep(disk: &dyn Disk, dir: &Path, was: &FormerPlace, server_hex: &str) -> io::Result<()> {
+    let fenced = dir.join(FENCED);
+    // Several copies of one directory may return, but each rejoins with a new identity.
+    let kept = fenced.join(format!("server-{}-{server_hex:.8}", was.server_id));
+    disk.create_dir_all(&fenced)?;
+    match disk.rename(&dir.join(ASIDE), &kept) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        renamed => renamed?,
+    }
+    warn!(data = %kept.display(), "keeping the old data: it may have writes that a recovered shard lacks");
+    disk.sync_dir(&fenced)?;
+    disk.sync_dir(dir)
+}
+
 /// Removes the data that were set aside, after the cluster has given up the old server.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path) {
     let removed = kvorum_raft::block_in_place(|| {
@@ -188,7 +204,7 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) {
         disk.sync_dir(dir)
     });
     match removed {
-        Ok(()) => info!("rejoined the cluster; deleted the data that was set aside"),
+        Ok(()) => info!("rejoined the cluster; removed set-aside/"),
         // The next start tries again.
         Err(error) => warn!(%error, "cannot delete the data that was set aside"),
     }

@@ -59,6 +59,9 @@ impl Readiness {
             };
             reasons.extend(why.map(|why| format!("shard {}: {why}", spec.id.0)));
         }
+        if !reasons.is_empty() && views.fence.state().holds_elections(&view.topology) {
+            reasons.push("elections wait for a meta group quorum, or a server that has seen one".to_owned());
+        }
         reasons.extend(self.unready_as_member(me, &view));
         reasons
     }

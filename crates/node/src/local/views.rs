@@ -1,6 +1,7 @@
 //! The cluster as this server knows it, published as one immutable [`View`]: the topology from the meta group, and the
 //! leaders from its own replicas and from the announcements of other servers.
 
+use crate::recovery::fence::RecoveryFence;
 use kvorum_cluster::{
     BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ServerId, ShardId, Topology,
     View,
@@ -23,6 +24,7 @@ pub(crate) struct Views {
     max_memory: AtomicU64,
     /// Whether `maxmemory-policy` evicts.
     evicts: AtomicBool,
+    pub(crate) fence: RecoveryFence,
 }
 
 #[derive(Default)]
@@ -58,6 +60,7 @@ impl Views {
             level: AtomicU16::new(BASE_LEVEL),
             max_memory: AtomicU64::new(u64::MAX),
             evicts: AtomicBool::new(false),
+            fence: RecoveryFence::default(),
         })
     }
 

@@ -219,6 +219,7 @@ impl MetaChanges {
         let queued = match &command {
             MetaCommand::MoveSlots { transfers, .. } => transfers.len() as u64,
             MetaCommand::AddShard { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => 0,
+            MetaCommand::RecoverShards { .. } if self.views.level().supports(Feature::ShardRecovery) => 0,
             _ => return Err(Rejection::malformed("expected a resharding command").into()),
         };
         let _alone = self.alone.lock().await;

@@ -233,6 +233,7 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::Set { settings } => format!("settings {settings:?}"),
         MetaCommand::BackedUp { at_ms, .. } => format!("backup of {at_ms} recorded"),
         MetaCommand::AddShard { shard, .. } => format!("shard {shard} added"),
+        MetaCommand::RecoverShards { decisions, .. } => format!("{} shards recovered", decisions.len()),
         MetaCommand::RemoveShard { shard } => format!("shard {shard} removed"),
         MetaCommand::MoveSlots { transfers, .. } => format!("{} slot migrations queued", transfers.len()),
         MetaCommand::CancelMoves { .. } => "slot migrations cancelled".to_owned(),

@@ -130,6 +130,9 @@ impl Rejoins {
                 cluster_id,
                 server_id: server.id.0,
                 joins: true,
+                keeps_old_data: found
+                    .was
+                    .is_some_and(|was| topology.had_fenced_replica(ServerId(was.server_id))),
                 server_hex: found.server_hex,
                 ..Default::default()
             };

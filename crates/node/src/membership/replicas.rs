@@ -1,4 +1,5 @@
 //! Opens the replicas that the topology places on this server, and closes and deletes those that have left it or whose shard was removed.
+//! The old replicas of a recovered shard are set aside instead.
 
 use super::members;
 use crate::data_dir::applying::Applying;
@@ -13,11 +14,13 @@ use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::creation::found;
 use crate::membership::replacements::Replacements;
+use crate::recovery::founder::{self, FoundingError};
+use crate::recovery::{fenced, upload};
 use crate::shard::Shard;
 use crate::shard::clock::{LogClock, WallClocks};
 use crate::shard::proposer::Proposer;
 use crate::shard::state::ShardState;
-use kvorum_cluster::{Configure, Durability, ReplicaId, ServerId, Stage, Topology};
+use kvorum_cluster::{Configure, Durability, ReplicaId, ServerId, ShardRecovery, Stage, Topology};
 use kvorum_raft::wal::Wal;
 use kvorum_raft::{GroupId, Host, HostError, SyncMode};
 use std::collections::BTreeSet;
@@ -25,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 /// Pause after a replica could not be opened.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
@@ -57,6 +60,14 @@ impl LocalReplicas {
         loop {
             let view = views.borrow_and_update().clone();
             let mut failed = false;
+            if let Some(view) = &view {
+                for recovery in &view.topology.recoveries {
+                    if let Err(error) = self.fence(&view.topology, recovery).await {
+                        error!(shard = recovery.decision.shard.0, %error, "cannot set a fenced replica aside");
+                        failed = true;
+                    }
+                }
+            }
             for shard in view.iter().flat_map(|view| &view.topology.shards) {
                 let topology = &view.as_ref().expect("its shards are looked at").topology;
                 if let Err(error) = self.settle_replica(topology, shard, me).await {
@@ -99,6 +110,10 @@ impl LocalReplicas {
             }
             self.close_replica(open).await;
         }
+        let recovery = topology.recoveries.iter().find(|recovery| recovery.founder == named.id);
+        if let Some(recovery) = recovery {
+            self.found_recovered(topology, shard, recovery).await?;
+        }
         let tenant = self.running.tenant(shard.group);
         match &tenant {
             // The topology is old: it comes from the cache, or the meta group's log is being applied again after a start.
@@ -131,6 +146,53 @@ impl LocalReplicas {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Closes this server's replica of the group that a recovery has retired, and sets its data aside.
+    async fn fence(&mut self, topology: &Topology, recovery: &ShardRecovery) -> Result<(), SettleError> {
+        let shard = recovery.decision.shard;
+        let group = recovery.decision.old_group;
+        if self.forgotten.contains(&group) {
+            return Ok(());
+        }
+        if let Some(open) = self.shards.get(shard).filter(|open| open.replica() < recovery.founder) {
+            self.shards.remove(shard);
+            open.group().shutdown().await;
+            open.unload().await;
+        }
+        if self.running.tenant(group).is_some_and(|tenant| !tenant.gone) {
+            fenced::set_aside(&self.local, &self.host, topology, &recovery.decision).await?;
+            self.replacements.withdraw(shard);
+            let dir = fenced::dir_of(&self.local, group);
+            warn!(shard = shard.0, data = %dir.display(), "replica fenced: its shard was recovered");
+        }
+        self.forget(group).await.map(drop)
+    }
+
+    /// Writes the first state of a recovered shard, unless that is done. `running.json` names the founder only
+    /// afterwards.
+    async fn found_recovered(
+        &self,
+        topology: &Topology,
+        shard: &kvorum_cluster::Shard,
+        recovery: &ShardRecovery,
+    ) -> Result<(), SettleError> {
+        let old_group = recovery.decision.old_group;
+        if self.running.tenant(shard.group).is_none() {
+            let founded = match self.forgotten.contains(&old_group) {
+                true => founder::found(&self.local, &self.host, topology, shard, recovery).await,
+                false => Err(FoundingError::NotSetAside),
+            };
+            if let Err(error) = founded {
+                // Shows the cause in the status, and allows another recovery.
+                self.replacements.request(shard.id, recovery.founder, format!("recovery failed: {error}"));
+                return Err(error.into());
+            }
+            self.replacements.withdraw(shard.id);
+            let lazy = topology.durability == Durability::QuorumMemory;
+            self.running.occupy(shard.group, recovery.founder, lazy)?;
+        }
+        Ok(upload::remove(&self.local, old_group)?)
     }
 
     /// Closes a replica and deletes its data when it should not be on this server any more. Either its group has agreed
@@ -168,7 +230,7 @@ impl LocalReplicas {
             // A higher group comes from a newer topology.
             let is_removed =
                 group <= topology.last_group && topology.shards.iter().all(|shard| shard.group != group);
-            if is_removed && self.forget(group).await? {
+            if is_removed && !topology.is_retired(group) && self.forget(group).await? {
                 info!(group, replica = replica.0, "replica deleted: its shard was removed");
             }
         }
@@ -267,4 +329,8 @@ enum SettleError {
     Host(#[from] HostError),
     #[error(transparent)]
     Running(#[from] RunningError),
+    #[error(transparent)]
+    Founding(#[from] FoundingError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
 }

@@ -19,7 +19,7 @@ mod throttle;
 mod window;
 
 pub use operator::{MovesStatus, PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
-pub(crate) use protocol::MigrationRequest;
+pub(crate) use protocol::{MigrationRequest, StepResponse};
 
 use crate::control::{ControlError, Rejection};
 use crate::health::budget::Budgets;
@@ -168,7 +168,10 @@ impl Moves {
     }
 
     /// The topology as soon as it fits, or the last one after a time-out.
-    async fn topology_with(&self, fits: impl Fn(&Topology) -> bool) -> Result<Arc<Topology>, ControlError> {
+    pub(crate) async fn topology_with(
+        &self,
+        fits: impl Fn(&Topology) -> bool,
+    ) -> Result<Arc<Topology>, ControlError> {
         let _ = timeout(TOPOLOGY_TIMEOUT, self.until(fits)).await;
         Ok(Arc::clone(&self.view()?.topology))
     }

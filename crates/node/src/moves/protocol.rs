@@ -52,7 +52,7 @@ impl MigrationRequest {
 
 /// The target's response to [`MigrationRequest::Steps`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum StepResponse {
+pub(crate) enum StepResponse {
     /// The state of the target's latest migration after the steps.
     #[serde(rename = "Ok")]
     Applied(Option<MoveState>),
@@ -63,7 +63,7 @@ pub(super) enum StepResponse {
 
 impl Moves {
     /// Has the target's leader apply `steps`, which may stage `chunk`.
-    pub(super) async fn send_steps(
+    pub(crate) async fn send_steps(
         self: &Arc<Self>,
         target: ShardId,
         steps: Vec<Step>,

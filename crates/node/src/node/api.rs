@@ -259,6 +259,11 @@ impl Node {
         self.0.foreign.claimed_by()
     }
 
+    /// Whether a member runs without its data, and waits to rejoin.
+    pub fn is_emptied(&self, server: ServerId) -> bool {
+        self.0.foreign.is_emptied(server)
+    }
+
     /// The other cluster that answers at the address of a member of this one.
     pub fn foreign_cluster_at(&self, server: ServerId) -> Option<String> {
         self.0.foreign.occupant(server)

@@ -34,6 +34,7 @@ impl Node {
         };
         self.0.lifecycle.spawn(log.run());
         if let Some(membership) = membership {
+            self.0.views.fence.mark_restarted();
             if let Some(topology) = self.0.local.topology_file().load() {
                 self.0.views.learn_topology(Arc::new(topology));
             }

@@ -38,6 +38,7 @@ use crate::peer::liveness::Peers;
 use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::Publisher;
 use crate::peer::relay::Relays;
+use crate::recovery::ShardRecoveries;
 use crate::shard::clock::WallClocks;
 use kvorum_raft::Host;
 use kvorum_raft::wal::Wal;
@@ -69,6 +70,7 @@ pub(crate) struct Inner {
     pub(crate) changes: Arc<MetaChanges>,
     pub(crate) transfers: Arc<LeaderTransfers>,
     pub(crate) replacements: Arc<Replacements>,
+    pub(crate) recoveries: ShardRecoveries,
     pub(crate) divergence: Arc<Divergence>,
     pub(crate) failovers: Arc<Failovers>,
     pub(crate) addresses: Arc<Addresses>,

@@ -33,6 +33,7 @@ use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::Publisher;
 use crate::peer::relay::Relays;
 use crate::platform::Platform;
+use crate::recovery::ShardRecoveries;
 use crate::shard::clock::WallClocks;
 use kvorum_cluster::NewerLevel;
 use kvorum_raft::{Host, HostConfig, RaftTiming, SnapshotConfig};
@@ -216,6 +217,16 @@ impl Node {
             progress: Mutex::default(),
             next_pieces: tokio::sync::watch::Sender::default(),
         });
+        let recoveries = ShardRecoveries {
+            wal: wal.clone(),
+            local: Arc::clone(&local),
+            views: Arc::clone(&views),
+            shards: Arc::clone(&shards),
+            peers: Arc::clone(&peers),
+            changes: Arc::clone(&changes),
+            replacements: Arc::clone(&replacements),
+            moves: Arc::clone(&moves),
+        };
         announcements.register();
         greetings.register(&host);
         Ok(Node(Arc::new(Inner {
@@ -238,6 +249,7 @@ impl Node {
             changes,
             transfers,
             replacements,
+            recoveries,
             divergence,
             failovers,
             addresses,

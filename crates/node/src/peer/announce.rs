@@ -16,6 +16,7 @@ use crate::local::{LocalServer, REMOVED};
 use crate::membership::serving::Serving;
 use crate::peer::addresses::Addresses;
 use crate::peer::liveness::{Peers, own_leadership};
+use crate::recovery::fence::FenceState;
 use crate::shard::Shard;
 use crate::shard::clock::WallClocks;
 use kvorum_cluster::{Feature, FeatureLevel, Leader, ReplicaId, ServerId, ShardId, Topology};
@@ -84,6 +85,9 @@ impl Announcements {
                 self.shards.all().iter().for_each(|shard| shard.group().shorten_promises());
                 self.shards.meta_group().inspect(|meta| meta.shorten_promises());
             }
+            if self.shards.meta_group().is_some_and(|meta| meta.status().borrow().ready) {
+                self.views.fence.mark_informed();
+            }
             self.serving.follow(&view.topology);
             self.budgets.follow(&view.topology);
             self.budgets.divide_memory();
@@ -127,6 +131,7 @@ impl Announcements {
             match reply {
                 Ok(reply) => {
                     self.peers.hear(to);
+                    self.learn_recoveries(reply.recoveries);
                     self.addresses.hint(reply.moved);
                     self.clocks.learn(to, reply.wall_ms, asked_us);
                     self.learn_leaders(&reply.leaders, Some(asked));
@@ -149,6 +154,7 @@ impl Announcements {
     fn announcement(&self, me: ServerId, cluster_id: String) -> rpc::AnnounceRequest {
         rpc::AnnounceRequest {
             leaders: self.leaders(),
+            recoveries: self.recoveries(),
             from_server: me.0,
             cluster_id,
             feature_level: self.local.config().build.level.into(),
@@ -213,6 +219,7 @@ impl Announcements {
         }
         request.location.iter().for_each(|claim| self.addresses.learn(from, claim));
         self.peers.hear(from);
+        self.learn_recoveries(request.recoveries);
         self.views.learn_stopping(from, request.stopping);
         self.learn_leaders(&request.leaders, None);
         self.divergence.learn_notes(from, &request.notes);
@@ -227,6 +234,7 @@ impl Announcements {
         self.running.learn_frame(from.0, request.synced_frame);
         Ok(rpc::AnnounceReply {
             leaders: self.leaders(),
+            recoveries: self.recoveries(),
             feature_level: self.local.config().build.level.into(),
             notes: if request.notes.is_empty() { Vec::new() } else { self.divergence.notes() },
             sentinel_port: Some(introductions.own_port()),
@@ -236,6 +244,21 @@ impl Announcements {
             disk_full: self.resources.is_disk_full(),
             memory_short: self.resources.room().memory_short,
         })
+    }
+
+    /// The number of shard recoveries, unless this server may have missed one.
+    fn recoveries(&self) -> Option<u64> {
+        let is_informed = self.views.fence.state() == FenceState::Informed && !self.local.is_removed();
+        let view = self.views.current().filter(|_| is_informed)?;
+        view.topology.server(self.local.identity().server_id?)?;
+        Some(view.topology.recoveries.len() as u64)
+    }
+
+    fn learn_recoveries(&self, announced: Option<u64>) {
+        let known = self.views.current().map(|view| view.topology.recoveries.len() as u64);
+        if announced.is_some() && known >= announced {
+            self.views.fence.mark_informed();
+        }
     }
 
     fn leaders(&self) -> Vec<rpc::ShardLeader> {
@@ -271,7 +294,9 @@ impl Announcements {
             if leader.index.is_some() {
                 self.serving.learn(id, ReplicaId(leader.replica));
             }
-            if let (Some(asked), Some(index), Some(shard)) = (asked, leader.index, self.shards.get(id)) {
+            // After a recovery, the index may be one of another group's log.
+            let follower = self.shards.get(id).filter(|it| it.status().members.contains_key(&leader.replica));
+            if let (Some(asked), Some(index), Some(shard)) = (asked, leader.index, follower) {
                 shard.leader_had(
                     asked.saturating_sub(Duration::from_millis(leader.unconfirmed_ms.into())),
                     index,

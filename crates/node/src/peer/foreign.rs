@@ -40,7 +40,7 @@ pub(crate) struct ForeignClusters {
 struct State {
     /// The cluster that last contacted this server, and when.
     contact: Option<(String, Duration)>,
-    /// The clusters that answer at the addresses of members.
+    /// The clusters that answer at the addresses of members; empty for a server without a cluster.
     occupants: BTreeMap<ServerId, String>,
 }
 
@@ -86,7 +86,12 @@ impl ForeignClusters {
 
     /// The other cluster that answers at the address of a member.
     pub(crate) fn occupant(&self, server: ServerId) -> Option<String> {
-        self.state.lock().occupants.get(&server).cloned()
+        self.state.lock().occupants.get(&server).filter(|cluster| !cluster.is_empty()).cloned()
+    }
+
+    /// Whether a server without a cluster answers at the address of a member.
+    pub(crate) fn is_emptied(&self, server: ServerId) -> bool {
+        self.state.lock().occupants.get(&server).is_some_and(String::is_empty)
     }
 
     /// Probes the addresses of silent members. Every server does so, because the meta group may have no leader.
@@ -109,7 +114,7 @@ impl ForeignClusters {
     fn record_occupants(&self, occupants: BTreeMap<ServerId, String>) {
         let mut state = self.state.lock();
         for (server, cluster) in &occupants {
-            if state.occupants.get(server) != Some(cluster) {
+            if !cluster.is_empty() && state.occupants.get(server) != Some(cluster) {
                 error!(
                     server = server.0,
                     cluster, "a server of another cluster is running at a member's address"
@@ -125,6 +130,6 @@ async fn probe(peers: &Peers, topology: &Topology, server: &Server) -> Option<(S
     let describe = rpc::DescribeRequest::default();
     let answer = peers.rpc().call(ANY_SERVER, &server.peer_addr(), describe, PROBE_INTERVAL).await;
     let Ok(found) = answer else { return None };
-    let is_foreign = !found.cluster_id.is_empty() && found.cluster_id != topology.cluster_id;
+    let is_foreign = found.cluster_id != topology.cluster_id;
     is_foreign.then_some((server.id, found.cluster_id))
 }

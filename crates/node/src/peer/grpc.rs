@@ -138,6 +138,7 @@ async fn dispatch(mut client: AdminClient<CancellableChannel>, call: PeerCall) -
         PeerCall::Replace(call) => call.complete(|it| client.replace(it).map_ok(Response::into_inner)).await,
         PeerCall::Joined(call) => call.complete(|it| client.joined(it).map_ok(Response::into_inner)).await,
         PeerCall::Change(call) => call.complete(|it| client.change(it).map_ok(Response::into_inner)).await,
+        PeerCall::Recover(call) => call.complete(|it| client.recover(it).map_ok(Response::into_inner)).await,
         PeerCall::Transfer(call) => {
             call.complete(|it| client.transfer(it).map_ok(Response::into_inner)).await
         }

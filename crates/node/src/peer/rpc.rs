@@ -104,6 +104,8 @@ peer_calls! {
     Joined(rpc::JoinedRequest) -> rpc::JoinedReply,
     /// Asks the leader of the meta group to change the servers of the cluster, or the placement of replicas.
     Change(rpc::ChangeRequest) -> rpc::ChangeReply,
+    /// A request about the recovery of a shard.
+    Recover(rpc::RecoverRequest) -> rpc::RecoverReply,
     /// Asks the server of a shard's leader to transfer the leadership.
     Transfer(rpc::TransferRequest) -> rpc::TransferReply,
     /// Asks the server of a shard's leader to run commands of a client.

@@ -464,6 +464,11 @@ impl Shard {
         self.0.replica.is_unloaded() && self.status().failed.is_none()
     }
 
+    /// Reads the state under its lock; `None` while a snapshot is loaded. `look` must be short.
+    pub(crate) fn with_loaded<R>(&self, look: impl FnOnce(&kvorum_cluster::ShardMachine) -> R) -> Option<R> {
+        self.0.replica.with_loaded(look)
+    }
+
     /// Frees the data of a replica that has stopped.
     pub(crate) async fn unload(&self) {
         let replica = Arc::clone(&self.0.replica);

@@ -2,6 +2,7 @@
 
 pub mod metrics;
 pub(crate) mod offline;
+mod relocate;
 
 use crate::types::timing::RaftTiming;
 use crate::wal::finish;

@@ -202,6 +202,8 @@ impl RaftNode {
                 // read.
                 tokio::time::sleep(EXACT).await;
                 late = Duration::ZERO;
+            } else if !shared.machine.may_elect() {
+                tokio::time::sleep(EXACT + self.jitter()).await;
             } else {
                 self.log_cause();
                 shared.scope.end_leases();
@@ -322,6 +324,9 @@ impl RaftNode {
 
     /// Waits until this replica may vote, or returns the reason why it may not.
     async fn may_vote(&self) -> Result<(), RequestError> {
+        if !self.shared.machine.may_elect() {
+            return Err(RequestError::Abstains);
+        }
         let Parts { lease, follower_lease, .. } = &**self.shared;
         if lease.quorum_age().is_some_and(|age| age < lease.length()) {
             return Err(RequestError::HasQuorum);

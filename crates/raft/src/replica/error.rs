@@ -65,6 +65,8 @@ pub(crate) enum RequestError {
     SavingVote,
     #[error("the replica is the leader and has a quorum")]
     HasQuorum,
+    #[error("this replica takes no part in elections")]
+    Abstains,
     #[error("cannot vote for {} ms: the leader's lease is active", .0.as_millis())]
     LeaseActive(Duration),
     #[error("the replica is not the transfer target")]

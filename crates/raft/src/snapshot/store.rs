@@ -329,7 +329,7 @@ impl SnapshotStore {
         self.environment.draw()
     }
 
-    pub(super) fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 

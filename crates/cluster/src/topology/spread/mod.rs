@@ -237,7 +237,10 @@ pub fn cannot_leave(topology: &Topology, server: ServerId, with_fewer: bool) -> 
 pub fn cannot_remove(topology: &Topology, server: ServerId) -> Option<String> {
     let (shard, _) =
         topology.replicas_on(server).find(|(shard, _)| !works_without(topology, shard, server))?;
-    Some(format!("shard {} would lose its majority", shard.id))
+    Some(format!(
+        "shard {} would lose its majority; if it already has, see `kvorum cluster recover-shard`",
+        shard.id
+    ))
 }
 
 /// Whether a majority of a shard's present voters is up on other servers than this one.

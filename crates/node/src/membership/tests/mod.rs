@@ -11,6 +11,7 @@ mod full_disk;
 mod install;
 mod liveness;
 mod migration;
+mod recovery;
 mod redundancy;
 mod rejoin;
 mod room;
@@ -179,6 +180,7 @@ impl Town {
                 meta_members: members.clone(),
                 create: serde_json::to_vec(&create).unwrap().into(),
                 joins: false,
+                keeps_old_data: false,
                 server_hex: String::new(),
             };
             let (node, environment) = self.process(server);

@@ -19,7 +19,7 @@ impl Town {
     }
 
     /// Has the leader of the meta group propose a command.
-    async fn propose(&self, command: impl FnOnce(&Topology) -> MetaCommand) {
+    pub(super) async fn propose(&self, command: impl FnOnce(&Topology) -> MetaCommand) {
         let leader = || self.nodes.lock().values().find(|(node, _)| node.leads_meta_group()).cloned();
         let (node, environment) = eventually("a leader of the meta group", leader).await;
         let topology = Arc::clone(&node.view().unwrap().topology);
@@ -56,7 +56,7 @@ impl Town {
         eventually("the new shard", || servers.iter().all(is_there)).await;
     }
 
-    async fn snapshot(&self, server: u64, group: kvorum_raft::Group) {
+    pub(super) async fn snapshot(&self, server: u64, group: kvorum_raft::Group) {
         self.process(server).1.spawn(async move { group.snapshot().await }).await.unwrap().unwrap();
     }
 

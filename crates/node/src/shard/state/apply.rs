@@ -55,6 +55,12 @@ impl Pending {
 }
 
 impl Machine for ShardState {
+    fn may_elect(&self) -> bool {
+        let (shard, replica) = self.id;
+        let fence = self.views.fence.state();
+        self.views.current().is_none_or(|view| fence.may_elect(&view.topology, shard, replica))
+    }
+
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         self.copies.before_entry();
         self.make_room(entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES + self.passing_bytes());

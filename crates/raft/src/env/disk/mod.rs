@@ -91,6 +91,17 @@ pub trait DiskFile: Send + Sync {
     fn preallocate(&self, bytes: u64) -> io::Result<()>;
 }
 
+/// Whether a directory exists and is not empty.
+///
+/// # Errors
+/// When it cannot be listed.
+pub fn has_files(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    match disk.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        names => Ok(!names?.is_empty()),
+    }
+}
+
 /// The error of calls that a full disk refuses.
 pub(crate) fn disk_full(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::StorageFull, detail)

@@ -7,6 +7,7 @@ mod health;
 mod members;
 mod overview;
 mod recover;
+mod recover_shard;
 mod reshard;
 mod status;
 pub(crate) mod upgrade;
@@ -64,6 +65,8 @@ pub(crate) enum Command {
     Events(events::Args),
     /// Force replicas with possibly truncated logs to start when a shard has no quorum without them
     TrustLog(TrustLogArgs),
+    /// Recover shards that lost their majority from a surviving replica or a backup, while the others serve
+    RecoverShard(recover_shard::Args),
     /// Disaster recovery: build a new cluster from the surviving data directories after permanent quorum loss
     Recover(recover::Args),
 }
@@ -92,6 +95,7 @@ pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
             Command::Secure(args) => members::secure(admin, &args.server).await,
             Command::Events(args) => print(&events::report(admin, &args).await?),
             Command::TrustLog(args) => members::trust_log(admin, &args).await,
+            Command::RecoverShard(args) => recover_shard::run(admin, args).await,
             Command::Recover(args) => print(&recover::run(&args).await?),
         }
     })

@@ -1,0 +1,109 @@
+//! A shard that lost its majority is recovered in place, from a surviving replica or from a backup.
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::{Cluster, Shape};
+
+/// Runs a subcommand of `kvorum cluster`. Returns whether it succeeded, and all its output.
+fn ask(cluster: &Cluster, arguments: &str) -> Result<(bool, String)> {
+    let server = cluster.peer_addr(*cluster.running().first().context("no server runs")?);
+    let mut command = cluster.kvorum(&["cluster"]);
+    let output =
+        command.args(arguments.split(' ')).args(["--server", &server]).current_dir(cluster.dir()).output()?;
+    Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
+}
+
+/// Repeats a subcommand until it has this outcome and prints all these texts.
+async fn expect(cluster: &mut Cluster, arguments: &str, succeeds: bool, texts: &[&str]) -> Result<()> {
+    let check = async |cluster: &mut Cluster| {
+        let (succeeded, said) = ask(cluster, arguments)?;
+        let unwrapped = Vec::from_iter(said.split_whitespace()).join(" ");
+        ensure!(succeeded == succeeds && texts.iter().all(|text| unwrapped.contains(text)), "{said}");
+        Ok(())
+    };
+    cluster.wait(arguments, check).await
+}
+
+async fn increment(cluster: &Cluster, key: &str) -> Option<i64> {
+    cluster.client().call(&["INCR", key]).await.expect_ok().integer()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_the_surviving_replica_while_the_other_shards_serve() -> Result<()> {
+    let mut cluster =
+        Cluster::start(Shape { servers: 5, shards: 3, leader_ports: true, ..Shape::default() }).await?;
+    // Shard 0 is on servers 1, 2 and 3, and shard 1 on servers 4, 5 and 1.
+    let healthy = cluster.key_on(0, "healthy").await?;
+    let key = cluster.key_on(1, "counter").await?;
+    increment(&cluster, &key).await;
+    cluster.caught_up().await?;
+    expect(&mut cluster, "recover-shard --shard 1 --accept-data-loss", false, &["has a quorum"]).await?;
+    let mut endpoint = cluster.connect_endpoint(2).await?;
+    endpoint.call(&["GET", &key]).await?;
+
+    cluster.kill_together(&[4, 5])?;
+    cluster.wipe(5)?;
+    cluster.spawn(5)?;
+    let truth = ["Start server 4 again", "Server 5 has lost its data", "kvorum cluster recover-shard"];
+    expect(&mut cluster, "status", false, &truth).await?;
+    let plan =
+        ["the replica on server 1, with 1 keys", "May be lost", "--confirm-stopped 4 --accept-data-loss"];
+    expect(&mut cluster, "recover-shard --shard 1", true, &plan).await?;
+    expect(&mut cluster, "recover-shard --shard 1 --accept-data-loss", false, &["server 4 does not respond"])
+        .await?;
+    assert_eq!(increment(&cluster, &healthy).await, Some(1));
+
+    let (recovered, said) = ask(&cluster, "recover-shard --shard 1 --confirm-stopped 4 --accept-data-loss")?;
+    ensure!(recovered, "{said}");
+    assert_eq!(endpoint.call(&["INCR", &key]).await?.integer(), Some(2));
+    cluster.spawn(4)?;
+    expect(&mut cluster, "status", true, &[]).await?;
+    assert_eq!(increment(&cluster, &key).await, Some(3));
+    let fenced = cluster.server_dir(4).join("fenced/group-2");
+    let said = succeed(cluster.kvorum(&["cluster", "recover", "--data"]).arg(fenced))?;
+    ensure!(said.lines().any(|line| line.contains("0-16383") && line.contains("group-2")), "{said}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_a_backup_with_another_slot_map_when_no_replica_survives() -> Result<()> {
+    let mut cluster = Cluster::start(Shape { leader_ports: true, ..Shape::default() }).await?;
+    let stays = cluster.key_on(1, "stays").await?;
+    let leaves = cluster.key_on(1, "leaves").await?;
+    let arrives = cluster.key_on(0, "arrives").await?;
+    let large = cluster.key_on(1, "large").await?;
+    cluster.client().call(&["SETRANGE", &large, "2999999", "x"]).await.expect_ok();
+    for key in [&stays, &leaves, &arrives] {
+        increment(&cluster, key).await;
+    }
+    succeed(
+        cluster
+            .kvorum(&["backup", "--server", &cluster.peer_addr(1), "--to"])
+            .arg(cluster.dir().join("backups")),
+    )?;
+    cluster.migrate_key(&leaves, 0).await?;
+    cluster.migrate_key(&arrives, 1).await?;
+    for key in [&stays, &leaves, &arrives] {
+        increment(&cluster, key).await;
+    }
+    expect(&mut cluster, "replicas --count 1", true, &[]).await?;
+    let is_shrunk = async |cluster: &mut Cluster| {
+        let status = cluster.status()?;
+        ensure!((0..3).all(|shard| status["shards"][shard]["replicas"][1].is_null()), "{status}");
+        Ok(())
+    };
+    cluster.wait("one replica per shard", is_shrunk).await?;
+    cluster.kill(2)?;
+
+    expect(&mut cluster, "recover-shard --shard 1", false, &["no usable replica"]).await?;
+    let (recovered, said) =
+        ask(&cluster, "recover-shard --shard 1 --from backups --confirm-stopped 2 --accept-data-loss")?;
+    ensure!(recovered && said.contains("with 3 keys") && said.contains("Lost: all writes"), "{said}");
+    let mut endpoint = cluster.connect_endpoint(1).await?;
+    for (key, expected) in [(&stays, 2), (&arrives, 2), (&leaves, 3)] {
+        assert_eq!(endpoint.call(&["INCR", key]).await?.integer(), Some(expected), "{key}");
+    }
+    assert_eq!(endpoint.call(&["STRLEN", &large]).await?.integer(), Some(3_000_000));
+    assert_eq!(endpoint.call(&["DBSIZE"]).await?.integer(), Some(4));
+    Ok(())
+}
