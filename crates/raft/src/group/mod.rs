@@ -1,7 +1,9 @@
 //! One replica of a group: propose entries, read, watch the status, transfer the leadership.
 
+pub(crate) mod applied_log;
 pub(crate) mod follower_reads;
 pub(crate) mod membership;
+pub(crate) mod pause;
 pub(crate) mod proposal;
 
 use crate::types::status::{GroupStats, ProposeError, Role, Status};

@@ -19,7 +19,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::{SnapshotConfig, pace::Urgency};
+use super::{SnapshotConfig, archive_hold::ArchiveHold, pace::Urgency};
 use crate::{
     replica::{Event, Parts, RaftNode},
     wal::{GroupId, SpaceHandle},
@@ -66,8 +66,9 @@ pub(crate) struct Managed {
     pub(crate) config: SnapshotConfig,
     /// The size of the last snapshot that was built here, over the size that the machine had expected. 1 before the first one.
     correction: Mutex<f64>,
-    /// The last purge left entries for a follower, so it is repeated.
+    /// The last purge left entries for a follower or the archive, so it is repeated.
     is_purge_held: AtomicBool,
+    pub(crate) archive: ArchiveHold,
 }
 
 /// Snapshots of all groups of a server.
@@ -124,6 +125,7 @@ impl Snapshots {
             if let Ok(built) = tokio::time::timeout(self.config.interval, &mut build).await {
                 return built;
             }
+            self.repeat_purges(&self.live());
         }
     }
 
@@ -180,14 +182,24 @@ impl Snapshots {
         }
     }
 
-    async fn turn(&self) -> Result<(), SnapshotError> {
-        let groups = self.live();
-        for managed in &groups {
-            managed.replica.receiver.tidy().await;
+    /// Purges the entries that followers and the archive no longer hold.
+    fn repeat_purges(&self, groups: &[Arc<Managed>]) {
+        let held_entries: u64 = groups.iter().map(|managed| managed.entries_held_for_archive()).sum();
+        let is_short = held_entries > self.config.log_entries || self.space.worthwhile_bytes().is_some();
+        for managed in groups {
+            managed.archive.review(&managed.replica.shared.log, &self.config, is_short);
             if managed.is_purge_held.load(Ordering::Relaxed) {
                 managed.purge(false);
             }
         }
+    }
+
+    async fn turn(&self) -> Result<(), SnapshotError> {
+        let groups = self.live();
+        for managed in &groups {
+            managed.replica.receiver.tidy().await;
+        }
+        self.repeat_purges(&groups);
         let figures = self.survey(&groups);
         // This needs no snapshot, so it does not wait until the group is the most urgent one.
         let pinned_max = pinned_max(&self.config, &figures);
@@ -361,7 +373,13 @@ fn most_freeing(groups: &[Figures], room: u64, worthwhile: u64) -> Option<usize>
 
 impl Managed {
     pub(crate) fn new(replica: Arc<RaftNode>, config: SnapshotConfig) -> Managed {
-        Managed { replica, config, correction: Mutex::new(1.0), is_purge_held: AtomicBool::new(false) }
+        Managed {
+            replica,
+            config,
+            correction: Mutex::new(1.0),
+            is_purge_held: AtomicBool::new(false),
+            archive: ArchiveHold::none(),
+        }
     }
 
     /// Allows no more snapshots, and waits until none is being built.
@@ -375,6 +393,9 @@ impl Managed {
         let Parts { log, machine, snapshots: store, .. } = &**self.replica.shared;
         let next_bytes = machine.snapshot_bytes();
         let snapshot = store.current().map(|file| file.header.last.index);
+        // Another snapshot would not free what the archive holds.
+        let archive_end = snapshot.filter(|_| self.purge_limit() < snapshot).map_or(0, |index| index + 1);
+        let pinned_bytes = log.pinned_bytes_from(archive_end);
         Figures {
             log_bytes: store.uncovered_bytes(),
             entries: store.applied_next().saturating_sub(snapshot.map_or(0, |index| index + 1)),
@@ -383,8 +404,8 @@ impl Managed {
             snapshot_bytes: store.current().map_or(0, |file| file.bytes),
             next_bytes,
             expected_bytes: (next_bytes as f64 * *self.correction.lock()) as u64,
-            pinned_bytes: log.pinned_bytes(),
-            sealed_bytes: log.pinned_bytes().saturating_sub(log.segment_bytes()),
+            pinned_bytes,
+            sealed_bytes: pinned_bytes.saturating_sub(log.segment_bytes()),
             passing_bytes: store.passing_bytes(),
             damaged: store.is_damaged(),
             oversized: store.is_oversized(),
@@ -454,9 +475,19 @@ impl Managed {
         Ok(index)
     }
 
-    /// Whether the log still has entries that are in the newest snapshot.
+    /// Whether the log still has entries up to the purge limit.
     fn is_purgeable(&self) -> bool {
-        self.replica.shared.snapshots.current().map(|file| file.header.last.index) > self.purged()
+        self.purge_limit() > self.purged()
+    }
+
+    /// The last entry that is in the newest snapshot, and not held for the archive.
+    fn purge_limit(&self) -> Option<u64> {
+        self.archive.purge_limit(self.replica.shared.snapshots.current()?.header.last.index)
+    }
+
+    fn entries_held_for_archive(&self) -> u64 {
+        let Parts { log, snapshots: store, .. } = &**self.replica.shared;
+        store.current().map_or(0, |file| self.archive.held_entries(log, file.header.last.index))
     }
 
     /// The last entry of the slowest follower that can go on from this log: one that answers, or one that is receiving a snapshot.
@@ -479,19 +510,19 @@ impl Managed {
     /// Purges all of the log before the newest snapshot, and ends the replication streams that would delay that. Their followers get the
     /// snapshot.
     fn release(&self) {
-        let shared = &self.replica.shared;
-        let Some(snapshot) = shared.snapshots.current().map(|file| file.header.last.index) else { return };
+        let Some(limit) = self.purge_limit() else { return };
         self.purge(true);
-        shared.released.fetch_max(snapshot + 1, Ordering::Relaxed);
+        self.replica.shared.released.fetch_max(limit + 1, Ordering::Relaxed);
     }
 
     /// Purges the log before the newest snapshot: all of it, or all but a short tail and what followers still need.
+    /// What the archive holds stays in both cases.
     pub(crate) fn purge(&self, all: bool) {
         let Parts { log, snapshots: store, .. } = &**self.replica.shared;
         let Some(snapshot) = store.current().map(|file| file.header.last.index) else { return };
-        let mut upto = Some(snapshot);
+        let mut upto = self.archive.purge_limit(snapshot);
         let needed = self.slowest().filter(|has| !all && *has < snapshot);
-        self.is_purge_held.store(needed.is_some(), Ordering::Relaxed);
+        self.is_purge_held.store(needed.is_some() || upto < Some(snapshot), Ordering::Relaxed);
         if !all {
             let kept = log.tail_begin(self.config.keep_entries, self.config.keep_bytes);
             upto = upto.min(kept.checked_sub(1));

@@ -14,11 +14,12 @@
 //! - reading and writing hold one block in memory (in a simulation the whole content), and no lock that entries need;
 //! - the disk holds one finished snapshot, one that is being built or received, and a log. The log's limit is half of the snapshot or
 //!   [`SnapshotConfig::log_bytes`], whichever is more. It may exceed that by a half while the next snapshot is written, and
-//!   up to twice [`SnapshotConfig::pinned_bytes`] while a follower catches up;
+//!   up to twice [`SnapshotConfig::pinned_bytes`] while a follower catches up, or [`SnapshotConfig::archive_bytes`] for an archive;
 //! - a failed build costs only the attempt. A replica whose snapshot cannot be installed, or is missing at the start, stops.
 //!
 //! The machine defines the content. Snapshots are not compressed, and followers do not send any.
 
+mod archive_hold;
 mod driver;
 mod format;
 mod incoming;
@@ -66,6 +67,9 @@ pub struct SnapshotConfig {
     /// A group also takes a snapshot when it holds more of the shared log than this, because its entries lie far apart; or more
     /// than half of the size of all snapshots, if that is more. Default 512 MiB.
     pub pinned_bytes: u64,
+    /// Most bytes of the shared log that are [kept for an archive](crate::Group::keep_log_from). All groups together keep at most
+    /// [`log_entries`](Self::log_entries) entries for it, and none on a disk that is nearly full. Default 0.
+    pub archive_bytes: u64,
     /// Bytes of content in a block. Default 64 KiB.
     pub block_bytes: usize,
     /// Most bytes of a snapshot that are written in a second, so that other work can use the disk; 0 for no limit. Default 64
@@ -93,6 +97,7 @@ impl Default for SnapshotConfig {
             keep_entries: 16 << 10,
             keep_bytes: 8 << 20,
             pinned_bytes: 512 << 20,
+            archive_bytes: 0,
             block_bytes: 64 << 10,
             bytes_per_second: 64 << 20,
             interval: Duration::from_millis(500),

@@ -768,9 +768,15 @@ impl GroupLog {
     /// Bytes of the log from this group's oldest segment to the end, which a snapshot of the group could free. 0 if the
     /// group has no entries on disk.
     pub fn pinned_bytes(&self) -> u64 {
+        self.pinned_bytes_from(0)
+    }
+
+    /// Like [`pinned_bytes`](Self::pinned_bytes), if the entries before `index` were purged.
+    pub(crate) fn pinned_bytes_from(&self, index: u64) -> u64 {
         let oldest = {
             let inner = self.group.inner.lock();
-            let stored = inner.slots.iter().find_map(|slot| match slot {
+            let skipped = index.saturating_sub(inner.first).min(inner.slots.len() as u64) as usize;
+            let stored = inner.slots.iter().skip(skipped).find_map(|slot| match slot {
                 Slot::Stored(stored) => Some(stored.segment),
                 Slot::Queued { .. } => None,
             });
