@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use kvorum_node::Node;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
@@ -34,13 +34,13 @@ pub struct Schedule {
 
 impl Schedule {
     /// Runs until it is dropped. `failure` has the reason for which this server's last backup has failed, while it leads.
-    pub async fn run(self, node: Node, failure: watch::Sender<Option<String>>) {
+    pub async fn run(self, node: Node) {
         // The cluster records nothing at level 1.
         let (schedule, mut own_ms) = (Arc::new(self), 0);
         loop {
             sleep(LOOK_INTERVAL).await;
             let Some(view) = node.view().filter(|_| node.leads_meta_group()) else {
-                failure.send_replace(None);
+                node.backup_status().send_modify(|status| status.backup_failure = None);
                 continue;
             };
             let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64);
@@ -52,12 +52,12 @@ impl Schedule {
             match Arc::clone(&schedule).back_up(&node).await {
                 Ok(backup) => {
                     own_ms = backup.manifest.at_ms;
-                    failure.send_replace(None);
+                    node.backup_status().send_modify(|status| status.backup_failure = None);
                 }
                 Err(error) => {
                     let why = format!("{error:#}");
                     error!(why, "scheduled backup failed");
-                    failure.send_replace(Some(why));
+                    node.backup_status().send_modify(|status| status.backup_failure = Some(why));
                     sleep(RETRY_PAUSE.min(schedule.interval)).await;
                 }
             }

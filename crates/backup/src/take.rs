@@ -89,7 +89,7 @@ fn attempt(
     store: &Store,
     origin: Origin,
 ) -> Result<CompletedBackup> {
-    let mut parts = runtime.block_on(client.backup())?;
+    let mut parts = runtime.block_on(client.backup(false))?;
     let cut = runtime.block_on(parts.cut(PART_TIMEOUT))?;
     let folder = formatted(cut.at_ms, TIME) + &suffix(&cut.topology.cluster_id, origin);
     let held = cut.shards.iter().map(|shard| shard.held).max().unwrap_or_default();

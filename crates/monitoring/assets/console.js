@@ -96,7 +96,7 @@ function showShards() {
   }
   const memoryUses = memory => [
     `data ${bytes(memory.data)}${memory.data_limit ? ` of ${bytes(memory.data_limit)}` : ""}`,
-    ...["copies", "clients", "tracking", "scripts", "migration", "log", "sessions", "other", "overhead"]
+    ...["copies", "clients", "tracking", "scripts", "migration", "log", "sessions", "archive", "other", "overhead"]
       .filter(use => memory[use] >= 1e6).map(use => `${use} ${bytes(memory[use])}`)].join(" · ")
   const head = server => h("th", { scope: "col" },
     h("b", null, server.console ? h("a", { href: `${location.protocol}//${server.console}/` }, `Server ${server.id}`) : `Server ${server.id}`), " ",

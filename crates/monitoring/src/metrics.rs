@@ -424,6 +424,16 @@ fn backups(node: &Node, config: &Config, out: &mut dyn Metrics) {
         &[],
         interval,
     );
+    let status = node.backup_status().borrow().clone();
+    let seconds = |at_ms: Option<u64>| at_ms.unwrap_or(0) as f64 / 1000.0;
+    let help = "1 if this server's last attempt to delete old backups failed.";
+    out.gauge("kvorum_backup_retention_failing", help, &[], f64::from(status.retention_failure.is_some()));
+    let help = "1 if backup-log is enabled on this server.";
+    out.gauge("kvorum_backup_log_enabled", help, &[], f64::from(config.backup_log));
+    let help = "Latest Unix time that the log archive can restore; 0 if none is known.";
+    out.gauge("kvorum_backup_log_timestamp_seconds", help, &[], seconds(status.recoverable_ms));
+    let help = "Unix time at which the last gap in the log archive was found; 0 if there was none.";
+    out.gauge("kvorum_backup_log_gap_timestamp_seconds", help, &[], seconds(status.gap_ms));
 }
 
 /// The metrics of the process.

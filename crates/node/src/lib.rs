@@ -32,8 +32,8 @@ mod version;
 
 pub use admin::recover::{Cut, RecoverError, RecoveredShard, Recovery, recover};
 pub use admin::{
-    AdminClient, AdminError, BackupCut, BackupParts, ClusterStatus, CreateCluster, Created, Description,
-    ReplicaStatus, ServerStatus, ShardCut, ShardStatus,
+    AdminClient, AdminError, BackupCut, BackupError, BackupParts, ClusterStatus, CreateCluster, Created,
+    Description, ReplayPoint, ReplicaStatus, ServerStatus, ShardCut, ShardStatus,
 };
 pub use config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
 pub use control::{ControlError, Indefinite, LeaderTransferError, NoRoom, PlanError, Rejection, Unavailable};
@@ -46,6 +46,7 @@ pub use data_dir::running::RunningError;
 pub use data_dir::set_aside::FormerPlace;
 pub use defrag::{DefragStats, Heap, HeapUsage};
 pub use error::{Failure, StartError};
+pub use health::backups::BackupStatus;
 pub use health::budget::{DataLimit, MeasuredMemory};
 pub use health::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
 pub use kvorum_raft::metrics::{Buckets, Metrics};
@@ -58,6 +59,7 @@ pub use local::ServerIdentity;
 pub use membership::users::UsersError;
 pub use moves::{MovesStatus, PlannedMove, Progress, Reshard, ReshardPlan, ReshardRequest, Weight};
 pub use node::Node;
+pub use peer::archive::{ArchiveCall, ArchiveTransport};
 pub use peer::console::AnswersConsole;
 pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 pub use peer::link::LinkGreeting;

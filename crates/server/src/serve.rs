@@ -47,7 +47,7 @@ async fn run(
     let mut tasks = JoinSet::new();
     tasks.spawn(forming::follow_seeds(node.clone(), config.clone()));
     if let Some(schedule) = backup_schedule(config) {
-        tasks.spawn(schedule.run(node.clone(), frontend.backup_failure()));
+        tasks.spawn(schedule.run(node.clone()));
     }
 
     frontend.open()?;

@@ -73,6 +73,9 @@ impl Config {
                 "must not contain a SAS token; set AZURE_STORAGE_SAS_TOKEN".to_owned(),
             );
         }
+        if self.backup_log && self.backup_to.is_empty() {
+            return refuse("backup-log", "requires backup-to".to_owned());
+        }
         if self.unix_socket_mode().is_none() {
             return refuse(
                 "unixsocketperm",

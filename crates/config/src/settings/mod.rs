@@ -327,6 +327,12 @@ settings! {
         backup_interval: u64 = 3600, 1..=31_536_000;
         /// Number of scheduled backups to keep [default: 48]
         backup_keep: u64 = 48, 1..=100_000;
+        /// Archive the log in `backup-to`, for point-in-time recovery. Use the same value on all servers
+        /// [default: false]
+        backup_log: bool = false;
+        /// Disk space for log entries that are not archived yet; beyond it, the archive gets a gap
+        /// [default: 1073741824]
+        backup_log_backlog_bytes: Bytes = Bytes(1 << 30), 1..=1 << 40;
         /// Allow DEBUG: `no`, `yes`, or `local` for clients on this machine [default: local]
         enable_debug_command: DebugCommand = DebugCommand::Local;
         /// Threads for clients and replication; 0 means one per two CPUs. A shard uses one thread, so using
@@ -593,6 +599,7 @@ impl Config {
             snapshots: SnapshotConfig {
                 log_bytes: self.snapshot_log_bytes.0,
                 bytes_per_second: self.snapshot_bytes_per_second.0,
+                archive_bytes: if self.backup_log { self.backup_log_backlog_bytes.0 } else { 0 },
                 ..budget.snapshots()
             },
             wal: WalConfig { reserve_bytes: self.disk_reserve_bytes.0, ..budget.wal() },

@@ -29,6 +29,8 @@ pub struct MemoryReport {
     pub log: u64,
     /// The sessions of endpoints, and their cached replies.
     pub sessions: u64,
+    /// Log segments on their way to the archive.
+    pub archive: u64,
     /// All other allocations.
     pub other: u64,
     /// Resident memory that is not allocated: free blocks, stacks and the binary.
@@ -37,7 +39,7 @@ pub struct MemoryReport {
 
 impl MemoryReport {
     /// The bytes of each use, by name.
-    pub fn uses(&self) -> [(&'static str, u64); 10] {
+    pub fn uses(&self) -> [(&'static str, u64); 11] {
         [
             ("data", self.data),
             (MemoryUse::Copies.name(), self.copies),
@@ -47,6 +49,7 @@ impl MemoryReport {
             (MemoryUse::Migration.name(), self.migration),
             (MemoryUse::Log.name(), self.log),
             (MemoryUse::Sessions.name(), self.sessions),
+            (MemoryUse::Archive.name(), self.archive),
             ("other", self.other),
             ("overhead", self.overhead),
         ]

@@ -46,8 +46,6 @@ pub(crate) struct ServerContext {
     pub(crate) links: super::links::Links,
     /// Passes SHUTDOWN on to the process.
     pub(crate) control: Control,
-    /// Why this server's last scheduled backup failed.
-    pub(crate) backup_failure: watch::Sender<Option<String>>,
     /// The commit that the binary was built from.
     pub(crate) commit: String,
 }

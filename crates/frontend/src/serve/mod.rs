@@ -123,11 +123,6 @@ impl Frontend {
         ServerStatus::new(Arc::clone(&self.server), Arc::clone(&self.open_ports))
     }
 
-    /// Where the backup schedule reports why its last backup failed.
-    pub fn backup_failure(&self) -> watch::Sender<Option<String>> {
-        self.server.backup_failure.clone()
-    }
-
     /// Opens the Sentinel port, the endpoint port and the unix socket, if they are configured, and accepts the
     /// clients, commands and messages that other servers pass on.
     ///

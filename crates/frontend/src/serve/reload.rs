@@ -83,7 +83,6 @@ impl LiveSettings {
             all_ports: AllPorts::default(),
             allowance: Arc::new(Allowance::new(pool)),
             control,
-            backup_failure: watch::Sender::new(None),
             commit: commit.to_owned(),
         })
     }

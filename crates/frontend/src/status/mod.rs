@@ -43,8 +43,6 @@ pub struct ServerSnapshot {
     pub tls_handshakes: u64,
     /// Connections that were refused for a failed or missing handshake.
     pub tls_refusals: u64,
-    /// Why the last scheduled backup failed.
-    pub backup_failure: Option<String>,
     /// The values that this server's configuration gives to cluster-wide settings.
     pub cluster_values: BTreeMap<String, i64>,
     /// A prefix of the hash of the configured password, or empty. It distinguishes most passwords, but is too
@@ -80,7 +78,6 @@ impl ServerStatus {
             denials: Reason::WORDS.into_iter().zip(server.users.denials.counts()).collect(),
             tls_handshakes: server.tls.handshakes.load(Ordering::Relaxed),
             tls_refusals: server.tls.refusals.load(Ordering::Relaxed),
-            backup_failure: server.backup_failure.borrow().clone(),
             cluster_values: config.values.by_name().clone(),
             password_mark,
         }

@@ -56,6 +56,7 @@ impl Console {
             Some((cause, millis(ages.min()?)))
         });
         let server = self.status.snapshot();
+        let backups = self.node.backup_status().borrow().clone();
         Report {
             server: self.me(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -77,7 +78,9 @@ impl Console {
             standalone: self.status.settings().start.standalone,
             start_command: Some(self.start_command.clone()),
             unready: self.node.unready(),
-            backup_failure: server.backup_failure,
+            backup_failure: backups.backup_failure,
+            retention_failure: backups.retention_failure,
+            archive_failure: backups.archive_failure,
             announce_error: own.announce_error.clone(),
             is_unrecorded: self.node.is_unrecorded(),
             unconfirmed: own.unconfirmed.clone(),

@@ -64,6 +64,10 @@ pub(crate) struct Report {
     pub(crate) unready: Vec<String>,
     /// Why its last scheduled backup has failed.
     pub(crate) backup_failure: Option<String>,
+    /// Why it cannot delete old backups.
+    pub(crate) retention_failure: Option<String>,
+    /// Why the log archive is falling behind.
+    pub(crate) archive_failure: Option<String>,
     /// Why its announced address does not answer.
     pub(crate) announce_error: Option<String>,
     /// Whether the topology has other addresses or another zone for it than its settings have.
@@ -253,6 +257,12 @@ pub struct ServerRow {
     /// See [`Report::backup_failure`].
     #[serde(skip)]
     pub(crate) backup_failure: Option<String>,
+    /// See [`Report::retention_failure`].
+    #[serde(skip)]
+    pub(crate) retention_failure: Option<String>,
+    /// See [`Report::archive_failure`].
+    #[serde(skip)]
+    pub(crate) archive_failure: Option<String>,
     /// See [`Report::announce_error`].
     #[serde(skip)]
     pub(crate) announce_error: Option<String>,
@@ -382,6 +392,8 @@ pub(crate) fn join(
                 start_command: String::new(),
                 unready: report.map(|report| report.unready.clone()).unwrap_or_default(),
                 backup_failure: report.and_then(|report| report.backup_failure.clone()),
+                archive_failure: report.and_then(|report| report.archive_failure.clone()),
+                retention_failure: report.and_then(|report| report.retention_failure.clone()),
                 announce_error: report.and_then(|report| report.announce_error.clone()),
                 is_unrecorded: report.is_some_and(|report| report.is_unrecorded),
                 is_unreachable: false,

@@ -112,6 +112,7 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(super::memory::problems(scene.servers, scene.shards));
     found.extend(settings(scene));
     found.extend(access(scene));
+    found.extend(backup_storage(scene));
     found.extend(transfers(scene));
     found.extend(replicas(scene));
     found
@@ -377,6 +378,28 @@ fn transfers(scene: &Observations<'_>) -> Vec<Found> {
         )
     });
     failures.chain(import).collect()
+}
+
+/// A log archive that falls behind, and retention that fails.
+fn backup_storage(scene: &Observations<'_>) -> Vec<Found> {
+    let mut all = Vec::new();
+    for server in scene.servers {
+        if let Some(cause) = &server.archive_failure {
+            let title = format!("Log archiving is failing on server {}", server.id);
+            let means = format!("Point-in-time recovery may not reach recent writes. Cause: {cause}");
+            let text = "Fix the cause. The archive then catches up, or records a gap and takes a backup.";
+            all.push(found(Level::Risk, title, None, means, vec![remedy(text, None)]));
+        }
+        // While backups fail, both usually have the same cause.
+        if let (Some(cause), None) = (&server.retention_failure, &server.backup_failure) {
+            let title = format!("Backup retention is failing on server {}", server.id);
+            let means =
+                format!("Old backups are not deleted, so the backup location fills up. Cause: {cause}");
+            let text = "Check the permissions to list and delete. The server retries within a minute.";
+            all.push(found(Level::Risk, title, None, means, vec![remedy(text, None)]));
+        }
+    }
+    all
 }
 
 /// With fewer slow commands in ten seconds, nothing is wrong.

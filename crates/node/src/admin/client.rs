@@ -33,6 +33,7 @@ const PLAINTEXT_HINT: &str =
     "is this a peer port (base-port + 98)? If the cluster has a secret, pass it with --cluster-secret-file";
 
 /// A connection to the admin service of one server.
+#[derive(Clone)]
 pub struct AdminClient {
     addr: String,
     client: admin_client::AdminClient<Channel>,
@@ -338,15 +339,15 @@ impl AdminClient {
             .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
     }
 
-    /// Begins an attempt at a backup of the cluster.
+    /// Begins an attempt at a backup of the cluster. A `replayable` one has the whole state of each shard.
     ///
     /// # Errors
     /// See [`AdminError`].
-    pub fn backup(&mut self) -> BoxFuture<'_, Result<BackupParts, AdminError>> {
+    pub fn backup(&mut self, replayable: bool) -> BoxFuture<'_, Result<BackupParts, AdminError>> {
         Box::pin(async move {
             let advice = "its version does not support backups: connect to an upgraded server";
             let mut client = self.client.clone().max_decoding_message_size(CUT_BYTES);
-            let reply = client.backup(rpc::BackupRequest {}).await;
+            let reply = client.backup(rpc::BackupRequest { replayable }).await;
             let parts = reply.map_err(|status| self.error_or_advice(&status, advice))?.into_inner();
             Ok(BackupParts { addr: self.addr.clone(), parts })
         })
@@ -354,6 +355,10 @@ impl AdminClient {
 
     pub(super) async fn copy(&mut self, requests: ReceiverStream<rpc::CopyRequest>) -> Result<Parts, Status> {
         Ok(self.client.copy(requests).await?.into_inner().boxed())
+    }
+
+    pub(super) async fn mark(&mut self, requests: ReceiverStream<rpc::CopyRequest>) -> Result<Parts, Status> {
+        Ok(self.client.mark(requests).await?.into_inner().boxed())
     }
 
     /// Records that the backup with this cut is whole.

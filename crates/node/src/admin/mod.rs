@@ -8,7 +8,8 @@ mod secure;
 mod service;
 mod status;
 
-pub use backup::{BackupCut, ShardCut};
+pub(crate) use backup::BackupContext;
+pub use backup::{BackupCut, BackupError, ReplayPoint, ShardCut};
 pub use client::{AdminClient, AdminError, BackupParts};
 pub(crate) use service::AdminService;
 pub use status::{ClusterStatus, Description, ReplicaStatus, ServerStatus, ShardStatus};

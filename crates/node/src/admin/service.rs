@@ -1,7 +1,7 @@
 //! The admin service: answers the requests of operators and of other servers, creates a cluster, and takes new servers in.
 
 use super::CALL_TIMEOUT;
-use super::backup::{self, BackupContext, Parts};
+use super::backup::{self, Parts};
 use crate::admin::client::AdminClient;
 use crate::admin::status::{ClusterStatus, cluster_status};
 use crate::control::wire::to_u16;
@@ -41,11 +41,6 @@ impl AdminService {
     pub(crate) fn into_server(self) -> AdminServer<AdminService> {
         // Messages of publishers can be as large as values.
         AdminServer::new(self).max_decoding_message_size(kvorum_cluster::CHUNKED_BYTES_MAX as usize)
-    }
-
-    fn backup_context(&self) -> BackupContext {
-        let parts = &self.node.0;
-        BackupContext { local: parts.local.clone(), views: parts.views.clone(), shards: parts.shards.clone() }
     }
 
     /// Opens connections to other servers.
@@ -206,15 +201,28 @@ impl AdminService {
 impl Admin for AdminService {
     type BackupStream = Parts;
     type CopyStream = Parts;
+    type MarkStream = Parts;
 
     async fn backup(&self, request: Request<rpc::BackupRequest>) -> Result<Response<Parts>, Status> {
         log_request(&request);
-        Ok(Response::new(backup::backup(self.backup_context())))
+        Ok(Response::new(backup::backup(self.node.0.backups.clone(), request.into_inner())))
     }
 
     async fn copy(&self, requests: Request<Streaming<rpc::CopyRequest>>) -> Result<Response<Parts>, Status> {
         let requests = tokio_stream::StreamExt::map_while(requests.into_inner(), Result::ok);
-        Ok(Response::new(backup::copy(self.backup_context(), Box::pin(requests))))
+        Ok(Response::new(backup::serve_copy(self.node.0.backups.clone(), Box::pin(requests))))
+    }
+
+    async fn mark(&self, requests: Request<Streaming<rpc::CopyRequest>>) -> Result<Response<Parts>, Status> {
+        let requests = tokio_stream::StreamExt::map_while(requests.into_inner(), Result::ok);
+        Ok(Response::new(backup::serve_mark(self.node.0.backups.clone(), Box::pin(requests))))
+    }
+
+    async fn archive(
+        &self,
+        request: Request<rpc::ArchiveRequest>,
+    ) -> Result<Response<rpc::ArchiveReply>, Status> {
+        Ok(Response::new(self.node.0.archive.answer(request.into_inner()).await?))
     }
 
     async fn describe(
@@ -409,6 +417,7 @@ impl Node {
                 }
                 PeerCall::Presence(call) => call.complete(|it| node.presence.answer(it)).await,
                 PeerCall::Move(call) => call.complete(|it| node.moves.answer(it)).await,
+                PeerCall::Archive(call) => call.complete(|it| node.archive.answer(it)).await,
                 PeerCall::Console(call) => {
                     call.complete(|it| ready(node.console.answer_console_request(&it))).await
                 }

@@ -71,6 +71,8 @@ pub enum Unavailable {
     ChunkMissing,
     #[error("the console of this server has not started yet")]
     NoConsole,
+    #[error("backup-log is not enabled on this server")]
+    NoArchiver,
     #[error("the endpoint of this server is not running, or does not support the request")]
     NoEndpoint,
     /// The message of another server.

@@ -1,5 +1,6 @@
 //! Whether this server and its replicas are fit: equal data, free memory and disk, a working log, readiness, metrics.
 
+pub(crate) mod backups;
 pub(crate) mod budget;
 pub(crate) mod capacity;
 pub(crate) mod divergence;

@@ -24,11 +24,13 @@ pub enum MemoryUse {
     Log,
     /// The sessions of endpoints, and their cached replies.
     Sessions,
+    /// Log segments on their way to the archive.
+    Archive,
 }
 
 impl MemoryUse {
     /// Every use.
-    pub const ALL: [MemoryUse; 7] = [
+    pub const ALL: [MemoryUse; 8] = [
         MemoryUse::Copies,
         MemoryUse::Clients,
         MemoryUse::Tracking,
@@ -36,6 +38,7 @@ impl MemoryUse {
         MemoryUse::Migration,
         MemoryUse::Log,
         MemoryUse::Sessions,
+        MemoryUse::Archive,
     ];
 
     /// Its name in INFO and in metrics.
@@ -48,6 +51,7 @@ impl MemoryUse {
             MemoryUse::Migration => "migration",
             MemoryUse::Log => "log",
             MemoryUse::Sessions => "sessions",
+            MemoryUse::Archive => "archive",
         }
     }
 
@@ -136,7 +140,7 @@ impl MemoryPool {
             MemoryUse::Clients => shared,
             MemoryUse::Scripts => shared - shared / 4,
             MemoryUse::Migration => shared / 2,
-            MemoryUse::Tracking => shared / 4,
+            MemoryUse::Tracking | MemoryUse::Archive => shared / 4,
             MemoryUse::Sessions => shared / 8,
         };
         // Copies beyond their own limit take memory that is free for data, which the shared limit includes.

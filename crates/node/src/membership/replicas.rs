@@ -272,6 +272,10 @@ impl LocalReplicas {
             defragmenter.register(&replica, runtime.cloned().unwrap_or_else(Handle::current));
         }
         let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
+        if self.local.config().snapshots.archive_bytes > 0 {
+            // Until the archiver reports its progress.
+            group.keep_log_from(0);
+        }
         // Only replicas that the shard was created with may found its group. If a replica was added or removed since, the group exists.
         if !shard.changed && shard.replicas.iter().all(|replica| replica.stage == Stage::Founder) {
             let founder = shard.replicas.first().is_some_and(|first| first.id == me);

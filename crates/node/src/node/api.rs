@@ -1,11 +1,13 @@
 //! The methods that other crates call on a running server. Each method passes the call on to the part that does the work.
 
 use super::Node;
+use crate::admin::{BackupCut, BackupError};
 use crate::config::NodeConfig;
 use crate::control::{ControlError, LeaderTransferError};
 use crate::data_dir::layout::META_GROUP;
 use crate::defrag::DefragStats;
 use crate::error::Failure;
+use crate::health::backups::BackupStatus;
 use crate::health::budget::{DataLimit, MeasuredMemory};
 use crate::health::pool::MemoryPool;
 use crate::health::{metrics, redundancy};
@@ -14,6 +16,7 @@ use crate::leadership::transfer::TransferReason;
 use crate::local::ServerIdentity;
 use crate::membership::users::UsersError;
 use crate::moves::{ReshardPlan, ReshardRequest};
+use crate::peer::archive::ArchiveTransport;
 use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 use crate::peer::link::LinkGreeting;
@@ -220,6 +223,24 @@ impl Node {
     /// Like [`Node::on_relay`], for links.
     pub fn on_link(&self, handler: impl Fn(Stream, LinkGreeting) + Send + Sync + 'static) {
         let _ = self.0.relays.link_handler.set(Box::new(handler));
+    }
+
+    /// The state of scheduled backups and of the log archive, which their tasks keep current.
+    pub fn backup_status(&self) -> &watch::Sender<BackupStatus> {
+        &self.0.backup_status
+    }
+
+    /// Connects the log archivers of the cluster.
+    pub fn archive_transport(&self) -> &ArchiveTransport {
+        &self.0.archive
+    }
+
+    /// Finds a consistent cut through the logs of all shards, like that of a backup, and copies no data.
+    ///
+    /// # Errors
+    /// See [`BackupError`]. Another attempt may succeed.
+    pub fn mark_logs(&self) -> BoxFuture<'_, Result<BackupCut, BackupError>> {
+        Box::pin(self.0.backups.mark())
     }
 
     /// Sets what answers the console's questions of other servers. Only the first call has an effect.

@@ -10,8 +10,10 @@ mod open;
 mod runtimes;
 mod start;
 
+use crate::admin::BackupContext;
 use crate::data_dir::applying::Applying;
 use crate::data_dir::running::Running;
+use crate::health::backups::BackupStatus;
 use crate::health::budget::Budgets;
 use crate::health::capacity::{Capacity, Resources};
 use crate::health::divergence::Divergence;
@@ -30,6 +32,7 @@ use crate::moves::Moves;
 use crate::node::runtimes::Runtimes;
 use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
+use crate::peer::archive::ArchiveTransport;
 use crate::peer::console::Console;
 use crate::peer::foreign::ForeignClusters;
 use crate::peer::forward::Forwarder;
@@ -44,6 +47,7 @@ use kvorum_raft::Host;
 use kvorum_raft::wal::Wal;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// A running server. Clones are cheap and refer to the same server.
 #[derive(Clone)]
@@ -80,6 +84,9 @@ pub(crate) struct Inner {
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) relays: Arc<Relays>,
+    pub(crate) backups: BackupContext,
+    pub(crate) backup_status: watch::Sender<BackupStatus>,
+    pub(crate) archive: ArchiveTransport,
     pub(crate) console: Arc<Console>,
     pub(crate) presence: Arc<PresenceTransport>,
     pub(crate) moves: Arc<Moves>,

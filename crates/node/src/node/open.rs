@@ -2,6 +2,7 @@
 //! they form no cycle.
 
 use super::{Inner, Node};
+use crate::admin::BackupContext;
 use crate::config::NodeConfig;
 use crate::data_dir::applying::Applying;
 use crate::data_dir::identity::IdentityError;
@@ -24,6 +25,7 @@ use crate::membership::serving::Serving;
 use crate::moves::Moves;
 use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
+use crate::peer::archive::ArchiveTransport;
 use crate::peer::console::Console;
 use crate::peer::foreign::ForeignClusters;
 use crate::peer::forward::Forwarder;
@@ -197,6 +199,8 @@ impl Node {
             Arc::clone(&peers),
         ));
         let relays = Arc::new(Relays::new(local.config()));
+        let backups = BackupContext::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&shards));
+        let archive = ArchiveTransport::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers));
         let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
         let presence = Arc::new(PresenceTransport {
             local: Arc::clone(&local),
@@ -259,6 +263,9 @@ impl Node {
             publisher,
             forwarder,
             relays,
+            backups,
+            backup_status: Default::default(),
+            archive,
             console,
             presence,
             moves,

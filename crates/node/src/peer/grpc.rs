@@ -143,6 +143,7 @@ async fn dispatch(mut client: AdminClient<CancellableChannel>, call: PeerCall) -
             call.complete(|it| client.transfer(it).map_ok(Response::into_inner)).await
         }
         PeerCall::Publish(call) => call.complete(|it| client.publish(it).map_ok(Response::into_inner)).await,
+        PeerCall::Archive(call) => call.complete(|it| client.archive(it).map_ok(Response::into_inner)).await,
         PeerCall::Console(call) => call.complete(|it| client.console(it).map_ok(Response::into_inner)).await,
         PeerCall::Move(call) => call.complete(|it| client.r#move(it).map_ok(Response::into_inner)).await,
         PeerCall::Presence(call) => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod announce;
+pub(crate) mod archive;
 pub(crate) mod console;
 pub(crate) mod endpoint;
 pub(crate) mod foreign;

@@ -116,6 +116,8 @@ peer_calls! {
     Console(rpc::ConsoleRequest) -> rpc::ConsoleReply,
     /// A request of another server's endpoint.
     Presence(rpc::PresenceRequest) -> rpc::PresenceReply,
+    /// A request of the log archiver.
+    Archive(rpc::ArchiveRequest) -> rpc::ArchiveReply,
     /// A request about slot migrations.
     Move(rpc::MoveRequest) -> rpc::MoveReply,
 }

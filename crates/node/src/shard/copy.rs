@@ -1,23 +1,21 @@
-//! Copies of a replica's data, for backups and SYNC.
+//! Copies of a replica's data and log, for backups, the log archive and SYNC.
 //!
 //! Each copy takes a thread and may need a spill file, so a shard has few at a time.
 
 use super::Shard;
+use crate::admin::{ReplayPoint, ShardCut};
 use crate::copies::{CopyKind, CopyStream, ReplicaCopies};
-use kvorum_cluster::{ShardMachine, SlotSet};
+use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::CopyHost;
+use kvorum_raft::AppliedLog;
+use kvorum_raft::wal::Position;
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::mpsc::RecvTimeoutError;
-use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::task::JoinHandle;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Copies of one shard at a time: one for a backup, and one for an export.
 pub(super) const COPIES: usize = 2;
-
-/// A hold ends by itself after this time. The rest of 100 ms is for the scheduler.
-const HOLD_TIMEOUT: Duration = Duration::from_millis(80);
 
 /// Why there is no copy. Another attempt may succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -32,28 +30,8 @@ pub enum CopyError {
     #[error("{COPIES} backups or exports are already reading this shard")]
     TooMany,
     /// The hold has ended by itself.
-    #[error("the other shards were not copied within {HOLD_TIMEOUT:?}")]
-    HoldOver,
-}
-
-/// The data of a leader at one moment, for a backup.
-pub(crate) struct ShardCopy {
-    /// The last entry in it.
-    pub(crate) index: u64,
-    term: u64,
-    pub(crate) slots: SlotSet,
-    pub(crate) keys: u64,
-    /// A snapshot without waiting clients, slot migrations and incomplete writes.
-    pub(crate) content: CopyStream,
-}
-
-/// A leader that applies no entry, and so acknowledges no write, since it was copied. Dropping this releases it.
-pub(crate) struct Hold {
-    shard: Shard,
-    copy: ShardCopy,
-    release: std::sync::mpsc::Sender<()>,
-    /// How long the hold lasted; `None` if it ended by itself.
-    held: JoinHandle<Option<Duration>>,
+    #[error("the other shards did not pause within {0:?}")]
+    HoldOver(Duration),
 }
 
 impl Shard {
@@ -86,54 +64,53 @@ impl Shard {
         &self.0.replica.copies
     }
 
-    /// Copies the data of a leader, and keeps them as they are for a moment.
-    pub(crate) async fn hold(&self) -> Result<Hold, CopyError> {
-        let (permit, replica) = (self.copy_permit()?, Arc::clone(&self.0.replica));
-        let (release, released) = std::sync::mpsc::channel();
-        let (copied, copy) = oneshot::channel();
-        // Entries are applied under the same lock.
-        let held = tokio::task::spawn_blocking(move || {
-            replica.with(|machine| {
-                let began = Instant::now();
-                let _ = copied.send(ShardCopy::of(machine, &replica.copies, permit));
-                let left = HOLD_TIMEOUT.saturating_sub(began.elapsed());
-                (released.recv_timeout(left) != Err(RecvTimeoutError::Timeout)).then(|| began.elapsed())
-            })
-        });
-        let copy = copy.await.map_err(|_| CopyError::NotLeader)?;
-        Ok(Hold { shard: self.clone(), copy, release, held })
+    /// Copies the data for a backup. Only a `replayable` copy has sessions, waiting clients, slot migrations and incomplete writes.
+    pub(crate) fn copy_for_backup(&self, replayable: bool) -> Result<CopyStream, CopyError> {
+        let permit = self.copy_permit()?;
+        Ok(self.0.replica.with(|machine| {
+            let bytes = machine.keyspace().used_memory() + machine.staged_bytes();
+            let lease = self.copies().lease(CopyKind::Stream { bytes });
+            let snapshot = if replayable { machine.snapshot() } else { machine.frozen().snapshot() };
+            let snapshot = snapshot.streamed(machine, lease.clone());
+            CopyStream::spawn(lease, Some(permit), move |sink| sink.buffered(|out| snapshot.write(out)))
+        }))
+    }
+
+    /// Describes the state for a backup or a mark. `position` is that of the last applied entry.
+    pub(crate) fn describe_cut(&self, position: Position) -> ShardCut {
+        self.0.replica.with(|machine| {
+            let keyspace = machine.keyspace();
+            ShardCut {
+                slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
+                index: position.index,
+                keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
+                held: Duration::ZERO,
+                replay: Some(ReplayPoint {
+                    group: self.group_id(),
+                    term: position.term,
+                    leader: position.leader,
+                    checksum: machine.checksum(),
+                }),
+            }
+        })
+    }
+
+    /// The replica's Raft group.
+    pub fn group_id(&self) -> u64 {
+        self.0.group.id().0
+    }
+
+    /// See [`Group::applied_log`](kvorum_raft::Group::applied_log).
+    pub fn applied_log(&self) -> Option<AppliedLog> {
+        self.0.group.applied_log()
+    }
+
+    /// See [`Group::keep_log_from`](kvorum_raft::Group::keep_log_from).
+    pub fn keep_log_from(&self, index: u64) {
+        self.0.group.keep_log_from(index);
     }
 
     fn copy_permit(&self) -> Result<OwnedSemaphorePermit, CopyError> {
         Arc::clone(&self.0.copies).try_acquire_owned().map_err(|_| CopyError::TooMany)
-    }
-}
-
-impl Hold {
-    /// Ends the hold. Returns the copy and the time of the hold, if the copy has been the shard's state from its beginning until this call.
-    pub(crate) async fn release(self) -> Result<(ShardCopy, Duration), CopyError> {
-        let Hold { shard, copy, release, held } = self;
-        drop(release);
-        let held = held.await.ok().flatten().ok_or(CopyError::HoldOver)?;
-        // A replica that still leads in the term of the copy's last entry had no successor meanwhile, and had all entries of its predecessors.
-        let leads = shard.confirm_leadership().await.is_ok() && shard.is_configured();
-        if leads && shard.status().term == copy.term { Ok((copy, held)) } else { Err(CopyError::NotLeader) }
-    }
-}
-
-impl ShardCopy {
-    fn of(machine: &ShardMachine, copies: &Arc<ReplicaCopies>, permit: OwnedSemaphorePermit) -> ShardCopy {
-        let keyspace = machine.keyspace();
-        let lease = copies.lease(CopyKind::Stream { bytes: keyspace.used_memory() });
-        let snapshot = machine.frozen().snapshot().streamed(machine, lease.clone());
-        ShardCopy {
-            index: machine.applied().unwrap_or(0),
-            term: machine.term(),
-            slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
-            keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
-            content: CopyStream::spawn(lease, Some(permit), move |sink| {
-                sink.buffered(|out| snapshot.write(out))
-            }),
-        }
     }
 }

@@ -5,33 +5,37 @@
 //! No entry of any log is needed. A hold that ends by itself, or a new term, makes the attempt fail with `UNAVAILABLE`. So does a
 //! cut at which slots are between two shards.
 //!
+//! A mark of the log archive is the same cut without copies.
+//!
 //! Left out: further attempts, and where the data are stored.
 
-use super::CALL_TIMEOUT;
+mod hold_limit;
+mod leader;
+mod session;
+
+pub(super) use leader::{serve_copy, serve_mark};
+
 use super::client::AdminClient;
 use crate::control::Rejection;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
-use crate::shard::copy::{CopyError, ShardCopy};
+use crate::shard::copy::CopyError;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
-use kvorum_cluster::{ServerId, Shard, ShardId, SlotSet, Topology, View};
+use hold_limit::HoldLimit;
+use kvorum_cluster::{ServerId, ShardId, SlotSet, Topology};
 use kvorum_proto::admin as rpc;
 use serde::{Deserialize, Serialize};
+use session::{CopySession, HeldShard, ReleasedShard};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
-
-/// Time-out of a step before the data flow.
-const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Time-out of each piece of a leader's data.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A receiver that takes nothing for this long is given up, because the copies cost memory and disk space.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -58,26 +62,55 @@ pub struct ShardCut {
     pub keys: u64,
     /// How long its writes were held.
     pub held: Duration,
+    /// `None` from a leader whose version has no log archive.
+    #[serde(default)]
+    pub replay: Option<ReplayPoint>,
+}
+
+/// Identifies the last entry of a [`ShardCut`], and the state after it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplayPoint {
+    /// The shard's Raft group.
+    pub group: u64,
+    /// The entry's term.
+    pub term: u64,
+    /// Distinguishes leaders of the same term.
+    pub leader: u64,
+    /// The checksum of the state.
+    pub checksum: u64,
+}
+
+/// What the leaders copy at a cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Nothing,
+    Data,
+    WholeState,
 }
 
 /// The parts of a server that a backup uses.
 #[derive(Clone)]
-pub(super) struct BackupContext {
-    pub(super) local: Arc<LocalServer>,
-    pub(super) views: Arc<Views>,
-    pub(super) shards: Arc<Shards>,
+pub(crate) struct BackupContext {
+    local: Arc<LocalServer>,
+    views: Arc<Views>,
+    shards: Arc<Shards>,
+    /// Locked during a cut, because two cuts would wait for each other's shards.
+    hold_limit: Arc<tokio::sync::Mutex<HoldLimit>>,
+    /// The connections of marks, by address.
+    connections: Arc<parking_lot::Mutex<BTreeMap<String, AdminClient>>>,
 }
 
-/// Why a backup attempt failed.
+/// Why an attempt at a backup or a mark failed.
 #[derive(Debug, thiserror::Error)]
-enum BackupError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum BackupError {
     #[error(transparent)]
     Rejected(#[from] Rejection),
     #[error(
-        "server {server} leads shard {shard}, but its version does not support backups: upgrade it, or \
+        "server {server} leads shard {shard}, but its version does not support {feature}: upgrade it, or \
          transfer the leadership with `kvorum cluster handover --shard {shard}`"
     )]
-    Unsupported { shard: ShardId, server: ServerId },
+    Unsupported { shard: ShardId, server: ServerId, feature: &'static str },
     #[error("shard {0} has no leader")]
     NoLeader(ShardId),
     #[error("shard {shard} on server {server}: {message}")]
@@ -96,15 +129,6 @@ enum BackupError {
     Copy(#[from] CopyError),
     #[error(transparent)]
     Io(#[from] std::io::Error),
-}
-
-impl BackupError {
-    fn from_leader(shard: ShardId, server: ServerId, status: &Status) -> BackupError {
-        match status.code() {
-            Code::Unimplemented => BackupError::Unsupported { shard, server },
-            _ => BackupError::Leader { shard, server, message: status.message().to_owned() },
-        }
-    }
 }
 
 /// Clients of all releases retry unless the code is `FAILED_PRECONDITION`.
@@ -151,22 +175,51 @@ fn json(value: &impl Serialize) -> Bytes {
 }
 
 /// Makes one attempt at a backup.
-pub(super) fn backup(context: BackupContext) -> Parts {
+pub(super) fn backup(context: BackupContext, request: rpc::BackupRequest) -> Parts {
+    let content = if request.replayable { Content::WholeState } else { Content::Data };
     parts_of(async move |parts| {
-        let view = context.views.current().ok_or(Rejection::NoCluster)?;
-        let opening = view.topology.shards.iter().map(|shard| CopySession::open(&context, &view, shard));
-        let leaders = try_join_all(opening).await?;
-        let held = try_join_all(leaders.into_iter().map(CopySession::hold)).await?;
-        let at_ms = context.local.wall_ms();
-        let released = try_join_all(held.into_iter().map(HeldShard::release)).await?;
-        let (shards, copies): (Vec<ShardCut>, Vec<ReleasedShard>) = released.into_iter().unzip();
-        let topology = with_slots(&view.topology, &shards).ok_or(BackupError::SlotsInTransit)?;
-        send(&parts, json(&BackupCut { at_ms, topology, shards })).await?;
+        let (cut, copies) = context.cut(content).await?;
+        send(&parts, json(&cut)).await?;
         for copy in copies {
             copy.stream_to(&parts).await?;
         }
         Ok(())
     })
+}
+
+impl BackupContext {
+    pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, shards: Arc<Shards>) -> BackupContext {
+        BackupContext { local, views, shards, hold_limit: Arc::default(), connections: Arc::default() }
+    }
+
+    /// Makes one attempt at a mark.
+    pub(crate) async fn mark(&self) -> Result<BackupCut, BackupError> {
+        let outcome = self.cut(Content::Nothing).await;
+        if outcome.is_err() {
+            // A connection may be dead without an error.
+            self.connections.lock().clear();
+        }
+        outcome.map(|(cut, _)| cut)
+    }
+
+    async fn cut(&self, content: Content) -> Result<(BackupCut, Vec<ReleasedShard>), BackupError> {
+        let mut hold_limit = self.hold_limit.lock().await;
+        let limit = hold_limit.get(Instant::now());
+        let view = self.views.current().ok_or(Rejection::NoCluster)?;
+        let opening =
+            view.topology.shards.iter().map(|shard| CopySession::open(self, &view, shard, content, limit));
+        let leaders = try_join_all(opening).await?;
+
+        let began = Instant::now();
+        let held = try_join_all(leaders.into_iter().map(CopySession::hold)).await?;
+        let at_ms = self.local.wall_ms();
+        let released = try_join_all(held.into_iter().map(HeldShard::release)).await;
+        hold_limit.record(began.elapsed(), Instant::now());
+
+        let (shards, copies): (Vec<ShardCut>, Vec<ReleasedShard>) = released?.into_iter().unzip();
+        let topology = with_slots(&view.topology, &shards).ok_or(BackupError::SlotsInTransit)?;
+        Ok((BackupCut { at_ms, topology, shards }, copies))
+    }
 }
 
 /// The topology with the slots that the shards had at the cut, if each slot had one owner.
@@ -175,128 +228,4 @@ fn with_slots(topology: &Topology, cuts: &[ShardCut]) -> Option<Topology> {
     layout.shards.iter_mut().zip(cuts).for_each(|(shard, cut)| shard.slots.clone_from(&cut.slots));
     let owned: usize = cuts.iter().map(|cut| cut.slots.len()).sum();
     Topology::new(layout).ok().filter(|_| owned == SlotSet::all().len())
-}
-
-/// A connection to the leader of a shard, which runs [`copy`].
-///
-/// On the wire, hold, release and stream are the same empty request, and only their order tells them apart.
-/// Each step therefore consumes its value and returns the type that offers the next one.
-struct CopySession {
-    shard: ShardId,
-    server: ServerId,
-    steps: mpsc::Sender<rpc::CopyRequest>,
-    parts: Parts,
-}
-
-impl CopySession {
-    /// Takes the first step, so that no connection has to be made while shards are held.
-    async fn open(context: &BackupContext, view: &View, shard: &Shard) -> Result<CopySession, BackupError> {
-        let server = view.leader(shard).and_then(|leader| view.topology.server(leader.server));
-        let server = server.ok_or(BackupError::NoLeader(shard.id))?;
-        let (steps, requests) = mpsc::channel(1);
-        let first =
-            rpc::CopyRequest { cluster_id: view.topology.cluster_id.clone(), shard: shard.id.0.into() };
-        let _ = steps.send(first).await;
-        let requests = ReceiverStream::new(requests);
-        let parts = if context.local.identity().server_id == Some(server.id) {
-            copy(context.clone(), requests.boxed())
-        } else {
-            let config = context.local.config();
-            let opening = async {
-                let client =
-                    AdminClient::connect_by(&config.connector(CALL_TIMEOUT), &config.address_of(server))
-                        .await;
-                client.map_err(|error| Status::unavailable(error.to_string()))?.copy(requests).await
-            };
-            let opened = timeout(STEP_TIMEOUT, opening)
-                .await
-                .unwrap_or_else(|_| Err(Status::unavailable("timed out")));
-            opened.map_err(|status| BackupError::from_leader(shard.id, server.id, &status))?
-        };
-        let mut leader = CopySession { shard: shard.id, server: server.id, steps, parts };
-        leader.next(STEP_TIMEOUT).await?;
-        Ok(leader)
-    }
-
-    /// Has the leader copy its data and pause writes.
-    async fn hold(mut self) -> Result<HeldShard, BackupError> {
-        self.step().await?;
-        Ok(HeldShard(self))
-    }
-
-    async fn begin_step(&mut self) {
-        // A leader that has ended gives its reason with the next part.
-        let _ = self.steps.send(rpc::CopyRequest::default()).await;
-    }
-
-    async fn step(&mut self) -> Result<Bytes, BackupError> {
-        self.begin_step().await;
-        self.next(STEP_TIMEOUT).await
-    }
-
-    async fn next(&mut self, limit: Duration) -> Result<Bytes, BackupError> {
-        let part = timeout(limit, self.parts.next())
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or_else(|| Err(Status::unavailable("timed out")));
-        part.map(|part| part.data)
-            .map_err(|status| BackupError::from_leader(self.shard, self.server, &status))
-    }
-}
-
-/// A shard whose writes are paused.
-struct HeldShard(CopySession);
-
-impl HeldShard {
-    /// Resumes writes. Fails if the hold has already ended.
-    async fn release(mut self) -> Result<(ShardCut, ReleasedShard), BackupError> {
-        let cut = serde_json::from_slice(&self.0.step().await?)?;
-        Ok((cut, ReleasedShard(self.0)))
-    }
-}
-
-/// A shard that accepts writes again, and whose leader keeps the copy.
-struct ReleasedShard(CopySession);
-
-impl ReleasedShard {
-    /// Forwards the chunks of the copy, including the empty one that ends it.
-    async fn stream_to(mut self, parts: &PartSender) -> Result<(), BackupError> {
-        self.0.begin_step().await;
-        loop {
-            let chunk = self.0.next(PIECE_TIMEOUT).await?;
-            let is_end = chunk.is_empty();
-            send(parts, chunk).await?;
-            if is_end {
-                return Ok(());
-            }
-        }
-    }
-}
-
-/// The leader's side: four requests open, hold, release and stream the shard, in that order.
-pub(super) fn copy(context: BackupContext, mut requests: BoxStream<'static, rpc::CopyRequest>) -> Parts {
-    parts_of(async move |parts| {
-        let first = requests.next().await.ok_or(BackupError::Cancelled)?;
-        let is_own = context.local.cluster_id().as_deref() == Some(&*first.cluster_id);
-        let shard =
-            u16::try_from(first.shard).ok().filter(|_| is_own).and_then(|id| context.shards.get(ShardId(id)));
-        let shard = shard.filter(|shard| shard.serves()).ok_or(BackupError::NotLeader)?;
-        send(&parts, Bytes::new()).await?;
-
-        requests.next().await.ok_or(BackupError::Cancelled)?;
-        let hold = shard.hold().await?;
-        send(&parts, Bytes::new()).await?;
-
-        requests.next().await.ok_or(BackupError::Cancelled)?;
-        let (copy, held) = hold.release().await?;
-        let ShardCopy { index, slots, keys, mut content, .. } = copy;
-        send(&parts, json(&ShardCut { slots, index, keys, held })).await?;
-
-        requests.next().await.ok_or(BackupError::Cancelled)?;
-        while let Some(piece) = content.next_piece().await? {
-            send(&parts, piece).await?;
-        }
-        send(&parts, Bytes::new()).await
-    })
 }
