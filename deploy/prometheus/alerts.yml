@@ -21,6 +21,14 @@ groups:
           summary: Server {{ $labels.instance }} is unreachable
           description: Shards remain available while they have a quorum, but another failure may cause an outage. Restart the server; it catches up automatically.
 
+      - alert: KvorumImportModeLeftOn
+        expr: max by (job) (kvorum_import_mode) == 1 unless max by (job) (kvorum_importer_connected) == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: import-mode is on in {{ $labels.job }}, but no importer is running
+          description: Keys neither expire nor are evicted. Rerun the import to resume it, or run `kvorum import --abandon`.
+
       - alert: KvorumDiskFull
         expr: kvorum_disk_full == 1
         labels: {severity: page}

@@ -6,6 +6,7 @@
 //!
 //! CONFIG RESETSTAT resets the counters of a port; to Prometheus that looks like a restart.
 
+use crate::health::import;
 use kvorum_config::Config;
 use kvorum_frontend::{
     MemoryReport, OomCause, PortSnapshot, PortStatus, ProxyStatus, REDIS_VERSION, ServerSnapshot,
@@ -77,6 +78,7 @@ pub(crate) fn render(node: &Node, status: &ServerStatus) -> String {
     }
     endpoint(status, &mut out);
     node.metrics(&mut out);
+    imports(node, status, &mut out);
     let server = status.snapshot();
     access(&server, &mut out);
     backups(node, &status.settings().start, &mut out);
@@ -314,6 +316,14 @@ fn endpoint(status: &ServerStatus, out: &mut Exposition) {
         let help = "Batches that lost their session or found no leader, by outcome.";
         out.counter("kvorum_endpoint_recoveries_total", help, &[("outcome", outcome)], value(counter));
     }
+}
+
+fn imports(node: &Node, status: &ServerStatus, out: &mut dyn Metrics) {
+    let help = "1 while import-mode suspends expiration and eviction.";
+    out.gauge("kvorum_import_mode", help, &[], f64::from(import::is_mode_on(node)));
+    let help = "1 while import-mode is on and an importer sends heartbeats to this server.";
+    let has_importer = import::has_importer(node, status) == Some(true);
+    out.gauge("kvorum_importer_connected", help, &[], f64::from(has_importer));
 }
 
 /// The metrics of the Sentinel port, with the number of events sent there.

@@ -119,6 +119,12 @@ impl PortStatus {
         self.port.slowlog.count_since(at_s, threshold)
     }
 
+    /// Whether a client with this name has been idle for less than `max_idle`.
+    pub fn has_active_client(&self, name: &[u8], max_idle: Duration) -> bool {
+        let now = clock::now();
+        self.port.clients.all().into_iter().any(|client| client.idle(now) < max_idle && client.name() == name)
+    }
+
     /// The open connections, except those of proxies, which would look like leaks.
     pub fn clients(&self) -> Vec<ClientSnapshot> {
         let now = clock::now();

@@ -3,6 +3,7 @@
 use super::{Console, millis, wall_ms};
 use crate::events::incidents::{Kind, incidents};
 use crate::events::journal::{Fact, Note, Notes};
+use crate::health::import::ImportState;
 use crate::health::overview::{self, ClusterRow, Overview, Report};
 use crate::health::problems::{self, Observations};
 use crate::health::quorum::InPlaceRecovery;
@@ -83,7 +84,7 @@ impl Console {
         }
         let stopped = Console::stopped(notes);
         let hold_ms = self.status.settings().failover_hold_ms.get();
-        let is_importing = view.topology.setting(kvorum_cluster::IMPORT_MODE) == 1;
+        let import = ImportState::of(&self.node, reports.values().map(|report| report.has_importer));
         let crowded = &problems::crowded_zones(&view.topology, self.node.meta_voters());
         let shares = shards
             .iter()
@@ -104,7 +105,7 @@ impl Console {
             recovery: InPlaceRecovery::of(&view.topology, &missing),
             stopped: &stopped,
             crowded,
-            is_importing,
+            import,
             uneven,
             shortages,
         };

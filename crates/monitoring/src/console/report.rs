@@ -3,6 +3,7 @@
 use super::{Console, millis, wall_ms};
 use crate::details::keys::Keys;
 use crate::details::{self, Details};
+use crate::health::import;
 use crate::health::overview::{PortReport, ReplicaReport, Report};
 use crate::history::{History, Span};
 use kvorum_cluster::ShardId;
@@ -74,6 +75,7 @@ impl Console {
             settings: Some(server.cluster_values),
             password_mark: Some(server.password_mark),
             exposures: self.status.exposures(self.node.config()),
+            has_importer: import::has_importer(&self.node, &self.status),
             claimed_by: self.node.claimed_by(),
             standalone: self.status.settings().start.standalone,
             start_command: Some(self.start_command.clone()),

@@ -3,6 +3,7 @@
 
 pub(crate) mod balance;
 mod foreign;
+pub(crate) mod import;
 pub(crate) mod launcher;
 mod memory;
 pub(crate) mod overview;

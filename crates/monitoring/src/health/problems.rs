@@ -3,6 +3,7 @@
 //! Pure: rules over the servers and shards of an overview. Texts are for an operator who is woken at night. Each problem has the command that
 //! helps, if there is one.
 
+use super::import::ImportState;
 use super::launcher::FLAGS_ONLY;
 use super::overview::{ServerRow, ShardRow};
 use super::quorum::{self, InPlaceRecovery};
@@ -71,8 +72,7 @@ pub(crate) struct Observations<'a> {
     pub(crate) stopped: &'a BTreeSet<u64>,
     /// See [`crowded_zones`].
     pub(crate) crowded: &'a BTreeMap<String, Vec<String>>,
-    /// Whether `import-mode` is on.
-    pub(crate) is_importing: bool,
+    pub(crate) import: ImportState,
     /// See [`uneven`](super::balance::uneven).
     pub(crate) uneven: &'a [Found],
     /// See [`redundancy`](super::redundancy).
@@ -364,19 +364,8 @@ fn transfers(scene: &Observations<'_>) -> Vec<Found> {
             remedies,
         ))
     });
-    let import = scene.is_importing.then(|| {
-        let text = "Finish the cutover with `kvorum import`. Only if you have abandoned the import:";
-        let local = scene.servers.iter().find(|server| server.id == scene.me);
-        let command = local.map(|server| redis_cli(&server.address, "CONFIG SET import-mode no"));
-        let remedies = vec![remedy(text, command)];
-        found(
-            Level::Advice,
-            "An import is in progress".to_owned(),
-            None,
-            "Expiration and eviction are suspended.",
-            remedies,
-        )
-    });
+    let local = scene.servers.iter().find(|server| server.id == scene.me);
+    let import = scene.import.problem(local.map(|server| server.address.as_str()));
     failures.chain(import).collect()
 }
 
@@ -582,7 +571,7 @@ mod tests {
             recovery: InPlaceRecovery::Possible,
             stopped: &stopped,
             crowded: &BTreeMap::new(),
-            is_importing: false,
+            import: ImportState::Off,
             uneven: &[],
             shortages: &[],
         };
@@ -673,7 +662,7 @@ mod tests {
                 recovery: InPlaceRecovery::Possible,
                 stopped: &stopped,
                 crowded: &BTreeMap::new(),
-                is_importing: false,
+                import: ImportState::Off,
                 uneven: &[],
                 shortages: &[],
             };
