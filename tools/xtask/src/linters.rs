@@ -110,7 +110,7 @@ impl Linter {
     }
 }
 
-/// Runs all linters, and fails when one of them has found something.
+/// Runs all linters and the tests of the alert rules, and fails when one of them has found something.
 pub(crate) fn run(python: &Path) -> Result<()> {
     let older = std::fs::read_to_string(workspace().join(".ci/older-files"))?;
     let mut new = files()?;
@@ -123,6 +123,10 @@ pub(crate) fn run(python: &Path) -> Result<()> {
         if !files.is_empty() && !linter.command(python).args(files).status()?.success() {
             failed.push(linter.program);
         }
+    }
+    let alert_tests = ["test", "rules", "deploy/prometheus/alerts.test.yml"];
+    if !in_workspace(std::ffi::OsStr::new("promtool")).args(alert_tests).status()?.success() {
+        failed.push("promtool");
     }
     ensure!(failed.is_empty(), "see the findings of {}", failed.join(", "));
     Ok(())

@@ -30,7 +30,7 @@ pub enum Install {
 enum InstallStep {
     DebianPackages(Vec<&'static str>),
     PythonEnvironment,
-    Actionlint { conda: PathBuf },
+    CondaPackage { conda: PathBuf, package: &'static str, prefix: PathBuf },
     StartDocker,
 }
 
@@ -86,10 +86,15 @@ fn plan(missing: &BTreeSet<Tool>) -> Vec<InstallStep> {
     if can_set_up(Tool::Python) {
         steps.push(InstallStep::PythonEnvironment);
     }
-    if can_set_up(Tool::Actionlint)
-        && let Some(conda) = ["micromamba", "conda"].into_iter().find_map(tools::find)
-    {
-        steps.push(InstallStep::Actionlint { conda });
+    for (tool, package, prefix) in [
+        (Tool::Actionlint, "actionlint=1.7", tools::conda_environment()),
+        (Tool::Redis6, "redis-server=6.2", tools::redis6_environment()),
+    ] {
+        if can_set_up(tool)
+            && let Some(conda) = ["micromamba", "conda"].into_iter().find_map(tools::find)
+        {
+            steps.push(InstallStep::CondaPackage { conda, package, prefix });
+        }
     }
     if is_root && can_set_up(Tool::Docker) {
         steps.push(InstallStep::StartDocker);
@@ -131,11 +136,9 @@ impl InstallStep {
                 )?;
                 std::fs::copy(tools::requirements(), tools::installed_requirements())?;
             }
-            InstallStep::Actionlint { conda } => {
+            InstallStep::CondaPackage { conda, package, prefix } => {
                 let create = ["create", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"];
-                output(
-                    Command::new(conda).args(create).arg(tools::conda_environment()).arg("actionlint=1.7"),
-                )?;
+                output(Command::new(conda).args(create).arg(prefix).arg(package))?;
             }
             InstallStep::StartDocker => {
                 output(Command::new("service").args(["docker", "start"]))?;
@@ -163,8 +166,8 @@ impl fmt::Display for InstallStep {
                     tools::python_environment().display()
                 )
             }
-            InstallStep::Actionlint { .. } => {
-                write!(f, "install actionlint from conda-forge into {}", tools::conda_environment().display())
+            InstallStep::CondaPackage { package, prefix, .. } => {
+                write!(f, "install {package} from conda-forge into {}", prefix.display())
             }
             InstallStep::StartDocker => f.write_str("start the Docker service"),
         }

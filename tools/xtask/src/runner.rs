@@ -250,6 +250,6 @@ fn build_aside(arguments: &[&str], name: &str) -> Result<PathBuf> {
 fn end_to_end(tests: &Path, suite: &str, server: &Path) -> Command {
     let mut command = in_workspace(tests.as_os_str());
     command.current_dir(workspace().join("tests")).arg(format!("suite::{suite}::")).args(ONE_AT_A_TIME);
-    command.env("KVORUM_BIN", server).env("KVORUM_PYTHON", tools::python());
+    command.env("KVORUM_BIN", server).env("KVORUM_PYTHON", tools::python()).env("REDIS6", tools::redis6());
     command
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 
 use crate::tools::Tool::{
-    self, Browser, Docker, Firewall, Haproxy, Hiredis, Packaging, Python, Rails, Redis, Root,
+    self, Browser, Docker, Firewall, Haproxy, Hiredis, Packaging, Python, Rails, Redis, Redis6, Root,
 };
 use Kind::{Concurrent, Exclusive, Quick, Simulation, Target};
 
@@ -50,7 +50,7 @@ const SUITES: &[Suite] = &[
     suite("programs", Concurrent, &[Python]),
     suite("browser", Concurrent, &[Browser]),
     suite("reshard", Concurrent, &[Redis, Python]),
-    suite("transfer", Concurrent, &[Redis, Python]),
+    suite("transfer", Concurrent, &[Redis, Redis6, Python]),
     suite("client_failover", Concurrent, &[Root, Firewall, Redis, Python, Hiredis]),
     suite("console", Concurrent, &[Redis]),
     suite("operate", Concurrent, &[Redis, Python]),

@@ -12,6 +12,8 @@ pub enum Tool {
     Root,
     /// The reference server and its command-line tools.
     Redis,
+    /// An older server for the migration tests.
+    Redis6,
     /// A virtual environment with the pinned clients and linters.
     Python,
     /// The commands that create network namespaces and partition them.
@@ -26,7 +28,7 @@ pub enum Tool {
     Haproxy,
     /// The commands that check a Debian package.
     Packaging,
-    /// The linters for JavaScript and shell.
+    /// The linters for JavaScript, shell and alert rules.
     Linters,
     /// The linter for GitHub Actions workflows.
     Actionlint,
@@ -39,6 +41,7 @@ impl Tool {
         match self {
             Tool::Root => "root",
             Tool::Redis => "Redis 7.0 (redis-server, redis-cli and redis-benchmark on PATH)",
+            Tool::Redis6 => "Redis 6.2 (its redis-server in REDIS6, or micromamba or conda, to install it)",
             Tool::Python => "Python with the packages of tests/compat/requirements.txt",
             Tool::Firewall => "ip, iptables and nsenter",
             Tool::Hiredis => "hiredis",
@@ -46,7 +49,7 @@ impl Tool {
             Tool::Rails => "Ruby with Active Support and redis-rb",
             Tool::Haproxy => "HAProxy",
             Tool::Packaging => "dpkg-deb and systemd-analyze",
-            Tool::Linters => "eslint, tsc and shellcheck",
+            Tool::Linters => "eslint, tsc, shellcheck and promtool",
             Tool::Actionlint => "actionlint (or micromamba or conda, to install it)",
             Tool::Docker => "a running Docker with Compose",
         }
@@ -60,6 +63,8 @@ impl Tool {
                 let version = output(Command::new("redis-server").arg("--version")).unwrap_or_default();
                 version.contains(" v=7.0.") && self.missing_packages().is_empty()
             }
+            Tool::Redis6 => output(Command::new(redis6()).arg("--version"))
+                .is_ok_and(|version| version.contains(" v=6.2.")),
             Tool::Python => {
                 let installed = std::fs::read(installed_requirements()).ok();
                 python().exists() && installed.is_some() && installed == std::fs::read(requirements()).ok()
@@ -74,7 +79,7 @@ impl Tool {
     pub(crate) fn missing_packages(self) -> Vec<&'static str> {
         let has = |program| find(program).is_some();
         let packages = match self {
-            Tool::Root | Tool::Actionlint => vec![],
+            Tool::Root | Tool::Redis6 | Tool::Actionlint => vec![],
             Tool::Redis => vec![
                 ("redis-server", has("redis-server")),
                 ("redis-tools", has("redis-cli") && has("redis-benchmark")),
@@ -104,6 +109,7 @@ impl Tool {
                 ("eslint", has("eslint")),
                 ("node-typescript", has("tsc")),
                 ("shellcheck", has("shellcheck")),
+                ("prometheus", has("promtool")),
             ],
             Tool::Docker => {
                 let has_compose =
@@ -131,6 +137,16 @@ pub(crate) fn requirements() -> PathBuf {
 /// A copy of [`requirements`], written after a successful installation.
 pub(crate) fn installed_requirements() -> PathBuf {
     python_environment().join("requirements.txt")
+}
+
+/// The server of [`Tool::Redis6`].
+pub(crate) fn redis6() -> PathBuf {
+    std::env::var_os("REDIS6").map_or_else(|| redis6_environment().join("bin/redis-server"), PathBuf::from)
+}
+
+/// Separate from the [`conda_environment`], so that [`find`] never takes it for the reference server.
+pub(crate) fn redis6_environment() -> PathBuf {
+    target_dir().join("redis6")
 }
 
 /// Where packages of conda-forge are installed.
