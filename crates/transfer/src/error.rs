@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvorum_resp::client::{ClientError, DecodeError, ErrorCode, ErrorReply, Interruption};
 use kvorum_tls::TlsError;
 
-use crate::format::ReadError;
+use crate::format::{FormatError, ReadError};
 use crate::net::access::{Address, UrlError};
 use crate::report::{counted, quoted};
 
@@ -71,10 +71,12 @@ pub(crate) enum Error {
     /// Other masters are already streaming, so it is too late to fall back to SCAN.
     #[error("cannot replicate every master: {0}")]
     PartialReplication(Box<Error>),
+    #[error("cannot create the spool in {}: {cause}; choose a writable directory with --spool", path.display())]
+    SpoolUnwritable { path: PathBuf, cause: io::Error },
     /// The import failed after its first write.
     #[error(
         "{0}. The import is unfinished: rerun the command to try to resume it, or add --flush to start over. \
-         To abandon it, run FLUSHALL on each shard, then CONFIG SET import-mode no"
+         To abandon it, run kvorum import --abandon with the same --to"
     )]
     Unfinished(Box<Error>),
 }
@@ -84,6 +86,10 @@ pub(crate) enum Error {
 pub(crate) enum ServerError {
     #[error("the shard of {0} has no leader")]
     NoLeader(Address),
+    #[error("{0} is not the master of its shard")]
+    NotMaster(Address),
+    #[error("{0} is loading its data or waiting for its master")]
+    Synchronizing(Address),
     #[error("not every slot has exactly one master")]
     SlotsNotCovered,
     #[error("{0} is an endpoint or proxy, which hides the cluster's shards; use a server's base port")]
@@ -125,8 +131,25 @@ pub(crate) enum SourceError {
     /// A key may have moved between two streams or snapshots, which are not ordered relative to each other.
     #[error("slot migration detected on the source; wait for it to finish, then start over")]
     SlotMigration,
-    #[error("a master of the source cluster was flushed")]
-    MasterFlushed,
+    #[error("cannot replay {reason} (first argument {})", quoted(argument))]
+    NotReplayable { reason: String, argument: Vec<u8> },
+    #[error(
+        "{0} has a different history than the data imported so far: it restarted, or lost writes in a failover. \
+         The target keeps its keys, and may hold their only copy"
+    )]
+    HistoryChanged(Address),
+    #[error(
+        "{0} hides run_id and master_replid in INFO, so a restart during the interruption cannot be ruled out"
+    )]
+    IdentityHidden(Address),
+    #[error(
+        "{0} is a replica without a confirmed link to its master, so it may lack writes; import from the master"
+    )]
+    StaleReplica(Address),
+    #[error("PSYNC needs the replication offset, but the source hides INFO replication and ROLE")]
+    OffsetHidden,
+    #[error("the source hides INFO keyspace and has {0} or more databases")]
+    TooManyDatabases(u32),
     #[error("the source is still receiving writes")]
     StillWritten,
     #[error("the server sent a Valkey snapshot; only Kvorum can be exported")]
@@ -162,6 +185,8 @@ pub(crate) enum TargetError {
     FailedImport { recorded_reply: String },
     #[error("import-mode did not take effect on every shard within {0:?}")]
     ImportModeTimeout(Duration),
+    #[error("import-mode is still on, so keys do not expire: {0}")]
+    ImportModeStaysOn(Box<Error>),
     #[error("source and target differ in {}", counted(*.0, "key"))]
     Differs(u64),
 }
@@ -200,6 +225,7 @@ impl Error {
         match self {
             Error::OnServer { cause, .. } | Error::AtKey { cause, .. } => cause.is_transient(),
             Error::Server(ServerError::ClusterEndpoint(_)) => false,
+            Error::Server(ServerError::UnreadableDump(ReadError::Malformed { .. })) => false,
             Error::Server(_) | Error::Client(ClientError::NotSent(_)) => true,
             Error::Client(ClientError::UnknownOutcome(cause)) => {
                 !matches!(cause, Interruption::Decode(DecodeError::TooLarge(_) | DecodeError::TooDeep))
@@ -224,6 +250,29 @@ impl Error {
     /// Whether the server rejected the command and would do so again, for example because it is disabled.
     pub(crate) fn is_permanent_rejection(&self) -> bool {
         self.reply().is_some() && !self.is_transient()
+    }
+
+    /// Whether the server would reject any command on this connection.
+    pub(crate) fn rejects_connection(&self) -> bool {
+        matches!(self.code(), Some(ErrorCode::NoAuth | ErrorCode::TlsRequired | ErrorCode::Other(b"DENIED")))
+    }
+
+    /// Whether SCAN may work although PSYNC could not start.
+    pub(crate) fn rules_out_psync(&self) -> bool {
+        self.is_permanent_rejection()
+            || matches!(self, Error::SpoolUnwritable { .. } | Error::Source(SourceError::OffsetHidden))
+    }
+
+    /// Whether a command of the replication stream cannot run on the target, although its keys could be copied.
+    pub(crate) fn is_replay_failure(&self) -> bool {
+        match self {
+            Error::Delivery(cause) => cause.code() == Some(ErrorCode::Other(b"IMPORTFAILED")),
+            Error::Source(SourceError::NotReplayable { .. }) => true,
+            Error::Source(SourceError::Stream(ReadError::Malformed { problem, .. })) => {
+                matches!(problem, FormatError::CommandTooLarge)
+            }
+            _ => false,
+        }
     }
 
     /// The server's error reply, if it sent one.

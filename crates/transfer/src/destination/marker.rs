@@ -5,12 +5,10 @@
 //! The script uses keys of any slot of the shard, which a transaction cannot.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use super::Target;
+use super::{Leader, Target, import_mode};
 use crate::error::{Result, TargetError};
 use crate::net::connection::integer;
-use crate::report::warn;
 use crate::selection::Selection;
 
 const PREFIX: &str = "kvorum-import:{";
@@ -19,14 +17,24 @@ const RELEASE: &str = "\
 local owner = redis.call('HGET', KEYS[1], 'owner')
 if owner and owner ~= ARGV[1] then return redis.error_reply('IMPORTLOST another importer has taken over') end
 return redis.call('DEL', KEYS[1])";
-/// Returns 1 when the shard keeps a key whose deadline has passed.
-const PROBE: &str = "redis.call('SET', KEYS[1], '', 'PXAT', 1) return redis.call('DEL', KEYS[1])";
-/// How long a setting of the cluster may take to reach a shard.
-const SETTING_TIMEOUT: Duration = Duration::from_secs(30);
+/// Runs a command on the marker, unless the importer has lost it. ARGV: owner, command, arguments.
+const AS_OWNER: &str = "\
+if redis.call('HGET', KEYS[1], 'owner') ~= ARGV[1] then
+  return redis.error_reply('IMPORTLOST another importer has taken over, or the import was abandoned')
+end
+return redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))";
 
 /// Whether a key is the marker of some import. Such a key is not data.
 pub(crate) fn is_marker(key: &[u8]) -> bool {
     key.starts_with(PREFIX.as_bytes())
+}
+
+pub(crate) fn marker_name(target: &Target, shard: usize) -> Result<String> {
+    // These tags reach every slot.
+    let mut names = (0..1 << 20).map(|tag| format!("{PREFIX}{tag}}}"));
+    Ok(names
+        .find(|name| target.slots.shard_of(name.as_bytes()) == shard)
+        .ok_or(TargetError::NoSlots(shard))?)
 }
 
 /// A text that no other importer has.
@@ -72,10 +80,7 @@ impl Inspection {
     pub(crate) fn of(target: &Arc<Target>, existing: Existing, selection: &Selection) -> Result<Inspection> {
         let mut shards = Vec::new();
         for (shard, mut leader) in target.leaders().into_iter().enumerate() {
-            // These tags reach every slot.
-            let mut names = (0..1 << 20).map(|tag| format!("{PREFIX}{tag}}}"));
-            let marker = names.find(|name| target.slots.shard_of(name.as_bytes()) == shard);
-            let marker = marker.ok_or(TargetError::NoSlots(shard))?;
+            let marker = marker_name(target, shard)?;
             shards.push(leader.run(|connection| {
                 let fields = connection.call(&["HMGET", &marker, "owner", "source", "failure"])?;
                 let [owner, source, failure] = [0, 1, 2].map(|index| fields.element(index).text());
@@ -140,6 +145,7 @@ impl Inspection {
 }
 
 /// The right to write to all shards, until another importer claims them.
+#[derive(Clone)]
 pub(crate) struct Claim {
     pub(crate) target: Arc<Target>,
     pub(super) owner: String,
@@ -150,45 +156,61 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// Stops expiry and eviction, and waits until every shard has the setting. Returns false when the target refuses it.
-    pub(crate) fn enter_import_mode(&self) -> Result<bool> {
-        if let Err(error) = self.set_import_mode("yes") {
-            if !error.is_permanent_rejection() {
-                return Err(error);
-            }
-            warn(format_args!(
-                "cannot enable import-mode ({error}); keys may expire on the target before a TTL update arrives"
-            ));
-            return Ok(false);
-        }
-        let started = Instant::now();
+    /// Takes the shards over from this claim, whose batches no longer run, and clears the failure of a command.
+    pub(crate) fn renew(&self) -> Result<Arc<Claim>> {
+        let owner = unique_id();
+        let streams = self.places[0].len().to_string();
         for (marker, mut leader) in self.markers.iter().zip(self.target.leaders()) {
-            let probe = ["EVAL", PROBE, "1", &format!("{marker}:probe")];
-            while leader.run(|connection| integer::<u64>(&connection.call(&probe)?))? == 0 {
-                if started.elapsed() > SETTING_TIMEOUT {
-                    return Err(TargetError::ImportModeTimeout(SETTING_TIMEOUT).into());
-                }
-                std::thread::sleep(Duration::from_millis(20));
-            }
+            leader.run(|connection| {
+                connection.call(&[
+                    "EVAL",
+                    CLAIM,
+                    "1",
+                    marker,
+                    &owner,
+                    &self.source,
+                    &self.owner,
+                    &streams,
+                    "keep",
+                ])?;
+                connection.call(&["EVAL", AS_OWNER, "1", marker, &owner, "HDEL", "failure"])
+            })?;
         }
-        Ok(true)
+        Ok(Arc::new(Claim { owner, ..self.clone() }))
     }
 
-    /// Ends the import. The markers go last, so that an importer that is killed here can be started again.
-    pub(crate) fn release(&self, has_import_mode: bool) -> Result<()> {
-        if has_import_mode {
-            self.set_import_mode("no")?;
+    /// The identity that an earlier importer has recorded for a stream; empty if there is none.
+    pub(crate) fn source_identity(&self, stream: usize) -> Result<String> {
+        self.as_owner(&mut self.target.leader(0), 0, &["HGET", &format!("identity:{stream}")])
+    }
+
+    /// `leader` is that of the first shard.
+    pub(crate) fn record_source_identity(
+        &self,
+        leader: &mut Leader,
+        stream: usize,
+        identity: &str,
+    ) -> Result<()> {
+        self.as_owner(leader, 0, &["HSET", &format!("identity:{stream}"), identity]).map(drop)
+    }
+
+    /// Ends the import and `import-mode`. The markers go last, so that an importer that is killed here can be started again.
+    pub(crate) fn release(&self) -> Result<()> {
+        let mut leaders = self.target.leaders();
+        // A shard without the marker may have been flushed, and another importer still needs the mode.
+        for (shard, leader) in leaders.iter_mut().enumerate() {
+            self.as_owner(leader, shard, &["EXISTS"])?;
         }
-        for (marker, mut leader) in self.markers.iter().zip(self.target.leaders()) {
+        import_mode::end(&self.target)?;
+        for (marker, leader) in self.markers.iter().zip(&mut leaders) {
             leader.run(|connection| connection.call(&["EVAL", RELEASE, "1", marker, &self.owner]))?;
         }
         Ok(())
     }
 
-    fn set_import_mode(&self, value: &str) -> Result<()> {
-        self.target
-            .leader(0)
-            .run(|connection| connection.call(&["CONFIG", "SET", "import-mode", value]))
-            .map(drop)
+    fn as_owner(&self, leader: &mut Leader, shard: usize, command: &[&str]) -> Result<String> {
+        let script: [&str; 5] = ["EVAL", AS_OWNER, "1", &self.markers[shard], &self.owner];
+        let words = [&script[..], command].concat();
+        Ok(leader.run(|connection| connection.call(&words))?.text())
     }
 }

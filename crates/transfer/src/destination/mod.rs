@@ -4,6 +4,7 @@
 //! until they are acknowledged. The shard's [`marker`] makes sure that a batch runs once, however often it is sent.
 
 mod batch;
+pub(crate) mod import_mode;
 mod lane;
 pub(crate) mod marker;
 pub(crate) mod route;

@@ -175,7 +175,7 @@ fn values_of(words: &[&[u8]], from: usize, options: &[&str]) -> Vec<usize> {
     (from + 1..words.len()).filter(|at| is_any(words[at - 1], options)).collect()
 }
 
-fn other_databases(words: &[&[u8]]) -> Vec<u32> {
+pub(crate) fn other_databases(words: &[&[u8]]) -> Vec<u32> {
     let named = match words {
         [b"SWAPDB", both @ ..] => both.to_vec(),
         [b"MOVE", _, db] => vec![*db],

@@ -11,6 +11,7 @@ use super::findings::Findings;
 use super::progress::{Gauge, Phase, Progress};
 use super::replay::{self, Replay};
 use super::{Args, Plan};
+use crate::destination::import_mode;
 use crate::destination::marker::Place;
 use crate::destination::route::Router;
 use crate::destination::sink::{Delivery, Sink};
@@ -45,7 +46,7 @@ pub(super) fn import(path: &Path, args: &Args) -> Result<()> {
 
     progress.enter(Phase::Copying);
     let copy = || {
-        let has_import_mode = has_commands && claim.enter_import_mode()?;
+        let _heartbeat = has_commands.then(|| import_mode::enter(&claim.target)).transpose()?;
         // Each key of a snapshot is written with one value only, so a repetition does no harm.
         let delivery = if has_commands { Delivery::ExactlyOnce } else { Delivery::AtLeastOnce };
         let sink = Sink::open(&claim, 0, delivery)?;
@@ -53,7 +54,7 @@ pub(super) fn import(path: &Path, args: &Args) -> Result<()> {
         if copied != checksum {
             return Err(FileError::Modified).in_file(path);
         }
-        claim.release(has_import_mode)
+        claim.release()
     };
     copy().map_err(|error| Error::Unfinished(error.into()))?;
     let (keys, commands) = (counted(gauge.keys.get(), "key"), counted(gauge.commands.get(), "command"));

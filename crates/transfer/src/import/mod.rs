@@ -26,8 +26,8 @@ use findings::Findings;
 pub struct Args {
     /// RDB file, AOF file or directory, or URL of a live server: redis://USER:PASSWORD@HOST:PORT (rediss://
     /// for TLS). The password defaults to KVORUM_SOURCE_PASSWORD in the environment
-    #[arg(long, value_name = "SOURCE")]
-    from: Secret,
+    #[arg(long, value_name = "SOURCE", required_unless_present = "abandon")]
+    from: Option<Secret>,
     /// Kvorum client address, or a comma-separated list to try in order
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     to: Vec<Address>,
@@ -62,12 +62,15 @@ struct LiveArgs {
     /// Directory that buffers the snapshot and replication stream; required to resume, removed at cutover
     #[arg(long, value_name = "DIR", default_value = "./kvorum-import")]
     spool: PathBuf,
-    /// Keys to compare at cutover, while writes are stopped [default: sample with PSYNC, all with SCAN]
+    /// Keys to compare at cutover, while writes are stopped. SCAN always compares all [default: sample]
     #[arg(long, value_enum)]
     compare: Option<Compare>,
     /// Cut over without prompting once the target has caught up; stop writes to the source first
     #[arg(long)]
     once: bool,
+    /// Give up the unfinished import: turn import-mode off and delete the spool, but keep the imported keys
+    #[arg(long, conflicts_with_all = ["from", "dry_run", "flush", "replace"])]
+    abandon: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -99,9 +102,10 @@ pub fn run(args: &Args) -> Result<(), TransferError> {
 }
 
 fn import(args: &Args) -> Result<()> {
-    match Url::parse(&args.from.0)? {
+    let Some(from) = args.from.as_ref().filter(|_| !args.live.abandon) else { return live::abandon(args) };
+    match Url::parse(&from.0)? {
         Some(url) => live::import(&url, args),
-        None => files::import(Path::new(&args.from.0), args),
+        None => files::import(Path::new(&from.0), args),
     }
 }
 

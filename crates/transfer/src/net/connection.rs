@@ -53,6 +53,14 @@ impl Connection {
         self.client.read_reply().on_server(&String::from_utf8_lossy(command[0].as_ref()), &self.address)
     }
 
+    /// Like [`call`](Self::call), but returns `None` if the server lacks or forbids the command.
+    pub(crate) fn call_if_allowed(&mut self, command: &[impl AsRef<[u8]>]) -> Result<Option<Reply>> {
+        match self.call(command) {
+            Err(error) if error.is_permanent_rejection() && !error.rejects_connection() => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+
     pub(crate) fn select(&mut self, db: u32) -> Result<()> {
         if db != self.db {
             self.call(&["SELECT", &db.to_string()])?;
@@ -61,9 +69,9 @@ impl Connection {
         Ok(())
     }
 
-    /// The value of an INFO field.
+    /// The value of an INFO field, unless the server hides it.
     pub(crate) fn info(&mut self, section: &str, field: &str) -> Result<Option<String>> {
-        let text = self.call(&["INFO", section])?.text();
+        let text = self.call_if_allowed(&["INFO", section])?.map(|reply| reply.text()).unwrap_or_default();
         Ok(text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned))
     }
 }

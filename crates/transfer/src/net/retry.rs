@@ -11,6 +11,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A shorter interruption is not worth a warning.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 
+/// Repeats `work` while it fails for a reason that passes.
+pub(crate) fn retrying<T>(mut work: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut retry = Retry::default();
+    loop {
+        match work() {
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => retry.after(error)?,
+        }
+    }
+}
+
 /// A series of failed attempts.
 #[derive(Default)]
 pub(crate) struct Retry {

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use kvorum_resp::client::Reply;
+use kvorum_resp::client::{ErrorCode, Reply};
 use redis_protocol::redis_keyslot;
 
 use super::access::Address;
@@ -23,7 +23,14 @@ pub(crate) struct Slots {
 impl Slots {
     pub(crate) fn read(connection: &mut Connection) -> Result<Slots> {
         let asked = connection.address.clone();
-        if connection.info("cluster", "cluster_enabled")?.as_deref() != Some("1") {
+        let is_cluster = match connection.info("cluster", "cluster_enabled")? {
+            Some(enabled) => enabled == "1",
+            // Taken for a standalone server, one master would pass for the whole dataset.
+            None => {
+                connection.call_if_allowed(&["CLUSTER", "SLOTS"])?.is_some() || rejects_cross_slot(connection)
+            }
+        };
+        if !is_cluster {
             if connection.info("cluster", "kvorum_mode")?.as_deref() == Some("cluster") {
                 return Err(ServerError::ClusterEndpoint(asked).into());
             }
@@ -71,6 +78,12 @@ impl Slots {
         let owners: Vec<u8> = self.owners.iter().flat_map(|shard| shard.to_le_bytes()).collect();
         crate::format::CRC.checksum(&owners)
     }
+}
+
+fn rejects_cross_slot(connection: &mut Connection) -> bool {
+    connection
+        .call(&["EXISTS", "a", "b"])
+        .is_err_and(|error| error.code() == Some(ErrorCode::Other(b"CROSSSLOT")))
 }
 
 /// The host and port that begin at this index of a reply. An empty host is the one that was asked.

@@ -1,4 +1,4 @@
-//! The keys of a master that have changed, from its keyspace notifications.
+//! The keys of a master that have changed, from its keyspace notifications or its replication stream.
 //!
 //! Notifications are lost with their connection, and the set of keys is bounded. In both cases all keys count as changed.
 
@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::Threads;
 use super::source::Source;
+use super::{Migration, Threads};
 use crate::error::{Context, Result, ServerError, SourceError};
 use crate::format::number;
-use crate::import::progress::Gauge;
 use crate::net::connection::{Connection, TIMEOUT};
 use crate::net::retry::Retry;
 use crate::report::warn;
@@ -23,7 +22,10 @@ const MAX_BYTES: usize = 32 << 20;
 const KEY_BYTES: usize = 80;
 const PING_INTERVAL: Duration = Duration::from_millis(40);
 
+#[derive(Default)]
 pub(super) struct Changes {
+    /// Whether notifications may be disabled, for all that the source shows.
+    pub(super) is_unverified: bool,
     pending: Mutex<Pending>,
     most_bytes: usize,
 }
@@ -41,32 +43,45 @@ pub(super) struct Pending {
 }
 
 impl Changes {
+    /// An empty set for one of this many masters.
+    pub(super) fn new(masters: usize) -> Arc<Changes> {
+        Arc::new(Changes { most_bytes: MAX_BYTES / masters, ..Changes::default() })
+    }
+
     /// Subscribes to a master's notifications. All keys count as changed at first.
-    pub(super) fn listen(
-        source: &Arc<Source>,
-        master: usize,
-        gauge: &Arc<Gauge>,
-        threads: &Arc<Threads>,
-    ) -> Result<Arc<Changes>> {
-        check_setting(&mut source.connect(master)?)?;
-        let changes =
-            Arc::new(Changes { pending: Mutex::default(), most_bytes: MAX_BYTES / source.masters() });
+    pub(super) fn listen(migration: &Arc<Migration>, master: usize) -> Result<Arc<Changes>> {
+        let source = &migration.source;
+        let is_unverified = !verify_setting(&mut source.connect(master)?)?;
+        let changes = Arc::new(Changes {
+            is_unverified,
+            most_bytes: MAX_BYTES / source.masters(),
+            ..Changes::default()
+        });
         let mut first = Some(changes.subscribe(source, master)?);
-        let (source, gauge, listener) = (Arc::clone(source), Arc::clone(gauge), Arc::clone(&changes));
-        threads.spawn(move |threads| {
+        let shared = Arc::clone(migration);
+        let listener = Arc::clone(&changes);
+        migration.receivers.spawn(move |threads| {
             let mut retry = Retry::default();
             while !threads.is_stopping() {
-                let connection = first.take().map_or_else(|| listener.subscribe(&source, master), Ok);
+                let connection = first.take().map_or_else(|| listener.subscribe(&shared.source, master), Ok);
                 let outcome = connection.and_then(|mut connection| {
                     retry = Retry::default();
-                    let received = listener.receive(&mut connection, &gauge, threads);
+                    let received = listener.receive(&mut connection, &shared, master, threads);
                     received.on_server("reading keyspace notifications", &connection.address)
                 });
-                outcome.or_else(|error| retry.after(error))?;
+                if let Err(error) = outcome {
+                    retry.after(error)?;
+                    shared.source.require_identity(master)?;
+                }
             }
             Ok(())
         });
         Ok(changes)
+    }
+
+    /// Declares that every change before this time has been added.
+    pub(super) fn complete_until(&self, at: Instant) {
+        self.pending.lock().complete_at = Some(at);
     }
 
     pub(super) fn add(&self, db: u32, key: &[u8]) {
@@ -110,10 +125,18 @@ impl Changes {
     }
 
     /// The answer to a PING follows the notifications of all earlier writes.
-    fn receive(&self, connection: &mut Connection, gauge: &Gauge, threads: &Threads) -> Result<()> {
+    fn receive(
+        &self,
+        connection: &mut Connection,
+        migration: &Migration,
+        master: usize,
+        threads: &Threads,
+    ) -> Result<()> {
         let (mut pinged, mut is_answered) = (Instant::now(), true);
+        let mut expiring_hash: Option<Vec<u8>> = None;
         while !threads.is_stopping() {
             if is_answered && pinged.elapsed() >= PING_INTERVAL {
+                migration.source.check_address(master, connection)?;
                 (pinged, is_answered) = (Instant::now(), false);
                 connection.client.queue(&["PING"]);
             }
@@ -125,13 +148,24 @@ impl Changes {
             }
             let message = connection.client.read_reply()?;
             if message.element(0).bytes() != b"pmessage" {
-                self.pending.lock().complete_at = Some(pinged);
+                self.complete_until(pinged);
                 is_answered = true;
             } else if let Some((db, key, event)) =
                 notification(message.element(2).bytes(), message.element(3).bytes())
+                && migration.router.selection().contains(db, key)
             {
-                let may_be_expiry = matches!(event, b"del" | b"expired" | b"hexpired" | b"evicted");
-                gauge.writes.add((!may_be_expiry).into());
+                match event {
+                    b"keymiss" => continue,
+                    b"expired" | b"hexpired" | b"evicted" => {}
+                    // A hash is deleted with its last field.
+                    b"del" if expiring_hash.as_deref() == Some(key) => {}
+                    // A replica reports its master's expirations as deletions.
+                    b"del" => _ = migration.deletions.observe(db, &[b"DEL", key])?,
+                    _ => migration.progress.gauges[master].writes.add(1),
+                }
+                if event != b"del" {
+                    expiring_hash = (event == b"hexpired").then(|| key.to_vec());
+                }
                 self.add(db, key);
             }
         }
@@ -151,25 +185,23 @@ fn notification<'a>(channel: &'a [u8], message: &'a [u8]) -> Option<(u32, &'a [u
     }
 }
 
-/// The importer changes no setting of the source.
-fn check_setting(connection: &mut Connection) -> Result<()> {
+/// Returns false if the source hides the setting. The importer never changes it.
+fn verify_setting(connection: &mut Connection) -> Result<bool> {
     const SETTING: &str = "notify-keyspace-events";
-    let reply = match connection.call(&["CONFIG", "GET", SETTING]) {
-        Err(error) if error.is_permanent_rejection() => None,
-        reply => Some(reply?).filter(|reply| reply.elements().len() == 2),
-    };
+    let reply =
+        connection.call_if_allowed(&["CONFIG", "GET", SETTING])?.filter(|reply| reply.elements().len() == 2);
     let address = &connection.address;
     let Some(flags) = reply.map(|reply| reply.element(1).text()) else {
         warn(format_args!(
             "cannot read {SETTING} on {address}; unless it includes E and A, changes are detected only by \
              the comparison at cutover"
         ));
-        return Ok(());
+        return Ok(false);
     };
     if !flags.contains('A') || !flags.contains(['E', 'K']) {
         return Err(SourceError::NotificationsDisabled { address: address.clone(), flags }.into());
     }
-    Ok(())
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -186,7 +218,7 @@ mod tests {
 
     #[test]
     fn too_many_keys_become_all_keys() {
-        let changes = Changes { pending: Mutex::default(), most_bytes: 1000 };
+        let changes = Changes { most_bytes: 1000, ..Changes::default() };
         (0..100).for_each(|_| changes.add(0, b"same"));
         assert_eq!(changes.take().keys.len(), 1);
         (0..100).for_each(|key| changes.add(0, &[key]));

@@ -1,20 +1,18 @@
 //! Compares the keys of the source with those of the target: existence, content and deadline.
 //!
-//! Keys expire in the source meanwhile, so a difference counts only when it is still there after the target has caught up.
+//! Keys expire in the source meanwhile, so a difference counts only when it is still there after the target has caught up. Databases and key
+//! names are those of the source, and only selected keys are read on either side.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use super::changes::Changes;
-use super::fingerprint;
-use super::source::Source;
-use crate::destination::marker::is_marker;
-use crate::destination::route::Router;
-use crate::destination::{Leader, Target};
+use super::scan::missing_keys;
+use super::source::database_sizes;
+use super::{Migration, fingerprint};
+use crate::destination::Leader;
 use crate::error::Result;
-use crate::import::progress::Gauge;
-use crate::net::connection::{Connection, integer};
+use crate::net::connection::Connection;
 use crate::net::keyspace::{self, Deadlines, PAGE_KEYS, Scan};
 
 /// The keys of each master that a sample has.
@@ -23,6 +21,8 @@ const SAMPLE_KEYS: u64 = 10_000;
 const MAX_DIFFERENCE_BYTES: usize = 16 << 20;
 /// The most by which two computations of the same deadline differ.
 const COMPUTED_DEADLINE_SLACK_MS: u64 = 1000;
+/// A replayed TTL that is off by less than this is not corrected.
+const TTL_TOLERANCE_MS: u64 = 50;
 
 /// The deadline of a key that does not exist.
 const MISSING: i64 = -2;
@@ -52,119 +52,221 @@ impl Differences {
 }
 
 pub(super) struct Comparison<'a> {
-    source: &'a Source,
-    target: &'a Target,
-    router: &'a Router,
-    /// With SCAN, the keys of each master that are to be copied again.
+    migration: &'a Migration,
+    /// The keys of each master that are to be copied again; empty while commands are replayed.
     changes: &'a [Arc<Changes>],
     masters: Vec<Connection>,
     leaders: Vec<Leader>,
+    /// The number of keys that the last [`run`](Self::run) has compared.
+    pub(super) compared: u64,
 }
 
+/// The numbers of keys by database.
+type Sizes = BTreeMap<u32, u64>;
+
 impl<'a> Comparison<'a> {
-    pub(super) fn new(
-        source: &'a Source,
-        target: &'a Target,
-        router: &'a Router,
-        changes: &'a [Arc<Changes>],
-    ) -> Result<Comparison<'a>> {
+    pub(super) fn new(migration: &'a Migration, changes: &'a [Arc<Changes>]) -> Result<Comparison<'a>> {
+        let source = &migration.source;
         let masters = (0..source.masters()).map(|master| source.connect(master)).collect::<Result<_>>()?;
-        Ok(Comparison { source, target, router, changes, masters, leaders: target.leaders() })
+        Ok(Comparison { migration, changes, masters, leaders: migration.target.leaders(), compared: 0 })
     }
 
-    /// Compares all keys, or a sample if both sides have the same numbers of keys without a deadline. The gauge counts the compared keys.
-    pub(super) fn run(&mut self, may_sample: bool, gauge: &Gauge) -> Result<Differences> {
-        let is_sample = may_sample && self.sizes(keyspace::lasting_sizes)?.are_equal();
-        let sizes = self.sizes(keyspace::sizes)?;
-        let Sizes { of_source, of_target } = &sizes;
-        let most_keys = if is_sample { SAMPLE_KEYS } else { u64::MAX };
-        gauge.done.set(0);
-        gauge.total.set(of_source.iter().map(|sizes| sizes.values().sum::<u64>().min(most_keys)).sum());
-
-        let mut differences = Differences::default();
-        for (master, sizes) in of_source.iter().enumerate() {
-            let mut compared = 0;
-            for db in sizes.keys() {
-                let mut scan = Scan::new(*db);
-                while compared < most_keys
-                    && let Some(keys) = scan.page(&mut self.masters[master])?
-                {
-                    self.compare(master, *db, &keys, &mut differences)?;
-                    compared += keys.len() as u64;
-                    gauge.done.add(keys.len() as u64);
+    /// Compares all keys, or a sample if both sides have the same numbers of keys without a TTL.
+    pub(super) fn run(&mut self, may_sample: bool) -> Result<Differences> {
+        let is_sample = may_sample && self.has_equal_counts()?;
+        let mut found = Differences::default();
+        let mut compared = 0;
+        self.walk(if is_sample { SAMPLE_KEYS } else { u64::MAX }, |this, master, db, keys| {
+            compared += this.compare(master, db, keys, &mut found)?;
+            Ok(())
+        })?;
+        self.compared = compared;
+        if !is_sample {
+            for shard in 0..self.leaders.len() {
+                for target_db in self.leaders[shard].run(keyspace::sizes)?.into_keys() {
+                    self.find_surplus(shard, target_db, &mut found)?;
                 }
             }
         }
-        // With equal numbers, the target has a key of its own only if it lacks another.
-        if !is_sample && (!sizes.are_equal() || differences.count > 0) {
-            for (shard, sizes) in of_target.iter().enumerate() {
-                sizes.keys().try_for_each(|db| self.find_surplus(shard, *db, &mut differences))?;
-            }
-        }
-        Ok(differences)
+        Ok(found)
     }
 
     /// Those of the keys that still differ.
     pub(super) fn repeat(&mut self, earlier: &Differences) -> Result<Differences> {
         let mut differences = Differences::default();
         for (&(master, db), keys) in &earlier.keys {
-            keys.chunks(PAGE_KEYS).try_for_each(|page| self.compare(master, db, page, &mut differences))?;
+            for page in keys.chunks(PAGE_KEYS) {
+                self.compare(master, db, page, &mut differences)?;
+            }
         }
         Ok(differences)
     }
 
-    fn sizes(&mut self, count: fn(&mut Connection) -> Result<BTreeMap<u32, u64>>) -> Result<Sizes> {
-        let mut of_source = self.masters.iter_mut().map(count).collect::<Result<Vec<_>>>()?;
-        for sizes in &mut of_source {
-            sizes.retain(|db, _| self.router.refuses_database(*db).is_none());
-        }
-        let of_target = self.leaders.iter_mut().map(|leader| leader.run(count)).collect::<Result<_>>()?;
-        Ok(Sizes { of_source, of_target })
+    /// Gives every key on the target the source's TTL. Redis before 7.0 replicates relative TTLs, which end late by the replication lag.
+    ///
+    /// This can overtake a client's write. The cutover is then postponed, and the next attempt corrects the key.
+    pub(super) fn correct_ttls(&mut self) -> Result<()> {
+        let migration = self.migration;
+        self.walk(u64::MAX, |this, master, db, keys| {
+            let expected = migration.source.deadlines.read(&mut this.masters[master], keys)?;
+            this.on_target(db, keys, |connection, indexes, names| {
+                let found = migration.target_deadlines.read(connection, names)?;
+                let mut corrections = 0;
+                for ((index, name), found) in indexes.iter().zip(names).zip(found) {
+                    match expected[*index] {
+                        MISSING => continue,
+                        at if at.abs_diff(found) <= TTL_TOLERANCE_MS => continue,
+                        ..0 => connection.client.queue(&[b"PERSIST", &name[..]]),
+                        at => connection.client.queue(&[b"PEXPIREAT", &name[..], at.to_string().as_bytes()]),
+                    }
+                    corrections += 1;
+                }
+                for _ in 0..corrections {
+                    connection.client.read_reply()?;
+                }
+                Ok(())
+            })
+        })
     }
 
-    fn compare(&mut self, master: usize, db: u32, keys: &[Vec<u8>], found: &mut Differences) -> Result<()> {
-        let slots = &self.target.slots;
-        let mut keys: Vec<_> = keys.iter().filter(|key| !is_marker(key)).cloned().collect();
-        keys.sort_by_cached_key(|key| slots.shard_of(key));
-        let connection = &mut self.masters[master];
-        connection.select(db)?;
-        let kinds = keyspace::types(connection, &keys)?;
-        let theirs = State::read(connection, self.source.deadlines, &keys, &kinds)?;
-        let mut ours = Vec::new();
-        for keys in keys.chunk_by(|a, b| slots.shard_of(a) == slots.shard_of(b)) {
-            let kinds = &kinds[ours.len()..][..keys.len()];
-            ours.extend(self.leaders[slots.shard_of(&keys[0])].run(|connection| {
-                connection.select(db)?;
-                State::read(connection, Deadlines::Exact, keys, kinds)
-            })?);
+    /// Visits pages of selected keys with their master and database, until a master has yielded `most_keys`.
+    fn walk(
+        &mut self,
+        most_keys: u64,
+        mut visit: impl FnMut(&mut Self, usize, u32, &[Vec<u8>]) -> Result<()>,
+    ) -> Result<()> {
+        let migration = self.migration;
+        let gauge = &migration.progress.comparison;
+        let mut all_sizes = self.masters.iter_mut().map(database_sizes).collect::<Result<Vec<_>>>()?;
+        for sizes in &mut all_sizes {
+            sizes.retain(|db, _| migration.takes_database(*db));
         }
-        let slack_ms = if self.source.deadlines == Deadlines::Exact { 0 } else { COMPUTED_DEADLINE_SLACK_MS };
-        for ((key, kind), (theirs, ours)) in keys.iter().zip(&kinds).zip(theirs.into_iter().zip(ours)) {
-            let is_left_out = kind != "none" && !fingerprint::knows(kind);
-            if !is_left_out && !ours.is_copy_of(theirs, slack_ms) {
-                found.add(master, db, key);
-            }
-            // Reads and acknowledgements change a consumer group without a notification.
-            if let Some(changes) = self.changes.get(master).filter(|_| kind == "stream") {
-                changes.add(db, key);
+        gauge.done.set(0);
+        gauge.total.set(all_sizes.iter().map(|sizes| sizes.values().sum::<u64>().min(most_keys)).sum());
+        for (master, sizes) in all_sizes.into_iter().enumerate() {
+            let mut visited = 0;
+            for db in sizes.into_keys() {
+                let mut scan = Scan::new(db);
+                while visited < most_keys
+                    && let Some(mut keys) = scan.page(&mut self.masters[master])?
+                {
+                    gauge.done.add(keys.len() as u64);
+                    keys.retain(|key| migration.router.selection().contains(db, key));
+                    visited += keys.len() as u64;
+                    visit(self, master, db, &keys)?;
+                }
             }
         }
         Ok(())
     }
 
-    /// Finds the keys of a shard that the source does not have.
-    fn find_surplus(&mut self, shard: usize, db: u32, found: &mut Differences) -> Result<()> {
-        let mut scan = Scan::new(db);
+    /// False also when the counts say nothing about the selection, or are hidden.
+    fn has_equal_counts(&mut self) -> Result<bool> {
+        let selection = self.migration.router.selection();
+        if !selection.has_whole_databases() {
+            return Ok(false);
+        }
+        let markers = self.leaders.len() as u64;
+        let mut expected = Sizes::from([(0, markers)]);
+        for connection in &mut self.masters {
+            let sizes = match keyspace::lasting_sizes(connection) {
+                Err(error) if error.is_permanent_rejection() => return Ok(false),
+                sizes => sizes?,
+            };
+            for (db, keys) in sizes.into_iter().filter(|(db, _)| self.migration.takes_database(*db)) {
+                *expected.entry(selection.target_db(db).unwrap_or(db)).or_default() += keys;
+            }
+        }
+        let mut found = Sizes::new();
+        for leader in &mut self.leaders {
+            for (db, keys) in leader.run(keyspace::lasting_sizes)? {
+                *found.entry(db).or_default() += keys;
+            }
+        }
+        for sizes in [&mut expected, &mut found] {
+            sizes.retain(|db, _| selection.source_db(*db).is_some());
+        }
+        Ok(expected == found)
+    }
+
+    /// Returns the number of compared keys. Those of an unsupported type are left out.
+    fn compare(&mut self, master: usize, db: u32, keys: &[Vec<u8>], found: &mut Differences) -> Result<u64> {
+        let Migration { source, target_deadlines, .. } = self.migration;
+        let changes = self.changes.get(master);
+        let connection = &mut self.masters[master];
+        connection.select(db)?;
+        let kinds = keyspace::types(connection, keys)?;
+        let originals = State::read(connection, source.deadlines, keys, &kinds, changes.is_some())?;
+        let mut copies = vec![State::ABSENT; keys.len()];
+        self.on_target(db, keys, |connection, indexes, names| {
+            let kinds: Vec<_> = indexes.iter().map(|index| kinds[*index].clone()).collect();
+            let states = State::read(connection, *target_deadlines, names, &kinds, changes.is_some())?;
+            for (index, state) in indexes.iter().zip(states) {
+                copies[*index] = state;
+            }
+            Ok(())
+        })?;
+        let is_exact = source.deadlines == Deadlines::Exact && *target_deadlines == Deadlines::Exact;
+        let slack_ms = if is_exact { 0 } else { COMPUTED_DEADLINE_SLACK_MS };
+        let now_ms = source.now_ms();
+        let mut compared = 0;
+        for (index, (key, kind)) in keys.iter().zip(&kinds).enumerate() {
+            if kind != "none" && !fingerprint::knows(kind) {
+                continue;
+            }
+            compared += 1;
+            if !copies[index].is_copy_of(originals[index], slack_ms, now_ms) {
+                found.add(master, db, key);
+            } else if let Some(changes) = changes
+                && (kind == "stream" || kind == "hash" && source.has_field_ttls && changes.is_unverified)
+            {
+                // Fingerprints omit consumers and field TTLs, which may have changed without a notification.
+                changes.add(db, key);
+            }
+        }
+        Ok(compared)
+    }
+
+    /// Runs `work` on each shard that has some of the keys, with their indexes in `keys` and their names on the target.
+    fn on_target(
+        &mut self,
+        db: u32,
+        keys: &[Vec<u8>],
+        mut work: impl FnMut(&mut Connection, &[usize], &[Vec<u8>]) -> Result<()>,
+    ) -> Result<()> {
+        let selection = self.migration.router.selection();
+        let mut by_shard = BTreeMap::<usize, (Vec<usize>, Vec<Vec<u8>>)>::new();
+        for (index, key) in keys.iter().enumerate() {
+            let name = selection.target_key(key);
+            let (indexes, names) = by_shard.entry(self.migration.target.slots.shard_of(&name)).or_default();
+            indexes.push(index);
+            names.push(name);
+        }
+        for (shard, (indexes, names)) in by_shard {
+            self.leaders[shard].run(|connection| {
+                connection.select(selection.target_db(db).unwrap_or(db))?;
+                work(connection, &indexes, &names)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Finds the selected keys of a shard that the source does not have.
+    fn find_surplus(&mut self, shard: usize, target_db: u32, found: &mut Differences) -> Result<()> {
+        let migration = self.migration;
+        let selection = migration.router.selection();
+        let Some(db) = selection.source_db(target_db) else { return Ok(()) };
+        let mut scan = Scan::new(target_db);
         while let Some(keys) = self.leaders[shard].run(|connection| scan.page(connection))? {
             let mut by_master = BTreeMap::<usize, Vec<Vec<u8>>>::new();
-            for key in keys.into_iter().filter(|key| !is_marker(key)) {
-                by_master.entry(self.source.slots.shard_of(&key)).or_default().push(key);
+            for (_, key) in keys.iter().filter_map(|key| selection.to_source(target_db, key)) {
+                by_master.entry(migration.source.slots.shard_of(key)).or_default().push(key.to_vec());
             }
             for (master, keys) in by_master {
-                self.masters[master].select(db)?;
-                let exists = keyspace::for_each(&mut self.masters[master], "EXISTS", &keys, integer::<i64>)?;
-                let missing = keys.iter().zip(exists).filter(|(_, exists)| *exists == 0);
-                missing.for_each(|(key, _)| found.add(master, db, key));
+                let missing = missing_keys(&mut self.masters[master], db, keys)?;
+                if !missing.is_empty() {
+                    self.compare(master, db, &missing, found)?;
+                }
             }
         }
         Ok(())
@@ -179,45 +281,33 @@ struct State {
 }
 
 impl State {
+    const ABSENT: State = State { deadline_ms: MISSING, fingerprint: 0 };
+
     fn read(
         connection: &mut Connection,
         deadlines: Deadlines,
         keys: &[Vec<u8>],
         kinds: &[String],
+        has_groups: bool,
     ) -> Result<Vec<State>> {
-        let pairs =
-            deadlines.read(connection, keys)?.into_iter().zip(fingerprint::read(connection, keys, kinds)?);
+        let deadlines = deadlines.read(connection, keys)?;
+        let mut fingerprints = fingerprint::read(connection, keys, kinds)?;
+        if has_groups {
+            fingerprint::add_groups(connection, keys, kinds, &mut fingerprints)?;
+        }
+        let pairs = deadlines.into_iter().zip(fingerprints);
         Ok(pairs.map(|(deadline_ms, fingerprint)| State { deadline_ms, fingerprint }).collect())
     }
 
-    fn is_copy_of(self, original: State, slack_ms: u64) -> bool {
-        let (ours, theirs) = (self.deadline_ms, original.deadline_ms);
-        if theirs == MISSING
-            && let Ok(deadline_ms) = u128::try_from(ours)
-        {
-            // A replica hides an expired key until its master deletes it.
-            return UNIX_EPOCH.elapsed().is_ok_and(|now| deadline_ms <= now.as_millis());
+    fn is_copy_of(self, original: State, slack_ms: u64, now_ms: i64) -> bool {
+        // The two sides delete an expired key at different times.
+        let expired = 0..=now_ms.saturating_add_unsigned(slack_ms);
+        let deadlines = [self.deadline_ms, original.deadline_ms];
+        if deadlines.iter().all(|at| *at == MISSING || expired.contains(at)) {
+            return true;
         }
+        let [ours, theirs] = deadlines;
         let has_same_deadline = ours == theirs || ours.min(theirs) >= 0 && ours.abs_diff(theirs) <= slack_ms;
         has_same_deadline && self.fingerprint == original.fingerprint
     }
-}
-
-/// The numbers of keys by database, for each master and each shard.
-struct Sizes {
-    of_source: Vec<BTreeMap<u32, u64>>,
-    of_target: Vec<BTreeMap<u32, u64>>,
-}
-
-impl Sizes {
-    fn are_equal(&self) -> bool {
-        let markers = BTreeMap::from([(0, self.of_target.len() as u64)]);
-        sum(self.of_source.iter().chain([&markers])) == sum(&self.of_target)
-    }
-}
-
-fn sum<'a>(sizes: impl IntoIterator<Item = &'a BTreeMap<u32, u64>>) -> BTreeMap<u32, u64> {
-    let mut sum = BTreeMap::new();
-    sizes.into_iter().flatten().for_each(|(db, keys)| *sum.entry(*db).or_default() += keys);
-    sum
 }

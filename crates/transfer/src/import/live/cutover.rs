@@ -1,181 +1,305 @@
 //! Guides the user from a target that follows the source to one that stands alone.
 //!
-//! Contract: the cut-over succeeds only when the target has every write of the source, the compared keys are equal, and the source has had no
-//! write during the comparison. The importer never stops the source's clients itself.
+//! Contract: the cut-over succeeds only when all of this holds. The importer never stops the source's clients itself.
+//!
+//! - The source is *current*: it has the same identity, and a replica has heard from its master since the attempt began.
+//! - It is *quiet*: neither its own counters nor its stream or notifications show a client's write.
+//! - The compared keys are equal. Notifications can miss writes, so copied keys need one whole pass that finds nothing to repair.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Threads;
 use super::changes::Changes;
 use super::compare::{Comparison, Differences};
-use super::source::Source;
-use crate::destination::Target;
-use crate::destination::route::Router;
-use crate::error::{Result, SourceError, TargetError};
-use crate::import::progress::{Phase, Progress};
+use super::info::{ServerInfo, WriteActivity};
+use super::{Migration, Threads};
+use crate::error::{Error, Result, SourceError, TargetError};
+use crate::import::progress::Phase;
 use crate::import::{Compare, LiveArgs};
+use crate::net::keyspace::Deadlines;
+use crate::net::retry::retrying;
 use crate::net::runtime;
-use crate::report::{counted, quoted, say};
+use crate::report::{counted, note, quoted, say, warn};
 
 const POLL: Duration = Duration::from_millis(10);
 /// With less lag, the target counts as in step.
 const IN_STEP_LAG: Duration = Duration::from_secs(2);
-/// The source must have no write for this time before the comparison begins.
-const QUIET: Duration = Duration::from_millis(200);
-const SLOTS_INTERVAL: Duration = Duration::from_secs(1);
+/// The source must have no write for this time before a comparison begins.
+const QUIET: Duration = Duration::from_secs(1);
+const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An idle master pings its replicas every ten seconds by default.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often keys that differ are compared again.
 const REPETITIONS: usize = 3;
 const SHOWN_DIFFERENCES: usize = 10;
 
-/// Yields an item when the user presses Enter or sends SIGUSR1.
-pub(super) fn requests(reads_input: bool) -> Result<Receiver<()>> {
-    let (by_signal, requests) = sync_channel(1);
-    let by_key = by_signal.clone();
-    let mut signals = runtime()?.block_on(async { signal(SignalKind::user_defined1()) })?;
-    runtime()?.spawn(async move {
-        while signals.recv().await.is_some() {
-            _ = by_signal.try_send(());
-        }
-    });
-    if reads_input {
-        std::thread::spawn(move || {
-            while std::io::BufRead::skip_until(&mut std::io::stdin().lock(), b'\n').is_ok_and(|len| len > 0) {
-                _ = by_key.try_send(());
+/// The user asks for the cutover with Enter or SIGUSR1.
+pub(super) struct CutoverRequests {
+    requests: Receiver<()>,
+    /// Set until a request is answered, so that it survives a switch from replaying to copying.
+    is_open: Cell<bool>,
+    has_prompted: Cell<bool>,
+}
+
+impl CutoverRequests {
+    pub(super) fn listen(reads_input: bool) -> Result<CutoverRequests> {
+        let (by_signal, requests) = sync_channel(1);
+        let by_key = by_signal.clone();
+        let mut signals = runtime()?.block_on(async { signal(SignalKind::user_defined1()) })?;
+        runtime()?.spawn(async move {
+            while signals.recv().await.is_some() {
+                _ = by_signal.try_send(());
             }
         });
-    }
-    Ok(requests)
-}
-
-pub(super) struct Cutover<'a> {
-    pub(super) source: &'a Source,
-    pub(super) target: &'a Target,
-    pub(super) router: &'a Router,
-    pub(super) progress: &'a Progress,
-    pub(super) threads: &'a Threads,
-    /// Empty unless the source is followed by SCAN.
-    pub(super) changes: &'a [Arc<Changes>],
-    pub(super) args: &'a LiveArgs,
-}
-
-impl Cutover<'_> {
-    /// Returns when the import may end.
-    pub(super) fn guide(&self, requests: &Receiver<()>) -> Result<()> {
-        self.wait(|| self.progress.current_at().is_some_and(|at| at.elapsed() < IN_STEP_LAG))?;
-        if self.args.once {
-            return if self.attempt()? { Ok(()) } else { Err(SourceError::StillWritten.into()) };
+        if reads_input {
+            std::thread::spawn(move || {
+                while std::io::BufRead::skip_until(&mut std::io::stdin().lock(), b'\n')
+                    .is_ok_and(|len| len > 0)
+                {
+                    _ = by_key.try_send(());
+                }
+            });
         }
-        loop {
-            self.progress.enter(Phase::Following);
+        Ok(CutoverRequests { requests, is_open: Cell::new(false), has_prompted: Cell::new(false) })
+    }
+
+    fn prompt(&self) {
+        if !self.has_prompted.replace(true) {
             // A key that was pressed earlier is no answer to this question.
-            _ = requests.try_recv();
+            _ = self.requests.try_recv();
             say(format_args!(
                 "The target is in step with the source. To cut over, stop the source's writers, then press Enter or run: kill -USR1 {}",
                 std::process::id()
             ));
-            self.wait(|| requests.try_recv().is_ok())?;
-            if self.attempt()? {
-                return Ok(());
-            }
-            say("The source is still receiving writes. Cutover postponed; replication continues.");
         }
     }
 
-    /// Returns false when the source gets writes.
-    fn attempt(&self) -> Result<bool> {
-        self.changes.iter().for_each(|changes| changes.add_functions());
-        self.catch_up(Duration::ZERO)?;
-        let writes = self.progress.sum(|gauge| &gauge.writes);
-        let is_quiet = || self.progress.sum(|gauge| &gauge.writes) == writes;
-        self.catch_up(QUIET)?;
-        if !is_quiet() {
-            return Ok(false);
-        }
-        let differences = self.compare()?;
-        self.catch_up(Duration::ZERO)?;
-        self.source.check_slots()?;
-        if !is_quiet() {
-            return Ok(false);
-        }
-        let Some(differences) = differences else { return Ok(true) };
-        if differences.count > 0 {
-            let keys =
-                differences.keys.iter().flat_map(|((_, db), keys)| keys.iter().map(move |key| (db, key)));
-            for (db, key) in keys.take(SHOWN_DIFFERENCES) {
-                say(format_args!("  {} in database {db} differs", quoted(key)));
-            }
-            return Err(TargetError::Differs(differences.count).into());
-        }
-        say(format_args!(
-            "Compared {}: source and target match.",
-            counted(self.progress.comparison.done.get(), "key")
-        ));
-        Ok(true)
+    fn has_request(&self) -> bool {
+        self.is_open.set(self.is_open.get() || self.requests.try_recv().is_ok());
+        self.is_open.get()
     }
 
-    fn compare(&self) -> Result<Option<Differences>> {
-        // A replica misses no write, but notifications do.
-        let usual = if self.changes.is_empty() { Compare::Sample } else { Compare::All };
-        let extent = self.args.compare.unwrap_or(usual);
-        if extent == Compare::None {
-            return Ok(None);
+    fn postpone(&self, reason: &SourceError) {
+        say(format_args!("Cutover postponed: {reason}. Replication continues."));
+        self.is_open.set(false);
+        self.has_prompted.set(false);
+    }
+}
+
+pub(super) struct Cutover<'a> {
+    pub(super) migration: &'a Migration,
+    pub(super) writers: &'a Threads,
+    /// Empty while commands are replayed.
+    pub(super) changes: &'a [Arc<Changes>],
+    pub(super) args: &'a LiveArgs,
+}
+
+/// The source at the start of an attempt.
+struct Baseline {
+    masters: Vec<ServerInfo>,
+    observed_writes: u64,
+}
+
+impl Cutover<'_> {
+    /// Returns when the import may end.
+    pub(super) fn guide(&self, requests: &CutoverRequests) -> Result<()> {
+        let progress = &self.migration.progress;
+        self.wait(|| Ok(progress.current_at().is_some_and(|at| at.elapsed() < IN_STEP_LAG)))?;
+        loop {
+            if !self.args.once {
+                progress.enter(Phase::Following);
+                requests.prompt();
+                self.wait(|| Ok(requests.has_request()))?;
+            }
+            let outcome = retrying(|| self.attempt());
+            self.migration.deletions.stop();
+            match outcome {
+                Err(Error::Source(reason @ (SourceError::StillWritten | SourceError::StaleReplica(_))))
+                    if !self.args.once =>
+                {
+                    requests.postpone(&reason);
+                }
+                outcome => return outcome,
+            }
         }
-        self.progress.enter(Phase::Comparing);
-        let mut comparison = Comparison::new(self.source, self.target, self.router, self.changes)?;
-        let run = |comparison: &mut Comparison<'_>| {
-            comparison.run(extent == Compare::Sample, &self.progress.comparison)
+    }
+
+    fn attempt(&self) -> Result<()> {
+        let Migration { source, progress, deletions, .. } = self.migration;
+        for master in 0..source.masters() {
+            self.await_replica(master)?;
+        }
+        self.catch_up(Duration::ZERO)?;
+        let baseline =
+            Baseline { masters: source.check()?, observed_writes: progress.sum(|gauge| &gauge.writes) };
+        progress.enter(Phase::Comparing);
+        let mut comparison = Comparison::new(self.migration, self.changes)?;
+        if self.changes.is_empty() && source.deadlines == Deadlines::Computed {
+            comparison.correct_ttls()?;
+            self.catch_up(Duration::ZERO)?;
+        }
+        deletions.start();
+        self.require_quiet(&baseline, QUIET)?;
+        if !self.changes.is_empty() {
+            self.verify_copied(&mut comparison, &baseline)?;
+        } else if self.args.compare == Some(Compare::None) {
+            return Ok(());
+        } else {
+            let differences = comparison.run(self.args.compare != Some(Compare::All))?;
+            let differences = self.lasting(&mut comparison, differences)?;
+            self.require_quiet(&baseline, Duration::ZERO)?;
+            require_equal(&differences)?;
+        }
+        say(format_args!("Compared {}: source and target match.", counted(comparison.compared, "key")));
+        Ok(())
+    }
+
+    /// Differences in the first pass are no fault, because writes such as FLUSHDB have no notification. The second pass must have none.
+    fn verify_copied(&self, comparison: &mut Comparison<'_>, baseline: &Baseline) -> Result<()> {
+        if self.args.compare.is_some_and(|extent| extent != Compare::All) {
+            note(
+                "Comparing all keys regardless of --compare, because some writes show only in a comparison.",
+            );
+        }
+        let mut pass = || {
+            let differences = comparison.run(false)?;
+            self.lasting(comparison, differences)
         };
-        let mut differences = run(&mut comparison)?;
-        for _ in 0..REPETITIONS {
-            if differences.count == 0 || self.changes.is_empty() && !differences.is_complete() {
-                break;
-            }
+        let mut differences = pass()?;
+        if differences.count > 0 {
             self.copy_again(&differences);
             self.catch_up(Duration::ZERO)?;
-            differences = match differences.is_complete() {
-                true => comparison.repeat(&differences)?,
-                false => run(&mut comparison)?,
-            };
+            self.require_quiet(baseline, QUIET)?;
+            differences = pass()?;
         }
-        Ok(Some(differences))
+        for changes in self.changes {
+            changes.add_functions();
+        }
+        if self.require_quiet(baseline, Duration::ZERO)? == WriteActivity::Quiet {
+            return require_equal(&differences);
+        }
+        require_equal(&differences).map_err(|_| SourceError::StillWritten)?;
+        if self.changes.iter().any(|changes| changes.is_unverified) {
+            warn(
+                "the source's counters cannot confirm that writes have stopped; the only proof is one full comparison",
+            );
+        }
+        Ok(())
     }
 
-    /// With SCAN, a difference is no fault: some writes, such as FLUSHDB, have no notification.
+    /// Drops the differences that replication resolves by itself, such as expired hash fields.
+    fn lasting(&self, comparison: &mut Comparison<'_>, mut differences: Differences) -> Result<Differences> {
+        // An unnotified writer must not pass by restoring the old value, as the holder of a lock does.
+        if self.changes.iter().any(|changes| changes.is_unverified) && !self.migration.source.has_field_ttls {
+            return Ok(differences);
+        }
+        for _ in 0..REPETITIONS {
+            if differences.count == 0 || !differences.is_complete() {
+                break;
+            }
+            self.catch_up(Duration::ZERO)?;
+            differences = comparison.repeat(&differences)?;
+        }
+        Ok(differences)
+    }
+
     fn copy_again(&self, differences: &Differences) {
         if !differences.is_complete() {
-            self.changes.iter().for_each(|changes| changes.add_all_keys());
-        }
-        for ((master, db), keys) in &differences.keys {
-            if let Some(changes) = self.changes.get(*master) {
-                keys.iter().for_each(|key| changes.add(*db, key));
+            for changes in self.changes {
+                changes.add_all_keys();
             }
         }
+        for ((master, db), keys) in &differences.keys {
+            for key in keys {
+                self.changes[*master].add(*db, key);
+            }
+        }
+    }
+
+    /// Watches the source for some time, and fails at any sign of a write since the baseline. Returns what the source's counters prove.
+    fn require_quiet(&self, baseline: &Baseline, duration: Duration) -> Result<WriteActivity> {
+        let Migration { source, router, progress, deletions, .. } = self.migration;
+        self.catch_up(duration)?;
+        let mut activity = WriteActivity::Quiet;
+        for (master, info) in source.check()?.iter().enumerate() {
+            let earlier = &baseline.masters[master];
+            if info.is_disconnected_replica() || info.is_replica() && !earlier.is_replica() {
+                return Err(SourceError::StaleReplica(source.address(master)).into());
+            }
+            activity = activity.max(info.activity_since(earlier));
+        }
+        if !router.selection().is_everything() {
+            // Clients may keep writing outside the selection.
+            activity = activity.min(WriteActivity::Unknown);
+        }
+        let has_observed_write = progress.sum(|gauge| &gauge.writes) != baseline.observed_writes;
+        if activity == WriteActivity::Written || has_observed_write || deletions.has_found_write() {
+            return Err(SourceError::StillWritten.into());
+        }
+        Ok(activity)
+    }
+
+    /// Waits until a replica has its master's writes. A dead link shows as up for a minute, so that alone proves nothing.
+    fn await_replica(&self, master: usize) -> Result<()> {
+        let source = &self.migration.source;
+        let first = source.info(master)?;
+        if !first.is_replica() {
+            return Ok(());
+        }
+        let stale = || Error::from(SourceError::StaleReplica(source.address(master)));
+        let offset = first.offset().filter(|_| !first.is_disconnected_replica()).ok_or_else(stale)?;
+        let goal = source.upstream_offset(&first).unwrap_or_else(|| {
+            note(
+                "The source is a replica whose master cannot be queried; waiting for the master's next ping.",
+            );
+            offset + 1
+        });
+        let started = Instant::now();
+        self.wait(|| {
+            let info = source.info(master)?;
+            if info.is_disconnected_replica() || started.elapsed() > REPLICA_TIMEOUT {
+                return Err(stale());
+            }
+            Ok(info.offset() >= Some(goal))
+        })
     }
 
     /// Waits until the target has the writes that the source will have after this time.
     fn catch_up(&self, later: Duration) -> Result<()> {
         let goal = Instant::now() + later;
-        self.wait(|| self.progress.current_at().is_some_and(|at| at > goal))
+        self.wait(|| Ok(self.migration.progress.current_at().is_some_and(|at| at > goal)))
     }
 
-    /// Waits for a condition, and watches the threads and the source's slots meanwhile.
-    fn wait(&self, condition: impl Fn() -> bool) -> Result<()> {
+    /// Waits for a condition, and watches the threads and the source meanwhile.
+    fn wait(&self, condition: impl Fn() -> Result<bool>) -> Result<()> {
         let mut checked = Instant::now();
-        while !condition() {
-            std::thread::sleep(POLL);
-            if checked.elapsed() > SLOTS_INTERVAL {
-                // The threads report a master that is out of reach.
-                self.source
-                    .check_slots()
-                    .or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
-                checked = Instant::now();
+        loop {
+            self.migration.receivers.check()?;
+            self.writers.check()?;
+            if condition()? {
+                return Ok(());
             }
-            self.threads.check()?;
+            std::thread::sleep(POLL);
+            if checked.elapsed() > SOURCE_CHECK_INTERVAL {
+                match self.migration.source.check() {
+                    // The threads report a master that is out of reach.
+                    Err(error) if !error.is_transient() => return Err(error),
+                    _ => checked = Instant::now(),
+                }
+            }
         }
-        Ok(())
     }
+}
+
+/// Lists the first keys that differ.
+fn require_equal(differences: &Differences) -> Result<()> {
+    let keys = differences.keys.iter().flat_map(|((_, db), keys)| keys.iter().map(move |key| (db, key)));
+    for (db, key) in keys.take(SHOWN_DIFFERENCES) {
+        say(format_args!("  {} in database {db} differs", quoted(key)));
+    }
+    if differences.count > 0 { Err(TargetError::Differs(differences.count).into()) } else { Ok(()) }
 }

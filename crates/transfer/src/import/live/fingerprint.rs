@@ -1,7 +1,7 @@
 //! A hash of a key's content that is equal on Redis and on Kvorum.
 //!
 //! It comes from ordinary reads, because managed services have no DEBUG DIGEST, and dumps of equal values differ. A reply is hashed while it
-//! arrives. Left out: the deadlines of fields, and the consumer groups of streams.
+//! arrives. Left out: the deadlines of fields, and the consumers of streams.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -9,7 +9,7 @@ use kvorum_resp::client::{
     BlockingClient, ClientError, DecodeError, ErrorCode, MAX_REPLY_DEPTH, ReplyHeader,
 };
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::format::number;
 use crate::net::connection::Connection;
 
@@ -40,6 +40,36 @@ pub(super) fn read(connection: &mut Connection, keys: &[Vec<u8>], kinds: &[Strin
         connection.client.queue(&words.collect::<Vec<_>>());
     }
     kinds.iter().map(|kind| of_reply(&mut connection.client, kind)).collect()
+}
+
+/// Adds the position and the number of pending entries of each consumer group, which change without a notification.
+pub(super) fn add_groups(
+    connection: &mut Connection,
+    keys: &[Vec<u8>],
+    kinds: &[String],
+    fingerprints: &mut [u64],
+) -> Result<()> {
+    let streams = (0..keys.len()).filter(|index| kinds[*index] == "stream");
+    for index in streams.clone() {
+        connection.client.queue(&[&b"XINFO"[..], b"GROUPS", &keys[index]]);
+    }
+    for index in streams {
+        let groups = match connection.client.read_reply().map_err(Error::from) {
+            // The key is missing or has another type, which its fingerprint shows.
+            Err(error) if error.is_permanent_rejection() && error.code() != Some(ErrorCode::NoPerm) => {
+                continue;
+            }
+            groups => groups?,
+        };
+        let mut hasher = DefaultHasher::new();
+        for field in groups.elements().iter().flat_map(|group| group.elements().chunks_exact(2)) {
+            if matches!(field[0].bytes(), b"name" | b"pending" | b"last-delivered-id") {
+                (field[1].bytes(), field[1].integer::<i64>()).hash(&mut hasher);
+            }
+        }
+        fingerprints[index] ^= hasher.finish();
+    }
+    Ok(())
 }
 
 fn of_reply(client: &mut BlockingClient, kind: &str) -> Result<u64> {

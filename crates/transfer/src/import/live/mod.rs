@@ -1,32 +1,58 @@
 //! Imports from a running Redis, Valkey or Redis Cluster. Each master is one stream, which a thread follows until the cut-over.
+//!
+//! Writes reach the target in one of two ways. They are *replayed* from the replication stream, or the changed keys are *copied*. SCAN
+//! always copies. PSYNC replays until the first command that the target cannot run, and copies from then on: a copied key is ahead of the
+//! stream, so later commands would be applied to it twice.
 
+mod abandon;
 mod changes;
 mod compare;
 mod cutover;
+mod deletions;
 mod fingerprint;
+mod identity;
+mod info;
 mod psync;
 mod scan;
 mod source;
 mod spool;
+mod threads;
+mod touched;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread::JoinHandle;
-
-use parking_lot::Mutex;
 
 use super::findings::Findings;
 use super::progress::{Phase, Progress};
 use super::replay::Replay;
 use super::{Args, Method, Plan};
+use crate::destination::marker::Claim;
+use crate::destination::route::Router;
 use crate::destination::sink::{Delivery, Sink};
+use crate::destination::{Target, import_mode};
 use crate::error::{Error, Result, SourceError};
-use crate::net::access::Url;
-use crate::report::{note, say};
+use crate::net::access::{Access, Address, Url};
+use crate::net::keyspace::Deadlines;
+use crate::net::retry::retrying;
+use crate::report::{note, say, warn};
+pub(super) use abandon::abandon;
 use changes::Changes;
-use cutover::Cutover;
+use cutover::{Cutover, CutoverRequests};
+use deletions::DeletionAudit;
 use source::Source;
 use spool::Spool;
+use threads::Threads;
+
+/// What all threads of a live import share.
+struct Migration {
+    source: Arc<Source>,
+    target: Arc<Target>,
+    target_deadlines: Deadlines,
+    router: Arc<Router>,
+    progress: Arc<Progress>,
+    deletions: DeletionAudit,
+    /// The threads that receive replication streams or notifications.
+    receivers: Arc<Threads>,
+}
 
 /// The way in which the streams of all masters arrive.
 enum Feed {
@@ -38,142 +64,164 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
     if args.replace {
         return Err(SourceError::ReplaceNeedsRdb.into());
     }
-    let requests = cutover::requests(!args.live.once && !args.dry_run)?;
-    let source = Arc::new(Source::discover(&url.address, args.source_credentials.load(url)?)?);
-    let plan = Plan::new(args)?;
-    source.check_apart_from(&plan.target)?;
-    let router = Arc::clone(&plan.router);
-    let progress = Progress::start(source.masters(), Phase::Receiving);
-    let threads = Arc::new(Threads::default());
-    let (feed, name) = open(&source, &plan, &progress, &threads)?;
-
-    progress.enter(Phase::Checking);
-    let mut findings = Findings::default();
-    for (master, gauge) in progress.gauges.iter().enumerate() {
-        match &feed {
-            Feed::Psync(_, streams) => streams[master].check(&router, gauge, &mut findings)?,
-            Feed::Scan(_) => scan::check(&source, master, &router, gauge, &mut findings)?,
-        }
+    run(std::slice::from_ref(&url.address), args.source_credentials.load(url)?, Plan::new(args)?)?;
+    if !args.dry_run {
+        say("The cut-over is done. Start the writers on Kvorum.");
     }
-    if !plan.approve(&findings, &name)? {
-        return threads.stop();
+    Ok(())
+}
+
+/// Checks the source, copies it, and follows it until the cutover.
+pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<()> {
+    let args = plan.args;
+    let requests = CutoverRequests::listen(!args.live.once && !args.dry_run)?;
+    let source = Arc::new(Source::discover(seeds, access)?);
+    retrying(|| source.check_apart_from(&plan.target))?;
+    let target_deadlines = plan.target.leader(0).run(Deadlines::of)?;
+    let migration = Arc::new(Migration {
+        target: Arc::clone(&plan.target),
+        target_deadlines,
+        router: Arc::clone(&plan.router),
+        progress: Progress::start(source.masters(), Phase::Receiving),
+        deletions: DeletionAudit::new(&source, &plan.target, &plan.router, target_deadlines),
+        receivers: Arc::default(),
+        source,
+    });
+    let (feed, name) = migration.open(&plan)?;
+
+    migration.progress.enter(Phase::Checking);
+    if !plan.approve(&retrying(|| migration.check(&feed))?, &name)? {
+        return migration.receivers.stop();
     }
     if let Feed::Psync(spool, _) = &feed {
         spool.keep()?;
     }
-    let claim = plan.inspection.claim(&name, source.masters())?;
+    let claim = plan.inspection.claim(&name, migration.source.masters())?;
 
-    progress.enter(Phase::Copying);
-    let follow = || {
-        let has_import_mode = claim.enter_import_mode()?;
-        for (master, gauge) in progress.gauges.iter().enumerate() {
-            let sink = Sink::open(&claim, master, Delivery::ExactlyOnce)?;
-            let replay = Replay::new(sink, &router, gauge, args.skip_unsupported);
-            match &feed {
-                Feed::Psync(_, streams) => streams[master].follow(replay, &threads),
-                Feed::Scan(changes) => {
-                    scan::follow(&source, master, &changes[master], &claim.target, replay, &threads)
-                }
-            }
-        }
-        let changes = if let Feed::Scan(changes) = &feed { &changes[..] } else { &[] };
-        let (target, args) = (&claim.target, &args.live);
-        Cutover {
-            source: &source,
-            target,
-            router: &router,
-            progress: &progress,
-            threads: &threads,
-            changes,
-            args,
-        }
-        .guide(&requests)?;
-        threads.stop()?;
-        claim.release(has_import_mode)
-    };
-    follow().map_err(|error| Error::Unfinished(error.into()))?;
+    migration.progress.enter(Phase::Copying);
+    migration.follow(&feed, claim, args, &requests).map_err(|error| Error::Unfinished(error.into()))?;
     if let Feed::Psync(spool, _) = feed {
         spool.discard();
     }
-    say("The cut-over is done. Start the writers on Kvorum.");
     Ok(())
 }
 
-/// Begins to receive the source's writes. Also returns the name by which the target knows this source.
-/// The name is stored in the target's markers, so its wording must not change.
-fn open(
-    source: &Arc<Source>,
-    plan: &Plan<'_>,
-    progress: &Progress,
-    threads: &Arc<Threads>,
-) -> Result<(Feed, String)> {
-    let (args, unfinished) = (plan.args, plan.inspection.unfinished());
-    let scanned = format!("{} by SCAN", source.name());
-    let method = match (args.live.method, unfinished) {
-        (Method::Auto, Some(name)) if name == scanned => Method::Scan,
-        (Method::Auto, Some(_)) => Method::Psync,
-        (method, _) => method,
-    };
-    if method != Method::Scan {
-        // A dry run leaves the files of an unfinished import alone.
-        let is_aside = args.dry_run && unfinished.is_none();
-        let dir = if is_aside { args.live.spool.with_extension("dry-run") } else { args.live.spool.clone() };
+impl Migration {
+    /// Begins to receive the source's writes. Also returns the name by which the target knows this source.
+    /// The name is stored in the target's markers, so its wording must not change.
+    fn open(self: &Arc<Self>, plan: &Plan<'_>) -> Result<(Feed, String)> {
+        let scanned = format!("{} by SCAN", self.source.name());
+        let method = match (plan.args.live.method, plan.inspection.unfinished()) {
+            (Method::Auto, Some(name)) if name == scanned => Method::Scan,
+            (Method::Auto, Some(_)) => Method::Psync,
+            (method, _) => method,
+        };
+        if method != Method::Scan {
+            match self.open_psync(plan) {
+                Err(error) if method == Method::Auto && error.rules_out_psync() => {
+                    note(format_args!("Cannot replicate the source ({error}); falling back to SCAN."));
+                }
+                outcome => return outcome,
+            }
+        }
+        plan.inspection.admit(&scanned)?;
+        let changes = (0..self.source.masters()).map(|master| retrying(|| Changes::listen(self, master)));
+        Ok((Feed::Scan(changes.collect::<Result<_>>()?), scanned))
+    }
+
+    fn open_psync(self: &Arc<Self>, plan: &Plan<'_>) -> Result<(Feed, String)> {
+        if self.source.check()?.iter().any(|info| info.offset().is_none()) {
+            return Err(SourceError::OffsetHidden.into());
+        }
+        let is_new = plan.inspection.unfinished().is_none();
+        let mut dir = plan.args.live.spool.clone();
+        if plan.args.dry_run && is_new && dir.exists() {
+            // A dry run tests the same volume, but leaves the files of an unfinished import alone.
+            dir.push("dry-run");
+        }
         let mut spool = Spool::open(&dir)?;
-        let named = |spool: &Spool| format!("{} by PSYNC, spool {}", source.layout(), spool.id());
+        let named = |spool: &Spool| format!("{} by PSYNC, spool {}", self.source.layout(), spool.id());
         plan.inspection.admit(&named(&spool))?;
-        if unfinished.is_none() {
-            spool.renew(args.flush)?;
+        if is_new {
+            spool.renew(plan.args.flush)?;
         }
         let name = named(&spool);
-        match psync::open(source, &spool, progress, threads) {
-            Ok(streams) => return Ok((Feed::Psync(spool, streams), name)),
-            Err(error) if method == Method::Auto && error.is_permanent_rejection() => {
-                note(format_args!("The source rejected replication ({error}); falling back to SCAN."));
+        let streams = psync::open(self, &spool)?;
+        Ok((Feed::Psync(spool, streams), name))
+    }
+
+    fn check(&self, feed: &Feed) -> Result<Findings> {
+        let mut findings = Findings::default();
+        for (master, gauge) in self.progress.gauges.iter().enumerate() {
+            match feed {
+                Feed::Psync(_, streams) => streams[master].check(&self.router, gauge, &mut findings)?,
+                Feed::Scan(_) => scan::check(self, master, &mut findings)?,
             }
-            Err(error) => return Err(error),
+        }
+        Ok(findings)
+    }
+
+    /// Writes to the target until the cutover has succeeded, and then releases it.
+    fn follow(
+        self: &Arc<Self>,
+        feed: &Feed,
+        mut claim: Arc<Claim>,
+        args: &Args,
+        requests: &CutoverRequests,
+    ) -> Result<()> {
+        let _heartbeat = import_mode::enter(&self.target)?;
+        loop {
+            let writers = Arc::new(Threads::default());
+            let changes = self.start_writers(feed, &claim, args.skip_unsupported, &writers)?;
+            let cutover = Cutover { migration: self, writers: &writers, changes: &changes, args: &args.live };
+            match (cutover.guide(requests), feed) {
+                (Err(error), Feed::Psync(spool, _)) if changes.is_empty() && error.is_replay_failure() => {
+                    warn(format_args!(
+                        "{error}; copying changed keys from now on instead of replaying commands"
+                    ));
+                    spool.end_replay()?;
+                    claim = claim.renew()?;
+                    // The new claim makes the remaining writers fail.
+                    _ = writers.stop();
+                }
+                (outcome, _) => {
+                    outcome?;
+                    writers.stop()?;
+                    self.receivers.stop()?;
+                    return claim.release();
+                }
+            }
         }
     }
-    plan.inspection.admit(&scanned)?;
-    let changes = (0..source.masters())
-        .map(|master| Changes::listen(source, master, &progress.gauges[master], threads));
-    Ok((Feed::Scan(changes.collect::<Result<_>>()?), scanned))
-}
 
-/// The threads that follow the source. The first failure ends the import.
-#[derive(Default)]
-struct Threads {
-    is_stopping: AtomicBool,
-    failure: Mutex<Option<Error>>,
-    handles: Mutex<Vec<JoinHandle<()>>>,
-}
-
-impl Threads {
-    fn spawn(self: &Arc<Self>, work: impl FnOnce(&Arc<Threads>) -> Result<()> + Send + 'static) {
-        let threads = Arc::clone(self);
-        let handle = std::thread::spawn(move || {
-            let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(&threads)));
-            if let Err(error) = outcome.unwrap_or_else(|_| Err(Error::Panicked))
-                && !threads.is_stopping()
-            {
-                threads.failure.lock().get_or_insert(error);
-            }
-        });
-        self.handles.lock().push(handle);
+    /// Returns the changed keys of each master, or nothing if commands are replayed.
+    fn start_writers(
+        self: &Arc<Self>,
+        feed: &Feed,
+        claim: &Arc<Claim>,
+        may_skip: bool,
+        writers: &Arc<Threads>,
+    ) -> Result<Vec<Arc<Changes>>> {
+        let mut all = Vec::new();
+        for (master, gauge) in self.progress.gauges.iter().enumerate() {
+            let sink = Sink::open(claim, master, Delivery::ExactlyOnce)?;
+            let replay = Replay::new(sink, &self.router, gauge, may_skip);
+            let changes = match feed {
+                Feed::Psync(spool, streams) if spool.is_replayed() => {
+                    streams[master].start_replay(replay, writers);
+                    continue;
+                }
+                Feed::Psync(_, streams) => streams[master].track_changes(writers)?,
+                Feed::Scan(changes) => Arc::clone(&changes[master]),
+            };
+            scan::follow(self, master, &changes, claim, replay, writers)?;
+            all.push(changes);
+        }
+        Ok(all)
     }
 
-    fn is_stopping(&self) -> bool {
-        self.is_stopping.load(Relaxed)
-    }
-
-    fn check(&self) -> Result<()> {
-        self.failure.lock().take().map_or(Ok(()), Err)
-    }
-
-    /// Waits until no thread writes any more.
-    fn stop(&self) -> Result<()> {
-        self.is_stopping.store(true, Relaxed);
-        let handles = std::mem::take(&mut *self.handles.lock());
-        handles.into_iter().for_each(|handle| _ = handle.join());
-        self.check()
+    /// Whether the target gets the selected keys of this source database.
+    fn takes_database(&self, db: u32) -> bool {
+        self.router.selection().target_db(db).is_some() && self.router.refuses_database(db).is_none()
     }
 }

@@ -6,11 +6,13 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use super::Threads;
-use super::source::Source;
+use super::changes::Changes;
 use super::spool::{Origin, Part, Spool};
+use super::touched::{self, Touched};
+use super::{Migration, Threads};
 use crate::destination::marker::Place;
 use crate::destination::route::Router;
 use crate::error::{Context, Error, FileError, Result, ServerError, SourceError};
@@ -18,10 +20,10 @@ use crate::format::aof::{self, Command};
 use crate::format::input::Input;
 use crate::import::files::Files;
 use crate::import::findings::Findings;
-use crate::import::progress::{Gauge, Progress};
-use crate::import::replay::Replay;
+use crate::import::progress::Gauge;
+use crate::import::replay::{Replay, subject};
 use crate::net::connection::{Connection, TIMEOUT};
-use crate::net::retry::Retry;
+use crate::net::retry::{Retry, retrying};
 use crate::net::snapshot;
 use crate::report::warn;
 
@@ -36,32 +38,38 @@ const ADVISED_BACKLOG_BYTES: u64 = 64 << 20;
 /// The stream of one master, whose snapshot is complete.
 #[derive(Clone)]
 pub(super) struct Stream {
-    source: Arc<Source>,
+    migration: Arc<Migration>,
     master: usize,
     part: Arc<Part>,
     origin: Origin,
+    /// Whether this importer knows that the target has everything before the spool's cursor.
+    is_applied_to_cursor: Arc<AtomicBool>,
 }
 
 /// Gets the snapshots that the spool lacks, and keeps receiving the streams.
-pub(super) fn open(
-    source: &Arc<Source>,
-    spool: &Spool,
-    progress: &Progress,
-    threads: &Arc<Threads>,
-) -> Result<Vec<Stream>> {
+pub(super) fn open(migration: &Arc<Migration>, spool: &Spool) -> Result<Vec<Stream>> {
+    let source = &migration.source;
     let open = |master: usize| {
         let part = Arc::new(spool.part(master)?);
         let (origin, connection) = match part.origin()? {
             Some(origin) => (origin, None),
             None => {
                 let (origin, connection) =
-                    download(source.connect(master)?, &part, &progress.gauges[master])?;
+                    download(source.connect(master)?, &part, &migration.progress.gauges[master])?;
+                // A master changes its replication ID for its first replica.
+                source.with_identity(master, |identity| identity.rename(&origin.replication_id));
                 (origin, Some(connection))
             }
         };
-        let stream = Stream { source: Arc::clone(source), master, part, origin };
+        let migration = Arc::clone(migration);
+        let mut stream = Stream { migration, master, part, origin, is_applied_to_cursor: Arc::default() };
+        // Nothing may be copied from a server that does not continue the stream.
+        let connection = match connection {
+            Some(connection) => connection,
+            None => retrying(|| stream.reconnect()).map_err(|error| Error::Unfinished(error.into()))?,
+        };
         let mut receiver = stream.clone();
-        threads.spawn(move |threads| receiver.receive(connection, threads));
+        stream.migration.receivers.spawn(move |threads| receiver.receive(Some(connection), threads));
         Ok(stream)
     };
     let outcomes: Vec<Result<Stream>> = std::thread::scope(|scope| {
@@ -117,7 +125,7 @@ impl Stream {
         Ok(())
     }
 
-    pub(super) fn follow(&self, mut replay: Replay, threads: &Arc<Threads>) {
+    pub(super) fn start_replay(&self, mut replay: Replay, threads: &Arc<Threads>) {
         let stream = self.clone();
         threads.spawn(move |threads| {
             if replay.sink.place().position < stream.origin.snapshot_bytes {
@@ -125,6 +133,20 @@ impl Stream {
             }
             stream.replay(&mut replay, threads)
         });
+    }
+
+    /// Starts to collect the keys that the rest of the stream changes.
+    pub(super) fn track_changes(&self, threads: &Arc<Threads>) -> Result<Arc<Changes>> {
+        let changes = Changes::new(self.migration.source.masters());
+        changes.add_functions();
+        if !self.is_applied_to_cursor.load(Relaxed) {
+            changes.add_all_keys();
+        }
+        let start = self.part.cursor()?.unwrap_or_default();
+        let stream = self.clone();
+        let collected = Arc::clone(&changes);
+        threads.spawn(move |threads| stream.collect(start, &collected, threads));
+        Ok(changes)
     }
 
     fn receive(&mut self, mut connection: Option<Connection>, threads: &Threads) -> Result<()> {
@@ -141,7 +163,7 @@ impl Stream {
     }
 
     fn reconnect(&mut self) -> Result<Connection> {
-        let mut connection = self.source.connect(self.master)?;
+        let mut connection = self.migration.source.connect(self.master)?;
         let next = self.origin.offset + self.part.received() + 1;
         let answer = psync(&mut connection, &self.origin.replication_id, &next.to_string())?;
         if answer[0] != "CONTINUE" {
@@ -159,8 +181,9 @@ impl Stream {
         let (mut segment, mut heard, mut acknowledged) = (None, Instant::now(), None::<Instant>);
         while !threads.is_stopping() {
             if acknowledged.is_none_or(|at| at.elapsed() > ACK_INTERVAL) {
-                let offset = self.origin.offset + self.part.received();
-                connection.client.queue(&["REPLCONF", "ACK", &offset.to_string()]);
+                self.migration.source.check_address(self.master, connection)?;
+                // Offset 0 keeps the link alive without counting for WAIT: the spool is not durable.
+                connection.client.queue(&["REPLCONF", "ACK", "0"]);
                 acknowledged = Some(Instant::now());
             }
             if connection.client.wait_for_input(POLL)? {
@@ -179,13 +202,14 @@ impl Stream {
     fn replay(&self, replay: &mut Replay, threads: &Threads) -> Result<()> {
         let (Place { position, mut db }, base) = (replay.sink.place(), self.origin.snapshot_bytes);
         let start = position - base;
-        if start > self.part.received() {
-            return Err(FileError::SpoolTruncated).in_file(self.part.dir());
-        }
-        let mut input = Input::new(Tail { part: &self.part, at: start, segment: None, threads });
-        let mut lag = Lag { stream: self, connection: None, goal: None };
+        let mut input = self.read_from(start, threads)?;
+        self.part.advance(Place { position: start, db })?;
+        self.is_applied_to_cursor.store(true, Relaxed);
+        let mut lag = Lag { stream: self, goal: None };
         while !threads.is_stopping() {
-            let (end, began) = (self.part.received(), Instant::now());
+            let end = self.part.received();
+            let began = Instant::now();
+            let has_work = start + input.offset() < end;
             while start + input.offset() < end && began.elapsed() < SETTLE_INTERVAL {
                 let unit = aof::read_unit(&mut input, &mut db).map_err(SourceError::Stream)?;
                 replay.sink.begin(Place { position: position + input.offset(), db })?;
@@ -196,10 +220,14 @@ impl Stream {
             }
             replay.sink.settle()?;
             let applied = start + input.offset();
-            self.part.trim(applied);
+            if has_work {
+                self.part.advance(Place { position: applied, db })?;
+            }
             replay.gauge.done.set(base + applied);
             replay.gauge.total.set(base + self.part.received());
-            lag.measure(self.origin.offset + applied, &replay.gauge);
+            if let Some(at) = lag.measure(applied) {
+                *replay.gauge.current_at.lock() = Some(at);
+            }
             if applied >= end {
                 std::thread::sleep(POLL);
             }
@@ -207,52 +235,132 @@ impl Stream {
         Ok(())
     }
 
-    /// Refuses the commands of a cluster's master that concern the keys of other masters.
+    /// Fails with [`SourceError::NotReplayable`] if the command's keys must be copied instead.
     fn admit(&self, command: &Command) -> Result<()> {
-        match command.name() {
-            _ if self.source.masters() == 1 => Ok(()),
-            b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS" => Err(SourceError::SlotMigration.into()),
-            b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" => Err(SourceError::MasterFlushed.into()),
-            _ => Ok(()),
+        let Migration { source, router, deletions, .. } = &*self.migration;
+        let words = command.words();
+        self.check_slot_migration(command.name())?;
+        deletions.observe(command.db, &words)?;
+        let reason = match command.name() {
+            b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" if source.masters() > 1 => {
+                Some("a flush of one master".to_owned())
+            }
+            // Module values and keys in a database that the target lacks cannot be copied either.
+            name if name.contains(&b'.') => None,
+            b"MOVE" | b"COPY" | b"SWAPDB" => router.refuses_command(command.db, words),
+            _ if router.refuses_database(command.db).is_some() => None,
+            _ => router.refuses_command(command.db, words),
+        };
+        match reason {
+            Some(reason) => {
+                Err(SourceError::NotReplayable { reason, argument: subject(command).to_vec() }.into())
+            }
+            None => Ok(()),
         }
+    }
+
+    fn collect(&self, start: Place, changes: &Changes, threads: &Threads) -> Result<()> {
+        let mut input = self.read_from(start.position, threads)?;
+        let mut place = start;
+        let mut lag = Lag { stream: self, goal: None };
+        while !threads.is_stopping() {
+            let end = self.part.received();
+            if place.position < end {
+                while place.position < end {
+                    let command = touched::read_command(&mut input).map_err(SourceError::Stream)?;
+                    let is_write = self.note_changes(command, &mut place.db, changes)?;
+                    self.migration.progress.gauges[self.master].writes.add(is_write.into());
+                    place.position = start.position + input.offset();
+                }
+                self.part.advance(place)?;
+            }
+            if let Some(at) = lag.measure(place.position) {
+                changes.complete_until(at);
+            }
+            std::thread::sleep(POLL);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the command is certainly a client's write to selected data.
+    fn note_changes(&self, command: Option<Vec<Vec<u8>>>, db: &mut u32, changes: &Changes) -> Result<bool> {
+        let Migration { router, deletions, .. } = &*self.migration;
+        let selection = router.selection();
+        let Some(command) = command else {
+            changes.add_all_keys();
+            return Ok(true);
+        };
+        let words: Vec<_> = command.iter().map(Vec::as_slice).collect();
+        self.check_slot_migration(words[0])?;
+        let is_deletion = deletions.observe(*db, &words)?;
+        Ok(match touched::touched(router, db, &words) {
+            Touched::Keys(mut keys) => {
+                keys.retain(|(db, key)| selection.contains(*db, key) && self.owns(key));
+                for (db, key) in &keys {
+                    changes.add(*db, key);
+                }
+                !keys.is_empty() && !is_deletion
+            }
+            Touched::Databases(all) if all.iter().all(|db| selection.target_db(*db).is_none()) => false,
+            Touched::Databases(_) | Touched::Everything => {
+                changes.add_all_keys();
+                true
+            }
+            Touched::Functions => {
+                changes.add_functions();
+                selection.has_functions()
+            }
+        })
+    }
+
+    /// False for an argument of an unknown command that cannot be a key of this master.
+    fn owns(&self, key: &[u8]) -> bool {
+        self.migration.source.slots.shard_of(key) == self.master
+    }
+
+    fn check_slot_migration(&self, name: &[u8]) -> Result<()> {
+        if self.migration.source.masters() > 1
+            && matches!(name, b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS")
+        {
+            return Err(SourceError::SlotMigration.into());
+        }
+        Ok(())
+    }
+
+    fn read_from<'a>(&'a self, start: u64, threads: &'a Threads) -> Result<Input<Tail<'a>>> {
+        if start > self.part.received() {
+            return Err(FileError::SpoolTruncated).in_file(self.part.dir());
+        }
+        Ok(Input::new(Tail { part: &self.part, at: start, segment: None, threads }))
     }
 }
 
-/// Finds out up to which time the target has the master's writes.
+/// Finds out up to which time the master's writes have been processed.
 struct Lag<'a> {
     stream: &'a Stream,
-    connection: Option<Connection>,
     /// A time, and an offset that the master had not passed then.
     goal: Option<(Instant, u64)>,
 }
 
 impl Lag<'_> {
     /// A master that does not answer lets the lag grow. The thread that receives the stream reports it.
-    fn measure(&mut self, applied_offset: u64, gauge: &Gauge) {
-        let reach = |goal: &mut Option<(Instant, u64)>| {
-            if let Some((at, _)) = goal.take_if(|(_, offset)| *offset <= applied_offset) {
-                *gauge.current_at.lock() = Some(at);
-            }
-        };
-        reach(&mut self.goal);
+    fn measure(&mut self, processed_bytes: u64) -> Option<Instant> {
+        let processed = self.stream.origin.offset + processed_bytes;
+        let reach = |goal: &mut Option<(Instant, u64)>| goal.take_if(|(_, offset)| *offset <= processed);
+        let earlier = reach(&mut self.goal);
         if self.goal.is_none() {
-            self.goal = self.master_offset();
-            reach(&mut self.goal);
+            self.goal = self.master_offset().filter(|(_, offset)| *offset >= processed);
         }
+        reach(&mut self.goal).or(earlier).map(|(at, _)| at)
     }
 
-    fn master_offset(&mut self) -> Option<(Instant, u64)> {
-        let (now, Stream { source, master, .. }) = (Instant::now(), self.stream);
-        let mut connection = self.connection.take().or_else(|| source.connect(*master).ok())?;
-        let text = connection.call(&["INFO", "replication"]).ok()?.text();
-        self.connection = Some(connection);
-        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        // A master that has restarted has small offsets again, which say nothing about this stream.
-        let id = self.stream.part.origin().ok()?.map(|origin| origin.replication_id);
-        if field("master_replid") != id.as_deref() {
-            return None;
-        }
-        Some((now, field("master_repl_offset")?.parse().ok()?))
+    fn master_offset(&self) -> Option<(Instant, u64)> {
+        let now = Instant::now();
+        let info = self.stream.migration.source.info(self.stream.master).ok()?;
+        // The offsets of a successor count only once it has agreed to continue this stream.
+        let origin = self.stream.part.origin().ok()??;
+        let is_same_stream = ["", origin.replication_id.as_str()].contains(&info.text("master_replid"));
+        Some((now, info.offset().filter(|_| is_same_stream)?))
     }
 }
 

@@ -1,62 +1,59 @@
-//! Follows a master that refuses replicas: all keys by SCAN and DUMP, then each key again when it has changed.
+//! Copies the keys of a master: all of them by SCAN and DUMP, then each key again when it has changed.
 //!
 //! A key is always read after the notification of its change, and written in the order of reading. So the last write has its last value.
+//! A key is deleted only after the server that reported it missing has confirmed its identity.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use kvorum_resp::client::{BlockingClient, ErrorCode, ReplyHeader};
+use kvorum_resp::client::{BlockingClient, ErrorCode, Reply, ReplyHeader};
 
-use super::Threads;
 use super::changes::Changes;
-use super::fingerprint;
-use super::source::Source;
-use crate::destination::Target;
-use crate::destination::marker::is_marker;
-use crate::destination::route::Router;
+use super::identity::SourceIdentity;
+use super::source::database_sizes;
+use super::{Migration, Threads};
+use crate::destination::Leader;
+use crate::destination::marker::Claim;
 use crate::error::{Context, Result, ServerError, SourceError};
 use crate::format::input::Input;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value;
 use crate::import::findings::Findings;
-use crate::import::progress::Gauge;
-use crate::import::replay::Replay;
+use crate::import::replay::{self, Replay};
 use crate::net::connection::{Connection, integer};
 use crate::net::keyspace::{self, PAGE_KEYS, Scan};
 use crate::net::retry::Retry;
-use crate::report::warn;
+use crate::report::{quoted, warn};
 
 const POLL: Duration = Duration::from_millis(20);
+/// Managed services close idle connections, and a new one means copying all keys again.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Counts the keys of a master, and finds those that the target cannot take.
-pub(super) fn check(
-    source: &Source,
-    master: usize,
-    router: &Router,
-    gauge: &Gauge,
-    findings: &mut Findings,
-) -> Result<()> {
-    let mut connection = source.connect(master)?;
-    let sizes = keyspace::sizes(&mut connection)?;
-    gauge.total.set(sizes.values().sum());
-    for db in sizes.into_keys() {
+/// Reads every selected key of a master, and finds those that the target cannot take.
+pub(super) fn check(migration: &Migration, master: usize, findings: &mut Findings) -> Result<()> {
+    let router = &migration.router;
+    let gauge = &migration.progress.gauges[master];
+    let connection = &mut migration.source.connect(master)?;
+    for db in begin_pass(migration, master, connection)? {
         let mut scan = Scan::new(db);
-        while let Some(keys) = scan.page(&mut connection)? {
-            for (key, kind) in keys.iter().zip(keyspace::types(&mut connection, &keys)?) {
-                let is_foreign = kind != "none" && !fingerprint::knows(&kind);
-                let reason = is_foreign.then(|| format!("values of type {}", kind.escape_debug()));
-                if let Some(reason) = router.refuses_database(db).or(reason) {
-                    findings.add(reason, key);
-                }
-            }
-            findings.keys += keys.len() as u64;
+        while let Some(keys) = scan.page(connection)? {
             gauge.done.add(keys.len() as u64);
+            read_keys(migration, connection, db, keys, |entry| {
+                findings.keys += 1;
+                if let Some(reason) = replay::refusal(router, &entry) {
+                    findings.add(reason, &entry.key);
+                }
+                Ok(())
+            })?;
         }
     }
-    match connection.call(&["FUNCTION", "LIST"]) {
-        Ok(libraries) => findings.libraries = findings.libraries.max(libraries.elements().len() as u64),
+    if master > 0 || !router.selection().has_functions() {
+        return Ok(());
+    }
+    match read_libraries(connection) {
+        Ok(libraries) => findings.libraries = libraries.len() as u64,
         // Redis before 7.0 has no functions.
         Err(error) if error.code() == Some(ErrorCode::UnknownCommand) => {}
         Err(error) if error.is_permanent_rejection() => {
@@ -67,38 +64,64 @@ pub(super) fn check(
     Ok(())
 }
 
+/// Starts a thread that copies whatever `changes` names.
 pub(super) fn follow(
-    source: &Arc<Source>,
+    migration: &Arc<Migration>,
     master: usize,
     changes: &Arc<Changes>,
-    target: &Arc<Target>,
+    claim: &Arc<Claim>,
     replay: Replay,
     threads: &Arc<Threads>,
-) {
-    let (source, changes, target) = (Arc::clone(source), Arc::clone(changes), Arc::clone(target));
-    let mut copier = Copier { source, master, changes, target, replay, retry: Retry::default() };
+) -> Result<()> {
+    let recorded_identity = claim.source_identity(master)?;
+    if let Some(recorded) = SourceIdentity::decode(&recorded_identity) {
+        migration.source.with_identity(master, |identity| *identity = recorded);
+        migration.source.require_identity(master)?;
+    }
+    let mut copier = Copier {
+        migration: Arc::clone(migration),
+        master,
+        changes: Arc::clone(changes),
+        claim: Arc::clone(claim),
+        identity_leader: claim.target.leader(0),
+        recorded_identity,
+        libraries: BTreeMap::new(),
+        replay,
+        retry: Retry::default(),
+    };
     threads.spawn(move |threads| {
         while let Err(error) = copier.run(threads) {
             // The keys that were being copied are no longer noted.
             copier.changes.add_all_keys();
             copier.retry.after(error)?;
+            copier.migration.source.require_identity(master)?;
         }
         Ok(())
     });
+    Ok(())
 }
 
+/// The code of each function library, by name.
+type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
+
 struct Copier {
-    source: Arc<Source>,
+    migration: Arc<Migration>,
     master: usize,
     changes: Arc<Changes>,
-    target: Arc<Target>,
+    claim: Arc<Claim>,
+    identity_leader: Leader,
+    /// The source's identity as the target has it.
+    recorded_identity: String,
+    /// The libraries that this importer has copied.
+    libraries: Libraries,
     replay: Replay,
     retry: Retry,
 }
 
 impl Copier {
     fn run(&mut self, threads: &Threads) -> Result<()> {
-        let connection = &mut self.source.connect(self.master)?;
+        let connection = &mut self.migration.source.connect(self.master)?;
+        let mut used = Instant::now();
         while !threads.is_stopping() {
             let pending = self.changes.take();
             if pending.needs_all_keys || pending.needs_functions {
@@ -110,6 +133,11 @@ impl Copier {
             }
             self.copy_changed(connection, pending.keys)?;
             self.replay.sink.settle()?;
+            if used.elapsed() >= KEEPALIVE_INTERVAL {
+                self.migration.source.verify(self.master, connection)?;
+                self.record_identity()?;
+                used = Instant::now();
+            }
             if let Some(at) = pending.complete_at {
                 *self.replay.gauge.current_at.lock() = Some(at);
             }
@@ -119,30 +147,63 @@ impl Copier {
         Ok(())
     }
 
-    fn copy_functions(&mut self, connection: &mut Connection) -> Result<()> {
-        let dump = match connection.call(&["FUNCTION", "DUMP"]) {
-            // The check has warned of it.
-            Err(error) if error.is_permanent_rejection() => return Ok(()),
-            dump => dump?,
-        };
-        self.replay.sink.begin_next()?;
-        self.replay.sink.function(&[b"FUNCTION", b"RESTORE", dump.bytes(), b"REPLACE"])
+    /// Verifies the source before its data is used. From here on, a successor must have all its present writes.
+    fn confirm_source(&mut self, connection: &mut Connection) -> Result<()> {
+        let source = &self.migration.source;
+        let offset = source.verify(self.master, connection)?.offset().unwrap_or(0);
+        source.with_identity(self.master, |identity| identity.copied_offset = offset);
+        self.record_identity()
     }
 
-    /// Removes the keys that the master has lost while the importer was not listening.
+    /// Lets an importer that resumes recognize the source.
+    fn record_identity(&mut self) -> Result<()> {
+        let identity = self.migration.source.with_identity(self.master, |identity| identity.encode());
+        if identity != self.recorded_identity {
+            self.claim.record_source_identity(&mut self.identity_leader, self.master, &identity)?;
+            self.recorded_identity = identity;
+        }
+        Ok(())
+    }
+
+    fn copy_functions(&mut self, connection: &mut Connection) -> Result<()> {
+        if !self.migration.router.selection().has_functions() {
+            return Ok(());
+        }
+        let libraries = match read_libraries(connection) {
+            // The check has warned of it.
+            Err(error) if error.is_permanent_rejection() => return Ok(()),
+            libraries => libraries?,
+        };
+        if libraries == self.libraries {
+            return Ok(());
+        }
+        self.confirm_source(connection)?;
+        self.replay.sink.begin_next()?;
+        for name in self.libraries.keys().filter(|name| !libraries.contains_key(*name)) {
+            self.replay.sink.function(&[b"FUNCTION", b"DELETE", name])?;
+        }
+        for code in libraries.values() {
+            self.replay.record(Record::Library(code.clone()))?;
+        }
+        self.libraries = libraries;
+        Ok(())
+    }
+
+    /// Removes the selected keys that were deleted on the master while the importer was not listening.
     fn remove_deleted(&mut self, connection: &mut Connection) -> Result<()> {
         self.replay.sink.settle()?;
-        for mut leader in self.target.leaders() {
-            for db in leader.run(keyspace::sizes)?.into_keys() {
-                let mut scan = Scan::new(db);
-                while let Some(mut keys) = leader.run(|connection| scan.page(connection))? {
-                    keys.retain(|key| self.source.slots.shard_of(key) == self.master && !is_marker(key));
-                    connection.select(db)?;
-                    let found = keyspace::for_each(connection, "EXISTS", &keys, integer::<i64>)?;
-                    for (key, _) in keys.iter().zip(found).filter(|(_, found)| *found == 0) {
-                        self.replay.sink.begin_next()?;
-                        self.replay.delete(db, key)?;
-                    }
+        let migration = Arc::clone(&self.migration);
+        let selection = migration.router.selection();
+        for mut leader in migration.target.leaders() {
+            for target_db in leader.run(keyspace::sizes)?.into_keys() {
+                let Some(db) = selection.source_db(target_db) else { continue };
+                let mut scan = Scan::new(target_db);
+                while let Some(page) = leader.run(|connection| scan.page(connection))? {
+                    let selected = page.iter().filter_map(|key| selection.to_source(target_db, key));
+                    let mut keys: Vec<_> = selected.map(|(_, key)| key.to_vec()).collect();
+                    keys.retain(|key| migration.source.slots.shard_of(key) == self.master);
+                    let missing = missing_keys(connection, db, keys)?;
+                    self.delete(connection, db, &missing)?;
                 }
             }
         }
@@ -150,14 +211,11 @@ impl Copier {
     }
 
     fn copy_all(&mut self, connection: &mut Connection) -> Result<()> {
-        let sizes = keyspace::sizes(connection)?;
-        self.replay.gauge.done.set(0);
-        self.replay.gauge.total.set(sizes.values().sum());
-        for db in sizes.into_keys() {
+        for db in begin_pass(&self.migration, self.master, connection)? {
             let mut scan = Scan::new(db);
             while let Some(keys) = scan.page(connection)? {
-                self.copy(connection, db, &keys)?;
                 self.replay.gauge.done.add(keys.len() as u64);
+                self.copy(connection, db, keys)?;
                 // Changes are copied on the way, so that they do not outgrow their set.
                 self.copy_changed(connection, self.changes.take_many_keys())?;
             }
@@ -170,36 +228,91 @@ impl Copier {
         while let Some(&(db, _)) = keys.peek() {
             let of_db = std::iter::from_fn(|| keys.next_if(|(next, _)| *next == db));
             let page: Vec<_> = of_db.take(PAGE_KEYS).map(|(_, key)| key).collect();
-            self.copy(connection, db, &page)?;
+            self.copy(connection, db, page)?;
         }
         Ok(())
     }
 
-    fn copy(&mut self, connection: &mut Connection, db: u32, keys: &[Vec<u8>]) -> Result<()> {
-        connection.select(db)?;
-        let deadlines = self.source.deadlines.read(connection, keys)?;
-        for key in keys {
-            connection.client.queue(&[b"DUMP", &key[..]]);
-        }
-        for (key, deadline_ms) in keys.iter().zip(deadlines) {
-            let value = read_dump(&mut connection.client).on_server("DUMP", &connection.address)?;
+    fn copy(&mut self, connection: &mut Connection, db: u32, keys: Vec<Vec<u8>>) -> Result<()> {
+        self.confirm_source(connection)?;
+        let missing = read_keys(&self.migration, connection, db, keys, |entry| {
             self.replay.sink.begin_next()?;
-            match value {
-                Some(value) => {
-                    let deadline_ms = Some(deadline_ms).filter(|at| *at >= 0);
-                    self.replay.record(Record::Key(Entry {
-                        db,
-                        key: key.clone(),
-                        value,
-                        deadline_ms,
-                        usage: None,
-                    }))?;
-                }
-                None => self.replay.delete(db, key)?,
-            }
+            self.replay.record(Record::Key(entry))
+        })?;
+        self.delete(connection, db, &missing)
+    }
+
+    fn delete(&mut self, connection: &mut Connection, db: u32, keys: &[Vec<u8>]) -> Result<()> {
+        if !keys.is_empty() {
+            self.confirm_source(connection)?;
+        }
+        for key in keys {
+            self.replay.sink.begin_next()?;
+            self.replay.delete(db, key)?;
         }
         Ok(())
     }
+}
+
+/// Those of the keys that the server does not have.
+pub(super) fn missing_keys(connection: &mut Connection, db: u32, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+    if keys.is_empty() {
+        return Ok(keys);
+    }
+    connection.select(db)?;
+    let counts = keyspace::for_each(connection, "EXISTS", &keys, integer::<i64>)?;
+    Ok(keys.into_iter().zip(counts).filter(|(_, count)| *count == 0).map(|(key, _)| key).collect())
+}
+
+/// Resets the master's gauge, and returns its selected databases.
+fn begin_pass(migration: &Migration, master: usize, connection: &mut Connection) -> Result<Vec<u32>> {
+    let mut sizes = database_sizes(connection)?;
+    sizes.retain(|db, _| migration.router.selection().target_db(*db).is_some());
+    let gauge = &migration.progress.gauges[master];
+    gauge.done.set(0);
+    gauge.total.set(sizes.values().sum());
+    Ok(sizes.into_keys().collect())
+}
+
+/// Visits the selected keys that exist, and returns the selected keys that do not.
+fn read_keys(
+    migration: &Migration,
+    connection: &mut Connection,
+    db: u32,
+    mut keys: Vec<Vec<u8>>,
+    mut visit: impl FnMut(Entry) -> Result<()>,
+) -> Result<Vec<Vec<u8>>> {
+    keys.retain(|key| migration.router.selection().contains(db, key));
+    connection.select(db)?;
+    let deadlines = migration.source.deadlines.read(connection, &keys)?;
+    for key in &keys {
+        connection.client.queue(&[b"DUMP", &key[..]]);
+    }
+    let mut missing = Vec::new();
+    for (key, deadline_ms) in keys.into_iter().zip(deadlines) {
+        let deadline_ms = Some(deadline_ms).filter(|at| *at >= 0);
+        match read_dump(&mut connection.client) {
+            Ok(Some(value)) => visit(Entry { db, key, value, deadline_ms, usage: None })?,
+            Ok(None) => missing.push(key),
+            Err(error) => {
+                return Err(error).on_server(&format!("DUMP {}", quoted(&key)), &connection.address);
+            }
+        }
+    }
+    Ok(missing)
+}
+
+fn read_libraries(connection: &mut Connection) -> Result<Libraries> {
+    let field = |library: &Reply, name: &[u8]| {
+        let pair = library.elements().chunks_exact(2).find(|pair| pair[0].bytes() == name);
+        pair.map(|pair| pair[1].bytes().to_vec()).unwrap_or_default()
+    };
+    let libraries = connection.call(&["FUNCTION", "LIST", "WITHCODE"])?;
+    Ok(libraries
+        .elements()
+        .iter()
+        .map(|it| (field(it, b"library_name"), field(it, b"library_code")))
+        .collect())
 }
 
 fn read_dump(client: &mut BlockingClient) -> Result<Option<value::Value>> {

@@ -1,34 +1,168 @@
 //! A running source and its masters.
+//!
+//! Contract: every connection is checked against the master's [identity](super::identity) before it is used. In a Redis Cluster and in
+//! Kvorum, connections follow failovers. A standalone Redis is always reached at the given address, and may be a replica.
 
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use kvorum_resp::client::ErrorCode;
+use parking_lot::Mutex;
+
+use super::identity::SourceIdentity;
+use super::info::ServerInfo;
 use crate::destination::Target;
-use crate::error::{Result, SourceError};
+use crate::destination::marker::unique_id;
+use crate::error::{Error, Result, ServerError, SourceError, TargetError};
 use crate::net::access::{Access, Address};
-use crate::net::connection::Connection;
-use crate::net::keyspace::Deadlines;
+use crate::net::connection::{Connection, integer};
+use crate::net::keyspace::{self, Deadlines};
+use crate::net::retry::retrying;
 use crate::net::slots::Slots;
+
+/// Most addresses that are remembered for a master.
+const MAX_NODES: usize = 32;
+/// Most databases that are probed when INFO does not list them.
+const MAX_PROBED_DATABASES: u32 = 4096;
+/// How long a published message may take to reach another server of the target.
+const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Source {
     seed: Address,
     access: Access,
+    /// The nodes in it are those at the start.
     pub(super) slots: Slots,
     pub(super) deadlines: Deadlines,
+    pub(super) has_field_ttls: bool,
+    follows_failovers: bool,
+    /// How far the source's clock is ahead of this machine's.
+    clock_skew_ms: i64,
+    masters: Vec<Master>,
+}
+
+#[derive(Default)]
+struct Master {
+    /// The current master, then the nodes that may succeed it.
+    nodes: Mutex<Vec<Address>>,
+    /// Locked during a whole check, so that an older report is never compared with a newer one.
+    identity: Mutex<Option<SourceIdentity>>,
+    /// An idle connection for [`Source::inspect`].
+    monitor: Mutex<Option<Connection>>,
 }
 
 impl Source {
-    pub(super) fn discover(seed: &Address, access: Access) -> Result<Source> {
-        let mut connection = Connection::open(seed, &access)?;
-        let (slots, deadlines) = (Slots::read(&mut connection)?, Deadlines::of(&mut connection)?);
-        let source = Source { seed: seed.clone(), access, slots, deadlines };
-        source.check_slots()?;
+    /// Learns the masters from the first of these servers that answers.
+    pub(super) fn discover(seeds: &[Address], access: Access) -> Result<Source> {
+        let mut connection = Err(Error::from(TargetError::NoAddress));
+        for seed in seeds {
+            connection = connection.or_else(|_| Connection::open(seed, &access));
+        }
+        let mut connection = connection?;
+        let info = ServerInfo::read(&mut connection)?;
+        let clock_skew_ms = clock_skew_ms(&mut connection, &info)?;
+        let slots = Slots::read(&mut connection)?;
+        let master = |nodes: &Vec<Address>| Master { nodes: Mutex::new(nodes.clone()), ..Master::default() };
+        let field_ttl_probe = connection.call(&["HPEXPIRETIME", "key", "FIELDS", "1", "field"]);
+        let source = Source {
+            seed: seeds[0].clone(),
+            access,
+            deadlines: Deadlines::of(&mut connection)?,
+            has_field_ttls: !field_ttl_probe
+                .is_err_and(|error| error.code() == Some(ErrorCode::UnknownCommand)),
+            follows_failovers: slots.is_cluster || info.is_kvorum(),
+            clock_skew_ms,
+            masters: slots.nodes.iter().map(master).collect(),
+            slots,
+        };
+        if !source.follows_failovers && info.is_disconnected_replica() {
+            return Err(SourceError::StaleReplica(connection.address).into());
+        }
+        if !source.slots.is_cluster {
+            source.remember(0, seeds.iter().cloned());
+        }
+        retrying(|| source.check())?;
         Ok(source)
     }
 
     pub(super) fn masters(&self) -> usize {
-        self.slots.shards()
+        self.masters.len()
     }
 
+    pub(super) fn address(&self, master: usize) -> Address {
+        self.masters[master].nodes.lock()[0].clone()
+    }
+
+    /// The time on the source, in milliseconds since 1970.
+    pub(super) fn now_ms(&self) -> i64 {
+        local_time_ms().saturating_add(self.clock_skew_ms)
+    }
+
+    /// After a transient error, the next call tries the master's successor.
     pub(super) fn connect(&self, master: usize) -> Result<Connection> {
-        Connection::open(&self.slots.nodes[master][0], &self.access)
+        let connection = Connection::open(&self.address(master), &self.access)
+            .and_then(|mut connection| self.verify(master, &mut connection).map(|_| connection));
+        if self.follows_failovers && connection.as_ref().is_err_and(Error::is_transient) {
+            self.relocate(master);
+        }
+        connection
+    }
+
+    /// Checks that a connection still reaches the master and its data. A replica's resync or a proxy can change that without closing it.
+    pub(super) fn verify(&self, master: usize, connection: &mut Connection) -> Result<ServerInfo> {
+        self.check_address(master, connection)?;
+        let mut identity = self.masters[master].identity.lock();
+        let info = ServerInfo::read(connection)?;
+        let address = connection.address.clone();
+        let is_starting = info.is_kvorum() && info.text("kvorum_cluster_id").is_empty();
+        if self.follows_failovers && (info.is_replica() || is_starting) {
+            return Err(ServerError::NotMaster(address).into());
+        }
+        if identity.as_ref().is_some_and(|known| !known.is_continued_by(&info)) {
+            return Err(match info.is_disconnected_replica() || info.text("loading") == "1" {
+                true => ServerError::Synchronizing(address).into(),
+                false => SourceError::HistoryChanged(address).into(),
+            });
+        }
+        let copied_offset = identity.as_ref().map_or(0, |known| known.copied_offset);
+        *identity = Some(SourceIdentity::of(&info, copied_offset));
+        if info.is_kvorum() {
+            self.remember(master, info.replicas());
+        }
+        Ok(info)
+    }
+
+    /// Fails if another connection has already noticed a failover.
+    pub(super) fn check_address(&self, master: usize, connection: &Connection) -> Result<()> {
+        if connection.address != self.address(master) {
+            return Err(ServerError::NotMaster(connection.address.clone()).into());
+        }
+        Ok(())
+    }
+
+    /// Reads or amends what is known about a master's identity.
+    pub(super) fn with_identity<T>(&self, master: usize, work: impl FnOnce(&mut SourceIdentity) -> T) -> T {
+        work(self.masters[master].identity.lock().as_mut().expect("discovery has verified every master"))
+    }
+
+    /// Fails if a restart during an interruption would go unnoticed.
+    pub(super) fn require_identity(&self, master: usize) -> Result<()> {
+        if self.with_identity(master, |identity| identity.is_hidden()) {
+            return Err(SourceError::IdentityHidden(self.address(master)).into());
+        }
+        Ok(())
+    }
+
+    /// A fresh report of a master, whose identity is checked.
+    pub(super) fn info(&self, master: usize) -> Result<ServerInfo> {
+        self.inspect(master, |connection| self.verify(master, connection))
+    }
+
+    /// The replication offset of the master that a replica follows, if that master can be asked.
+    pub(super) fn upstream_offset(&self, replica: &ServerInfo) -> Option<u64> {
+        let mut connection = Connection::open(&replica.master()?, &self.access).ok()?;
+        let info = ServerInfo::read(&mut connection).ok()?;
+        let id = info.text("master_replid");
+        info.offset().filter(|_| !info.is_replica() && !id.is_empty() && id == replica.text("master_replid"))
     }
 
     /// Describes the streams. An import can continue only with the same ones.
@@ -45,33 +179,124 @@ impl Source {
 
     /// Refuses a source that is a port of the target, because --flush would delete its data.
     pub(super) fn check_apart_from(&self, target: &Target) -> Result<()> {
+        let info = self.info(0)?;
         // An endpoint has a run ID of its own, and names no replicas.
-        for field in ["run_id", "kvorum_cluster_id"] {
-            let id = self.connect(0)?.info("server", field)?;
-            if id.is_some_and(|id| target.ids(field).contains(&id)) {
-                return Err(SourceError::IsTarget.into());
+        let shares =
+            |field: &str| target.ids(field).iter().any(|id| !id.is_empty() && id == info.text(field));
+        let is_target = match info.text("run_id") {
+            "" => self.receives_messages_of(target)?,
+            _ => shares("run_id") || shares("kvorum_cluster_id"),
+        };
+        if is_target { Err(SourceError::IsTarget.into()) } else { Ok(()) }
+    }
+
+    /// Identifies a source without INFO: a message that is published on the target arrives on the source.
+    fn receives_messages_of(&self, target: &Target) -> Result<bool> {
+        let channel = unique_id();
+        let mut subscriber = self.connect(0)?;
+        subscriber.call(&["PSUBSCRIBE", &channel])?;
+        target.leader(0).run(|connection| connection.call(&["PUBLISH", &channel, ""]))?;
+        Ok(subscriber.client.wait_for_input(ECHO_TIMEOUT)?)
+    }
+
+    /// Checks the identity of each master, and that no slot has moved or is moving. Returns the masters' reports.
+    pub(super) fn check(&self) -> Result<Vec<ServerInfo>> {
+        let check = |master| {
+            let info = self.info(master)?;
+            if self.slots.is_cluster {
+                self.inspect(master, |connection| self.check_slots(connection))?;
             }
+            Ok(info)
+        };
+        (0..self.masters()).map(check).collect()
+    }
+
+    fn check_slots(&self, connection: &mut Connection) -> Result<()> {
+        let has_moved = Slots::read(connection)?.fingerprint() != self.slots.fingerprint();
+        // Only the two nodes of a migration show it.
+        let nodes = connection.call_if_allowed(&["CLUSTER", "NODES"])?.map(|nodes| nodes.text());
+        if has_moved || nodes.is_some_and(|nodes| nodes.contains("->-") || nodes.contains("-<-")) {
+            return Err(SourceError::SlotMigration.into());
         }
         Ok(())
     }
 
-    /// Fails with [`SourceError::SlotMigration`] when slots have moved or are moving.
-    pub(super) fn check_slots(&self) -> Result<()> {
-        for master in (0..self.masters()).filter(|_| self.slots.is_cluster) {
-            let mut connection = self.connect(master)?;
-            let has_moved = Slots::read(&mut connection)?.fingerprint() != self.slots.fingerprint();
-            if has_moved {
-                return Err(SourceError::SlotMigration.into());
-            }
-            // Only the two nodes of a migration show it.
-            let nodes = match connection.call(&["CLUSTER", "NODES"]) {
-                Err(error) if error.is_permanent_rejection() => continue,
-                nodes => nodes?.text(),
-            };
-            if nodes.contains("->-") || nodes.contains("-<-") {
-                return Err(SourceError::SlotMigration.into());
+    fn inspect<T>(&self, master: usize, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        let mut monitor = self.masters[master].monitor.lock();
+        let mut connection = monitor.take().map_or_else(|| self.connect(master), Ok)?;
+        let outcome = work(&mut connection)?;
+        *monitor = Some(connection);
+        Ok(outcome)
+    }
+
+    /// Asks the other nodes of the shard who its master is now.
+    fn relocate(&self, master: usize) {
+        let mut candidates = self.masters[master].nodes.lock().clone();
+        let failed = candidates[0].clone();
+        candidates.rotate_left(1);
+        candidates
+            .extend((0..self.masters()).filter(|other| *other != master).map(|other| self.address(other)));
+        let mut named = candidates.iter().filter_map(|node| self.master_named_by(node, master));
+        if let Some(successor) = named.find(|named| *named != failed) {
+            let mut nodes = self.masters[master].nodes.lock();
+            nodes.retain(|node| *node != successor);
+            nodes.insert(0, successor);
+            nodes.truncate(MAX_NODES);
+        }
+    }
+
+    fn master_named_by(&self, node: &Address, master: usize) -> Option<Address> {
+        let mut connection = Connection::open(node, &self.access).ok()?;
+        if self.slots.is_cluster {
+            let slots = Slots::read(&mut connection).ok()?;
+            return (slots.fingerprint() == self.slots.fingerprint()).then(|| slots.nodes[master][0].clone());
+        }
+        let info = ServerInfo::read(&mut connection).ok()?;
+        if info.is_replica() { info.master() } else { Some(node.clone()) }
+    }
+
+    fn remember(&self, master: usize, addresses: impl Iterator<Item = Address>) {
+        let mut nodes = self.masters[master].nodes.lock();
+        for address in addresses {
+            if nodes.len() < MAX_NODES && !nodes.contains(&address) {
+                nodes.push(address);
             }
         }
-        Ok(())
     }
+}
+
+/// The number of keys in each database that has any. A source that hides INFO keyspace must not look empty.
+pub(super) fn database_sizes(connection: &mut Connection) -> Result<BTreeMap<u32, u64>> {
+    match keyspace::sizes(connection) {
+        Ok(sizes) if !sizes.is_empty() => return Ok(sizes),
+        Err(error) if !error.is_permanent_rejection() => return Err(error),
+        _ => {}
+    }
+    let mut sizes = BTreeMap::new();
+    for db in 0..MAX_PROBED_DATABASES {
+        match connection.select(db) {
+            Err(error) if error.is_permanent_rejection() => {
+                sizes.retain(|_, keys| *keys > 0);
+                return Ok(sizes);
+            }
+            selected => selected?,
+        }
+        sizes.insert(db, integer::<u64>(&connection.call(&["DBSIZE"])?)?);
+    }
+    Err(SourceError::TooManyDatabases(MAX_PROBED_DATABASES).into())
+}
+
+fn clock_skew_ms(connection: &mut Connection, info: &ServerInfo) -> Result<i64> {
+    let time_us = match connection.call_if_allowed(&["TIME"])? {
+        Some(time) => {
+            let seconds = i64::from(integer::<u32>(time.element(0))?);
+            Some(seconds * 1_000_000 + i64::from(integer::<u32>(time.element(1))?))
+        }
+        None => info.text("server_time_usec").parse().ok(),
+    };
+    Ok(time_us.map_or(0, |time_us| time_us / 1000 - local_time_ms()))
+}
+
+fn local_time_ms() -> i64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX))
 }

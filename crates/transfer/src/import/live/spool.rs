@@ -6,6 +6,8 @@
 //! | file | content |
 //! |---|---|
 //! | `spool-id` | a random id, which the target's markers name; locked while an importer runs |
+//! | `spool-copying` | empty; exists once changed keys are copied, and the markers no longer hold positions in the stream |
+//! | `spool-<master>-cursor` | the start of a command in the stream, and its database; earlier commands are no longer needed |
 //! | `spool-<master>-origin` | replication id, offset of the snapshot, length of the snapshot; written when the snapshot is complete |
 //! | `spool-<master>-snapshot` | the RDB file |
 //! | `spool-<master>-stream-<n>` | the n-th 64 MiB of the stream |
@@ -16,10 +18,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-use crate::destination::marker::unique_id;
-use crate::error::{Context, FileError, Result};
+use crate::destination::marker::{Place, unique_id};
+use crate::error::{Context, Error, FileError, Result};
 
 const PREFIX: &str = "spool-";
+const COPYING: &str = "spool-copying";
 const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Removes its files when it is dropped, unless an import needs them to continue.
@@ -32,13 +35,31 @@ pub(super) struct Spool {
 
 impl Spool {
     pub(super) fn open(dir: &Path) -> Result<Spool> {
-        fs::create_dir_all(dir).in_file(dir)?;
+        let unwritable = |cause| Error::SpoolUnwritable { path: dir.to_owned(), cause };
+        fs::create_dir_all(dir).map_err(unwritable)?;
         let id_file =
             File::options().read(true).append(true).create(true).open(dir.join(format!("{PREFIX}id")));
-        let id_file = id_file.in_file(dir)?;
+        let id_file = id_file.map_err(unwritable)?;
         id_file.try_lock().map_err(|_| FileError::SpoolLocked).in_file(dir)?;
         let id = io::read_to_string((&id_file).take(64)).in_file(dir)?;
         Ok(Spool { dir: dir.to_owned(), id_file, is_needed: AtomicBool::new(!id.is_empty()), id })
+    }
+
+    /// The spool with this ID, if it is in this directory and no importer uses it.
+    pub(super) fn open_existing(dir: &Path, id: &str) -> Option<Spool> {
+        let spool = dir.join(format!("{PREFIX}id")).exists().then(|| Spool::open(dir))?;
+        spool.ok().filter(|spool| spool.id == id)
+    }
+
+    pub(super) fn is_replayed(&self) -> bool {
+        !self.dir.join(COPYING).exists()
+    }
+
+    /// Makes this importer and all later ones copy changed keys.
+    pub(super) fn end_replay(&self) -> Result<()> {
+        File::create(self.dir.join(COPYING))
+            .and_then(|_| File::open(&self.dir)?.sync_all())
+            .in_file(&self.dir)
     }
 
     pub(super) fn id(&self) -> &str {
@@ -128,10 +149,7 @@ impl Part {
 
     pub(super) fn origin(&self) -> Result<Option<Origin>> {
         let path = self.path("origin");
-        let text = match File::open(&path).and_then(|file| io::read_to_string(file.take(1024))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.in_file(&path)?,
-        };
+        let Some(text) = read_line(&path)? else { return Ok(None) };
         let mut words = text.split(' ');
         let mut parse = || {
             let replication_id = words.next()?.to_owned();
@@ -176,8 +194,27 @@ impl Part {
         file.read_exact_at(&mut into[..len], offset).map(|()| len)
     }
 
+    /// The place of the last [`advance`](Self::advance).
+    pub(super) fn cursor(&self) -> Result<Option<Place>> {
+        let path = self.path("cursor");
+        let Some(text) = read_line(&path)? else { return Ok(None) };
+        let parse = |(position, db): (&str, &str)| {
+            Some(Place { position: position.parse().ok()?, db: db.parse().ok()? })
+        };
+        text.split_once(' ').and_then(parse).map(Some).ok_or(FileError::SpoolCorrupt).in_file(&path)
+    }
+
+    /// Records that the stream has been processed up to this place, and frees the files before it.
+    pub(super) fn advance(&self, place: Place) -> Result<()> {
+        let new = self.path("cursor.new");
+        fs::write(&new, format!("{} {}", place.position, place.db)).in_file(&new)?;
+        fs::rename(&new, self.path("cursor")).in_file(&new)?;
+        self.trim(place.position);
+        Ok(())
+    }
+
     /// Removes the snapshot, and the segments before the one with the last byte that the target has.
-    pub(super) fn trim(&self, applied: u64) {
+    fn trim(&self, applied: u64) {
         _ = fs::remove_file(self.snapshot());
         let mut indexes = (0..applied.saturating_sub(1) / SEGMENT_BYTES).rev();
         _ = indexes.try_for_each(|index| fs::remove_file(self.segment(index)));
@@ -191,6 +228,14 @@ impl Part {
         let mut path = self.stem.clone().into_os_string();
         path.push(name);
         path.into()
+    }
+}
+
+/// `None` if the file does not exist.
+fn read_line(path: &Path) -> Result<Option<String>> {
+    match File::open(path).and_then(|file| io::read_to_string(file.take(1024))) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).in_file(path),
     }
 }
 

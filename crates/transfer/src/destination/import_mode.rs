@@ -1,0 +1,97 @@
+//! The target's `import-mode`, which suspends expiration and eviction.
+//!
+//! The setting outlives an importer. So an importer sends heartbeats, whose absence the cluster reports, and every import that finishes
+//! ends the mode, whoever set it.
+
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+use super::Target;
+use super::marker::marker_name;
+use crate::error::{Result, TargetError};
+use crate::net::connection::{Connection, integer};
+use crate::report::warn;
+
+/// The servers look for a client with this name.
+const CLIENT_NAME: &str = "kvorum-import";
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Returns 1 when the shard keeps a key whose TTL has ended. It begins with a write that a full shard accepts.
+const PROBE: &str =
+    "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], '', 'PXAT', 1) return redis.call('DEL', KEYS[1])";
+/// How long a setting of the cluster may take to reach a shard.
+const SETTING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Shows the target that the importer is alive, until it is dropped.
+#[must_use]
+pub(crate) struct Heartbeat {
+    _stop: Sender<()>,
+}
+
+/// Turns the mode on in every shard. Only warns if the target refuses it.
+pub(crate) fn enter(target: &Target) -> Result<Heartbeat> {
+    let heartbeat = Heartbeat::start(target)?;
+    match set(target, true) {
+        Err(error) if error.is_permanent_rejection() => warn(format_args!(
+            "cannot enable import-mode ({error}); keys may expire on the target before a TTL update arrives"
+        )),
+        outcome => outcome?,
+    }
+    Ok(heartbeat)
+}
+
+/// Returns once the mode is off in every shard.
+pub(crate) fn end(target: &Target) -> Result<()> {
+    let setting =
+        target.leader(0).run(|connection| connection.call_if_allowed(&["CONFIG", "GET", "import-mode"]))?;
+    let is_on = match setting {
+        Some(setting) => setting.element(1).bytes() == b"yes",
+        None => is_in_effect(target, 0)?,
+    };
+    if is_on {
+        set(target, false).map_err(|cause| TargetError::ImportModeStaysOn(cause.into()))?;
+    }
+    Ok(())
+}
+
+fn set(target: &Target, is_on: bool) -> Result<()> {
+    let command = ["CONFIG", "SET", "import-mode", if is_on { "yes" } else { "no" }];
+    target.leader(0).run(|connection| connection.call(&command))?;
+    let started = Instant::now();
+    for shard in 0..target.slots.shards() {
+        while is_in_effect(target, shard)? != is_on {
+            if started.elapsed() > SETTING_TIMEOUT {
+                return Err(TargetError::ImportModeTimeout(SETTING_TIMEOUT).into());
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+    Ok(())
+}
+
+fn is_in_effect(target: &Target, shard: usize) -> Result<bool> {
+    let key = format!("{}:probe", marker_name(target, shard)?);
+    target
+        .leader(shard)
+        .run(|connection| Ok(integer::<u64>(&connection.call(&["EVAL", PROBE, "1", &key])?)? == 1))
+}
+
+impl Heartbeat {
+    fn start(target: &Target) -> Result<Heartbeat> {
+        let marker = marker_name(target, 0)?;
+        let beat = move |connection: &mut Connection| {
+            connection.call_if_allowed(&["CLIENT", "SETNAME", CLIENT_NAME])?;
+            // A command with a key reaches a server even through a proxy.
+            connection.call(&["EXISTS", &marker])
+        };
+        let mut leader = target.leader(0);
+        leader.run(&beat)?;
+        let (stop, stopped) = channel();
+        std::thread::spawn(move || {
+            while stopped.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                // The threads that write report an unreachable target.
+                _ = leader.attempt(&beat);
+            }
+        });
+        Ok(Heartbeat { _stop: stop })
+    }
+}
