@@ -6,20 +6,24 @@
 //! Contract: a folder is a backup only when it has a manifest, which is written last. No byte of a backup is used before its checksum is
 //! verified. Except for the schedule, all functions block, and must not be called within a runtime.
 
+mod catalog;
 mod manifest;
 mod read;
 mod restore;
 mod schedule;
 mod shard_data;
+mod select;
 mod store;
 mod take;
 mod visit;
 
+pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};
-pub use restore::{Restoration, Shape};
+pub use restore::{Overrides, Restoration, Shape};
 pub use schedule::Schedule;
 pub use shard_data::ShardData;
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
+pub use select::{BackupSelector, SelectedBackup, holds_backups};
 pub use take::{CompletedBackup, Origin, remove_old, take};
 pub use visit::VisitError;

@@ -1,7 +1,9 @@
 //! The manifest of a backup: the properties of the cluster, and the checksums of its files. Persisted and frozen.
 
 use anyhow::{Context, Result, ensure};
-use kvorum_cluster::{Durability, Mode, NewerLevel, SlotSet, StoredUsers, VERSION};
+use kvorum_cluster::{
+    Durability, IMPORT_MODE, Lineage, Mode, NewerLevel, SlotSet, StoredUsers, Topology, VERSION,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -37,6 +39,12 @@ pub struct Manifest {
     pub users: StoredUsers,
     /// The shards.
     pub shards: Vec<ShardFile>,
+    /// The clusters from which this one has its data.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub lineage: Lineage,
+    /// The shards on each server, by peer address. Empty in backups of Kvorum 0.2.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<String, Vec<u16>>,
 }
 
 /// The file of a shard, which holds its snapshot content.
@@ -80,6 +88,59 @@ pub(crate) fn formatted(at_ms: u64, format: &str) -> String {
 }
 
 impl Manifest {
+    /// The manifest of a cluster with this topology at the cut.
+    pub(crate) fn of(topology: &Topology, at_ms: u64, shards: Vec<ShardFile>) -> Manifest {
+        let replicas = topology
+            .shards
+            .iter()
+            .map(|shard| shard.replicas.iter().filter(|replica| replica.stage.is_settled()).count());
+        let placement = topology.servers.values().map(|server| {
+            let hosted = topology
+                .shards
+                .iter()
+                .filter(|shard| shard.members().any(|replica| replica.server == server.id));
+            (server.peer_addr(), hosted.map(|shard| shard.id.0).collect())
+        });
+        Manifest {
+            at_ms,
+            cluster_id: topology.cluster_id.clone(),
+            level: topology.level,
+            mode: topology.mode,
+            durability: topology.durability,
+            replicas: topology.wanted_replicas.max(replicas.max().unwrap_or(1) as u16),
+            settings: topology.settings.clone(),
+            users: topology.users.clone(),
+            shards,
+            lineage: topology.lineage.clone(),
+            placement: placement.collect(),
+        }
+    }
+
+    /// Lines that describe the backup at this location.
+    pub fn describe(&self, location: &str) -> String {
+        let import = if self.settings.get(IMPORT_MODE) == Some(&1) {
+            "An import was in progress. The backup contains its kvorum-import:{…} keys and may be missing \
+             other keys.\n"
+        } else {
+            ""
+        };
+        format!(
+            "Backup {location}\nCluster {} at {}: {} mode, shards: {}, keys: {}, bytes: {}.\n{import}",
+            self.cluster_id,
+            utc(self.at_ms),
+            self.mode,
+            self.shards.len(),
+            self.keys(),
+            self.bytes()
+        )
+    }
+
+    /// Whether a restore with this shard count and mode keeps the shards. `None` stands for no change.
+    pub(crate) fn has_shards(&self, count: Option<u16>, mode: Option<Mode>) -> bool {
+        count.is_none_or(|count| usize::from(count) == self.shards.len())
+            && mode.is_none_or(|mode| mode == self.mode)
+    }
+
     /// The keys of all shards.
     pub fn keys(&self) -> u64 {
         self.shards.iter().map(|shard| shard.keys).sum()
@@ -162,6 +223,8 @@ pub(crate) mod tests {
             settings: BTreeMap::from([("maxmemory".to_owned(), 100_000_000)]),
             users: StoredUsers::new(),
             shards: vec![file],
+            lineage: Lineage::default(),
+            placement: BTreeMap::new(),
         }
     }
 

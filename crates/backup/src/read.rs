@@ -2,17 +2,19 @@
 
 use crate::manifest::{BLOCK_BYTES, MANIFEST, MANIFEST_BYTES, Manifest, ShardFile};
 use crate::store::Store;
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use kvorum_cluster::{Loading, ShardMachine};
+use anyhow::{Context, Result, anyhow, ensure};
+use kvorum_cluster::{Loading, ShardMachine, SlotSet};
 use kvorum_keyspace::{Purpose, SLOTS, Slot, Tally};
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Read};
+use std::path::Path;
 
 /// A backup with a manifest.
 pub struct Backup<'a> {
-    store: &'a Store,
+    pub(crate) store: &'a Store,
     /// Its folder with a `/`; empty when the store is the folder.
-    folder: String,
+    pub(crate) folder: String,
     /// The manifest.
     pub manifest: Manifest,
 }
@@ -30,19 +32,19 @@ pub struct VerifyReport {
     pub(crate) bare_shards: Vec<Vec<u8>>,
 }
 
-impl<'a> Backup<'a> {
-    /// The backup that the store is, or else the newest one among its folders.
-    ///
-    /// # Errors
-    /// When there is none, or its manifest is damaged. An older one is not taken in its place.
-    pub fn newest(store: &'a Store) -> Result<Backup<'a>> {
-        let folders = Backup::folders(store)?;
-        let found = folders.into_iter().rev().find_map(|folder| Backup::open(store, folder).transpose());
-        found.unwrap_or_else(|| {
-            bail!("no complete backup found in {store}: {MANIFEST} is missing from it and its subdirectories")
-        })
+impl VerifyReport {
+    /// The accounted bytes of these slots at a feature level.
+    pub(crate) fn bytes_in(&self, slots: &SlotSet, level: u16) -> u64 {
+        slots.iter().map(|slot| self.slots[slot.index()].bytes_at(level)).sum()
     }
 
+    /// The shard at this position of the manifest, without its keys.
+    pub(crate) fn bare_shard(&self, position: usize) -> Result<ShardMachine> {
+        Ok(ShardMachine::restore(&mut self.bare_shards[position].as_slice())?)
+    }
+}
+
+impl<'a> Backup<'a> {
     /// All backups of the store, the oldest first, or why they cannot be read.
     ///
     /// # Errors
@@ -54,7 +56,7 @@ impl<'a> Backup<'a> {
             .collect())
     }
 
-    fn folders(store: &Store) -> Result<Vec<String>> {
+    pub(crate) fn folders(store: &Store) -> Result<Vec<String>> {
         if store.len(MANIFEST)?.is_some() {
             return Ok(vec![String::new()]);
         }
@@ -65,7 +67,7 @@ impl<'a> Backup<'a> {
         Ok(dated.map(|folder| folder + "/").collect())
     }
 
-    fn open(store: &'a Store, folder: String) -> Result<Option<Backup<'a>>> {
+    pub(crate) fn open(store: &'a Store, folder: String) -> Result<Option<Backup<'a>>> {
         let name = format!("{folder}{MANIFEST}");
         let Some(len) = store.len(&name)? else { return Ok(None) };
         ensure!(len <= MANIFEST_BYTES, "{} is larger than {MANIFEST_BYTES} bytes", store.location(&name));
@@ -94,9 +96,11 @@ impl<'a> Backup<'a> {
             let mut keys = 0;
             let mut tables = BTreeMap::<_, Tally>::new();
             let bare = self.load(file, &mut |db, slot, key| {
-                tables.entry((db, slot.index())).or_default().change(Tally::default(), key);
-                report.last_database = report.last_database.max(db);
-                keys += u64::from(file.slots.contains(slot));
+                if file.slots.contains(slot) {
+                    tables.entry((db, slot.index())).or_default().change(Tally::default(), key);
+                    report.last_database = report.last_database.max(db);
+                    keys += 1;
+                }
                 false
             })?;
             let is_it =
@@ -127,6 +131,18 @@ impl<'a> Backup<'a> {
             let place = format!("{} before offset {}", self.store.location(&content.name), content.offset);
             content.fault.unwrap_or_else(|| anyhow!(error).context(place))
         })
+    }
+
+    /// Copies the shard files into a directory, and verifies their checksums.
+    pub(crate) fn download(&self, dir: &Path) -> Result<()> {
+        for file in &self.manifest.shards {
+            let path = dir.join(file.name());
+            let mut content = self.content(file)?;
+            let copied = File::create(&path).and_then(|mut out| io::copy(&mut content, &mut out));
+            content.fault.map_or(Ok(()), Err)?;
+            copied.with_context(|| format!("writing {}", path.display()))?;
+        }
+        Ok(())
     }
 
     fn name_of(&self, file: &ShardFile) -> String {
@@ -193,8 +209,7 @@ mod tests {
         let content: Vec<u8> = (0..251).cycle().take(2 * BLOCK_BYTES + 10).collect();
         for store in stores(&tempfile::tempdir().unwrap()) {
             put(&store, "1/manifest.json", manifest(&content).encode().as_bytes());
-            put(&store, "2/shard-0.snapshot", b"an unfinished backup");
-            let backup = Backup::newest(&store).unwrap();
+            let backup = Backup::open(&store, "1/".to_owned()).unwrap().unwrap();
             let file = &backup.manifest.shards[0];
             let read = |bytes: &[u8]| {
                 put(&store, "1/shard-0.snapshot", bytes);

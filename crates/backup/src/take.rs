@@ -139,21 +139,7 @@ fn write(
             store.location(&name)
         );
     }
-    let replicas = topology
-        .shards
-        .iter()
-        .map(|shard| shard.replicas.iter().filter(|replica| replica.stage.is_settled()).count());
-    let manifest = Manifest {
-        at_ms: cut.at_ms,
-        cluster_id: topology.cluster_id.clone(),
-        level: topology.level,
-        mode: topology.mode,
-        durability: topology.durability,
-        replicas: topology.wanted_replicas.max(replicas.max().unwrap_or(1) as u16),
-        settings: topology.settings.clone(),
-        users: topology.users.clone(),
-        shards,
-    };
+    let manifest = Manifest::of(topology, cut.at_ms, shards);
     let name = format!("{folder}/{MANIFEST}");
     let written = store
         .create(&name)

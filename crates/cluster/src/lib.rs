@@ -51,6 +51,7 @@ pub use shard::{
     Trial, Unobserved, level_of, needs_upgrade,
 };
 pub use slots::{ParseSlotsError, SlotSet};
+pub use topology::lineage::Lineage;
 pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
 pub use topology::moves::{EndedMove, MoveEnd, MoveRefusal, Moves, SlotMove, Transfer};
 pub use topology::place::{MAX_SHARDS, place, slots_of_shard};

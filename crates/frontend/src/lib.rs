@@ -46,6 +46,7 @@ pub use auth::offer::offer_password_in;
 pub use memory::heap::process_heap;
 pub use memory::process::defer_huge_pages;
 pub use proxy::{Proxy, ProxyError, ProxyStatus};
+pub use serve::offer::withhold_settings_in;
 pub use serve::reload::LiveSettings;
 pub use serve::{Frontend, ServeError};
 pub use shutdown::Control;

@@ -63,6 +63,8 @@ pub enum Feature {
     InitialReplicaCount,
     /// The removal of a replica can be cancelled.
     KeepReplica,
+    /// The topology names the clusters from which a restored one has its data.
+    Lineage,
     /// The internal commands of endpoints, such as a flush of some slots.
     RoutedCommands,
     /// The target of a slot migration accepts several pieces at a time.
@@ -111,6 +113,7 @@ impl Feature {
             Feature::InitialReplicaCount
             | Feature::AllocatedSizes
             | Feature::KeepReplica
+            | Feature::Lineage
             | Feature::RoutedCommands
             | Feature::PipelinedMigration
             | Feature::EvictingMigration

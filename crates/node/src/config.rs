@@ -73,6 +73,8 @@ pub struct NodeConfig {
     pub seeds: Vec<String>,
     /// Whether the server creates a cluster of its own when it has none. The node only reports this. Default: no.
     pub standalone: bool,
+    /// Whether the server expects restored data, and so founds no empty cluster. Default: no.
+    pub restores: bool,
     /// The current addresses of the other servers, which the node fills.
     pub address_book: AddressBook,
     /// The zone of this server.
@@ -133,6 +135,7 @@ impl NodeConfig {
             peer_addresses: BTreeMap::new(),
             seeds: Vec::new(),
             standalone: false,
+            restores: false,
             address_book: AddressBook::default(),
             zone: None,
             peer_tls: None,

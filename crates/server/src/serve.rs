@@ -24,7 +24,7 @@ pub fn node_config(config: &Config) -> NodeConfig {
 /// `listening` when the ports are open. The caller stops the node afterwards.
 ///
 /// # Errors
-/// When a port cannot be opened, or a standalone server cannot create its cluster.
+/// When a port cannot be opened, a standalone server cannot create its cluster, or `restore-from` fails.
 pub fn serve(
     node: Node,
     frontend: Frontend,
@@ -45,7 +45,10 @@ async fn run(
     forming::stand_alone(&node, config).await.map_err(ServeError::Standalone)?;
     // Dropping the set aborts its tasks.
     let mut tasks = JoinSet::new();
-    tasks.spawn(forming::follow_seeds(node.clone(), config.clone()));
+    let following = forming::follow_seeds(node.clone(), config.clone());
+    if let Some(awaiting) = forming::restore::await_replicas(node.clone()) {
+        tasks.spawn(awaiting);
+    }
     if let Some(schedule) = backup_schedule(config) {
         tasks.spawn(schedule.run(node.clone()));
     }
@@ -55,7 +58,10 @@ async fn run(
     let http = config.http().map(|address| open_http(address, &console)).transpose()?;
     let sampling = tasks.spawn(Arc::clone(&console).run());
 
-    let served = frontend.run(listening, shutdown).await;
+    let served = tokio::select! {
+        served = frontend.run(listening, shutdown) => served,
+        Err(error) = following => Err(ServeError::Restore(format!("{error:#}"))),
+    };
     if served.is_ok() {
         console.stop().await;
     }

@@ -265,6 +265,11 @@ impl ShardMachine {
         self.keyspace.absorb(other.keyspace)
     }
 
+    /// Removes the function libraries of a shard that is about to be [absorbed](Self::absorb).
+    pub fn remove_libraries(&mut self) {
+        self.keyspace.remove_libraries();
+    }
+
     /// Takes data that were removed and take long to free: see [`Keyspace::take_garbage`]. The next entry frees what is still there.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
         self.keyspace.take_garbage()

@@ -923,6 +923,7 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         replicas_grow: is_default && replicas < DEFAULT_REPLICAS,
         users: BTreeMap::new(),
         backups: Backups::default(),
+        lineage: crate::Lineage::default(),
         moves: Moves::default(),
         settings: BTreeMap::new(),
         level: create.level,

@@ -1,6 +1,7 @@
 //! The topology: the servers of the cluster, its shards, and the slots of each shard. Only the meta machine makes new
 //! versions; all other code reads them.
 
+pub(crate) mod lineage;
 pub(crate) mod meta;
 pub(crate) mod moves;
 pub(crate) mod place;
@@ -99,6 +100,9 @@ pub struct Layout {
     /// The times of the last backups.
     #[serde(default, skip_serializing_if = "Backups::is_none")]
     pub backups: Backups,
+    /// The clusters from which this one has its data. It never changes.
+    #[serde(default, skip_serializing_if = "lineage::Lineage::is_empty")]
+    pub lineage: lineage::Lineage,
     /// The moves of slots.
     #[serde(default, skip_serializing_if = "moves::Moves::is_none")]
     pub moves: moves::Moves,

@@ -52,6 +52,11 @@ impl Topology {
 }
 
 impl Layout {
+    /// Gives the replicas of a cluster that has not started yet their ports.
+    pub fn assign_ports(&mut self) {
+        assign(&mut self.shards);
+    }
+
     /// Records the offsets that are free now and were not in `old`. They matter only when the next shard's number is no offset.
     pub(super) fn record_freed_ports(&mut self, old: &Topology) {
         if !old.level.supports(Feature::SlotMigration) || old.last_shard().0 < REPLICAS_PER_SERVER - 1 {

@@ -21,6 +21,8 @@ pub struct Successor {
     pub server: NewServer,
     /// The identity of that server's data directory, in hex digits.
     pub server_hex: String,
+    /// The time of the recovery, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
 }
 
 impl Topology {
@@ -30,7 +32,7 @@ impl Topology {
     /// # Errors
     /// The server's address is invalid, or the cluster has more shards than a server has ports.
     pub fn succeeded_by(&self, new: Successor) -> Result<Topology, TopologyError> {
-        let Successor { cluster_id, id_seed, server, server_hex } = new;
+        let Successor { cluster_id, id_seed, server, server_hex, at_ms } = new;
         let server = Server {
             id: ServerId(self.last_server().0 + 1),
             host: server.host,
@@ -75,6 +77,7 @@ impl Topology {
             last_server: 0,
             freed_ports: BTreeMap::new(),
             level: FEATURE_LEVEL,
+            lineage: self.lineage.continued(&self.cluster_id, at_ms),
             wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(self.present_replicas()) },
             ..self.layout().clone()
         })

@@ -19,6 +19,7 @@ fn recovered(topology: &Topology) -> Result<Topology, TopologyError> {
         id_seed: 1,
         server,
         server_hex: "0".repeat(40),
+        at_ms: 0,
     })
 }
 

@@ -145,7 +145,7 @@ fn invariant_numbers_of_a_removed_shard_are_not_given_again() {
     assert_eq!((new.id, new.group, new.replicas[0].id), (ShardId(3), 4, ReplicaId(10)));
     let server = NewServer::at(ServerId(0), removed.servers[&ServerId(1)].location());
     let successor =
-        Successor { cluster_id: "new".to_owned(), id_seed: 1, server, server_hex: "0".repeat(40) };
+        Successor { cluster_id: "new".to_owned(), id_seed: 1, server, server_hex: "0".repeat(40), at_ms: 0 };
     let recovered = removed.succeeded_by(successor).unwrap();
     assert_eq!((recovered.last_shard(), recovered.shards[0].group), (ShardId(2), 4));
 }

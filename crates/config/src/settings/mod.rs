@@ -242,6 +242,9 @@ settings! {
         bootstrap_durability: BootstrapDurability = BootstrapDurability(Durability::QuorumFsync);
         /// Run as a single Redis-compatible server, unless already in a cluster [default: false]
         standalone: bool = false;
+        /// Backup location from which `bootstrap` and `standalone` restore the cluster, instead of creating an
+        /// empty one. Use the same value on all seeds [default: ]
+        restore_from: String = String::new();
         /// Rack or availability zone of this server. Given enough zones, none holds a majority of a shard's
         /// replicas [default: ]
         zone: String = String::new();
@@ -564,6 +567,7 @@ impl Config {
         NodeConfig {
             bind: self.peer().ip().to_string(),
             standalone: self.standalone,
+            restores: !self.restore_from.is_empty(),
             timing: Timing {
                 heartbeat_ms: self.heartbeat_ms,
                 election_min_ms: self.election_timeout_min_ms,

@@ -42,6 +42,7 @@ pub(super) fn resolve(
         ("requirepass-file", &mut config.requirepass_file),
         ("aclfile", &mut config.aclfile),
         ("backup-to", &mut config.backup_to),
+        ("restore-from", &mut config.restore_from),
         ("cluster-secret-file", &mut config.cluster_secret_file),
         ("tls-peer-cert-file", &mut config.tls_peer_cert_file),
         ("tls-peer-key-file", &mut config.tls_peer_key_file),

@@ -3,7 +3,7 @@
 pub(crate) mod certificates;
 mod data_ports;
 pub(crate) mod endpoint;
-mod offer;
+pub(crate) mod offer;
 mod presence;
 pub(crate) mod reload;
 
@@ -54,6 +54,9 @@ pub enum ServeError {
     /// The server was told to stand alone, and cannot create its cluster.
     #[error("standalone: {0}")]
     Standalone(String),
+    /// The server cannot restore its cluster.
+    #[error("restore-from: {0}")]
+    Restore(String),
     /// The unix socket cannot be opened.
     #[error("listening on the unix socket {path}: {source}")]
     UnixSocket {

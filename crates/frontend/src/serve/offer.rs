@@ -109,10 +109,22 @@ fn read(path: &Path) -> Values {
     }
 }
 
+/// Keeps these configured values from overriding the cluster's when a server first starts in a restored directory.
+///
+/// # Errors
+/// Those of the disk.
+pub fn withhold_settings_in(dir: &Path, settings: BTreeMap<String, i64>) -> std::io::Result<()> {
+    write_record(&dir.join(RECORD), settings)
+}
+
+fn write_record(path: &Path, settings: Values) -> std::io::Result<()> {
+    replace_file(path, &serde_json::to_vec(&Record { format: 1, settings })?)
+}
+
 async fn write(path: &Path, settings: &Values) {
-    let record = Record { format: 1, settings: settings.clone() };
-    let (path, text) = (path.to_owned(), serde_json::to_string(&record).expect("numbers have a JSON form"));
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || replace_file(&path, text.as_bytes())).await {
+    let path = path.to_owned();
+    let settings = settings.clone();
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_record(&path, settings)).await {
         warn!(%error, "cannot write {RECORD}; this server will apply its cluster-wide settings again when \
                        it restarts");
     }

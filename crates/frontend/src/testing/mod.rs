@@ -83,6 +83,7 @@ impl Scripted {
             databases,
             hash_seed: [7; 16],
             backups: Default::default(),
+            lineage: Default::default(),
             moves: Default::default(),
             servers: (1..)
                 .zip(servers)

@@ -315,6 +315,11 @@ impl Keyspace {
         }
     }
 
+    /// Removes all function libraries, outside of any log.
+    pub fn remove_libraries(&mut self) {
+        self.scripts.flush_libraries();
+    }
+
     fn touched(&self) -> &[Database] {
         &self.databases[..self.touched]
     }

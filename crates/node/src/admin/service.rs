@@ -85,6 +85,9 @@ impl AdminService {
             if let Some(other) = description.claimed_by {
                 return Err(Rejection::AddressClaimed { addr: server.addr.clone(), cluster: other }.into());
             }
+            if description.restores {
+                return Err(Rejection::AwaitingRestore { server: name }.into());
+            }
             if seen.contains(&description.server_hex) {
                 return Err(Rejection::DuplicateServer { addr: server.addr.clone() }.into());
             }

@@ -44,6 +44,11 @@ pub struct Description {
     /// Whether it runs with the setting `standalone`.
     #[serde(default)]
     pub standalone: bool,
+    /// Whether it runs with the setting `restore-from`.
+    #[serde(default)]
+    pub restores: bool,
+    /// The restored cluster that it is prepared to start.
+    pub staged_cluster: Option<String>,
 }
 
 impl Description {
@@ -78,6 +83,8 @@ impl From<rpc::DescribeReply> for Description {
             peer: reply.peer,
             claimed_by: Some(reply.claimed_by).filter(|id| !id.is_empty()),
             standalone: reply.standalone,
+            restores: reply.restores,
+            staged_cluster: Some(reply.staged_cluster).filter(|id| !id.is_empty()),
             zone: Some(reply.zone).filter(|zone| !zone.is_empty()),
             build: Build::reported(reply.build),
             replicas: replicas.collect(),
@@ -121,6 +128,8 @@ impl From<Description> for rpc::DescribeReply {
             peer: description.peer,
             claimed_by: description.claimed_by.unwrap_or_default(),
             standalone: description.standalone,
+            restores: description.restores,
+            staged_cluster: description.staged_cluster.unwrap_or_default(),
             zone: description.zone.unwrap_or_default(),
             build: Some((&description.build).into()),
             version: description.build.version,
@@ -295,6 +304,8 @@ impl Node {
             was: self.0.lifecycle.former_place(),
             claimed_by: self.claimed_by(),
             standalone: self.config().standalone,
+            restores: self.config().restores,
+            staged_cluster: self.0.local.staged_cluster.lock().clone(),
         }
     }
 }

@@ -64,6 +64,8 @@ pub enum Rejection {
          remove the member, then restart this server"
     )]
     AddressClaimed { addr: String, cluster: String },
+    #[error("{server} has restore-from set; remove the setting to create an empty cluster")]
+    AwaitingRestore { server: String },
     #[error("server {addr} (ID {id}) has left this cluster; it needs an empty data directory to join again")]
     FormerMember { addr: String, id: ServerId },
     #[error(

@@ -9,4 +9,5 @@ pub(crate) mod old_formats;
 pub(crate) mod running;
 pub(crate) mod secured;
 pub(crate) mod set_aside;
+pub(crate) mod staged;
 pub(crate) mod topology;

@@ -47,6 +47,9 @@ impl Readiness {
         }
         let shards = shards.by_id();
         let mut reasons = Vec::new();
+        if local.awaits_replicas.load(Ordering::Relaxed) {
+            reasons.push("the restored data is not replicated yet; start the other servers".to_owned());
+        }
         // A new shard elects its first leader on all its servers at once, and no client waits for that.
         for spec in view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()) {
             let Some(replica) = spec.replicas.iter().find(|replica| replica.server == me) else { continue };

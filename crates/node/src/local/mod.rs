@@ -42,6 +42,10 @@ pub(crate) struct LocalServer {
     platform: Platform,
     identity: Mutex<Identity>,
     is_removed: AtomicBool,
+    /// The restored cluster that this server is prepared to start.
+    pub(crate) staged_cluster: Mutex<Option<String>>,
+    /// Its restored cluster has never had all its replicas.
+    pub(crate) awaits_replicas: AtomicBool,
     memory_pool: MemoryPool,
     large_writes: LargeWrites,
     reply_caches: Arc<ReplyCaches>,
@@ -60,6 +64,8 @@ impl LocalServer {
             platform,
             identity: Mutex::new(identity),
             is_removed: AtomicBool::new(false),
+            staged_cluster: Mutex::default(),
+            awaits_replicas: AtomicBool::new(false),
             copy_ledger,
             defragmenter,
             large_writes: LargeWrites::new(memory_pool.clone()),

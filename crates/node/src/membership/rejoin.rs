@@ -74,6 +74,10 @@ impl Rejoins {
             let found = futures::future::join_all(found).await;
             for (server, found) in silent.into_iter().zip(found) {
                 let Some(found) = found else { continue };
+                // It is about to restart as this member.
+                if found.staged_cluster == topology.cluster_id {
+                    continue;
+                }
                 let now = self.local.now();
                 let is_empty = found.cluster_id.is_empty() && found.was.is_none();
                 if is_empty && now - *empty_since.entry(server.id).or_insert(now) < EMPTY_TIMEOUT {

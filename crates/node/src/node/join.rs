@@ -59,6 +59,10 @@ impl Node {
             }
             .into());
         }
+        // A creator of an earlier version does not check this.
+        if self.config().restores && !membership.joined && self.0.local.cluster_id().is_none() {
+            return Err(Rejection::AwaitingRestore { server: "this server".to_owned() }.into());
+        }
         if self.config().peer_tls.as_ref().is_some_and(|tls| tls.is_required()) {
             secured::mark(self.config()).map_err(|error| {
                 Indefinite::Storage(format!("cannot record the TLS requirement: {error}"))

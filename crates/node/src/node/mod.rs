@@ -7,6 +7,7 @@ mod api;
 mod drain;
 mod join;
 mod open;
+mod restore;
 mod runtimes;
 mod start;
 

@@ -4,6 +4,7 @@ use super::Node;
 use crate::admin::AdminService;
 use crate::config::{NodeConfig, PEER_PORT_OFFSET};
 use crate::data_dir::secured;
+use crate::data_dir::staged::StagedRestore;
 use crate::error::StartError;
 use crate::node::runtimes::Runtimes;
 use crate::platform::Platform;
@@ -44,6 +45,10 @@ impl Node {
             let address = Address::new(&config.bind, config.base_port + PEER_PORT_OFFSET).to_string();
             let listener = tokio::net::TcpListener::bind(&address).await.map_err(|source| {
                 StartError::Io { what: format!("listening for peers on {address}"), source }
+            })?;
+            StagedRestore::of(&config.dir).install().map_err(|source| StartError::Io {
+                what: "installing the restored data".to_owned(),
+                source,
             })?;
             let platform = Platform::real(&config, runtimes.threads())?;
             secured::enforce(&config)?;

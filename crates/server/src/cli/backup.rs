@@ -1,11 +1,14 @@
 //! `kvorum backup` and `kvorum restore`. The crate `kvorum-backup` does the work; this module locks directories and prints the result.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_backup::{Backup, Manifest, Origin, Restoration, Shape, Store, utc};
-use kvorum_cluster::{Address, Durability, IMPORT_MODE, Location, Mode};
+use kvorum_backup::{
+    BackupSelector, Catalog, Origin, Overrides, RecoveryTarget, Restoration, SelectedBackup, Shape, Store,
+    utc,
+};
+use kvorum_cluster::{Address, Durability, Location, Mode};
 use kvorum_config::{Config, PEER_PORT_OFFSET, Source};
 use kvorum_node::NodeConfig;
 
@@ -27,8 +30,75 @@ pub(crate) struct BackupArgs {
     /// Number of this cluster's manual backups to retain at the destination [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     keep: Option<u64>,
+    /// Take no backup, but mark a former cluster at the destination as retired. Its backups are then used only
+    /// when named
+    #[arg(long, value_name = "ID", conflicts_with_all = ["keep", "delete_cluster"])]
+    retire_cluster: Option<String>,
+    /// Take no backup, but delete all backups and the log archive of a retired cluster
+    #[arg(long, value_name = "ID", conflicts_with = "keep")]
+    delete_cluster: Option<String>,
     #[command(flatten)]
     credentials: AdminArgs,
+}
+
+/// The flags that choose among the backups of a location.
+#[derive(Debug, clap::Args)]
+#[group(id = "backup_selection")]
+pub(crate) struct SelectionArgs {
+    /// ID of the cluster whose backups are used, or its first characters; required if there are several
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+    /// Point in the log archive to recover: a time, `latest` or `end-of-logs` [default: the newest backup]
+    #[arg(long, value_name = "TIME")]
+    at: Option<RecoveryTarget>,
+    /// Directory for a temporary copy of the backup [default: next to the restored data, or TMPDIR]
+    #[arg(long, value_name = "DIR")]
+    work_dir: Option<PathBuf>,
+}
+
+impl SelectionArgs {
+    pub(crate) fn selector(&self) -> BackupSelector {
+        BackupSelector { cluster: self.cluster.clone(), at: self.at, work_dir: self.work_dir.clone() }
+    }
+
+    /// Selects a backup. Temporary files go to the disk of `data_dir`, because TMPDIR is often small.
+    pub(super) fn select(&self, from: &str, data_dir: Option<&Path>) -> Result<SelectedBackup> {
+        let data_dir = data_dir.map(std::path::absolute).transpose()?;
+        let existing = data_dir.as_deref().and_then(|dir| dir.ancestors().find(|folder| folder.exists()));
+        let work_dir = self.work_dir.as_deref().or(existing).map(Path::to_owned);
+        BackupSelector { work_dir, ..self.selector() }.select(from)
+    }
+}
+
+/// The flags that let a restore pass a check.
+#[derive(Debug, clap::Args)]
+#[group(id = "restore_overrides")]
+pub(crate) struct OverrideArgs {
+    /// Give every shard the function libraries of this shard of the backup, and drop all others
+    #[arg(long, value_name = "SHARD")]
+    functions_from: Option<u16>,
+    /// In cluster mode, drop the compaction rules between time series in different slots
+    #[arg(long)]
+    drop_rules: bool,
+    /// Restore data that exceeds maxmemory or server-memory; keys may then be evicted or writes rejected
+    #[arg(long)]
+    ignore_memory: bool,
+}
+
+impl OverrideArgs {
+    pub(super) fn overrides(&self) -> Overrides {
+        let OverrideArgs { functions_from, drop_rules, ignore_memory } = *self;
+        Overrides { functions_from, drop_rules, ignore_memory }
+    }
+
+    fn flags(&self) -> impl Iterator<Item = String> {
+        let flags = [
+            self.functions_from.map(|shard| format!("--functions-from {shard}")),
+            self.drop_rules.then(|| "--drop-rules".to_owned()),
+            self.ignore_memory.then(|| "--ignore-memory".to_owned()),
+        ];
+        flags.into_iter().flatten()
+    }
 }
 
 /// Arguments of `kvorum restore`.
@@ -37,8 +107,10 @@ pub(crate) struct RestoreArgs {
     /// A backup, or a directory of backups from which the latest complete one is used
     #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
     from: String,
+    #[command(flatten)]
+    selection: SelectionArgs,
     /// List the available backups and exit
-    #[arg(long, conflicts_with_all = ["verify", "config"])]
+    #[arg(long, conflicts_with_all = ["verify", "config", "at"])]
     list: bool,
     /// Verify the backup without restoring it. With --config, also check that it fits the new cluster
     #[arg(long)]
@@ -58,11 +130,11 @@ pub(crate) struct RestoreArgs {
     /// latest at which the data fits in memory]
     #[arg(long, value_name = "N")]
     level: Option<u16>,
-    /// Number of shards [default: as in the backup]
+    /// Number of shards; a different number spreads the slots evenly [default: as in the backup]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
-    /// Replicas per shard; missing replicas are added as servers join [default: as in the backup, and at
-    /// least one per server up to 3]
+    /// Replicas per shard; missing replicas are added as servers join [default: as in the backup; with
+    /// additional servers, at least one per server up to 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
     /// Whether clients see a Redis Cluster or a standalone Redis server [default: as in the backup]
@@ -71,14 +143,30 @@ pub(crate) struct RestoreArgs {
     /// Durability of acknowledged writes [default: as in the backup]
     #[arg(long, value_name = "quorum-fsync|quorum-memory|none")]
     durability: Option<Durability>,
+    #[command(flatten)]
+    overrides: OverrideArgs,
 }
 
-/// Takes a backup.
+/// Takes a backup, or retires or deletes those of a former cluster.
 pub(crate) fn backup(args: BackupArgs) -> Result<()> {
     let store = Store::open(&args.to)?;
+    if let Some(id) = args.retire_cluster.as_ref().or(args.delete_cluster.as_ref()) {
+        let catalog = Catalog::read(&store)?;
+        let cluster = catalog.choose(Some(id))?;
+        if args.retire_cluster.is_some() {
+            cluster.retire()?;
+            return print(&format!("Retired cluster {}. Its backups are kept.\n", cluster.id()));
+        }
+        cluster.delete()?;
+        return print(&format!(
+            "Deleted backups of cluster {}: {}.\n",
+            cluster.id(),
+            cluster.backups().len()
+        ));
+    }
     let backup = kvorum_backup::take(&args.server, args.credentials.load()?.0, &store, Origin::Command)?;
     let (location, held_ms) = (store.location(&backup.folder), backup.held.as_secs_f64() * 1000.0);
-    print(&format!("{}Writes were held for {held_ms:.1} ms.\n", describe(&location, &backup.manifest)))?;
+    print(&format!("{}Writes were held for {held_ms:.1} ms.\n", backup.manifest.describe(&location)))?;
     backup.unrecorded.iter().for_each(|why| {
         eprintln!("kvorum: warning: the backup is complete but will not appear in the console: {why}")
     });
@@ -89,26 +177,30 @@ pub(crate) fn backup(args: BackupArgs) -> Result<()> {
 
 /// Lists, verifies or restores a backup.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
-    let store = Store::open(&args.from)?;
     if args.list {
-        return list(&store);
+        return list(&Store::open(&args.from)?, args.selection.cluster.as_deref());
     }
-    let backup = Backup::newest(&store)?;
-    print(&describe(&backup.location(), &backup.manifest))?;
     let configs = args.configs()?;
     let servers: Vec<NodeConfig> = configs.iter().map(kvorum::node_config).collect();
     check_vacant(&servers)?;
+    let mut selected =
+        args.selection.select(&args.from, servers.first().map(|server| server.dir.as_path()))?;
+    print(&selected.describe())?;
+    if !args.verify {
+        selected.cache_for(args.shards, args.mode)?;
+    }
+    let backup = selected.backup();
     let report = backup.verify()?;
     print("All files and values are intact.\n")?;
     let Some(first) = configs.first() else { return Ok(()) };
     let restoration = Restoration::plan(&backup, &report, &args.shape(first, &servers)?, &servers)
         .context("nothing was written")?;
-    print(&upgrade::kept_level(restoration.over_limit))?;
+    print(&warnings(&restoration))?;
     if args.verify {
         return print("The backup fits the new cluster. Nothing was written.\n");
     }
     write(&restoration, &servers)?;
-    print(&args.next_steps(&backup, &restoration, &servers))
+    print(&args.next_steps(&selected, &restoration, &servers))
 }
 
 /// Fails if a directory has the data of a server.
@@ -133,48 +225,50 @@ fn check_vacant(servers: &[NodeConfig]) -> Result<()> {
 /// Writes the directories of these servers, which no other process can use meanwhile.
 pub(super) fn write(restoration: &Restoration<'_>, servers: &[NodeConfig]) -> Result<()> {
     let _locks = servers.iter().map(|server| lock::take_new(&server.dir)).collect::<Result<Vec<_>, _>>()?;
+    for NodeConfig { dir, .. } in servers {
+        kvorum_frontend::withhold_settings_in(dir, restoration.withheld_settings.clone())
+            .with_context(|| dir.display().to_string())?;
+    }
     restoration.write().context("restore failed; empty the new data directories before retrying")
 }
 
-pub(super) fn describe(location: &str, manifest: &Manifest) -> String {
-    let is_importing = manifest.settings.get(IMPORT_MODE) == Some(&1);
-    let import = if is_importing {
-        "An import was in progress. The backup contains its kvorum-import:{…} keys and may be missing other \
-         keys.\n"
-    } else {
-        ""
-    };
-    format!(
-        "Backup {location}\nCluster {} at {}: {} mode, shards: {}, keys: {}, bytes: {}.\n{import}",
-        manifest.cluster_id,
-        utc(manifest.at_ms),
-        manifest.mode,
-        manifest.shards.len(),
-        manifest.keys(),
-        manifest.bytes()
-    )
+pub(super) fn warnings(restoration: &Restoration<'_>) -> String {
+    let mut text = upgrade::kept_level(restoration.over_limit);
+    for warning in &restoration.warnings {
+        let _ = writeln!(text, "{warning}");
+    }
+    text
 }
 
-fn list(store: &Store) -> Result<()> {
-    let (mut text, mut rows) = (String::new(), Vec::new());
-    let all = Backup::all(store)?;
-    ensure!(!all.is_empty(), "no complete backup found in {store}");
-    for backup in all {
-        match backup {
-            Ok(backup) => {
-                let manifest = &backup.manifest;
-                rows.push(vec![
-                    utc(manifest.at_ms),
-                    manifest.keys().to_string(),
-                    manifest.bytes().to_string(),
-                    backup.location(),
-                ]);
-            }
-            Err(error) => eprintln!("kvorum: warning: {error:#}"),
+fn list(store: &Store, only: Option<&str>) -> Result<()> {
+    let catalog = Catalog::read(store)?;
+    for (_, why) in &catalog.unreadable {
+        eprintln!("kvorum: warning: {why}");
+    }
+    let clusters = match only {
+        Some(_) => vec![catalog.choose(only)?],
+        None => catalog.clusters.iter().collect(),
+    };
+    let mut backups: Vec<_> = clusters.iter().flat_map(|cluster| cluster.backups()).collect();
+    backups.sort_by_key(|backup| backup.manifest.at_ms);
+    let rows = backups.iter().map(|backup| {
+        let manifest = &backup.manifest;
+        vec![
+            utc(manifest.at_ms),
+            manifest.keys().to_string(),
+            manifest.bytes().to_string(),
+            backup.location(),
+        ]
+    });
+    let mut text = String::new();
+    columns(&mut text, &["time", "keys", "bytes", "backup"], rows.collect::<Vec<_>>());
+    print(&text)?;
+    for cluster in clusters {
+        if catalog.clusters.len() > 1 {
+            print(&format!("\nCluster {cluster}\n"))?;
         }
     }
-    columns(&mut text, &["time", "keys", "bytes", "backup"], rows);
-    print(&text)
+    Ok(())
 }
 
 impl RestoreArgs {
@@ -217,12 +311,13 @@ impl RestoreArgs {
             settings: first.cluster.by_name().clone(),
             seed,
             level,
+            overrides: self.overrides.overrides(),
         })
     }
 
     fn next_steps(
         &self,
-        backup: &Backup<'_>,
+        selected: &SelectedBackup,
         Restoration { topology, seed, .. }: &Restoration<'_>,
         here: &[NodeConfig],
     ) -> String {
@@ -236,18 +331,17 @@ impl RestoreArgs {
         });
         if servers > here.len() && self.seed.is_none() {
             let peers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
-            let replicas =
-                self.replicas.map(|replicas| format!(" --replicas {replicas}")).unwrap_or_default();
+            let mut flags: Vec<String> =
+                selected.flags().iter().map(|(flag, value)| format!("{flag} {}", quoted(value))).collect();
+            flags.push(format!("--servers {} --shards {shards}", quoted(&peers.join(","))));
+            flags.extend(self.replicas.map(|replicas| format!("--replicas {replicas}")));
+            flags.push(format!("--mode {} --durability {}", topology.mode, topology.durability));
+            flags.extend(self.overrides.flags());
             let _ = writeln!(
                 text,
                 "Run this on each remaining machine, using the same backup and the same cluster-wide \
-                 settings:\n  \
-                 kvorum restore --from {} --servers {} --shards {shards}{replicas} --mode {} --durability \
-                 {} --level {} --seed {seed} --config FILE",
-                quoted(&backup.location()),
-                quoted(&peers.join(",")),
-                topology.mode,
-                topology.durability,
+                 settings:\n  kvorum restore {} --level {} --seed {seed} --config FILE",
+                flags.join(" "),
                 topology.level
             );
         }

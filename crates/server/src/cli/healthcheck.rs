@@ -168,6 +168,8 @@ mod tests {
             was: None,
             claimed_by: None,
             standalone: false,
+            restores: false,
+            staged_cluster: None,
         }
     }
 

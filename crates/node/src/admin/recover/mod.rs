@@ -325,6 +325,7 @@ impl NewCluster {
             id_seed: environment.draw(),
             server: NewServer::at(ServerId(0), config.location()),
             server_hex: server_hex.clone(),
+            at_ms: std::time::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64),
         };
         let topology = old.succeeded_by(successor).map_err(|error| match error {
             TopologyError::ServerFull(_, shards) => format!(

@@ -54,6 +54,8 @@ const COMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `kvorum dev`.
 #[derive(Debug, clap::Args)]
+#[command(mut_group("backup_selection", |group| group.requires("restore")))]
+#[command(mut_group("restore_overrides", |group| group.requires("restore")))]
 pub(crate) struct Args {
     /// Number of servers [default: 3]
     #[arg(long, value_name = "N")]
@@ -95,6 +97,8 @@ pub(crate) struct Args {
     /// to the backup's values
     #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
     restore: Option<String>,
+    #[command(flatten)]
+    restore_options: restore::RestoreOptions,
     /// Write the configuration files and print the start commands without running them
     #[arg(long)]
     prepare: bool,
@@ -123,7 +127,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
             cluster: args.cluster.clone(),
             ..Config::default()
         };
-        restore::restore(from, &dir, &wishes, &flags)?;
+        restore::restore(from, &args.restore_options, &dir, &wishes, &flags)?;
     }
     let plan = Plan::settle(&dir, &wishes)?;
     let _lock = DirLock::take(&dir, "`kvorum dev`")?;

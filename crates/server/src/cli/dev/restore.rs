@@ -3,28 +3,44 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_backup::{Backup, Restoration, Shape, Store};
+use kvorum_backup::{Restoration, Shape};
 use kvorum_cluster::{Durability, Mode};
 use kvorum_config::Config;
 use kvorum_node::NodeConfig;
 
 use super::plan::{Plan, RECORD, Wishes};
 use super::{refuse_busy_ports, say};
-use crate::cli::backup;
-use crate::cli::cluster::upgrade;
+use crate::cli::backup::{self, OverrideArgs, SelectionArgs};
+
+/// The flags that go with `--restore`.
+#[derive(Debug, clap::Args)]
+pub(super) struct RestoreOptions {
+    #[command(flatten)]
+    selection: SelectionArgs,
+    #[command(flatten)]
+    overrides: OverrideArgs,
+}
 
 /// Writes a playground into `dir`. Its shape is that of the backup, unless the user wishes another one. `flags` has the settings of all servers.
-pub(super) fn restore(from: &str, dir: &Path, wishes: &Wishes, flags: &Config) -> Result<()> {
+pub(super) fn restore(
+    from: &str,
+    options: &RestoreOptions,
+    dir: &Path,
+    wishes: &Wishes,
+    flags: &Config,
+) -> Result<()> {
     ensure!(
         !dir.join(RECORD).exists(),
         "{} already contains a cluster, which a restore never overwrites; choose another directory with \
          --data, or omit --restore",
         dir.display()
     );
-    let store = Store::open(from)?;
-    let backup = Backup::newest(&store)?;
+    // The directory itself has to stay empty until the plan is settled.
+    let mut selected = options.selection.select(from, std::path::absolute(dir)?.parent())?;
+    say(selected.describe());
+    selected.cache_for(wishes.shards, wishes.mode)?;
+    let backup = selected.backup();
     let old = &backup.manifest;
-    say(backup::describe(&backup.location(), old));
     let mode = wishes.mode.unwrap_or(if wishes.shards.is_some_and(|shards| shards > 1) {
         Mode::Cluster
     } else {
@@ -50,10 +66,11 @@ pub(super) fn restore(from: &str, dir: &Path, wishes: &Wishes, flags: &Config) -
         settings: flags.cluster.by_name().clone(),
         seed: None,
         level: None,
+        overrides: options.overrides.overrides(),
     };
     let restoration =
         Restoration::plan(&backup, &backup.verify()?, &shape, &servers).context("nothing was written")?;
-    say(upgrade::kept_level(restoration.over_limit));
+    say(backup::warnings(&restoration));
     backup::write(&restoration, &servers)?;
     Plan { cluster_id: Some(restoration.topology.cluster_id.clone()), ..plan }.write(dir)
 }

@@ -3,14 +3,18 @@
 //! Contract: a cluster is created only when all seeds answer and none of them has or had one, and only by the seed with the lowest identity. A
 //! server at an address that the cluster knows is left to the cluster, which takes it in for the server that lost its data.
 //! Before it creates a cluster, a server listens for one that knows its address ([`Node::may_found_cluster`]).
+//! If any seed has `restore-from`, none creates an empty cluster: see [`restore`].
 
+pub(crate) mod restore;
+
+use self::restore::SeedRestore;
 use futures::future::join_all;
 use kvorum_config::{Bootstrap, Config};
-use kvorum_node::{AdminClient, Description, Node};
+use kvorum_node::{AdminClient, Description, Node, StagedRestore};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 /// Pause between two rounds of questions to the seeds.
 const TURN: Duration = Duration::from_millis(300);
@@ -32,6 +36,8 @@ enum Step<'a> {
     Join(&'a str),
     /// Creates the cluster of the seeds, of which it is this one.
     Create(&'a str),
+    /// Restores the cluster together with the other seeds.
+    Restore,
     Wait(String),
 }
 
@@ -45,7 +51,7 @@ fn is_new(node: &Node) -> bool {
 
 /// Creates a cluster of this server alone, if it is new and was told to stand alone. Waits for its election.
 pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), String> {
-    if !config.standalone {
+    if !config.standalone || node.config().restores {
         return Ok(());
     }
     let mut created = Ok(());
@@ -65,9 +71,13 @@ pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), Stri
     Ok(())
 }
 
-/// Asks the seeds until this server has a cluster.
-pub(crate) async fn follow_seeds(node: Node, config: Config) {
-    let (seeds, began, mut reported) = (config.seeds(), Instant::now(), String::new());
+/// Asks the seeds until this server has a cluster, or restarts with a restored one. Fails if a restore does.
+pub(crate) async fn follow_seeds(node: Node, config: Config) -> anyhow::Result<()> {
+    let restores_alone = config.standalone && node.config().restores;
+    let seeds = if restores_alone { vec![config.local_peer()] } else { config.seeds() };
+    let began = Instant::now();
+    let mut reported = String::new();
+    let mut restore = SeedRestore::resume(&node, &config)?;
     if seeds.is_empty() && is_new(&node) && node.claimed_by().is_none() {
         info!(
             "this server belongs to no cluster yet; run `kvorum cluster create`, or use `--standalone` for \
@@ -86,12 +96,31 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) {
             )
         });
         let answers = join_all(asking).await;
-        let done = match decide(&answers, &node.server().server_hex, config.bootstrap, began.elapsed()) {
+        if restore.has_started(&answers) {
+            return Ok(node.restart_with_staged_restore()?);
+        }
+        let own = node.server().server_hex;
+        let step = if restores_alone {
+            decide(&answers, &own, Bootstrap::Standalone, ONLY_SEED_WAITS)
+        } else {
+            decide(&answers, &own, config.bootstrap, began.elapsed())
+        };
+        let done = match step {
             Step::Join(seed) => join(&node, seed).await,
             Step::Create(own) => match check_names(&answers).await {
                 // All seeds listen meanwhile. The creation fails if a cluster has contacted any of them.
                 Ok(()) if node.may_found_cluster().await => create(&node, &config, own, seeds.clone()).await,
                 checked => checked,
+            },
+            Step::Restore => match check_names(&answers).await {
+                Err(reason) if !restores_alone => Err(reason),
+                _ => match restore.advance(&answers).await {
+                    Ok(Some(reason)) => Err(reason),
+                    Ok(None) => return Ok(node.restart_with_staged_restore()?),
+                    Err(error) if is_new(&node) => return Err(error),
+                    // Its former cluster has taken it in meanwhile.
+                    Err(_) => Ok(()),
+                },
             },
             Step::Wait(reason) => Err(reason),
         };
@@ -104,6 +133,12 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) {
         }
         sleep(TURN).await;
     }
+    if let Ok(Err(error)) =
+        tokio::task::spawn_blocking(move || StagedRestore::of(&config.dir).discard()).await
+    {
+        warn!(%error, "cannot remove the files of an abandoned restore");
+    }
+    Ok(())
 }
 
 /// `own` is the identity of this server, which has asked the seeds for the time `waited`.
@@ -127,7 +162,14 @@ fn decide<'a>(answers: &[Answer<'a>], own: &str, bootstrap: Bootstrap, waited: D
     if let Some((seed, cluster)) = described().find_map(|(seed, it)| Some((seed, it.claimed_by.as_ref()?))) {
         return Step::Wait(format!("cluster {cluster} has a member at {seed}"));
     }
-    match described().min_by_key(|(_, it)| &it.server_hex).filter(|_| bootstrap != Bootstrap::Off) {
+    let restores = described().any(|(_, it)| it.restores);
+    if restores && let Some((seed, _)) = described().find(|(_, it)| !it.restores) {
+        return Step::Wait(format!("restore-from is set on some seeds, but not on {seed}"));
+    }
+    // One seed creates a cluster, but every seed restores.
+    let restorer = described().find(|(_, it)| restores && it.server_hex == own);
+    let founder = restorer.or_else(|| described().min_by_key(|(_, it)| &it.server_hex));
+    match founder.filter(|_| bootstrap != Bootstrap::Off) {
         None => Step::Wait("no seed has a cluster; set bootstrap, or run `kvorum cluster create`".to_owned()),
         Some((seed, it)) if it.server_hex != own => {
             Step::Wait(format!("waiting for {seed} to create the cluster; it must also have bootstrap set"))
@@ -135,6 +177,7 @@ fn decide<'a>(answers: &[Answer<'a>], own: &str, bootstrap: Bootstrap, waited: D
         Some(_) if answers.len() == 1 && waited < ONLY_SEED_WAITS => Step::Wait(format!(
             "single seed: waiting {ONLY_SEED_WAITS:?} in case an existing cluster knows this address"
         )),
+        Some(_) if restores => Step::Restore,
         Some((seed, _)) => Step::Create(seed),
     }
 }
@@ -236,6 +279,26 @@ mod tests {
         assert_eq!(step(&[seed("a", None), claimed], "a"), None);
         assert_eq!(step(&[seed("a", None)], "a"), None);
         assert_eq!(decide(&[seed("a", None)], "a", Bootstrap::Cluster, ONLY_SEED_WAITS), Step::Create("a"));
+    }
+
+    #[test]
+    fn seeds_restore_only_together_and_where_they_could_create() {
+        let restoring = |name| {
+            let mut answer = seed(name, None);
+            answer.1.as_mut().unwrap().restores = true;
+            answer
+        };
+        let mut all = ["a", "b"].map(restoring);
+        assert_eq!(
+            ["a", "b", "0"].map(|own| step(&all, own)),
+            [Some(Step::Restore), Some(Step::Restore), None]
+        );
+        assert!(matches!(decide(&all, "a", Bootstrap::Off, Duration::MAX), Step::Wait(_)));
+        assert_eq!(["a", "b"].map(|own| step(&[seed("a", None), restoring("b")], own)), [None, None]);
+        assert_eq!(step(&[restoring("a"), seed("b", Some("x"))], "a"), Some(Step::Join("b")));
+        assert_eq!(step(&[restoring("a"), ("b", Err("no answer".to_owned()))], "a"), None);
+        all[1].1.as_mut().unwrap().claimed_by = Some("x".to_owned());
+        assert_eq!(step(&all, "a"), None);
     }
 
     #[test]

@@ -1,19 +1,22 @@
 //! Writes the data directories of a new cluster from a backup.
 //!
-//! The cluster has new ids, and the old hash seed, settings and users. Its slots are dealt to its shards as in any new cluster. Each shard gets
-//! the functions and loaded scripts of the shards whose slots it takes, and the latest of their clocks.
+//! The cluster has new IDs, and the old hash seed, settings and users. With the same number of shards it keeps
+//! their IDs and slots. Otherwise the slots are spread evenly, and each shard gets the functions and loaded scripts
+//! of the shards whose slots it takes, and the latest of their clocks.
 //!
 //! Contract: [`Restoration::plan`] writes nothing, and makes all checks. One backup and one [`Shape`] give the same cluster on every machine, so
 //! each server can restore its own directory. Any other shape gives another cluster id. One new and one old shard are in memory at a time.
 
+mod layout;
+
+use crate::manifest::{Manifest, ShardFile};
 use crate::read::{Backup, VerifyReport};
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
-    Configure, Create, Durability, FEATURE_LEVEL, IMPORT_MODE, Layout, Location, MAX_MEMORY, MetaCommand,
-    MetaMachine, Mode, NewServer, ServerId, Shard, ShardMachine, SlotSet, SplitMix64, Topology,
+    Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, Mode, ServerId, Shard, ShardMachine, Topology,
 };
-use kvorum_node::{CreateCluster, NewDirectory, NodeConfig};
+use kvorum_node::{NewDirectory, NodeConfig};
 use kvorum_raft::Environment;
 use kvorum_raft::disk::{Disk, StdDisk};
 use std::collections::BTreeMap;
@@ -38,11 +41,26 @@ pub struct Shape {
     pub seed: Option<u64>,
     /// The feature level; `None` for the newest at which the data fits.
     pub level: Option<u16>,
+    /// What the operator accepts.
+    pub overrides: Overrides,
+}
+
+/// The ways past the checks of a restore.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Overrides {
+    /// The old shard whose function libraries every new shard gets, in place of all others.
+    pub functions_from: Option<u16>,
+    /// Whether compaction rules may end because their time series are in different slots.
+    pub drop_rules: bool,
+    /// Whether the data may exceed `maxmemory` and `server-memory`.
+    pub ignore_memory: bool,
 }
 
 /// A restore that has passed all checks.
 pub struct Restoration<'a> {
     backup: &'a Backup<'a>,
+    /// The shard of [`Overrides::functions_from`], without keys.
+    functions: Option<Vec<u8>>,
     /// The servers whose directories are written.
     targets: Vec<(ServerId, &'a NodeConfig)>,
     /// The first topology of the new cluster.
@@ -51,6 +69,10 @@ pub struct Restoration<'a> {
     pub seed: u64,
     /// Why it does not have the newest level.
     pub over_limit: Option<OverLimit>,
+    /// The settings of the shape that give way to those of the backup.
+    pub withheld_settings: BTreeMap<String, i64>,
+    /// What the operator should know, as sentences.
+    pub warnings: Vec<String>,
 }
 
 impl<'a> Restoration<'a> {
@@ -71,7 +93,17 @@ impl<'a> Restoration<'a> {
             (lowest..=FEATURE_LEVEL).contains(&level),
             "--level must be between {lowest} and {FEATURE_LEVEL} for this backup"
         );
-        let mut topology = topology(backup, report, shape, seed, level)?;
+        let old = &backup.manifest;
+        let mut shape = shape.clone();
+        let mut withheld_settings = BTreeMap::new();
+        let mut warnings = Vec::new();
+        if let Some(raised) = raised_max_memory(old, report, &shape) {
+            withheld_settings.extend(shape.settings.remove_entry(MAX_MEMORY));
+            warnings.push(format!(
+                "The data exceeds the configured maxmemory, so the backup's value of {raised} applies."
+            ));
+        }
+        let mut topology = layout::topology(old, report, &shape, seed, level)?;
         let is_recounted = lowest == OLD_LEVEL && level > OLD_LEVEL;
         let over_limit = check_recount(&topology, report, targets).err().filter(|_| is_recounted);
         if let Some(why) = over_limit {
@@ -79,7 +111,7 @@ impl<'a> Restoration<'a> {
                 shape.level.is_none(),
                 "{why}. Alternatively, restore with --level {OLD_LEVEL} on all machines"
             );
-            topology = self::topology(backup, report, shape, seed, OLD_LEVEL)?;
+            topology = layout::topology(old, report, &shape, seed, OLD_LEVEL)?;
         }
         let find = |config: &'a NodeConfig| {
             let server = topology.servers.values().find(|server| server.peer_addr() == config.peer_addr());
@@ -88,38 +120,75 @@ impl<'a> Restoration<'a> {
                 .with_context(|| format!("{} is not a server of the new cluster", config.peer_addr()))
         };
         let targets = targets.iter().map(find).collect::<Result<_>>()?;
-        let restoration = Restoration { backup, targets, topology, seed, over_limit };
-        restoration.check_shards(report)?;
-        restoration.check_servers(report)?;
+        let functions = shape.overrides.functions_from.map(|shard| {
+            let position = old.shards.iter().position(|file| file.shard == shard);
+            let position =
+                position.with_context(|| format!("--functions-from: the backup has no shard {shard}"))?;
+            anyhow::Ok(report.bare_shards[position].clone())
+        });
+        let functions = functions.transpose()?;
+        let mut restoration = Restoration {
+            backup,
+            functions,
+            targets,
+            topology,
+            seed,
+            over_limit,
+            withheld_settings,
+            warnings,
+        };
+        restoration.check_databases(report)?;
+        match restoration.check_max_memory(report).and_then(|()| restoration.check_server_memory(report)) {
+            Err(why) if shape.overrides.ignore_memory => {
+                restoration.warnings.push(format!("Keys may be evicted or writes rejected: {why}."))
+            }
+            checked => checked?,
+        }
+        for shard in &restoration.topology.shards {
+            restoration.build(shard, |source| report.bare_shard(source))?;
+        }
+        restoration.check_disks(report)?;
         Ok(restoration)
     }
 
-    /// The numbers of the old shards from which a new one takes slots.
-    fn sources(&self, shard: &Shard) -> Vec<usize> {
-        let old = self.backup.manifest.shards.iter().enumerate();
-        old.filter(|(_, old)| old.slots.iter().any(|slot| shard.slots.contains(slot)))
-            .map(|(n, _)| n)
-            .collect()
+    /// Whether a new shard takes over keys or functions of an old one.
+    fn inherits(&self, shard: &Shard, old: &ShardFile) -> bool {
+        if !old.slots.is_empty() {
+            return !old.slots.within(&shard.slots).is_empty();
+        }
+        // A shard without slots still has functions.
+        let shards = &self.topology.shards;
+        let heir = shards.iter().find(|new| new.id.0 == old.shard).unwrap_or(&shards[0]);
+        heir.id == shard.id
     }
 
-    /// A new shard, from the old ones as `load` reads them.
+    /// A new shard, from the old ones as `load` reads them by their position in the manifest.
     fn build(&self, shard: &Shard, load: impl Fn(usize) -> Result<ShardMachine>) -> Result<ShardMachine> {
+        let files = &self.backup.manifest.shards;
+        let conflict = |error: kvorum_keyspace::Error| {
+            anyhow!(
+                "shard {} would merge shards that have different functions ({}); keep the backup's {} shards, \
+                 or choose one shard's functions with --functions-from SHARD",
+                shard.id,
+                String::from_utf8_lossy(error.text()).trim_start_matches("ERR "),
+                files.len()
+            )
+        };
         let mut data = ShardMachine::new().succeeded_by(Configure::of(&self.topology, shard));
-        for source in self.sources(shard) {
-            data.absorb(load(source)?).map_err(|error| {
-                anyhow!(
-                    "shard {} would merge shards that have different functions ({}); restore with --shards \
-                     {}",
-                    shard.id,
-                    String::from_utf8_lossy(error.text()).trim_start_matches("ERR "),
-                    self.backup.manifest.shards.len()
-                )
-            })?;
+        if let Some(functions) = &self.functions {
+            data.absorb(ShardMachine::restore(&mut functions.as_slice())?).map_err(conflict)?;
+        }
+        for position in (0..files.len()).filter(|&position| self.inherits(shard, &files[position])) {
+            let mut source = load(position)?;
+            if self.functions.is_some() {
+                source.remove_libraries();
+            }
+            data.absorb(source).map_err(conflict)?;
         }
         Ok(data)
     }
 
-    fn check_shards(&self, report: &VerifyReport) -> Result<()> {
+    fn check_databases(&self, report: &VerifyReport) -> Result<()> {
         ensure!(
             report.last_database < self.topology.databases,
             "the backup has keys in database {}, but {} mode has {}; restore with --mode standalone",
@@ -127,6 +196,10 @@ impl<'a> Restoration<'a> {
             self.topology.mode,
             if self.topology.databases == 1 { "only database 0" } else { "fewer databases" }
         );
+        Ok(())
+    }
+
+    fn check_max_memory(&self, report: &VerifyReport) -> Result<()> {
         let (limit, manifest) = (self.topology.setting(MAX_MEMORY).unsigned_abs(), &self.backup.manifest);
         // A full shard is a little above its limit, and fits one with the same limit.
         let has_old_limit = manifest.settings.get(MAX_MEMORY) == self.topology.settings.get(MAX_MEMORY);
@@ -134,28 +207,30 @@ impl<'a> Restoration<'a> {
             .shards
             .iter()
             .filter(|_| has_old_limit)
-            .map(|old| bytes_in(report, &old.slots, self.topology.level));
+            .map(|old| report.bytes_in(&old.slots, self.topology.level));
         let most = old.fold(limit, u64::max);
         for shard in &self.topology.shards {
-            let bytes = bytes_in(report, &shard.slots, self.topology.level);
+            let bytes = report.bytes_in(&shard.slots, self.topology.level);
             ensure!(
                 limit == 0 || bytes <= most,
                 "shard {} would have {bytes} bytes of data, but maxmemory is {limit}; restore with more \
                  shards, or increase maxmemory",
                 shard.id
             );
-            self.build(shard, |source| {
-                Ok(ShardMachine::restore(&mut report.bare_shards[source].as_slice())?)
-            })?;
         }
         Ok(())
     }
 
-    fn check_servers(&self, report: &VerifyReport) -> Result<()> {
-        let mut needed_by_device: BTreeMap<u64, u64> = BTreeMap::new();
+    fn bytes_on(&self, server: ServerId, report: &VerifyReport) -> u64 {
+        self.topology
+            .replicas_on(server)
+            .map(|(shard, _)| report.bytes_in(&shard.slots, self.topology.level))
+            .sum()
+    }
+
+    fn check_server_memory(&self, report: &VerifyReport) -> Result<()> {
         for (server, config) in &self.targets {
-            let here = self.topology.shards.iter().filter(|shard| shard.replica_on(*server).is_some());
-            let bytes: u64 = here.map(|shard| bytes_in(report, &shard.slots, self.topology.level)).sum();
+            let bytes = self.bytes_on(*server, report);
             let limit = config.data_memory.at(self.topology.level);
             // A full server is above its limit by its last writes, and its backup has to fit the same server.
             ensure!(
@@ -164,11 +239,18 @@ impl<'a> Restoration<'a> {
                  data; add memory (and increase server-memory if it is set), or restore with more servers \
                  or fewer replicas",
             );
+        }
+        Ok(())
+    }
+
+    fn check_disks(&self, report: &VerifyReport) -> Result<()> {
+        let mut needed_by_device: BTreeMap<u64, u64> = BTreeMap::new();
+        for (server, config) in &self.targets {
             let dir = std::path::absolute(&config.dir)?;
             let existing = dir.ancestors().find(|folder| folder.exists()).unwrap_or(&dir);
             let shown = || existing.display().to_string();
             let needed = needed_by_device.entry(existing.metadata().with_context(shown)?.dev()).or_default();
-            *needed += bytes + config.wal.reserve_bytes + config.wal.segment_bytes;
+            *needed += self.bytes_on(*server, report) + config.wal.reserve_bytes + config.wal.segment_bytes;
             let free = StdDisk.available_bytes(existing).with_context(shown)?;
             ensure!(
                 *needed <= free,
@@ -203,7 +285,8 @@ impl<'a> Restoration<'a> {
         for shard in topology.shards.iter().filter(is_here) {
             let files = &self.backup.manifest.shards;
             let data = self.build(shard, |source| {
-                self.backup.load(&files[source], &mut |_, slot, _| shard.slots.contains(slot))
+                let slots = files[source].slots.within(&shard.slots);
+                self.backup.load(&files[source], &mut |_, slot, _| slots.contains(slot))
             })?;
             for (server, directory) in &directories {
                 runtime.block_on(directory.add_replica(topology, shard, *server, &data))?;
@@ -211,6 +294,16 @@ impl<'a> Restoration<'a> {
         }
         Ok(directories.into_iter().try_for_each(|(_, directory)| directory.finish())?)
     }
+}
+
+/// The backup's `maxmemory`, if CONFIG SET raised it above the configured value and a shard has used the room.
+fn raised_max_memory(old: &Manifest, report: &VerifyReport, shape: &Shape) -> Option<u64> {
+    let configured = shape.settings.get(MAX_MEMORY)?.unsigned_abs();
+    let stored = old.settings.get(MAX_MEMORY)?.unsigned_abs();
+    let keeps_shards = old.has_shards(shape.shards, shape.mode);
+    let is_raised = configured > 0 && (stored == 0 || stored > configured);
+    let is_needed = old.shards.iter().any(|file| report.bytes_in(&file.slots, report.level) > configured);
+    (keeps_shards && is_raised && is_needed).then_some(stored)
 }
 
 /// Servers on other machines are assumed to be as small as the smallest here, so equal machines decide alike.
@@ -224,78 +317,9 @@ fn check_recount(
         let own = targets.iter().find(|config| config.peer_addr() == topology.servers[&server].peer_addr());
         own.map(limit_of).or_else(|| targets.iter().map(limit_of).min()).unwrap_or(u64::MAX)
     };
-    recount::check(topology, |shard| Recount::of(|level| bytes_in(report, &shard.slots, level)), limit)
-}
-
-fn bytes_in(report: &VerifyReport, slots: &SlotSet, level: u16) -> u64 {
-    slots.iter().map(|slot| report.slots[slot.index()].bytes_at(level)).sum()
+    recount::check(topology, |shard| Recount::of(|level| report.bytes_in(&shard.slots, level)), limit)
 }
 
 fn hex(digits: usize, mut draw: impl FnMut() -> u64) -> String {
     (0..digits).map(|_| format!("{:x}", draw() % 16)).collect()
-}
-
-fn topology(
-    backup: &Backup<'_>,
-    report: &VerifyReport,
-    shape: &Shape,
-    seed: u64,
-    level: u16,
-) -> Result<Topology> {
-    let old = &backup.manifest;
-    let first = ShardMachine::restore(&mut report.bare_shards[0].as_slice())?;
-    let first = first.configured().context("the backup has a shard without a configuration")?;
-    let mode = shape.mode.unwrap_or(if shape.shards.is_some_and(|shards| shards > 1) {
-        Mode::Cluster
-    } else {
-        old.mode
-    });
-    let fits = old.durability != Durability::None || shape.servers.len() == 1;
-    let durability = shape.durability.unwrap_or(if fits { old.durability } else { Durability::QuorumFsync });
-    let old_shards = (mode == old.mode).then_some(old.shards.len() as u16);
-    let peers = shape.servers.iter().map(|server| server.peer.to_string()).collect();
-    let usual = CreateCluster::new(peers, mode, durability, shape.shards.or(old_shards), None);
-    let replicas = shape.replicas.unwrap_or(old.replicas.max(usual.replicas));
-    // No import goes on in the new cluster.
-    let settings: BTreeMap<String, i64> = old
-        .settings
-        .clone()
-        .into_iter()
-        .filter(|(name, _)| name != IMPORT_MODE)
-        .chain(shape.settings.clone())
-        .collect();
-    let all = serde_json::to_vec(&(
-        old,
-        &shape.servers,
-        usual.shards,
-        replicas,
-        mode,
-        durability,
-        &settings,
-        level,
-    ))?;
-    let mut random = SplitMix64::new(seed ^ u64::from(crc32c::crc32c(&all)));
-    let create = MetaCommand::Create(Create {
-        cluster_id: hex(32, || random.draw()),
-        mode,
-        durability,
-        databases: if mode == old.mode { first.databases } else { usual.databases },
-        shards: usual.shards,
-        replicas: replicas.min(shape.servers.len() as u16),
-        hash_seed: first.hash_seed,
-        id_seed: random.draw(),
-        servers: (1..)
-            .zip(&shape.servers)
-            .map(|(id, server)| NewServer::at(ServerId(id), server.clone()))
-            .collect(),
-        level,
-    });
-    let mut meta = MetaMachine::new();
-    meta.apply(0, &create.encode())?;
-    let mut layout = meta.topology().context("cannot create the cluster topology")?.layout().clone();
-    // The groups exist, so no replica may found one.
-    layout.shards.iter_mut().for_each(|shard| shard.changed = true);
-    let awaits_servers = usize::from(replicas) > shape.servers.len() && durability != Durability::None;
-    let wanted_replicas = if awaits_servers { replicas } else { layout.wanted_replicas };
-    Ok(Topology::new(Layout { settings, users: old.users.clone(), wanted_replicas, ..layout })?)
 }

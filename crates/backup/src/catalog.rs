@@ -1,0 +1,320 @@
+//! The clusters that have backups in a store, and the choice between them.
+//!
+//! Contract: no choice is a guess. An unreadable manifest is an error wherever it could change the result.
+
+use crate::manifest::{Manifest, utc};
+use crate::read::Backup;
+use crate::store::Store;
+use anyhow::Result;
+use std::fmt;
+
+/// A file in the newest backup of a retired cluster. A cluster that takes another backup is active again.
+const RETIRED: &str = "retired";
+
+/// The backups of a store, by cluster.
+pub struct Catalog<'a> {
+    store: &'a Store,
+    /// The clusters, in the order of their first backups.
+    pub clusters: Vec<ClusterBackups<'a>>,
+    /// The folders whose manifests cannot be read, with the reasons.
+    pub unreadable: Vec<(String, String)>,
+}
+
+/// The backups of one cluster.
+pub struct ClusterBackups<'a> {
+    /// The oldest first; never empty.
+    backups: Vec<Backup<'a>>,
+    is_retired: bool,
+}
+
+/// Why no cluster was chosen. `clusters` has a line for each one in the store.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says it")]
+pub enum CatalogError {
+    #[error("no complete backup found in {0}: manifest.json is missing from it and its subdirectories")]
+    Empty(String),
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("{store} has backups of several clusters; choose one with --cluster ID:{clusters}")]
+    Ambiguous { store: String, clusters: String },
+    #[error("{store} has no backup of cluster {id:?}, only of:{clusters}")]
+    UnknownCluster { store: String, id: String, clusters: String },
+    #[error("{store} has only backups of retired clusters; name a cluster or a single backup:{clusters}")]
+    AllRetired { store: String, clusters: String },
+    #[error(
+        "{store} has backups of several clusters, and the latest successor is unclear: {doubt}. Retire the \
+         unwanted ones with `kvorum backup --to {store} --retire-cluster ID`:{clusters}"
+    )]
+    UnclearSuccessor { store: String, doubt: String, clusters: String },
+    #[error(
+        "cluster {0} is not retired, or has taken a backup since; stop it and use --retire-cluster first"
+    )]
+    NotRetired(String),
+    #[error("{0} is a single backup; specify its parent directory")]
+    SingleBackup(String),
+}
+
+impl<'a> Catalog<'a> {
+    /// Reads all manifests.
+    ///
+    /// # Errors
+    /// When the store cannot be listed, or has no backup.
+    pub fn read(store: &'a Store) -> Result<Catalog<'a>> {
+        let mut catalog = Catalog { store, clusters: Vec::new(), unreadable: Vec::new() };
+        for folder in Backup::folders(store)? {
+            match Backup::open(store, folder.clone()) {
+                Ok(Some(backup)) => catalog.add(backup),
+                Ok(None) => {}
+                Err(error) => catalog.unreadable.push((folder, format!("{error:#}"))),
+            }
+        }
+        if catalog.clusters.is_empty() {
+            let unreadable = catalog.unreadable.pop().map(|(_, why)| CatalogError::Unreadable(why));
+            return Err(unreadable.unwrap_or_else(|| CatalogError::Empty(store.to_string())).into());
+        }
+        for cluster in &mut catalog.clusters {
+            let folder = &cluster.newest().folder;
+            cluster.is_retired = !folder.is_empty() && store.len(&format!("{folder}{RETIRED}"))?.is_some();
+        }
+        Ok(catalog)
+    }
+
+    fn add(&mut self, backup: Backup<'a>) {
+        match self.clusters.iter_mut().find(|cluster| cluster.id() == backup.manifest.cluster_id) {
+            Some(cluster) => cluster.backups.push(backup),
+            None => self.clusters.push(ClusterBackups { backups: vec![backup], is_retired: false }),
+        }
+    }
+
+    /// The cluster whose ID starts with `id`, or else the only one that is not retired.
+    ///
+    /// # Errors
+    /// When there is none or more than one.
+    pub fn choose(&self, id: Option<&str>) -> Result<&ClusterBackups<'a>, CatalogError> {
+        let candidates = match id {
+            Some(id) => self.named(id)?,
+            None => self.active()?,
+        };
+        match candidates[..] {
+            [only] => Ok(only),
+            _ => Err(CatalogError::Ambiguous { store: self.store.to_string(), clusters: self.lines() }),
+        }
+    }
+
+    fn named(&self, id: &str) -> Result<Vec<&ClusterBackups<'a>>, CatalogError> {
+        self.check_readable(|short_id| short_id.starts_with(id) || id.starts_with(short_id))?;
+        let found: Vec<_> = self.clusters.iter().filter(|cluster| cluster.id().starts_with(id)).collect();
+        if found.is_empty() || id.is_empty() {
+            let store = self.store.to_string();
+            return Err(CatalogError::UnknownCluster { store, id: id.to_owned(), clusters: self.lines() });
+        }
+        Ok(found)
+    }
+
+    fn active(&self) -> Result<Vec<&ClusterBackups<'a>>, CatalogError> {
+        self.check_readable(|_| true)?;
+        let found: Vec<_> = self.clusters.iter().filter(|cluster| !cluster.is_retired).collect();
+        if found.is_empty() {
+            return Err(CatalogError::AllRetired { store: self.store.to_string(), clusters: self.lines() });
+        }
+        Ok(found)
+    }
+
+    /// Fails if an unreadable backup may be the newest one of a cluster that `matters`, judging by the start of
+    /// the cluster ID in its folder's name.
+    fn check_readable(&self, matters: impl Fn(&str) -> bool) -> Result<(), CatalogError> {
+        for (folder, why) in &self.unreadable {
+            let short_id = folder.split(['-', '/']).nth(1).unwrap_or_default();
+            let has_newer = |cluster: &ClusterBackups<'_>| {
+                cluster.id().starts_with(short_id) && cluster.newest().folder > *folder
+            };
+            if matters(short_id) && !self.clusters.iter().any(has_newer) {
+                return Err(CatalogError::Unreadable(why.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The cluster that has replaced all others that are not retired. `peers` are the addresses of the servers
+    /// that are being restored.
+    ///
+    /// # Errors
+    /// When the backups do not prove that for any cluster.
+    pub fn latest_successor(&self, peers: &[String]) -> Result<&ClusterBackups<'a>> {
+        let active = self.active()?;
+        let unclear = |doubt: String| CatalogError::UnclearSuccessor {
+            store: self.store.to_string(),
+            doubt,
+            clusters: self.lines(),
+        };
+        let heir = active.iter().copied().find(|heir| active.iter().all(|other| heir.is_or_follows(other)));
+        let heir = heir.ok_or_else(|| unclear("none descends from all the others".to_owned()))?;
+        for ancestor in active.iter().filter(|other| other.id() != heir.id()) {
+            if Some(ancestor.end_ms()?) > heir.manifest().lineage.inherited_until_ms(ancestor.id()) {
+                let doubt = format!("{} has later data than {} inherited", ancestor.id(), heir.id());
+                return Err(unclear(doubt).into());
+            }
+            // A rehearsal runs beside the original, so it has other addresses.
+            let mut known = peers.iter().chain(ancestor.manifest().placement.keys());
+            if !known.any(|peer| heir.manifest().placement.contains_key(peer)) {
+                return Err(unclear(format!("{} ran on other servers and may be a test", heir.id())).into());
+            }
+        }
+        Ok(heir)
+    }
+
+    fn lines(&self) -> String {
+        self.clusters.iter().map(|cluster| format!("\n  {cluster}")).collect::<Vec<_>>().concat()
+    }
+}
+
+impl<'a> ClusterBackups<'a> {
+    /// The cluster's ID.
+    pub fn id(&self) -> &str {
+        &self.manifest().cluster_id
+    }
+
+    /// Its backups, the oldest first.
+    pub fn backups(&self) -> &[Backup<'a>] {
+        &self.backups
+    }
+
+    pub(crate) fn newest(&self) -> &Backup<'a> {
+        self.backups.last().expect("a cluster is listed with its first backup")
+    }
+
+    fn manifest(&self) -> &Manifest {
+        &self.newest().manifest
+    }
+
+    fn is_or_follows(&self, other: &ClusterBackups<'_>) -> bool {
+        self.id() == other.id() || self.manifest().lineage.inherited_until_ms(other.id()).is_some()
+    }
+
+    /// The time of its latest data in the store.
+    fn end_ms(&self) -> Result<u64> {
+        Ok(self.manifest().at_ms)
+    }
+
+    /// Excludes the cluster from every choice that does not name it. Its backups stay.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn retire(&self) -> Result<()> {
+        let Backup { store, folder, .. } = self.newest();
+        if folder.is_empty() {
+            return Err(CatalogError::SingleBackup(store.to_string()).into());
+        }
+        store.put(&format!("{folder}{RETIRED}"), b"")
+    }
+
+    /// Deletes the backups and the log archive. The newest backup goes last, so an interrupted call can be repeated.
+    ///
+    /// # Errors
+    /// When the cluster is not retired, and those of the store.
+    pub fn delete(&self) -> Result<()> {
+        if !self.is_retired {
+            return Err(CatalogError::NotRetired(self.id().to_owned()).into());
+        }
+        let store = self.newest().store;
+        for backup in &self.backups {
+            store.remove(backup.folder.trim_end_matches('/'))?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for ClusterBackups<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let newest = self.manifest();
+        write!(f, "{}: newest backup at {}, keys: {}", self.id(), utc(newest.at_ms), newest.keys())?;
+        if let Some(parent) = newest.lineage.parent() {
+            write!(f, ", restored from {parent}")?;
+        }
+        f.write_str(if self.is_retired { ", retired" } else { "" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::tests::manifest;
+    use kvorum_cluster::Lineage;
+
+    /// The time, the cluster, its server, and its ancestors.
+    type Entry<'a> = (u64, &'a str, &'a str, &'a [(&'a str, u64)]);
+
+    fn add(store: &Store, (at_ms, id, peer, ancestors): Entry<'_>) {
+        let lineage = ancestors.iter().fold(Lineage::default(), |all, (id, at_ms)| all.continued(id, *at_ms));
+        let placement = [(peer.to_owned(), vec![0])].into();
+        let manifest = Manifest { at_ms, cluster_id: id.to_owned(), lineage, placement, ..manifest(b"") };
+        store.put(&format!("{at_ms}-{id}/manifest.json"), manifest.encode().as_bytes()).unwrap();
+    }
+
+    fn store_with(entries: &[Entry<'_>]) -> (tempfile::TempDir, Store) {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().to_str().unwrap()).unwrap();
+        for entry in entries {
+            add(&store, *entry);
+        }
+        (dir, store)
+    }
+
+    fn chosen(store: &Store, id: Option<&str>) -> Result<String, CatalogError> {
+        Ok(Catalog::read(store).unwrap().choose(id)?.id().to_owned())
+    }
+
+    #[test]
+    fn a_successor_is_chosen_only_if_it_replaced_all_others() {
+        let after_a = |entries: &[Entry<'_>], peer: &str| {
+            let (_dir, store) = store_with(entries);
+            add(&store, (1, "a", "db", &[]));
+            let catalog = Catalog::read(&store).unwrap();
+            let found = catalog.latest_successor(&[peer.to_owned()]);
+            found.map_or_else(|error| error.to_string(), |cluster| cluster.id().to_owned())
+        };
+        let b: Entry<'_> = (3, "b", "db", &[("a", 1)]);
+        let c: Entry<'_> = (4, "c", "db", &[("a", 1), ("b", 3)]);
+        let moved: Entry<'_> = (3, "m", "other", &[("a", 1)]);
+        assert_eq!(after_a(&[], "other"), "a");
+        assert_eq!(after_a(&[b, c], "db"), "c");
+        assert_eq!(after_a(&[c], "other"), "c");
+        assert_eq!(after_a(&[moved], "other"), "m");
+        assert!(after_a(&[moved], "db").contains("m ran on other servers"));
+        assert!(after_a(&[b, moved], "db").contains("none descends"));
+        assert!(after_a(&[(2, "empty", "db", &[])], "db").contains("none descends"));
+        assert!(after_a(&[b, (2, "a", "db", &[])], "db").contains("a has later data than b"));
+    }
+
+    #[test]
+    fn a_retired_cluster_is_ignored_until_its_next_backup() {
+        let (_dir, store) = store_with(&[(1, "aa", "db", &[]), (2, "ab", "db", &[])]);
+        let retire = || Catalog::read(&store).unwrap().clusters[1].retire().unwrap();
+        let delete = || Catalog::read(&store).unwrap().clusters[1].delete();
+        assert!(matches!(chosen(&store, Some("a")), Err(CatalogError::Ambiguous { .. })));
+        assert!(matches!(chosen(&store, Some("")), Err(CatalogError::UnknownCluster { .. })));
+        retire();
+        assert_eq!(chosen(&store, None).unwrap(), "aa");
+        assert_eq!(chosen(&store, Some("ab")).unwrap(), "ab");
+        add(&store, (3, "ab", "db", &[]));
+        assert!(matches!(chosen(&store, None), Err(CatalogError::Ambiguous { .. })));
+        assert!(delete().is_err());
+        retire();
+        delete().unwrap();
+        assert_eq!(store.folders().unwrap(), ["1-aa"]);
+    }
+
+    #[test]
+    fn a_corrupt_manifest_is_skipped_only_if_it_cannot_matter() {
+        let (_dir, store) = store_with(&[(3, "a", "db", &[])]);
+        let corrupt = |folder: &str| store.put(&format!("{folder}/manifest.json"), b"{").unwrap();
+        corrupt("1-a");
+        store.put("9-a/shard-0.snapshot", b"an unfinished backup").unwrap();
+        assert_eq!(chosen(&store, None).unwrap(), "a");
+        corrupt("2-b");
+        assert!(matches!(chosen(&store, None), Err(CatalogError::Unreadable(_))));
+        assert_eq!(chosen(&store, Some("a")).unwrap(), "a");
+        corrupt("4-a-scheduled");
+        assert!(matches!(chosen(&store, Some("a")), Err(CatalogError::Unreadable(_))));
+    }
+}

@@ -1,0 +1,113 @@
+//! Turns a location, a cluster and a time into one backup, for every command that reads backups.
+
+use crate::RecoveryTarget;
+use crate::catalog::Catalog;
+use crate::manifest::{MANIFEST, Manifest};
+use crate::read::Backup;
+use crate::store::Store;
+use anyhow::{Context, Result};
+use kvorum_cluster::Mode;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+/// Which backup of a location to use. The default is the newest backup of its only cluster.
+#[derive(Clone, Debug, Default)]
+pub struct BackupSelector {
+    /// A cluster ID, or its beginning.
+    pub cluster: Option<String>,
+    /// A point in the log archive.
+    pub at: Option<RecoveryTarget>,
+    /// The directory for a temporary copy of the backup. Default: that of the system.
+    pub work_dir: Option<PathBuf>,
+}
+
+/// A backup that owns its store. Dropping it deletes any temporary copy.
+pub struct SelectedBackup {
+    store: Store,
+    folder: String,
+    manifest: Manifest,
+    description: String,
+    flags: Vec<(&'static str, String)>,
+    work_dir: PathBuf,
+    temporary: Option<TempDir>,
+}
+
+impl BackupSelector {
+    /// Finds the backup, or builds it from the log archive.
+    ///
+    /// # Errors
+    /// See [`CatalogError`](crate::CatalogError). An older backup is never taken in place of a corrupt one.
+    pub fn select(&self, location: &str) -> Result<SelectedBackup> {
+        let store = Store::open(location)?;
+        let catalog = Catalog::read(&store)?;
+        let newest = catalog.choose(self.cluster.as_deref())?.newest();
+        let work_dir = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
+        anyhow::ensure!(matches!(self.at, None | Some(RecoveryTarget::Latest)), "{store} has no log archive");
+        Ok(SelectedBackup {
+            folder: newest.folder.clone(),
+            manifest: newest.manifest.clone(),
+            description: newest.manifest.describe(&newest.location()),
+            flags: vec![("--from", newest.location())],
+            store,
+            work_dir,
+            temporary: None,
+        })
+    }
+}
+
+impl SelectedBackup {
+    /// The backup.
+    pub fn backup(&self) -> Backup<'_> {
+        Backup { store: &self.store, folder: self.folder.clone(), manifest: self.manifest.clone() }
+    }
+
+    /// Lines that say what was selected.
+    pub fn describe(&self) -> String {
+        self.description.clone()
+    }
+
+    /// The flags that select the same data on another machine, even after further backups.
+    pub fn flags(&self) -> &[(&'static str, String)] {
+        &self.flags
+    }
+
+    /// Copies a remote backup to the work directory if a restore with these shards and this mode would read its
+    /// files repeatedly.
+    ///
+    /// # Errors
+    /// Those of the store and the disk, and wrong checksums.
+    pub fn cache_for(&mut self, shards: Option<u16>, mode: Option<Mode>) -> Result<()> {
+        if !self.manifest.has_shards(shards, mode) && self.store.is_remote() {
+            let (temporary, store) = temporary_store(&self.work_dir)?;
+            self.backup().download(temporary.path())?;
+            self.store = store;
+            self.folder.clear();
+            self.temporary = Some(temporary);
+        }
+        Ok(())
+    }
+}
+
+/// Whether the store is a backup, or has one in a folder.
+///
+/// # Errors
+/// Those of the store.
+pub fn holds_backups(store: &Store) -> Result<bool> {
+    for folder in Backup::folders(store)? {
+        if store.len(&format!("{folder}{MANIFEST}"))?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn temporary_store(work_dir: &Path) -> Result<(TempDir, Store)> {
+    let failed =
+        || format!("cannot create a directory in {}; choose another with --work-dir", work_dir.display());
+    // A backup is unencrypted, and the work directory may be shared with other users.
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let created = tempfile::Builder::new().prefix("kvorum-backup-").permissions(private).tempdir_in(work_dir);
+    let temporary = created.with_context(failed)?;
+    let store = Store::open(temporary.path().to_str().with_context(failed)?)?;
+    Ok((temporary, store))
+}

@@ -1,0 +1,173 @@
+//! The setting `restore-from`: the seeds restore their cluster where they would otherwise create an empty one.
+//!
+//! Each seed stages its own replicas and announces the resulting cluster ID, which is derived from the backup,
+//! the settings and the identities of all seeds. When all announce the same ID, each restarts with its data.
+//!
+//! Contract: no seed starts before all have their data on disk. A seed that loses its directory gets another
+//! identity and so another cluster ID: it can never restore a replica that has already voted.
+
+use super::Answer;
+use anyhow::{Context, Result};
+use kvorum_backup::{BackupSelector, Catalog, RecoveryTarget, Restoration, Shape, Store};
+use kvorum_cluster::{Location, SplitMix64, Topology};
+use kvorum_config::{Config, replace_file};
+use kvorum_node::{Description, Node, NodeConfig, StagedRestore};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+/// Seeds that disagree restore again after this pause, which doubles each time.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(2);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(600);
+
+/// Exists in the data directory while a restored cluster waits for replicas on servers that are no seeds.
+const AWAITING_REPLICAS: &str = "awaiting-replicas";
+
+/// The progress of this seed.
+pub(super) struct SeedRestore<'a> {
+    node: &'a Node,
+    config: &'a Config,
+    /// The cluster whose data is staged, possibly by an earlier process.
+    staged: Option<String>,
+    /// `None` until this process has staged data. That of an earlier process may come from other settings.
+    retry_at: Option<Instant>,
+    retry_pause: Duration,
+}
+
+impl<'a> SeedRestore<'a> {
+    pub(super) fn resume(node: &'a Node, config: &'a Config) -> Result<SeedRestore<'a>> {
+        let staged = StagedRestore::of(&config.dir).prepared().context("reading staged-restore")?;
+        Ok(SeedRestore { node, config, staged, retry_at: None, retry_pause: FIRST_RETRY_PAUSE })
+    }
+
+    /// Whether another seed has started the staged cluster.
+    pub(super) fn has_started(&self, answers: &[Answer<'_>]) -> bool {
+        let mut seeds = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+        self.staged.is_some() && seeds.any(|seed| seed.cluster_id == self.staged)
+    }
+
+    /// Takes the next step while the seeds may found a cluster. Returns what this one waits for, or `None` when
+    /// it can start.
+    pub(super) async fn advance(&mut self, answers: &[Answer<'_>]) -> Result<Option<String>> {
+        let mut seeds: Vec<Description> =
+            answers.iter().filter_map(|(_, answer)| answer.clone().ok()).collect();
+        seeds.sort_by(|a, b| a.peer.cmp(&b.peer));
+        if let Some(retry_at) = self.retry_at {
+            if let Some(late) = seeds.iter().find(|seed| seed.staged_cluster.is_none()) {
+                return Ok(Some(format!("waiting for {} to restore its replicas", late.peer)));
+            }
+            let Some(other) = seeds.iter().find(|seed| seed.staged_cluster != self.staged) else {
+                return Ok(None);
+            };
+            if Instant::now() < retry_at {
+                return Ok(Some(format!(
+                    "{} restored different data; all seeds need the same backup, version, seeds and \
+                     cluster-wide settings",
+                    other.peer
+                )));
+            }
+        }
+        if self.node.may_found_cluster().await {
+            self.stage(seeds).await?;
+        }
+        Ok(Some("checking the other seeds".to_owned()))
+    }
+
+    async fn stage(&mut self, seeds: Vec<Description>) -> Result<()> {
+        self.node.announce_staged_cluster(None);
+        let config = self.config.clone();
+        let (done, outcome) = oneshot::channel();
+        // Unlike a blocking task, a thread does not delay the end of the process.
+        let work = move || drop(done.send(write_staged(&config, &seeds)));
+        std::thread::Builder::new().name("restore".to_owned()).spawn(work)?;
+        self.staged = Some(outcome.await.context("the restore thread exited unexpectedly")??);
+        self.node.announce_staged_cluster(self.staged.clone());
+        self.retry_at = Some(Instant::now() + self.retry_pause);
+        self.retry_pause = MAX_RETRY_PAUSE.min(2 * self.retry_pause);
+        Ok(())
+    }
+}
+
+/// Stages this server's share of the latest data. Returns the ID of the new cluster.
+fn write_staged(config: &Config, seeds: &[Description]) -> Result<String> {
+    let staging = StagedRestore::of(&config.dir);
+    let work_dir = staging.begin().context("creating staged-restore")?;
+    let peers: Vec<String> = seeds.iter().map(|seed| seed.peer.clone()).collect();
+    let store = Store::open(&config.restore_from)?;
+    let selector = BackupSelector {
+        cluster: Some(Catalog::read(&store)?.latest_successor(&peers)?.id().to_owned()),
+        at: Some(RecoveryTarget::Latest),
+        work_dir: Some(work_dir.to_owned()),
+    };
+    let selected = selector.select(&config.restore_from)?;
+    info!(source = selected.describe().trim_end().replace('\n', " "), "restoring the cluster");
+    let backup = selected.backup();
+    let old = &backup.manifest;
+
+    // As at any restart, the values of CONFIG SET win.
+    let configured = config.cluster.by_name().clone();
+    let (withheld, settings) = configured.into_iter().partition(|(name, _)| old.settings.contains_key(name));
+    let identities = seeds.iter().flat_map(|seed| seed.server_hex.bytes());
+    let shape = Shape {
+        servers: seeds.iter().map(location).collect::<Result<_>>()?,
+        settings,
+        seed: Some(identities.fold(0, |hash, byte| SplitMix64::new(hash ^ u64::from(byte)).draw())),
+        ..Shape::default()
+    };
+    let dir = staging.data_dir();
+    let targets = [NodeConfig { dir: dir.clone(), ..crate::node_config(config) }];
+    let restoration = Restoration::plan(&backup, &backup.verify()?, &shape, &targets)?;
+    if let Some(why) = restoration.over_limit {
+        warn!(%why, "the restored cluster keeps the feature level of its backup");
+    }
+    restoration.write()?;
+    kvorum_frontend::offer_password_in(&dir)?;
+    kvorum_frontend::withhold_settings_in(&dir, withheld)?;
+    let had_more_servers = old.placement.is_empty() || old.placement.len() > seeds.len();
+    if had_more_servers && !config.standalone && !is_replicated(&restoration.topology) {
+        replace_file(&dir.join(AWAITING_REPLICAS), b"")?;
+    }
+    let cluster_id = restoration.topology.cluster_id.clone();
+    staging.mark_prepared(&cluster_id)?;
+    info!(cluster_id, "restored this server's replicas");
+    Ok(cluster_id)
+}
+
+fn location(seed: &Description) -> Result<Location> {
+    Ok(Location {
+        host: seed.host.clone(),
+        base_port: seed.base_port,
+        peer: seed.peer.parse()?,
+        zone: seed.zone.clone(),
+    })
+}
+
+fn is_replicated(topology: &Topology) -> bool {
+    let wanted = usize::from(topology.replica_target());
+    topology
+        .shards
+        .iter()
+        .all(|shard| shard.members().filter(|replica| replica.stage.has_arrived()).count() >= wanted)
+}
+
+/// Makes the server unready if its restored cluster still lacks replicas. Returns the task that ends this.
+pub(crate) fn await_replicas(node: Node) -> Option<impl Future<Output = ()>> {
+    let marker = node.config().dir.join(AWAITING_REPLICAS);
+    if !marker.exists() {
+        return None;
+    }
+    node.set_awaiting_replicas(true);
+    Some(async move {
+        let mut views = node.views();
+        let replicated =
+            views.wait_for(|view| view.as_ref().is_some_and(|view| is_replicated(&view.topology)));
+        if replicated.await.is_err() {
+            return;
+        }
+        node.set_awaiting_replicas(false);
+        if let Err(error) = std::fs::remove_file(marker) {
+            warn!(%error, "cannot remove {AWAITING_REPLICAS}");
+        }
+    })
+}
