@@ -81,6 +81,7 @@ impl<D: Deployment> Driver<'_, D> {
             1 | 2 => self.fault_during_command().await?,
             _ => self.commands_during_faults().await?,
         }
+        self.deployment.check_backup().await?;
         self.watch(REACTION).await?;
         self.answers().await;
         self.expect_service("an accepted command never stops a serving group").await?;

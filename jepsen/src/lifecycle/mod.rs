@@ -7,8 +7,10 @@
 //! - an accepted command never stops a serving group, and never deletes a replica that is needed;
 //! - when the status is healthy with three or more wanted replicas, any one server can be killed;
 //! - redundancy returns when the faults end;
+//! - on real servers: every backup restores with its own configuration;
 //! - on real servers: none exits or is OOM-killed, and no write is rejected below the memory limit.
 
+mod backups;
 mod driver;
 mod episodes;
 mod probes;
@@ -50,6 +52,11 @@ pub trait Deployment {
 
     /// Sends a command to a server. The task ends with its answer.
     fn submit(&mut self, machine: u16, command: OperatorCommand) -> JoinHandle<Result<(), String>>;
+
+    /// Takes a backup, restores it elsewhere and compares it. The simulation has no backups.
+    fn check_backup(&mut self) -> impl Future<Output = Result<()>> {
+        async { Ok(()) }
+    }
 
     /// The status according to one server; `None` if it gives none.
     fn status(&self, machine: u16) -> Option<ClusterStatus>;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use kvorum_testkit::fault::Fault;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Client, Cluster, Nemesis, Network, Shape};
@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::backups::BackupCheck;
 use super::sessions::SessionLoad;
 use super::{
     ClusterMember, ClusterStatus, Deployment, Length, MACHINES, OperatorCommand, Summary, Violation, run,
@@ -28,7 +29,8 @@ pub async fn on_processes(program: &Path, seed: u64, length: Length, memory: Opt
         let shape =
             Shape { spares: MACHINES - 3, shards: 2, network: Network::Proxied, memory, ..Shape::default() };
         let cluster = Cluster::start_program(program, shape).await?;
-        let mut processes = Processes { cluster, origin: Instant::now(), sessions: None };
+        let mut processes =
+            Processes { cluster, origin: Instant::now(), sessions: None, backups: BackupCheck::new(program) };
         let outcome = processes.test(seed, length).await;
         // A dead server explains other failures.
         let outcome = processes.check().and(outcome);
@@ -48,6 +50,7 @@ struct Processes {
     cluster: Cluster,
     origin: Instant,
     sessions: Option<SessionLoad>,
+    backups: BackupCheck,
 }
 
 impl Processes {
@@ -60,6 +63,11 @@ impl Processes {
         if let Some(sessions) = self.sessions.take() {
             sessions.finish(self.client()).await?;
         }
+        if self.backups.restored == 0 {
+            self.set_round_trip(Duration::ZERO)?;
+            self.check_backup().await?;
+        }
+        ensure!(self.backups.restored > 0, "no backup succeeded");
         Ok(summary)
     }
 
@@ -147,6 +155,13 @@ impl Deployment for Processes {
                 Err(String::from_utf8_lossy(&output.stderr).into_owned())
             }
         })
+    }
+
+    async fn check_backup(&mut self) -> Result<()> {
+        let client = self.client();
+        let outcome = self.backups.run(&self.cluster, client).await?;
+        self.log(&outcome);
+        Ok(())
     }
 
     fn status(&self, machine: u16) -> Option<ClusterStatus> {
