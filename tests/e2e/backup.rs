@@ -32,7 +32,7 @@ const DATA: [(&str, &str); 8] = [
     ("XGROUP CREATE # readers 7-7 MKSTREAM", "XINFO GROUPS #"),
 ];
 
-fn library(reply: u32) -> String {
+pub(super) fn library(reply: u32) -> String {
     format!("#!lua name=shop\nredis.register_function('answer', function() return {reply} end)")
 }
 
@@ -112,14 +112,14 @@ pub(super) async fn start(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The message of a command that must fail.
-fn refusal(command: &mut Command) -> String {
+pub(super) fn refusal(command: &mut Command) -> String {
     let output = command.output().expect("the program starts");
     assert_eq!(output.status.code(), Some(1), "{command:?}: {output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// The folders of whole backups, the oldest first.
-fn whole(place: &Path) -> Vec<PathBuf> {
+pub(super) fn whole(place: &Path) -> Vec<PathBuf> {
     let folders = std::fs::read_dir(place).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut whole: Vec<_> = folders.filter(|folder| folder.join("manifest.json").exists()).collect();
     whole.sort();

@@ -52,6 +52,7 @@ mod recover;
 mod recover_shard;
 mod released;
 mod reshard;
+mod restore;
 #[path = "../compat/scripts.rs"]
 mod scripts;
 mod secure;

@@ -16,6 +16,8 @@ mod select;
 mod store;
 mod take;
 mod visit;
+#[path = "archive/target.rs"]
+mod target;
 
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
@@ -27,3 +29,4 @@ pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use select::{BackupSelector, SelectedBackup, holds_backups};
 pub use take::{CompletedBackup, Origin, remove_old, take};
 pub use visit::VisitError;
+pub use target::{ParseTargetError, RecoveryTarget};

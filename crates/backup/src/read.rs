@@ -1,10 +1,11 @@
 //! Finds a backup in a store, and reads its shards.
 
 use crate::manifest::{BLOCK_BYTES, MANIFEST, MANIFEST_BYTES, Manifest, ShardFile};
+use crate::restore::rules::CrossSlotRules;
 use crate::store::Store;
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::{Loading, ShardMachine, SlotSet};
-use kvorum_keyspace::{Purpose, SLOTS, Slot, Tally};
+use kvorum_keyspace::{Purpose, SLOTS, Slot, StoredKey, Tally};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -30,6 +31,7 @@ pub struct VerifyReport {
     pub(crate) last_database: u16,
     /// Each shard without its keys, as snapshot content.
     pub(crate) bare_shards: Vec<Vec<u8>>,
+    pub(crate) cross_slot_rules: CrossSlotRules,
 }
 
 impl VerifyReport {
@@ -91,18 +93,24 @@ impl<'a> Backup<'a> {
             level: self.manifest.level,
             last_database: 0,
             bare_shards: Vec::new(),
+            cross_slot_rules: CrossSlotRules::default(),
         };
         for file in &self.manifest.shards {
             let mut keys = 0;
             let mut tables = BTreeMap::<_, Tally>::new();
-            let bare = self.load(file, &mut |db, slot, key| {
-                if file.slots.contains(slot) {
-                    tables.entry((db, slot.index())).or_default().change(Tally::default(), key);
-                    report.last_database = report.last_database.max(db);
+            let mut count = |key: &StoredKey<'_>| {
+                if file.slots.contains(key.slot) {
+                    tables
+                        .entry((key.db, key.slot.index()))
+                        .or_default()
+                        .change(Tally::default(), key.tally());
+                    report.last_database = report.last_database.max(key.db);
+                    report.cross_slot_rules.add(key);
                     keys += 1;
                 }
-                false
-            })?;
+                Ok(())
+            };
+            let bare = self.load_for(file, Purpose::Visit(&mut count))?;
             let is_it =
                 keys == file.keys && bare.applied() == Some(file.index) && bare.configured().is_some();
             ensure!(is_it, "{} does not match the manifest", self.store.location(&self.name_of(file)));

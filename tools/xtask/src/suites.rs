@@ -59,6 +59,7 @@ const SUITES: &[Suite] = &[
     suite("exactly_once", Concurrent, &[]),
     suite("released", Concurrent, &[]),
     suite("tls", Concurrent, &[Redis, Python]),
+    suite("restore", Concurrent, &[]),
     suite("backup", Concurrent, &[]),
     suite("namespaces", Concurrent, &[Root, Firewall]),
     suite("partition", Concurrent, &[]),

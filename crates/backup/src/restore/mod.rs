@@ -8,6 +8,7 @@
 //! each server can restore its own directory. Any other shape gives another cluster id. One new and one old shard are in memory at a time.
 
 mod layout;
+pub(crate) mod rules;
 
 use crate::manifest::{Manifest, ShardFile};
 use crate::read::{Backup, VerifyReport};
@@ -138,6 +139,7 @@ impl<'a> Restoration<'a> {
             warnings,
         };
         restoration.check_databases(report)?;
+        restoration.check_rules(report, shape.overrides)?;
         match restoration.check_max_memory(report).and_then(|()| restoration.check_server_memory(report)) {
             Err(why) if shape.overrides.ignore_memory => {
                 restoration.warnings.push(format!("Keys may be evicted or writes rejected: {why}."))
@@ -196,6 +198,22 @@ impl<'a> Restoration<'a> {
             self.topology.mode,
             if self.topology.databases == 1 { "only database 0" } else { "fewer databases" }
         );
+        Ok(())
+    }
+
+    /// Cluster mode treats a rule between slots like one whose destination was deleted, so no key has to change.
+    fn check_rules(&mut self, report: &VerifyReport, overrides: Overrides) -> Result<()> {
+        let rules = &report.cross_slot_rules;
+        let becomes_cluster =
+            self.backup.manifest.mode == Mode::Standalone && self.topology.mode == Mode::Cluster;
+        if becomes_cluster && !rules.is_empty() {
+            ensure!(
+                overrides.drop_rules,
+                "cluster mode has no compaction rules between slots; rename these time series to share a hash \
+                 tag, keep --mode standalone, or use --drop-rules:{rules}"
+            );
+            self.warnings.push(format!("These compaction rules are dropped:{rules}"));
+        }
         Ok(())
     }
 
