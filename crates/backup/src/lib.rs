@@ -11,22 +11,22 @@ mod manifest;
 mod read;
 mod restore;
 mod schedule;
-mod shard_data;
 mod select;
+mod shard_data;
 mod store;
 mod take;
-mod visit;
 #[path = "archive/target.rs"]
 mod target;
+mod visit;
 
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};
 pub use restore::{Overrides, Restoration, Shape};
 pub use schedule::Schedule;
+pub use select::{BackupSelector, SelectedBackup, holds_backups};
 pub use shard_data::ShardData;
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
-pub use select::{BackupSelector, SelectedBackup, holds_backups};
 pub use take::{CompletedBackup, Origin, remove_old, take};
-pub use visit::VisitError;
 pub use target::{ParseTargetError, RecoveryTarget};
+pub use visit::VisitError;

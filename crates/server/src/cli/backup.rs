@@ -23,9 +23,9 @@ pub(crate) struct BackupArgs {
     /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     server: String,
-    /// Backup destination; each backup gets its own subdirectory. For S3, set AWS_ACCESS_KEY_ID,
-    /// AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT
-    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
+    /// A directory, `s3://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`; each backup gets its own subdirectory.
+    /// Credentials come from the AWS_ or AZURE_ variables
+    #[arg(long, value_name = "DIR|URL")]
     to: String,
     /// Number of this cluster's manual backups to retain at the destination [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -104,8 +104,8 @@ impl OverrideArgs {
 /// Arguments of `kvorum restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup, or a directory of backups from which the latest complete one is used
-    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
+    /// A backup, or its parent to use the latest one: a directory, `s3://…` or `az://…`
+    #[arg(long, value_name = "DIR|URL")]
     from: String,
     #[command(flatten)]
     selection: SelectionArgs,

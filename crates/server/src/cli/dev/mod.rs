@@ -95,7 +95,7 @@ pub(crate) struct Args {
     tls: bool,
     /// Create the cluster from a backup, or from the latest one in a directory; --mode and --shards default
     /// to the backup's values
-    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
+    #[arg(long, value_name = "DIR|URL")]
     restore: Option<String>,
     #[command(flatten)]
     restore_options: restore::RestoreOptions,
