@@ -2,6 +2,7 @@
 //!
 //! Contract: no choice is a guess. An unreadable manifest is an error wherever it could change the result.
 
+use crate::archive;
 use crate::manifest::{Manifest, utc};
 use crate::read::Backup;
 use crate::store::Store;
@@ -193,7 +194,8 @@ impl<'a> ClusterBackups<'a> {
 
     /// The time of its latest data in the store.
     fn end_ms(&self) -> Result<u64> {
-        Ok(self.manifest().at_ms)
+        let archived_ms = archive::end_ms(self.newest().store, self.id())?;
+Ok(self.manifest().at_ms.max(archived_ms.unwrap_or(0)))
     }
 
     /// Excludes the cluster from every choice that does not name it. Its backups stay.
@@ -217,6 +219,7 @@ impl<'a> ClusterBackups<'a> {
             return Err(CatalogError::NotRetired(self.id().to_owned()).into());
         }
         let store = self.newest().store;
+store.remove_folder(&archive::folder(self.id()))?;
         for backup in &self.backups {
             store.remove(backup.folder.trim_end_matches('/'))?;
         }

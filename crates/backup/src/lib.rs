@@ -6,6 +6,7 @@
 //! Contract: a folder is a backup only when it has a manifest, which is written last. No byte of a backup is used before its checksum is
 //! verified. Except for the schedule, all functions block, and must not be called within a runtime.
 
+mod archive;
 mod catalog;
 mod manifest;
 mod read;
@@ -15,8 +16,6 @@ mod select;
 mod shard_data;
 mod store;
 mod take;
-#[path = "archive/target.rs"]
-mod target;
 mod visit;
 
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
@@ -28,5 +27,5 @@ pub use select::{BackupSelector, SelectedBackup, holds_backups};
 pub use shard_data::ShardData;
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, remove_old, take};
-pub use target::{ParseTargetError, RecoveryTarget};
+pub use archive::{ParseTargetError, RecoveryTarget, Timeline};
 pub use visit::VisitError;

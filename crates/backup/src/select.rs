@@ -1,6 +1,6 @@
 //! Turns a location, a cluster and a time into one backup, for every command that reads backups.
 
-use crate::RecoveryTarget;
+use crate::archive::{self, RecoveryTarget};
 use crate::catalog::Catalog;
 use crate::manifest::{MANIFEST, Manifest};
 use crate::read::Backup;
@@ -42,11 +42,34 @@ impl BackupSelector {
         let catalog = Catalog::read(&store)?;
         let newest = catalog.choose(self.cluster.as_deref())?.newest();
         let work_dir = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
-        anyhow::ensure!(matches!(self.at, None | Some(RecoveryTarget::Latest)), "{store} has no log archive");
+        let cluster_id = newest.manifest.cluster_id.clone();
+        let mut target = self.at;
+        let mut warning = String::new();
+        if target == Some(RecoveryTarget::Latest) {
+            warning = archive::unusable_end(&store, &cluster_id)?.unwrap_or_default();
+            if archive::end_ms(&store, &cluster_id)? < Some(newest.manifest.at_ms) {
+                target = None;
+            }
+        }
+        if let Some(target) = target {
+            let (temporary, into) = temporary_store(&work_dir)?;
+            let replayed = archive::materialize(&store, &cluster_id, target, &into)?;
+            let summary = replayed.manifest.describe(&store.location(&archive::folder(&cluster_id)));
+            let reached = replayed.reached.to_string();
+            return Ok(SelectedBackup {
+                folder: String::new(),
+                description: format!("{summary}{replayed}{warning}"),
+                manifest: replayed.manifest,
+                flags: vec![("--from", store.to_string()), ("--cluster", cluster_id), ("--at", reached)],
+                store: into,
+                work_dir,
+                temporary: Some(temporary),
+            });
+        }
         Ok(SelectedBackup {
             folder: newest.folder.clone(),
             manifest: newest.manifest.clone(),
-            description: newest.manifest.describe(&newest.location()),
+            description: newest.manifest.describe(&newest.location()) + &warning,
             flags: vec![("--from", newest.location())],
             store,
             work_dir,

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_backup::{
+use kvorum_backup::{Timeline, 
     BackupSelector, Catalog, Origin, Overrides, RecoveryTarget, Restoration, SelectedBackup, Shape, Store,
     utc,
 };
@@ -267,6 +267,7 @@ fn list(store: &Store, only: Option<&str>) -> Result<()> {
         if catalog.clusters.len() > 1 {
             print(&format!("\nCluster {cluster}\n"))?;
         }
+        print(&Timeline::read(store, cluster.id())?.to_string())?;
     }
     Ok(())
 }

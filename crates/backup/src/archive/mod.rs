@@ -1,0 +1,29 @@
+//! The log archive: its format, and point-in-time recovery from it. `docs/internals/formats.md` has the bytes.
+//!
+//! An archive consists of [histories](History). Each has the shards' committed entries in segments, the
+//! backups that they can be replayed on ([`Base`]), and consistent cuts across all shards ([`Mark`]).
+//!
+//! Contract: a mark is stored after all segments that lead to it, so a missing segment is always a fault. A
+//! replayed shard is accepted only if it has the checksum that its leader had at the mark.
+//!
+//! Left out: when objects are written and removed.
+
+mod error;
+mod flushes;
+mod history;
+mod plan;
+mod record;
+mod replay;
+mod segment;
+mod shard;
+mod target;
+#[cfg(test)]
+mod tests;
+mod timeline;
+
+pub(crate) use history::{History, end_ms, folder, unusable_end};
+pub(crate) use record::{Base, Gap, Mark, ShardMark};
+pub(crate) use replay::materialize;
+pub(crate) use segment::SegmentBuilder;
+pub use target::{ParseTargetError, RecoveryTarget};
+pub use timeline::Timeline;

@@ -1,0 +1,236 @@
+//! Turns a point in time into an ordinary backup.
+//!
+//! The data of a slot migration is in the target's log, so each shard replays alone, and only one is in memory
+//! at a time. The same archive and time give the same bytes on every machine.
+
+use super::error::{ArchiveError, Fault, ReplayError};
+use super::history::{History, folder};
+use super::plan::{ReplayPlan, TOLERANCE_MS, Tail};
+use super::shard::ShardReplay;
+use super::target::{RecoveryTarget, Timestamp};
+use crate::manifest::{MANIFEST, Manifest, ShardFile};
+use crate::read::Backup;
+use crate::store::{NewFile, Store};
+use anyhow::Context;
+use kvorum_cluster::{Entry, Part, Shard, ShardMachine, SlotSet, Step};
+use kvorum_keyspace::Purpose;
+use std::{fmt, io};
+
+/// The most replays in the search for the last recoverable time. Each one gets past one unusable object.
+const SEARCH_ATTEMPTS: usize = 100;
+
+/// The outcome of [`materialize`]. Its text tells the user which state was reached.
+#[derive(Debug)]
+pub(crate) struct Replayed {
+    pub(crate) manifest: Manifest,
+    /// The target that gives the same state again.
+    pub(crate) reached: RecoveryTarget,
+    requested: RecoveryTarget,
+    base_location: String,
+    shards: Vec<ReplayedShard>,
+    stops_at_migration: bool,
+}
+
+#[derive(Debug)]
+struct ReplayedShard {
+    file: ShardFile,
+    entries: u64,
+    clock_ms: u64,
+}
+
+/// Writes a cluster's state at `target` as a backup at the root of `into`.
+///
+/// # Errors
+/// When the archive does not cover the time, or an object is unusable. An older state is never substituted.
+pub(crate) fn materialize(
+    store: &Store,
+    cluster_id: &str,
+    target: RecoveryTarget,
+    into: &Store,
+) -> Result<Replayed, ReplayError> {
+    let histories = History::all(store, cluster_id)?;
+    if histories.is_empty() {
+        return Err(ReplayError::NoArchive(store.location(&folder(cluster_id))));
+    }
+    let explained = |fault| explain(&histories, fault);
+    let wanted_ms = match target {
+        RecoveryTarget::Time(at_ms) => Some(at_ms),
+        RecoveryTarget::Latest | RecoveryTarget::EndOfLogs => None,
+    };
+    let plan = ReplayPlan::find(&histories, wanted_ms.unwrap_or(u64::MAX)).map_err(explained)?;
+    let mut plan = plan.ok_or(ReplayError::TooEarly)?;
+    let reached_ms = plan.reached_ms();
+    if let Some(wanted_ms) = wanted_ms.filter(|wanted_ms| wanted_ms.saturating_sub(reached_ms) > TOLERANCE_MS) {
+        return Err(ReplayError::NotCovered { wanted: Timestamp(wanted_ms), last: Timestamp(reached_ms) });
+    }
+    let mut reached = RecoveryTarget::Time(reached_ms);
+    if target == RecoveryTarget::EndOfLogs {
+        plan.tail = Tail::All;
+        reached = target;
+    }
+    let mut shards = replay(&plan, Some(into)).map_err(explained)?;
+    let stops_at_migration = target == RecoveryTarget::EndOfLogs && !each_slot_has_one_owner(&shards);
+    if stops_at_migration {
+        plan.tail = Tail::WhileSlotsStay;
+        shards = replay(&plan, Some(into)).map_err(explained)?;
+    }
+    let files = shards.iter().map(|shard| shard.file.clone()).collect();
+    let manifest = Manifest::of(&plan.mark.topology, reached_ms, files);
+    into.put(MANIFEST, manifest.encode().as_bytes())?;
+    let base_location = store.location(&plan.base.folder);
+    Ok(Replayed { manifest, reached, requested: target, base_location, shards, stops_at_migration })
+}
+
+/// Adds the last recoverable time to a fault.
+fn explain(histories: &[History<'_>], fault: Fault) -> ReplayError {
+    match fault.error {
+        ArchiveError::Store(error) => ReplayError::Store(error),
+        error => match fault.unaffected_ms.and_then(|at_ms| last_recoverable(histories, at_ms)) {
+            Some(last_ms) => ReplayError::Damaged { error, last: Timestamp(last_ms) },
+            None => ReplayError::Unrecoverable(error),
+        },
+    }
+}
+
+/// The last time up to `at_ms` to which a replay succeeds. It is tried, because other objects may be unusable too.
+fn last_recoverable(histories: &[History<'_>], mut at_ms: u64) -> Option<u64> {
+    for _ in 0..SEARCH_ATTEMPTS {
+        let plan = ReplayPlan::find(histories, at_ms).transpose()?;
+        match plan.and_then(|plan| replay(&plan, None).map(|_| plan.reached_ms())) {
+            Ok(reached_ms) => return Some(reached_ms),
+            Err(Fault { error: ArchiveError::Store(_), .. }) => return None,
+            Err(fault) => at_ms = fault.unaffected_ms?.min(at_ms.checked_sub(1)?),
+        }
+    }
+    None
+}
+
+/// Replays all shards, and writes their files if there is a destination.
+fn replay(plan: &ReplayPlan<'_>, into: Option<&Store>) -> Result<Vec<ReplayedShard>, Fault> {
+    let mut shards = Vec::new();
+    for shard in &plan.mark.topology.shards {
+        let machine = load_base(plan, shard).map_err(|error| ArchiveError::Backup(error).since(plan.base.mark.at_ms))?;
+        let mut replay = ShardReplay::new(&plan.history, shard, machine);
+        let outcome = replay_shard(plan, shard, &mut replay, into);
+        shards.push(outcome.map_err(|error| plan.fault_at(shard.group, replay.next_index(), error))?);
+    }
+    Ok(shards)
+}
+
+/// The shard in the base backup. One that was added later starts empty.
+fn load_base(plan: &ReplayPlan<'_>, shard: &Shard) -> anyhow::Result<ShardMachine> {
+    if plan.base.mark.position_of(shard.group).is_none() {
+        return Ok(ShardMachine::new());
+    }
+    let store = plan.history.store;
+    let manifest = store.location(&format!("{}/{MANIFEST}", plan.base.folder));
+    let backup = Backup::open(store, format!("{}/", plan.base.folder))?;
+    let backup = backup.with_context(|| format!("{manifest} is missing"))?;
+    let file = backup.manifest.shards.iter().find(|file| file.shard == shard.id.0);
+    backup.load_for(file.with_context(|| format!("{manifest} lacks shard {}", shard.id))?, Purpose::Load)
+}
+
+fn replay_shard(
+    plan: &ReplayPlan<'_>,
+    shard: &Shard,
+    replay: &mut ShardReplay<'_>,
+    into: Option<&Store>,
+) -> Result<ReplayedShard, ArchiveError> {
+    let first_index = replay.next_index();
+    replay.reach(&plan.mark)?;
+    match &plan.tail {
+        Tail::None => {}
+        Tail::Until { at_ms, next } => {
+            let end = next.position_of(shard.group).map_or(0, |position| position.index);
+            replay.apply_through(end, &|entry| entry.header.clock_ms > *at_ms)?;
+        }
+        Tail::All => replay.apply_rest(&|_| false)?,
+        Tail::WhileSlotsStay => replay.apply_rest(&changes_slots)?,
+    }
+    let mut file = empty_file(shard, &replay.machine);
+    if let Some(into) = into {
+        write(&replay.machine, &mut file, into).with_context(|| format!("writing {}", into.location(&file.name())))?;
+    }
+    let replayed = ReplayedShard { file, entries: replay.next_index() - first_index, clock_ms: replay.machine.clock_ms() };
+    if let Tail::Until { next, .. } = &plan.tail {
+        replay.reach(next)?;
+    }
+    Ok(replayed)
+}
+
+fn changes_slots(entry: Entry<'_>) -> bool {
+    entry.parts().any(|part| match part {
+        Ok(Part::Move { step, .. }) => matches!(*step, Step::Release { .. } | Step::Activate { .. }),
+        _ => false,
+    })
+}
+
+fn each_slot_has_one_owner(shards: &[ReplayedShard]) -> bool {
+    let owned = shards.iter().fold(SlotSet::EMPTY, |owned, shard| owned.with(&shard.file.slots));
+    let claims: usize = shards.iter().map(|shard| shard.file.slots.len()).sum();
+    owned == SlotSet::all() && claims == owned.len()
+}
+
+/// The manifest's record of a shard, before its bytes are added.
+pub(super) fn empty_file(shard: &Shard, machine: &ShardMachine) -> ShardFile {
+    let keyspace = machine.keyspace();
+    ShardFile {
+        shard: shard.id.0,
+        slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
+        index: machine.applied().unwrap_or(0),
+        keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
+        bytes: 0,
+        blocks: Vec::new(),
+    }
+}
+
+/// Writes the data without sessions, blocked commands, staged keys and incomplete writes.
+fn write(machine: &ShardMachine, file: &mut ShardFile, into: &Store) -> anyhow::Result<()> {
+    let mut writer = ShardWriter { out: into.create(&file.name())?, file };
+    machine.frozen().snapshot().write(&mut writer)?;
+    writer.out.finish()
+}
+
+/// Writes a shard's file and records its checksums.
+struct ShardWriter<'a> {
+    out: Box<dyn NewFile + 'a>,
+    file: &'a mut ShardFile,
+}
+
+impl io::Write for ShardWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes).map_err(io::Error::other)?;
+        self.file.add(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl fmt::Display for Replayed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let entries: u64 = self.shards.iter().map(|shard| shard.entries).sum();
+        writeln!(f, "Replayed {entries} log entries on backup {}.", self.base_location)?;
+        let reached = Timestamp(self.manifest.at_ms);
+        match self.requested {
+            RecoveryTarget::Time(at_ms) if at_ms > reached.0 => {
+                let seconds = (at_ms - reached.0) as f64 / 1000.0;
+                writeln!(f, "Reached {reached}, {seconds:.3} s before the requested time.")
+            }
+            RecoveryTarget::Time(_) => writeln!(f, "Reached {reached}, the requested time."),
+            RecoveryTarget::Latest => writeln!(f, "Reached {reached}, the end of the archive. Later writes are missing."),
+            RecoveryTarget::EndOfLogs => {
+                writeln!(f, "Reached {reached} on all shards. Later writes may be inconsistent across shards:")?;
+                for shard in &self.shards {
+                    writeln!(f, "  shard {} ends at {}", shard.file.shard, Timestamp(shard.clock_ms.max(reached.0)))?;
+                }
+                if self.stops_at_migration {
+                    writeln!(f, "A slot migration is only partly archived, so shards end before their slots changed.")?;
+                }
+                Ok(())
+            }
+        }
+    }
+}

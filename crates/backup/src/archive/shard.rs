@@ -1,0 +1,111 @@
+//! Applies the archived entries of one shard to its state machine, one segment at a time.
+
+use super::error::ArchiveError;
+use super::history::History;
+use super::record::Mark;
+use super::segment::{self, ArchivedEntry, SEGMENT_ENTRIES, Span};
+use kvorum_cluster::{Entry, Shard, ShardMachine, Unobserved};
+use kvorum_raft::wal::Position;
+
+/// A shard during a replay.
+pub(super) struct ShardReplay<'a> {
+    history: &'a History<'a>,
+    shard: &'a Shard,
+    pub(super) machine: ShardMachine,
+    /// The segments of the folder that was listed last.
+    listed: Vec<Span>,
+    last_applied: Option<Position>,
+}
+
+impl<'a> ShardReplay<'a> {
+    pub(super) fn new(history: &'a History<'a>, shard: &'a Shard, machine: ShardMachine) -> ShardReplay<'a> {
+        ShardReplay { history, shard, machine, listed: Vec::new(), last_applied: None }
+    }
+
+    pub(super) fn next_index(&self) -> u64 {
+        self.machine.applied().map_or(0, |applied| applied + 1)
+    }
+
+    /// Applies the entries up to a mark, and compares the result with it.
+    pub(super) fn reach(&mut self, mark: &Mark) -> Result<(), ArchiveError> {
+        if let Some(position) = mark.position_of(self.shard.group) {
+            self.apply_through(position.index, &|_| false)?;
+            let has_slots = self.machine.configured().is_some_and(|is| is.slots == self.shard.slots);
+            if has_slots && self.machine.checksum() == position.checksum {
+                return Ok(());
+            }
+        }
+        let object = self.history.store.location(&self.history.mark_name(mark.at_ms));
+        Err(ArchiveError::Diverged { object, shard: self.shard.id.0 })
+    }
+
+    /// Applies all archived entries before the first one that `stops` accepts.
+    pub(super) fn apply_rest(&mut self, stops: &dyn Fn(Entry<'_>) -> bool) -> Result<(), ArchiveError> {
+        let end = self.history.segments(self.shard.group)?.iter().map(|span| span.last).max();
+        self.apply_through(end.unwrap_or(0), stops)
+    }
+
+    /// Applies the entries up to `end`, or those before the first one that `stops` accepts.
+    pub(super) fn apply_through(
+        &mut self,
+        end: u64,
+        stops: &dyn Fn(Entry<'_>) -> bool,
+    ) -> Result<(), ArchiveError> {
+        while self.next_index() <= end {
+            let (span, content) = self.next_segment(end)?;
+            let name = self.history.segment_name(self.shard.group, span);
+            let entries = segment::decode(span, &content);
+            let entries = entries.ok_or_else(|| self.history.corrupt(&name, "malformed entries"))?;
+            for entry in entries.iter().take_while(|entry| entry.position.index <= end) {
+                if entry.position.index < self.next_index() {
+                    self.check_overlap(&name, entry.position)?;
+                } else if Entry::decode(entry.data).is_ok_and(stops) {
+                    return Ok(());
+                } else {
+                    self.apply(&name, entry)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs that agree in one entry agree in all earlier ones, so one comparison covers an overlap.
+    fn check_overlap(&self, name: &str, position: Position) -> Result<(), ArchiveError> {
+        if self.last_applied.is_some_and(|last| last.index == position.index && last != position) {
+            return Err(self.history.corrupt(name, "it contradicts the preceding segment"));
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, name: &str, entry: &ArchivedEntry<'_>) -> Result<(), ArchiveError> {
+        let Position { index, term, .. } = entry.position;
+        let outcome = match entry.data {
+            [] => self.machine.advance(index, term),
+            data => self.machine.apply(index, term, data, &mut Unobserved),
+        };
+        self.last_applied = Some(entry.position);
+        outcome.map_err(|error| ArchiveError::Entry { object: self.history.store.location(name), index, error })
+    }
+
+    /// An intact segment with the next entry. Segments can overlap, so there may be several to try.
+    fn next_segment(&mut self, end: u64) -> Result<(Span, Vec<u8>), ArchiveError> {
+        let group = self.shard.group;
+        let index = self.next_index();
+        for first in [index, index.saturating_sub(SEGMENT_ENTRIES)] {
+            if !self.listed.iter().any(|span| span.contains(index)) {
+                self.listed = self.history.segments_near(group, first)?;
+            }
+        }
+        let mut failure = None;
+        for &span in self.listed.iter().rev().filter(|span| span.contains(index)) {
+            match self.history.get(&self.history.segment_name(group, span)) {
+                Ok(content) => return Ok((span, content)),
+                Err(error) => failure = Some(error),
+            }
+        }
+        match failure {
+            Some(error) => Err(error),
+            None => Err(self.history.missing_segment(group, index, &self.history.segments(group)?, end)),
+        }
+    }
+}
