@@ -96,6 +96,8 @@ enum Bench {
     Followers(scenario::followers::Args),
     /// The cost of TLS and of a restricted user, compared with a redis-server in the same run, and a burst of handshakes
     Tls(scenario::tls::Args),
+    /// SET with and without the log archive, and its replay; fails above 5 % of throughput, or below 5 times the write speed
+    Archive(scenario::archive::Args),
     /// How long a backup holds writes
     Backup(scenario::backup::Args),
     /// Time and longest stall of a move of 1,000 slots, compared with Valkey 9 (`KVORUM_VALKEY`) in the same run
@@ -174,6 +176,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Commands(args)) => block_on(throughput::commands::run(&args)),
         Task::Bench(Bench::Waiting(args)) => block_on(scenario::waiting::run(&args)),
         Task::Bench(Bench::Sessions(args)) => block_on(scenario::sessions::run(&args)),
+        Task::Bench(Bench::Archive(args)) => block_on(scenario::archive::run(&args)),
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
         Task::Bench(Bench::Distance(args)) => block_on(scenario::distance::run(&args)),

@@ -1,5 +1,6 @@
 //! Measurements of the delays that other clients and background work cause.
 
+pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod cache;
 pub(crate) mod connections;
