@@ -43,6 +43,7 @@ mod namespaces;
 mod operate;
 mod package;
 mod partition;
+mod point_in_time;
 mod power_loss;
 #[path = "../compat/programs.rs"]
 mod programs;

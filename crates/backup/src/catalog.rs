@@ -195,7 +195,7 @@ impl<'a> ClusterBackups<'a> {
     /// The time of its latest data in the store.
     fn end_ms(&self) -> Result<u64> {
         let archived_ms = archive::end_ms(self.newest().store, self.id())?;
-Ok(self.manifest().at_ms.max(archived_ms.unwrap_or(0)))
+        Ok(self.manifest().at_ms.max(archived_ms.unwrap_or(0)))
     }
 
     /// Excludes the cluster from every choice that does not name it. Its backups stay.
@@ -219,7 +219,7 @@ Ok(self.manifest().at_ms.max(archived_ms.unwrap_or(0)))
             return Err(CatalogError::NotRetired(self.id().to_owned()).into());
         }
         let store = self.newest().store;
-store.remove_folder(&archive::folder(self.id()))?;
+        store.remove_folder(&archive::folder(self.id()))?;
         for backup in &self.backups {
             store.remove(backup.folder.trim_end_matches('/'))?;
         }

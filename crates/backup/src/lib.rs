@@ -18,6 +18,7 @@ mod store;
 mod take;
 mod visit;
 
+pub use archive::{ParseTargetError, RecoveryTarget, Timeline};
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};
@@ -27,5 +28,4 @@ pub use select::{BackupSelector, SelectedBackup, holds_backups};
 pub use shard_data::ShardData;
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, remove_old, take};
-pub use archive::{ParseTargetError, RecoveryTarget, Timeline};
 pub use visit::VisitError;

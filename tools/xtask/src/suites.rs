@@ -62,6 +62,7 @@ const SUITES: &[Suite] = &[
     suite("restore", Concurrent, &[]),
     suite("backup", Concurrent, &[]),
     suite("namespaces", Concurrent, &[Root, Firewall]),
+    suite("point_in_time", Concurrent, &[]),
     suite("partition", Concurrent, &[]),
     suite("lua", Concurrent, &[]),
     suite("membership", Concurrent, &[]),

@@ -114,7 +114,9 @@ impl fmt::Display for FlushScope {
         match self {
             FlushScope::All => f.write_str("FLUSHALL"),
             FlushScope::Database(db) => write!(f, "FLUSHDB of database {db}"),
-            FlushScope::Unknown => f.write_str("Probable FLUSHALL or FLUSHDB in a large transaction or script"),
+            FlushScope::Unknown => {
+                f.write_str("Probable FLUSHALL or FLUSHDB in a large transaction or script")
+            }
         }
     }
 }

@@ -31,7 +31,9 @@ pub(crate) fn folder(cluster_id: &str) -> String {
 pub(crate) fn unusable_end(store: &Store, cluster_id: &str) -> Result<Option<String>> {
     let Some(newest) = History::all(store, cluster_id)?.pop() else { return Ok(None) };
     let bases = store.location(&newest.name("bases"));
-    let warning = format!("Warning: the newest part of the log archive is unusable: no backup is recorded in {bases}.\n");
+    let warning = format!(
+        "Warning: the newest part of the log archive is unusable: no backup is recorded in {bases}.\n"
+    );
     Ok(newest.bases()?.is_empty().then_some(warning))
 }
 
@@ -194,10 +196,17 @@ impl<'a> History<'a> {
     }
 
     /// The error for an entry that none of a group's `segments` has. Its neighbours give the missing name.
-    pub(super) fn missing_segment(&self, group: u64, index: u64, segments: &[Span], end: u64) -> ArchiveError {
+    pub(super) fn missing_segment(
+        &self,
+        group: u64,
+        index: u64,
+        segments: &[Span],
+        end: u64,
+    ) -> ArchiveError {
         let before = segments.iter().map(|span| span.last).filter(|last| *last < index).max();
         let after = segments.iter().map(|span| span.first).find(|first| *first > index);
-        let span = Span { first: before.map_or(index, |last| last + 1), last: after.map_or(end, |first| first - 1) };
+        let span =
+            Span { first: before.map_or(index, |last| last + 1), last: after.map_or(end, |first| first - 1) };
         ArchiveError::Missing(self.store.location(&self.segment_name(group, span)))
     }
 
@@ -235,7 +244,9 @@ impl<'a> History<'a> {
             if is_obsolete(first.saturating_add(2 * SEGMENT_ENTRIES)) {
                 self.store.remove_folder(&self.segment_folder(group, first))?;
             } else if is_obsolete(first) {
-                for span in self.segments_near(group, first)?.into_iter().filter(|span| is_obsolete(span.last)) {
+                for span in
+                    self.segments_near(group, first)?.into_iter().filter(|span| is_obsolete(span.last))
+                {
                     self.store.remove_file(&self.segment_name(group, span))?;
                 }
             }
@@ -294,10 +305,8 @@ impl<'a> History<'a> {
     }
 
     fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ArchiveError> {
-        serde_json::from_slice(&self.get(name)?).map_err(|error| ArchiveError::Unsupported {
-            object: self.store.location(name),
-            error,
-        })
+        serde_json::from_slice(&self.get(name)?)
+            .map_err(|error| ArchiveError::Unsupported { object: self.store.location(name), error })
     }
 
     /// The verified content of an object.

@@ -23,7 +23,10 @@ pub(super) struct ReplayPlan<'a> {
 pub(super) enum Tail {
     None,
     /// Those of the only shard up to this time. The next mark verifies them.
-    Until { at_ms: u64, next: Box<Mark> },
+    Until {
+        at_ms: u64,
+        next: Box<Mark>,
+    },
     /// All that were archived.
     All,
     /// All before a shard's slots change.

@@ -60,7 +60,8 @@ pub(crate) fn materialize(
     let plan = ReplayPlan::find(&histories, wanted_ms.unwrap_or(u64::MAX)).map_err(explained)?;
     let mut plan = plan.ok_or(ReplayError::TooEarly)?;
     let reached_ms = plan.reached_ms();
-    if let Some(wanted_ms) = wanted_ms.filter(|wanted_ms| wanted_ms.saturating_sub(reached_ms) > TOLERANCE_MS) {
+    if let Some(wanted_ms) = wanted_ms.filter(|wanted_ms| wanted_ms.saturating_sub(reached_ms) > TOLERANCE_MS)
+    {
         return Err(ReplayError::NotCovered { wanted: Timestamp(wanted_ms), last: Timestamp(reached_ms) });
     }
     let mut reached = RecoveryTarget::Time(reached_ms);
@@ -109,7 +110,8 @@ fn last_recoverable(histories: &[History<'_>], mut at_ms: u64) -> Option<u64> {
 fn replay(plan: &ReplayPlan<'_>, into: Option<&Store>) -> Result<Vec<ReplayedShard>, Fault> {
     let mut shards = Vec::new();
     for shard in &plan.mark.topology.shards {
-        let machine = load_base(plan, shard).map_err(|error| ArchiveError::Backup(error).since(plan.base.mark.at_ms))?;
+        let machine = load_base(plan, shard)
+            .map_err(|error| ArchiveError::Backup(error).since(plan.base.mark.at_ms))?;
         let mut replay = ShardReplay::new(&plan.history, shard, machine);
         let outcome = replay_shard(plan, shard, &mut replay, into);
         shards.push(outcome.map_err(|error| plan.fault_at(shard.group, replay.next_index(), error))?);
@@ -149,9 +151,14 @@ fn replay_shard(
     }
     let mut file = empty_file(shard, &replay.machine);
     if let Some(into) = into {
-        write(&replay.machine, &mut file, into).with_context(|| format!("writing {}", into.location(&file.name())))?;
+        write(&replay.machine, &mut file, into)
+            .with_context(|| format!("writing {}", into.location(&file.name())))?;
     }
-    let replayed = ReplayedShard { file, entries: replay.next_index() - first_index, clock_ms: replay.machine.clock_ms() };
+    let replayed = ReplayedShard {
+        file,
+        entries: replay.next_index() - first_index,
+        clock_ms: replay.machine.clock_ms(),
+    };
     if let Tail::Until { next, .. } = &plan.tail {
         replay.reach(next)?;
     }
@@ -220,14 +227,27 @@ impl fmt::Display for Replayed {
                 writeln!(f, "Reached {reached}, {seconds:.3} s before the requested time.")
             }
             RecoveryTarget::Time(_) => writeln!(f, "Reached {reached}, the requested time."),
-            RecoveryTarget::Latest => writeln!(f, "Reached {reached}, the end of the archive. Later writes are missing."),
+            RecoveryTarget::Latest => {
+                writeln!(f, "Reached {reached}, the end of the archive. Later writes are missing.")
+            }
             RecoveryTarget::EndOfLogs => {
-                writeln!(f, "Reached {reached} on all shards. Later writes may be inconsistent across shards:")?;
+                writeln!(
+                    f,
+                    "Reached {reached} on all shards. Later writes may be inconsistent across shards:"
+                )?;
                 for shard in &self.shards {
-                    writeln!(f, "  shard {} ends at {}", shard.file.shard, Timestamp(shard.clock_ms.max(reached.0)))?;
+                    writeln!(
+                        f,
+                        "  shard {} ends at {}",
+                        shard.file.shard,
+                        Timestamp(shard.clock_ms.max(reached.0))
+                    )?;
                 }
                 if self.stops_at_migration {
-                    writeln!(f, "A slot migration is only partly archived, so shards end before their slots changed.")?;
+                    writeln!(
+                        f,
+                        "A slot migration is only partly archived, so shards end before their slots changed."
+                    )?;
                 }
                 Ok(())
             }

@@ -84,7 +84,11 @@ impl<'a> ShardReplay<'a> {
             data => self.machine.apply(index, term, data, &mut Unobserved),
         };
         self.last_applied = Some(entry.position);
-        outcome.map_err(|error| ArchiveError::Entry { object: self.history.store.location(name), index, error })
+        outcome.map_err(|error| ArchiveError::Entry {
+            object: self.history.store.location(name),
+            index,
+            error,
+        })
     }
 
     /// An intact segment with the next entry. Segments can overlap, so there may be several to try.

@@ -64,8 +64,13 @@ impl Cluster {
     fn new(shards: u16) -> Cluster {
         let (_dir, store) = temporary_store();
         let topology = topology(shards);
-        let shards = topology.shards.iter().map(|shard| (ShardMachine::new(), SegmentBuilder::new(shard.group))).collect();
-        let mut cluster = Cluster { _dir, store, topology, shards, history_ms: 0, now_ms: 0, previous_ms: None };
+        let shards = topology
+            .shards
+            .iter()
+            .map(|shard| (ShardMachine::new(), SegmentBuilder::new(shard.group)))
+            .collect();
+        let mut cluster =
+            Cluster { _dir, store, topology, shards, history_ms: 0, now_ms: 0, previous_ms: None };
         for n in 0..cluster.shards.len() {
             let configure = Configure::of(&cluster.topology, &cluster.topology.shards[n]);
             cluster.append(n, |entry| entry.configure(&configure));
@@ -80,7 +85,8 @@ impl Cluster {
 
     fn append(&mut self, shard: usize, fill: impl FnOnce(&mut EntryBuilder) -> &mut EntryBuilder) {
         let clock_ms = START_MS + self.now_ms;
-        let header = Header { feature_level: 3, clock_ms, seed: 7, out_of_memory: false, budget: Budget::default() };
+        let header =
+            Header { feature_level: 3, clock_ms, seed: 7, out_of_memory: false, budget: Budget::default() };
         let mut entry = EntryBuilder::new(header);
         fill(&mut entry);
         let data = entry.finish();
@@ -122,8 +128,17 @@ impl Cluster {
 
     fn cut(&mut self) -> Mark {
         self.upload();
-        let shards = self.shards.iter().map(|(machine, _)| ShardMark { index: machine.applied().unwrap(), term: 1, checksum: machine.checksum() });
-        Mark { at_ms: START_MS + self.now_ms, previous_ms: self.previous_ms, topology: self.topology.clone(), shards: shards.collect() }
+        let shards = self.shards.iter().map(|(machine, _)| ShardMark {
+            index: machine.applied().unwrap(),
+            term: 1,
+            checksum: machine.checksum(),
+        });
+        Mark {
+            at_ms: START_MS + self.now_ms,
+            previous_ms: self.previous_ms,
+            topology: self.topology.clone(),
+            shards: shards.collect(),
+        }
     }
 
     fn back_up(&mut self) -> Mark {
@@ -151,7 +166,10 @@ impl Cluster {
         let again = materialize(&self.store, CLUSTER, replayed.reached, &into).unwrap();
         assert_eq!(again.manifest, replayed.manifest);
         assert!(replayed.to_string().contains(&Timestamp(replayed.manifest.at_ms).to_string()));
-        Ok((replayed.manifest.at_ms - START_MS, replayed.manifest.shards.iter().map(|file| file.keys).collect()))
+        Ok((
+            replayed.manifest.at_ms - START_MS,
+            replayed.manifest.shards.iter().map(|file| file.keys).collect(),
+        ))
     }
 
     #[track_caller]
@@ -180,7 +198,9 @@ fn several_shards_stop_at_the_preceding_mark() {
     assert_eq!(cluster.recover(at(5999)), Ok((4000, vec![2, 2])));
     assert_eq!(cluster.recover(at(6000)), Ok((6000, vec![3, 3])));
     assert_eq!(cluster.recover(RecoveryTarget::Latest), Ok((8000, vec![4, 4])));
-    assert!(cluster.recover(RecoveryTarget::Time(START_MS - 1)).unwrap_err().contains("nothing is recoverable"));
+    assert!(
+        cluster.recover(RecoveryTarget::Time(START_MS - 1)).unwrap_err().contains("nothing is recoverable")
+    );
     cluster.assert_fails(at(60_000), "does not cover", 8000);
 }
 
@@ -287,7 +307,11 @@ fn the_end_of_the_logs_stops_before_a_partly_archived_migration() {
     let open = Step::Open { id: 1, slots: cluster.topology.shards[0].slots.clone() };
     cluster.append(0, |entry| entry.step(&open, &[]));
     let source = &cluster.shards[0].0;
-    let release = Step::Release { attempt: source.applied().unwrap(), sequence: source.keyspace().sequence(), pieces: 0 };
+    let release = Step::Release {
+        attempt: source.applied().unwrap(),
+        sequence: source.keyspace().sequence(),
+        pieces: 0,
+    };
     cluster.append(0, |entry| entry.step(&release, &[]));
     assert_eq!(cluster.shards[0].0.keyspace().len(0), 0);
     cluster.upload();
@@ -299,7 +323,8 @@ fn the_time_before_a_flush_precedes_it_on_every_shard() {
     let mut cluster = Cluster::new(2);
     for shard in 0..2 {
         cluster.run(1);
-        cluster.append(shard, |entry| entry.command(0, &packed(&[b"flushall-slots", b"0-16383", b"FLUSHALL"])));
+        cluster
+            .append(shard, |entry| entry.command(0, &packed(&[b"flushall-slots", b"0-16383", b"FLUSHALL"])));
     }
     cluster.run(1);
     cluster.assert_lists(&format!("FLUSHALL at {0} (shards: 2); before it: --at {0}", at(2000)));
@@ -324,7 +349,11 @@ fn flushes_are_found_in_transactions_scripts_and_chunks() {
     }
     cluster.run(1);
     for (name, at_ms) in [("FLUSHDB of database 0", 100), ("FLUSHALL", 200), ("or script", 300)] {
-        cluster.assert_lists(&format!("{name} at {} (shards: 1); before it: --at {}", at(at_ms), at(at_ms - 1)));
+        cluster.assert_lists(&format!(
+            "{name} at {} (shards: 1); before it: --at {}",
+            at(at_ms),
+            at(at_ms - 1)
+        ));
     }
     assert_eq!(Timeline::read(&cluster.store, CLUSTER).unwrap().to_string().matches("--at").count(), 3);
 }

@@ -54,7 +54,9 @@ impl Timeline {
                 }
             }
             let Some(&first_ms) = bases.first() else {
-                timeline.lines.push(Line::Gap(format!("the log from {} has no base backup", Timestamp(history.id_ms))));
+                timeline
+                    .lines
+                    .push(Line::Gap(format!("the log from {} has no base backup", Timestamp(history.id_ms))));
                 continue;
             };
             let (marks, _) = history.marks(first_ms + 1..=u64::MAX)?;
@@ -99,7 +101,9 @@ impl Timeline {
         let outcome = history.mark(last_ms).and_then(|mark| check(&mark));
         let end_ms = match outcome {
             Ok(()) => last_ms,
-            Err(_) => history.last_mark_where(marks, |mark| check(mark).is_ok())?.map_or(0, |mark| mark.at_ms),
+            Err(_) => {
+                history.last_mark_where(marks, |mark| check(mark).is_ok())?.map_or(0, |mark| mark.at_ms)
+            }
         };
         for &at_ms in marks.iter().take_while(|at_ms| **at_ms <= end_ms) {
             self.add_cut(history, at_ms);
@@ -133,7 +137,12 @@ fn damage(error: ArchiveError) -> Result<String> {
 }
 
 /// Checks that all entries between two cuts are in some segment.
-fn check_segments(history: &History<'_>, from: &Mark, to: &Mark, segments: &Segments) -> Result<(), ArchiveError> {
+fn check_segments(
+    history: &History<'_>,
+    from: &Mark,
+    to: &Mark,
+    segments: &Segments,
+) -> Result<(), ArchiveError> {
     for (shard, end) in to.positions() {
         let spans = segments.get(&shard.group).map(Vec::as_slice).unwrap_or_default();
         let mut next = from.position_of(shard.group).map_or(0, |position| position.index + 1);
@@ -188,7 +197,8 @@ fn commands(mut flushes: Vec<Flush>) -> Vec<Vec<Flush>> {
     flushes.dedup();
     let mut commands: Vec<Vec<Flush>> = Vec::new();
     for flush in flushes {
-        let mut recent = commands.iter_mut().rev().take_while(|command| flush.at_ms - command[0].at_ms <= SAME_FLUSH_MS);
+        let mut recent =
+            commands.iter_mut().rev().take_while(|command| flush.at_ms - command[0].at_ms <= SAME_FLUSH_MS);
         let last_equal = recent.find(|command| command[0].scope == flush.scope);
         match last_equal.filter(|command| command.iter().all(|other| other.group != flush.group)) {
             Some(command) => command.push(flush),

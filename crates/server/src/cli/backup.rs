@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_backup::{Timeline, 
+use kvorum_backup::{
     BackupSelector, Catalog, Origin, Overrides, RecoveryTarget, Restoration, SelectedBackup, Shape, Store,
-    utc,
+    Timeline, utc,
 };
 use kvorum_cluster::{Address, Durability, Location, Mode};
 use kvorum_config::{Config, PEER_PORT_OFFSET, Source};

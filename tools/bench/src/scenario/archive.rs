@@ -45,12 +45,19 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: &Args) -> Result<()> {
     ensure!(args.depths.iter().all(|depth| (1..=1000).contains(depth)), "--depths must be in 1..=1000");
     let program = args.program.get()?;
-    println!("three servers and shards, values of {} bytes, archive on the same disk; {}", args.value_bytes, args.program);
+    println!(
+        "three servers and shards, values of {} bytes, archive on the same disk; {}",
+        args.value_bytes, args.program
+    );
     let mut passes = true;
     for &depth in &args.depths {
         passes &= measure(args, &program, depth).await?;
     }
-    ensure!(passes, "archiving costs more than {} %, or replay is less than {LOWEST_SPEEDUP} times as fast", 100.0 * HIGHEST_COST);
+    ensure!(
+        passes,
+        "archiving costs more than {} %, or replay is less than {LOWEST_SPEEDUP} times as fast",
+        100.0 * HIGHEST_COST
+    );
     Ok(())
 }
 
@@ -58,11 +65,18 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
 async fn measure(args: &Args, program: &Path, depth: usize) -> Result<bool> {
     let dir = tempfile::tempdir_in(disk()?)?;
     let place = dir.path();
-    let settings = vec![format!("backup-to = {place:?}"), "backup-interval = 86400".to_owned(), "backup-log = true".to_owned()];
+    let settings = vec![
+        format!("backup-to = {place:?}"),
+        "backup-interval = 86400".to_owned(),
+        "backup-log = true".to_owned(),
+    ];
     let plain = Cluster::start_program(program, Shape::default()).await?;
     let archiving = Cluster::start_program(program, Shape { settings, ..Shape::default() }).await?;
     let restore = |flags: &[&str]| succeed(archiving.kvorum(&["restore", "--from"]).arg(place).args(flags));
-    wait::until("the archive has begun", async || restore(&["--list"]).is_ok_and(|said| said.contains("Recoverable"))).await?;
+    wait::until("the archive has begun", async || {
+        restore(&["--list"]).is_ok_and(|said| said.contains("Recoverable"))
+    })
+    .await?;
 
     let subjects = [Subject::ours("plain", &plain)?, Subject::ours("archiving", &archiving)?];
     let values = Values { name: "", prefix: "key:", bytes: args.value_bytes.into() };
@@ -103,7 +117,11 @@ async fn measure(args: &Args, program: &Path, depth: usize) -> Result<bool> {
     println!("pipeline depth {depth}");
     for (column, subject) in subjects.iter().enumerate() {
         let rate = rates.spread(0, column).shown(thousands);
-        println!("  {}: {rate} SET/s, {:.2} µs of CPU time each", subject.name, cpu_us.spread(0, column).middle);
+        println!(
+            "  {}: {rate} SET/s, {:.2} µs of CPU time each",
+            subject.name,
+            cpu_us.spread(0, column).middle
+        );
     }
     println!("  archiving costs {:.1} % of the throughput", 100.0 * cost);
     println!("  replay: {} SET/s, {speedup:.1} times as fast as the writes", thousands(replay_rate));
