@@ -24,6 +24,31 @@ fn files_of_redis_and_valkey_give_equal_data() -> Result<()> {
 }
 
 #[test]
+fn padded_compressed_and_piped_files_are_read() -> Result<()> {
+    run("inputs.file_forms")
+}
+
+#[test]
+fn connection_strings_and_endpoints_are_addresses() -> Result<()> {
+    run("inputs.addresses")
+}
+
+#[test]
+fn failing_values_and_commands_are_found_first() -> Result<()> {
+    run("validation.values")
+}
+
+#[test]
+fn data_beyond_maxmemory_is_rejected_first() -> Result<()> {
+    run("validation.memory")
+}
+
+#[test]
+fn the_export_of_a_full_server_fits_it() -> Result<()> {
+    run("validation.full_server")
+}
+
+#[test]
 fn standalone_mode_takes_databases_and_any_command() -> Result<()> {
     run("files.databases")
 }

@@ -3,6 +3,7 @@
 import random
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -62,6 +63,8 @@ class Relay:
         self.port, self.to = world.port(), port
         self.replies_to_lose = 0
         self.word_to_hold: bytes | None = None
+        # Runs before a request with the word is passed on.
+        self.before_word: tuple[bytes, Callable[[], Any]] | None = None
         self.held: list[tuple[socket.socket, bytearray]] = []
         self.late_replies = b""
         self.listener = world.stack.enter_context(socket.create_server(("127.0.0.1", self.port)))
@@ -78,6 +81,8 @@ class Relay:
     def requests(self, client: socket.socket, server: socket.socket, state: dict[str, Any]) -> None:
         with suppress(OSError):
             while data := client.recv(1 << 20):
+                if self.before_word and self.before_word[0] in data:
+                    self.before_word[1]()
                 if self.word_to_hold and self.word_to_hold in data and "held" not in state:
                     start = data.index(self.word_to_hold)
                     server.sendall(data[:start])

@@ -106,14 +106,16 @@ class Redis:
 class Kvorum:
     """A playground. Without shards it is in standalone mode."""
 
-    def __init__(self, world: "World", servers: int, shards: int = 0, has_tls: bool = False) -> None:
+    def __init__(
+        self, world: "World", servers: int, shards: int = 0, has_tls: bool = False, more_flags: tuple[Any, ...] = ()
+    ) -> None:
         self.dir, self.shards = world.path("kvorum"), max(shards, 1)
         self.bases = [world.hundred_ports() for _ in range(servers)]
         self.address = ",".join(f"127.0.0.1:{base}" for base in self.bases)
         self.options: dict[str, Any] = {"ssl": True, "ssl_ca_certs": self.dir / "tls/ca.crt"} if has_tls else {}
         flags = ["--data", self.dir, "--servers", servers, "--base-port", self.bases[0], "--sentinel-port", 0]
         flags += ["--shards", shards] if shards else ["--mode", "standalone", "--leader-port", 0]
-        self.process = world.kvorum("dev", *flags, *["--tls"] * has_tls)
+        self.process = world.kvorum("dev", *flags, *["--tls"] * has_tls, *more_flags)
         self.alive = set(range(servers))
         world.stack.callback(self.stop)
         if has_tls:
@@ -190,6 +192,11 @@ class World:
     def path(self, kind: str) -> Path:
         self.names += 1
         return self.dir / f"{kind}-{self.names}"
+
+    def file(self, content: bytes) -> Path:
+        path = self.path("file")
+        path.write_bytes(content)
+        return path
 
     def port(self) -> int:
         return next(port for port in self.ports if not is_taken(port))

@@ -9,6 +9,7 @@ use kvorum_resp::client::{ClientError, DecodeError, ErrorCode, ErrorReply, Inter
 use kvorum_tls::TlsError;
 
 use crate::format::{FormatError, ReadError};
+use crate::import::CapacityError;
 use crate::net::access::{Address, UrlError};
 use crate::report::{counted, quoted};
 
@@ -34,6 +35,8 @@ pub(crate) enum Error {
     Target(#[from] TargetError),
     #[error(transparent)]
     Selection(#[from] crate::selection::SelectionError),
+    #[error(transparent)]
+    Capacity(#[from] CapacityError),
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
@@ -113,6 +116,11 @@ pub(crate) enum SourceError {
     IsTarget,
     #[error("--replace works only with RDB files; an AOF or a live source requires an empty target")]
     ReplaceNeedsRdb,
+    #[error(
+        "only RDB files can be combined; import an AOF, a backup or a server by itself, and put a connection \
+         string in quotes"
+    )]
+    SeveralSources,
     #[error("the source contains unsupported data, so nothing was written; {SKIP_HINT}")]
     CheckFailed,
     #[error("cannot import {reason} (key {}); {SKIP_HINT}", quoted(key))]
@@ -164,6 +172,15 @@ pub(crate) enum TargetError {
     #[error("shard {0} has no slots")]
     NoSlots(usize),
     #[error(
+        "the target lacks {} after the import (first key: {}); they were evicted, or deleted by another client",
+        counted(*count, "key"), quoted(first)
+    )]
+    KeysMissing { count: u64, first: Vec<u8> },
+    #[error(
+        "the target is full and evicts imported keys; raise its memory limits, and start over with --flush"
+    )]
+    Evicting,
+    #[error(
         "the target has {}; use --flush to empty it first, or --replace to merge an RDB file into it",
         counted(*.0, "key")
     )]
@@ -200,8 +217,29 @@ pub(crate) enum FileError {
     Exists,
     #[error("modified during the import")]
     Modified,
-    #[error("no AOF manifest found; specify an RDB file or Redis's appendonlydir")]
-    NoManifest,
+    #[error("no RDB file, AOF or backup found")]
+    NoDataFiles,
+    #[error("contains an AOF and other data files; specify the one to import")]
+    AmbiguousDirectory,
+    #[error("contains an AOF; download the directory, or specify a single object")]
+    RemoteAof,
+    #[error("contains more than {0} files; specify those to import")]
+    TooManyFiles(usize),
+    #[error(
+        "key {} is also in {}; if that is intended, import the files one at a time with --replace, the newest last",
+        quoted(key), other.display()
+    )]
+    DuplicateKey { key: Vec<u8>, other: PathBuf },
+    #[error(
+        "truncated at offset {offset}, inside a command or transaction; to drop it, run `redis-check-aof --fix` on \
+         a copy of the file"
+    )]
+    TruncatedAof { offset: u64 },
+    #[error(
+        "cannot be replayed; load it into Redis and import an RDB file instead. {name} would fail with: {}",
+        reply.escape_ascii()
+    )]
+    FailingCommand { name: String, reply: Vec<u8> },
     #[error("multiple AOF manifests found; specify one of them")]
     MultipleManifests,
     #[error("manifest exceeds 1 MiB")]

@@ -34,6 +34,11 @@ pub(crate) fn grouped(number: u64) -> String {
     }
 }
 
+/// A size in mebibytes.
+pub(crate) fn size(bytes: u64) -> String {
+    format!("{:.2} MiB", bytes as f64 / f64::from(1 << 20))
+}
+
 /// A number with its noun: `1 key`, `2,000 keys`.
 pub(crate) fn counted(number: u64, noun: &str) -> String {
     match (number, noun.strip_suffix("ry")) {

@@ -87,8 +87,9 @@ def refusals(world: World) -> None:
     assert target.ask("GET", "plain") == b"1" and target.ask("GET", "counter") == b"42"
 
     # A command that fails in the target ends the import for good.
-    damaged.write_bytes(b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n*3\r\n$5\r\nRPUSH\r\n$1\r\na\r\n$1\r\nb\r\n")
-    world.importer(damaged, target, "--flush").finish("RPUSH a: WRONGTYPE", "unfinished", code=1)
+    damaged.write_bytes(b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n*3\r\n$5\r\nRPUSH\r\n$4\r\n{a}l\r\n$1\r\nb\r\n")
+    send(target.leaders()[0], "ACL SETUSER default -rpush")
+    world.importer(damaged, target, "--flush").finish("RPUSH {a}l: ", "unfinished", code=1)
     world.importer(damaged, target).finish("cannot continue", code=1)
     world.importer(good, target).finish("unfinished import from another source", code=1)
     assert target.ask("GET", "a") == b"1"

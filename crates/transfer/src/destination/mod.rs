@@ -7,6 +7,7 @@ mod batch;
 pub(crate) mod import_mode;
 mod lane;
 pub(crate) mod marker;
+pub(crate) mod model;
 pub(crate) mod route;
 pub(crate) mod sink;
 

@@ -6,6 +6,7 @@ use std::ops::Range;
 use redis_protocol::redis_keyslot;
 
 use super::Target;
+use super::model::ValueLimits;
 use crate::error::Result;
 use crate::format::number;
 use crate::net::connection::integer;
@@ -49,6 +50,7 @@ pub(crate) struct Router {
     databases: u32,
     commands: HashMap<Vec<u8>, KeyRange>,
     selection: Selection,
+    pub(crate) value_limits: ValueLimits,
 }
 
 impl Router {
@@ -65,7 +67,13 @@ impl Router {
             _ if slots.is_cluster => 1,
             reply => reply.and_then(|reply| integer(reply.element(1))).unwrap_or(USUAL_DATABASES),
         };
-        Ok(Router { slots, databases, commands, selection: Selection::default() })
+        Ok(Router {
+            slots,
+            databases,
+            commands,
+            selection: Selection::default(),
+            value_limits: ValueLimits::default(),
+        })
     }
 
     pub(crate) fn with_selection(self, selection: Selection) -> Router {
@@ -85,6 +93,10 @@ impl Router {
     pub(crate) fn key_positions(&self, words: &[&[u8]]) -> Vec<usize> {
         let name: &[u8] = if words[0] == b"RESTORE-ASKING" { b"RESTORE" } else { words[0] };
         self.commands.get(name).map_or_else(Vec::new, |range| key_positions(words, *range))
+    }
+
+    pub(crate) fn shard_of(&self, target_key: &[u8]) -> usize {
+        self.slots.shard_of(target_key)
     }
 
     pub(crate) fn shards(&self) -> usize {
@@ -285,6 +297,7 @@ pub(crate) mod tests {
             databases: if is_cluster { 1 } else { 16 },
             commands: commands.collect(),
             selection: Selection::default(),
+            value_limits: ValueLimits::default(),
         }
     }
 

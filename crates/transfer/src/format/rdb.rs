@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use kvorum_keyspace::RdbLength;
 
 use super::input::Input;
-use super::value::{self, Dump, HASH_OF_VALKEY, KEY_META, Value, Values, Walker};
+use super::value::{self, Dump, HASH_OF_VALKEY, HASHES_WITH_TTLS, KEY_META, Value, Values, Walker};
 use super::{CRC, Checksum, FormatError, ReadError, number};
 
 /// The version of Redis 8.10.
@@ -47,6 +47,18 @@ pub(crate) struct Entry {
     pub(crate) value: Value,
     pub(crate) deadline_ms: Option<i64>,
     pub(crate) usage: Option<Usage>,
+}
+
+impl Entry {
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+        self.deadline_ms.is_some_and(|deadline| u64::try_from(deadline).unwrap_or(0) <= now_ms)
+    }
+
+    /// Also true for any hash with field TTLs, which disappears with its last field.
+    pub(crate) fn may_expire_by(&self, now_ms: u64) -> bool {
+        self.has_expired(now_ms)
+            || matches!(&self.value, Value::Dump(dump) if HASHES_WITH_TTLS.contains(&dump.kind))
+    }
 }
 
 /// The figure by which Redis evicts a key.

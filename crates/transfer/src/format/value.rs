@@ -28,6 +28,7 @@ pub(crate) const STRING: u8 = 0;
 const MODULE: u8 = 7;
 /// A hash with deadlines in Valkey 9. In Redis, only release candidates of 7.4 wrote this type, with another meaning.
 pub(super) const HASH_OF_VALKEY: u8 = 22;
+pub(super) const HASHES_WITH_TTLS: [u8; 3] = [HASH_OF_VALKEY, 24, 25];
 const STREAM_5_0: u8 = 15;
 const STREAM_7_0: u8 = 19;
 const STREAM_7_2: u8 = 21;

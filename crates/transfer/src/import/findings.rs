@@ -3,7 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::report::{counted, grouped, quoted};
+use super::footprint::Footprint;
+use super::replay;
+use crate::destination::model::{KeyVerdict, ShardModel};
+use crate::destination::route::Router;
+use crate::error::Result;
+use crate::format::rdb::Entry;
+use crate::report::{counted, grouped, quoted, size};
 
 /// Most reasons that are told apart.
 const MAX_REASONS: usize = 100;
@@ -13,11 +19,42 @@ pub(super) struct Findings {
     pub(super) keys: u64,
     pub(super) libraries: u64,
     pub(super) commands: u64,
+    pub(super) footprint: Footprint,
+    /// Whether an AOF was too large to replay in memory.
+    pub(super) has_unchecked_commands: bool,
+    /// The number of values that were too large to decode, and the first key.
+    unchecked: Option<(u64, String)>,
     /// For each reason, the number of cases and the first key.
     unsupported: BTreeMap<String, (u64, String)>,
 }
 
 impl Findings {
+    /// Counts, decodes and measures a key of the source, if it is selected.
+    pub(super) fn check_key(&mut self, entry: Entry, router: &Router, model: &mut ShardModel) -> Result<()> {
+        if let Some(reason) = replay::refusal(router, &entry) {
+            self.keys += 1;
+            self.add(reason, &entry.key);
+            return Ok(());
+        }
+        let Some(entry) = replay::on_target(router, entry) else { return Ok(()) };
+        self.keys += 1;
+        let size = match model.measure(&entry)? {
+            KeyVerdict::Accepted(size) => size,
+            KeyVerdict::Unchecked(size) => {
+                self.unchecked.get_or_insert_with(|| (0, quoted(&entry.key))).0 += 1;
+                size
+            }
+            KeyVerdict::Rejected(reason) => {
+                self.add(reason, &entry.key);
+                return Ok(());
+            }
+        };
+        if !entry.has_expired(router.value_limits.now_ms) {
+            self.footprint.add_key(router.shard_of(&entry.key), &entry, size);
+        }
+        Ok(())
+    }
+
     /// Notes a key or a command that the target cannot take. Returns whether the reason is new.
     pub(super) fn add(&mut self, mut reason: String, key: &[u8]) -> bool {
         if self.unsupported.len() >= MAX_REASONS && !self.unsupported.contains_key(&reason) {
@@ -37,6 +74,18 @@ impl fmt::Display for Findings {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (keys, commands) = (counted(self.keys, "key"), counted(self.commands, "command"));
         write!(out, "The source has {keys}, {} and {commands}.", counted(self.libraries, "library"))?;
+        write!(
+            out,
+            "\nIt needs {} of memory on the target, before replication.",
+            size(self.footprint.total())
+        )?;
+        let remedy = "They may fail or need more memory; raise --validation-memory to check them.";
+        if let Some((count, key)) = &self.unchecked {
+            write!(out, "\nNot validated: {} (first key: {key}). {remedy}", counted(*count, "large value"))?;
+        }
+        if self.has_unchecked_commands {
+            write!(out, "\nNot validated: some of the AOF's commands. {remedy}")?;
+        }
         if !self.is_clean() {
             write!(out, "\nUnsupported data:")?;
         }

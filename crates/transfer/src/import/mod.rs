@@ -3,35 +3,41 @@
 //! Contract: nothing is written before the whole file, or the snapshot of a running source, has been checked. An import that is started again
 //! continues where the shards are, and no command of the source runs twice.
 
+mod capacity;
 mod files;
 mod findings;
+mod footprint;
 mod live;
 mod progress;
 mod replay;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::destination::Target;
 use crate::destination::marker::{Existing, Inspection};
+use crate::destination::model::ValueLimits;
 use crate::destination::route::Router;
 use crate::error::{Result, SourceError, TransferError};
 use crate::net::access::{Address, KvorumArgs, Secret, SourceArgs, Url};
 use crate::report::{note, say};
 use crate::selection::SelectionArgs;
+pub(crate) use capacity::CapacityError;
+use capacity::{Capacity, Merge};
 use findings::Findings;
 
 /// Arguments of `kvorum import`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// RDB file, AOF file or directory, or URL of a live server: redis://USER:PASSWORD@HOST:PORT (rediss://
-    /// for TLS). The password defaults to KVORUM_SOURCE_PASSWORD in the environment
-    #[arg(long, value_name = "SOURCE", required_unless_present = "abandon")]
-    from: Option<Secret>,
+    /// RDB files or an AOF (path, directory, s3://, az://, or - for standard input), a Kvorum backup, or a live
+    /// server: redis[s]://USER:PASSWORD@HOST:PORT or a .NET connection string. The password defaults to
+    /// KVORUM_SOURCE_PASSWORD in the environment
+    #[arg(long, value_name = "SOURCE", num_args = 1.., required_unless_present = "abandon")]
+    from: Vec<Secret>,
     /// Kvorum client address, or a comma-separated list to try in order
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     to: Vec<Address>,
-    /// Validate the source and report unsupported data without writing anything
+    /// Validate the source and check that it fits the target, without writing anything
     #[arg(long)]
     dry_run: bool,
     /// Delete all keys in the target first, discarding any unfinished import
@@ -43,6 +49,12 @@ pub struct Args {
     /// Skip unsupported data instead of failing
     #[arg(long)]
     skip_unsupported: bool,
+    /// Import even if the data exceeds the target's memory limits; keys may be evicted, or the import may fail
+    #[arg(long)]
+    ignore_memory: bool,
+    /// Memory in MiB for decoding large values and replaying an AOF before the first write
+    #[arg(long, value_name = "MIB", default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..))]
+    validation_memory: u32,
     #[command(flatten)]
     selection: SelectionArgs,
     #[command(flatten)]
@@ -102,10 +114,14 @@ pub fn run(args: &Args) -> Result<(), TransferError> {
 }
 
 fn import(args: &Args) -> Result<()> {
-    let Some(from) = args.from.as_ref().filter(|_| !args.live.abandon) else { return live::abandon(args) };
-    match Url::parse(&from.0)? {
-        Some(url) => live::import(&url, args),
-        None => files::import(Path::new(&from.0), args),
+    if args.live.abandon {
+        return live::abandon(args);
+    }
+    let urls = args.from.iter().map(|source| Url::parse(&source.0)).collect::<Result<Vec<_>, _>>()?;
+    match &urls[..] {
+        [Some(url)] => live::import(url, args),
+        _ if urls.iter().all(Option::is_none) => files::import(args),
+        _ => Err(SourceError::SeveralSources.into()),
     }
 }
 
@@ -115,6 +131,7 @@ struct Plan<'a> {
     target: Arc<Target>,
     router: Arc<Router>,
     inspection: Inspection,
+    capacity: Capacity,
 }
 
 impl<'a> Plan<'a> {
@@ -126,12 +143,25 @@ impl<'a> Plan<'a> {
             Args { replace: true, .. } => Existing::Replace,
             _ => Existing::Refuse,
         };
+        let mut router = Router::of(&target)?.with_selection(selection.clone());
+        router.value_limits = ValueLimits::read(&target, u64::from(args.validation_memory) << 20)?;
         Ok(Plan {
             args,
-            router: Arc::new(Router::of(&target)?.with_selection(selection.clone())),
+            router: Arc::new(router),
+            capacity: Capacity::read(&target)?,
             inspection: Inspection::of(&target, existing, &selection)?,
             target,
         })
+    }
+
+    fn merge(&self) -> Merge {
+        if !self.args.replace && self.router.selection().is_everything() {
+            Merge::Exclusive
+        } else if self.inspection.unfinished().is_some() {
+            Merge::Resume
+        } else {
+            Merge::Add
+        }
     }
 
     /// Reports the check of the source, and returns whether the import is to write.
@@ -144,6 +174,9 @@ impl<'a> Plan<'a> {
             return Err(SourceError::CheckFailed.into());
         }
         self.inspection.admit(source)?;
+        if !self.args.ignore_memory {
+            self.capacity.check(&findings.footprint, self.merge())?;
+        }
         if self.args.dry_run {
             say("Dry run succeeded. Nothing was written.");
             return Ok(false);

@@ -18,7 +18,7 @@ use crate::selection::commands::{SelectedEffect, selected_effects};
 pub(super) struct Replay {
     pub(super) sink: Sink,
     pub(super) gauge: Arc<Gauge>,
-    router: Arc<Router>,
+    pub(super) router: Arc<Router>,
     /// The data that were left out; `None` when nothing may be.
     skipped: Option<Findings>,
 }
@@ -32,6 +32,17 @@ pub(super) fn refusal(router: &Router, entry: &Entry) -> Option<String> {
         Value::Unsupported(kind) => Some(kind.clone()),
         _ => None,
     })
+}
+
+/// A key with its database and name on the target; `None` if it is not selected or not supported.
+pub(super) fn on_target(router: &Router, entry: Entry) -> Option<Entry> {
+    if replay::refusal(router, &entry).is_some() {
+        return None;
+    }
+    match router.selection().apply(Record::Key(entry))? {
+        Record::Key(entry) => Some(entry),
+        Record::Library(_) => None,
+    }
 }
 
 /// The word by which a user recognises a command; mostly its key.
@@ -108,7 +119,11 @@ impl Replay {
         Ok(())
     }
 
-    fn skip(&mut self, reason: String, key: &[u8]) -> Result<()> {
+    pub(super) fn may_skip(&self) -> bool {
+        self.skipped.is_some()
+    }
+
+    pub(super) fn skip(&mut self, reason: String, key: &[u8]) -> Result<()> {
         let Some(skipped) = &mut self.skipped else {
             return Err(SourceError::Unsupported { reason, key: key.to_vec() }.into());
         };

@@ -7,6 +7,7 @@ use kvorum_tls::Stream;
 use tokio::net::TcpStream;
 
 use super::access::{Access, Address};
+use super::info::Info;
 use super::runtime;
 use crate::error::{Context, Result, ServerError};
 
@@ -71,8 +72,7 @@ impl Connection {
 
     /// The value of an INFO field, unless the server hides it.
     pub(crate) fn info(&mut self, section: &str, field: &str) -> Result<Option<String>> {
-        let text = self.call_if_allowed(&["INFO", section])?.map(|reply| reply.text()).unwrap_or_default();
-        Ok(text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned))
+        Ok(Info::read(self, &[section])?.text(field).map(str::to_owned))
     }
 }
 

@@ -6,7 +6,8 @@ use crate::error::{Error, Result, ServerError};
 
 /// Replaces a connection to a cluster-mode endpoint with one to a base port. Any other is returned as it is.
 pub(crate) fn bypass(mut connection: Connection, access: &Access) -> Result<Connection> {
-    let info = connection.call(&["INFO", "cluster"])?.text();
+    let info =
+        connection.call_if_allowed(&["INFO", "cluster"])?.map(|reply| reply.text()).unwrap_or_default();
     if !info.lines().any(|line| line == "kvorum_mode:cluster") {
         return Ok(connection);
     }

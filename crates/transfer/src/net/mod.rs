@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod connection;
 pub(crate) mod endpoint;
+pub(crate) mod info;
 pub(crate) mod keyspace;
 pub(crate) mod retry;
 pub(crate) mod slots;

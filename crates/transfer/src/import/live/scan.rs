@@ -16,12 +16,13 @@ use super::source::database_sizes;
 use super::{Migration, Threads};
 use crate::destination::Leader;
 use crate::destination::marker::Claim;
+use crate::destination::model::ShardModel;
 use crate::error::{Context, Result, ServerError, SourceError};
 use crate::format::input::Input;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value;
 use crate::import::findings::Findings;
-use crate::import::replay::{self, Replay};
+use crate::import::replay::Replay;
 use crate::net::connection::{Connection, integer};
 use crate::net::keyspace::{self, PAGE_KEYS, Scan};
 use crate::net::retry::Retry;
@@ -35,17 +36,14 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn check(migration: &Migration, master: usize, findings: &mut Findings) -> Result<()> {
     let router = &migration.router;
     let gauge = &migration.progress.gauges[master];
+    let mut model = ShardModel::new(router.value_limits, 1);
     let connection = &mut migration.source.connect(master)?;
     for db in begin_pass(migration, master, connection)? {
         let mut scan = Scan::new(db);
         while let Some(keys) = scan.page(connection)? {
             gauge.done.add(keys.len() as u64);
             read_keys(migration, connection, db, keys, |entry| {
-                findings.keys += 1;
-                if let Some(reason) = replay::refusal(router, &entry) {
-                    findings.add(reason, &entry.key);
-                }
-                Ok(())
+                findings.check_key(entry, router, &mut model)
             })?;
         }
     }

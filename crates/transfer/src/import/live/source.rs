@@ -16,6 +16,7 @@ use crate::destination::marker::unique_id;
 use crate::error::{Error, Result, ServerError, SourceError, TargetError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::{Connection, integer};
+use crate::net::endpoint;
 use crate::net::keyspace::{self, Deadlines};
 use crate::net::retry::retrying;
 use crate::net::slots::Slots;
@@ -57,7 +58,7 @@ impl Source {
         for seed in seeds {
             connection = connection.or_else(|_| Connection::open(seed, &access));
         }
-        let mut connection = connection?;
+        let mut connection = endpoint::bypass(connection?, &access)?;
         let info = ServerInfo::read(&mut connection)?;
         let clock_skew_ms = clock_skew_ms(&mut connection, &info)?;
         let slots = Slots::read(&mut connection)?;

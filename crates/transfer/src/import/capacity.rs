@@ -1,0 +1,193 @@
+//! Decides before the first write whether an import fits `maxmemory` on each shard and `server-memory` on each server.
+//!
+//! Left out: servers that are down, disk space, and whatever other clients write meanwhile.
+
+use std::collections::BTreeMap;
+
+use kvorum_keyspace::{Feature, FeatureLevel};
+
+use super::footprint::Footprint;
+use crate::destination::Target;
+use crate::error::Result;
+use crate::net::access::Address;
+use crate::net::info::Info;
+use crate::report::{size, warn};
+
+/// The importer's marker and scripts on a shard.
+const OWN_BYTES: u64 = 16 << 10;
+/// Data may exceed a limit by this part of it in `import-mode`. The server allows a sixteenth.
+const MARGIN_PART: u64 = 20;
+const IGNORE_HINT: &str =
+    "raise the limit, add shards or servers, or select fewer keys; --ignore-memory skips this check";
+
+/// How the imported keys relate to those that the target has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Merge {
+    /// The target is emptied first, or holds only an earlier part of this import.
+    Exclusive,
+    /// The existing keys stay.
+    Add,
+    /// The existing keys stay, and an unknown part of the import is among them.
+    Resume,
+}
+
+/// Whether the data comes so close to a limit that it needs the margin of `import-mode`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Fit {
+    Loose,
+    Tight,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CapacityError {
+    #[error(
+        "the shard on {leader} needs {}, but its maxmemory is {}, so {}; {IGNORE_HINT}",
+        size(*needed), size(*limit), consequence(*evicts)
+    )]
+    Shard { leader: Address, needed: u64, limit: u64, evicts: bool },
+    #[error(
+        "the server at {address} needs {}, but its server-memory leaves {} for data, so {}; {IGNORE_HINT}",
+        size(*needed), size(*limit), consequence(*evicts)
+    )]
+    Server { address: Address, needed: u64, limit: u64, evicts: bool },
+}
+
+fn consequence(evicts: bool) -> &'static str {
+    if evicts { "it would evict keys" } else { "writes would fail with OOM" }
+}
+
+/// The memory limits and usage of a target.
+#[derive(Default)]
+pub(super) struct Capacity {
+    shards: Vec<Shard>,
+    /// By host and process ID.
+    servers: BTreeMap<(String, u64), Server>,
+    has_import_margin: bool,
+    pub(super) evicts: bool,
+    /// The sum of the leaders' counters.
+    pub(super) evicted_keys: u64,
+}
+
+struct Shard {
+    leader: Address,
+    used: u64,
+    limit: Option<u64>,
+}
+
+struct Server {
+    address: Address,
+    limit: u64,
+    shards: Vec<usize>,
+}
+
+impl Capacity {
+    pub(super) fn read(target: &Target) -> Result<Capacity> {
+        let mut capacity = Capacity::default();
+        for mut leader in target.leaders() {
+            let (address, info) = leader.run(|connection| {
+                Ok((connection.address.clone(), Info::read(connection, &["memory", "stats", "raft"])?))
+            })?;
+            let level: Option<u16> = info.number("raft_feature_level");
+            // Redis counts its own overhead against maxmemory.
+            let used = info.number(if level.is_some() { "used_memory_dataset" } else { "used_memory" });
+            capacity.shards.push(Shard {
+                leader: address,
+                used: used.unwrap_or(0),
+                limit: info.limit("maxmemory"),
+            });
+            capacity.has_import_margin = level.is_some_and(|level| level.supports(Feature::AllocatedSizes));
+            capacity.evicts |= info.text("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+            capacity.evicted_keys += info.number::<u64>("evicted_keys").unwrap_or(0);
+        }
+        for (shard, nodes) in target.slots.nodes.iter().enumerate() {
+            for node in nodes {
+                match target.connect(node).and_then(|mut open| Info::read(&mut open, &["server", "memory"])) {
+                    Ok(info) => capacity.add_replica(shard, node, &info),
+                    Err(error) => warn(format_args!("cannot check the memory of a replica: {error}")),
+                }
+            }
+        }
+        Ok(capacity)
+    }
+
+    fn add_replica(&mut self, shard: usize, node: &Address, info: &Info) {
+        let Some(limit) = info.limit("server_memory_data_limit") else { return };
+        let id = (node.host.clone(), info.number("process_id").unwrap_or(0));
+        let server =
+            self.servers.entry(id).or_insert(Server { address: node.clone(), limit, shards: Vec::new() });
+        if !server.shards.contains(&shard) {
+            server.shards.push(shard);
+        }
+    }
+
+    /// Checks the servers first, so [`CapacityError::Shard`] implies that they have room.
+    pub(super) fn check(&self, footprint: &Footprint, merge: Merge) -> Result<Fit, CapacityError> {
+        let evicts = self.evicts;
+        let needed_by = |shard: usize| {
+            let incoming = footprint.of_shard(shard) + OWN_BYTES;
+            match merge {
+                Merge::Exclusive => incoming,
+                Merge::Add => incoming + self.shards[shard].used,
+                Merge::Resume => incoming.max(self.shards[shard].used),
+            }
+        };
+        let mut fit = Fit::Loose;
+        for Server { address, limit, shards } in self.servers.values() {
+            // Shards divide the free memory, and a large value has to fit the share of its shard.
+            let headroom = footprint.largest * (shards.len() as u64 - 1);
+            let needed = shards.iter().copied().map(needed_by).sum::<u64>() + headroom;
+            let error = || CapacityError::Server { address: address.clone(), needed, limit: *limit, evicts };
+            fit = fit.max(self.fit(needed, *limit, merge).ok_or_else(error)?);
+        }
+        for (index, shard) in self.shards.iter().enumerate() {
+            let Some(limit) = shard.limit else { continue };
+            let needed = needed_by(index);
+            let error = || CapacityError::Shard { leader: shard.leader.clone(), needed, limit, evicts };
+            fit = fit.max(self.fit(needed, limit, merge).ok_or_else(error)?);
+        }
+        Ok(fit)
+    }
+
+    fn fit(&self, needed: u64, limit: u64, merge: Merge) -> Option<Fit> {
+        let margin = limit / MARGIN_PART;
+        // `import-mode` would stop the expiry of other keys, and a cache would evict the excess afterwards.
+        let has_margin = self.has_import_margin && merge == Merge::Exclusive && !self.evicts;
+        if has_margin && needed.abs_diff(limit) <= margin {
+            return Some(Fit::Tight);
+        }
+        (needed <= limit).then_some(Fit::Loose)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two shards that use 30 of 100 MiB each, on a server with 150 MiB.
+    fn check(mebibytes: [u64; 2], merge: Merge, evicts: bool) -> Result<Fit, CapacityError> {
+        let address: Address = "db:1".parse().unwrap();
+        let mut capacity = Capacity { has_import_margin: true, evicts, ..Capacity::default() };
+        let mut footprint = Footprint::default();
+        for (shard, incoming) in mebibytes.into_iter().enumerate() {
+            capacity.shards.push(Shard { leader: address.clone(), used: 30 << 20, limit: Some(100 << 20) });
+            footprint.add(shard, incoming << 20);
+        }
+        capacity.servers.insert(Default::default(), Server { address, limit: 150 << 20, shards: vec![0, 1] });
+        capacity.check(&footprint, merge)
+    }
+
+    #[test]
+    fn each_shard_and_each_server_must_have_room() {
+        assert!(matches!(check([80, 0], Merge::Resume, false), Ok(Fit::Loose)));
+        assert!(matches!(check([80, 0], Merge::Add, false), Err(CapacityError::Shard { .. })));
+        assert!(matches!(check([80, 80], Merge::Exclusive, false), Err(CapacityError::Server { .. })));
+    }
+
+    #[test]
+    fn only_an_exclusive_import_without_eviction_has_a_margin() {
+        assert!(matches!(check([104, 0], Merge::Exclusive, false), Ok(Fit::Tight)));
+        assert!(check([106, 0], Merge::Exclusive, false).is_err());
+        assert!(check([101, 0], Merge::Exclusive, true).is_err());
+        assert!(check([71, 0], Merge::Add, false).is_err());
+    }
+}
