@@ -130,3 +130,27 @@ groups:
         annotations:
           summary: The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old
           description: A restore would lose all writes since then. See the web console, or the log of the meta group leader, for the cause.
+
+      - alert: KvorumBackupRetentionFails
+        expr: max by (job) (kvorum_backup_retention_failing) == 1
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: Old backups of {{ $labels.job }} are not being deleted
+          description: The backup location will fill up. `kvorum cluster status` names the cause.
+
+      - alert: KvorumLogArchiveIsBehind
+        expr: time() - max by (job) (kvorum_backup_log_timestamp_seconds) > 60 and max by (job) (kvorum_backup_log_enabled) == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: The log archive of {{ $labels.job }} is behind
+          description: Point-in-time recovery cannot reach recent writes. Unless a base backup is still running, `kvorum cluster status` names the cause.
+
+      - alert: KvorumLogArchiveHasGap
+        expr: time() - (max by (job) (kvorum_backup_log_gap_timestamp_seconds) > 0) < 3600
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: The log archive of {{ $labels.job }} has a gap
+          description: A period cannot be recovered. `kvorum restore --list` shows it and its cause.

@@ -36,6 +36,7 @@ mod large_values;
 mod leader_kill;
 mod leader_port;
 mod leak;
+mod log_archive;
 mod lua;
 mod membership;
 mod metrics;

@@ -7,10 +7,12 @@
 //! verified. Except for the schedule, all functions block, and must not be called within a runtime.
 
 mod archive;
+mod archiver;
 mod catalog;
 mod manifest;
 mod read;
 mod restore;
+mod retention;
 mod schedule;
 mod select;
 mod shard_data;
@@ -23,9 +25,10 @@ pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};
 pub use restore::{Overrides, Restoration, Shape};
+pub use retention::remove_old;
 pub use schedule::Schedule;
 pub use select::{BackupSelector, SelectedBackup, holds_backups};
 pub use shard_data::ShardData;
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
-pub use take::{CompletedBackup, Origin, remove_old, take};
+pub use take::{CompletedBackup, Origin, take};
 pub use visit::VisitError;

@@ -1,6 +1,7 @@
-//! Takes a backup of a running cluster, and removes old ones.
+//! Takes a backup of a running cluster.
 
 use crate::manifest::{MANIFEST, Manifest, ShardFile, formatted};
+use crate::retention::{ABANDONED_MS, remove_incomplete};
 use crate::store::Store;
 use anyhow::{Context, Result, ensure};
 use kvorum_cluster::{Feature, FeatureLevel};
@@ -19,9 +20,6 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 
 /// Time-out of each part. The server gives up a silent leader earlier, and names it.
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// An unfinished backup counts as abandoned when its cut is a day old.
-const ABANDONED_MS: u64 = 86_400_000;
 
 /// The maker of a backup. Retention counts each kind by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,6 +53,17 @@ pub fn take(
     store: &Store,
     origin: Origin,
 ) -> Result<CompletedBackup> {
+    take_with_cut(server, tls, store, origin, false).map(|(backup, _)| backup)
+}
+
+/// Like [`take`]. A `replayable` backup has the whole state of each shard, and can be a base of the log archive.
+pub(crate) fn take_with_cut(
+    server: &str,
+    tls: Option<Arc<PeerTls>>,
+    store: &Store,
+    origin: Origin,
+    replayable: bool,
+) -> Result<(CompletedBackup, BackupCut)> {
     // Its thread answers the server's keep-alive probes while this one waits for the store.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -63,9 +72,9 @@ pub fn take(
         .context("starting the async runtime")?;
     let mut client = runtime.block_on(AdminClient::connect(server, tls))?;
     let (mut pause, mut deadline) = (PAUSES.0, None);
-    let mut backup = loop {
-        let error = match attempt(&runtime, &mut client, store, origin) {
-            Ok(backup) => break backup,
+    let (mut backup, cut) = loop {
+        let error = match attempt(&runtime, &mut client, store, origin, replayable) {
+            Ok(taken) => break taken,
             Err(error) => error,
         };
         let may_pass = matches!(error.downcast_ref(), Some(AdminError::Interrupted { .. }));
@@ -80,7 +89,7 @@ pub fn take(
             runtime.block_on(client.record_backup(backup.manifest.at_ms, origin == Origin::Schedule));
         backup.unrecorded = recorded.err().map(|error| error.to_string());
     }
-    Ok(backup)
+    Ok((backup, cut))
 }
 
 fn attempt(
@@ -88,15 +97,21 @@ fn attempt(
     client: &mut AdminClient,
     store: &Store,
     origin: Origin,
-) -> Result<CompletedBackup> {
-    let mut parts = runtime.block_on(client.backup(false))?;
+    replayable: bool,
+) -> Result<(CompletedBackup, BackupCut)> {
+    let mut parts = runtime.block_on(client.backup(replayable))?;
     let cut = runtime.block_on(parts.cut(PART_TIMEOUT))?;
-    let folder = formatted(cut.at_ms, TIME) + &suffix(&cut.topology.cluster_id, origin);
+    let folder = folder_name(cut.at_ms, &cut.topology.cluster_id, origin);
     let held = cut.shards.iter().map(|shard| shard.held).max().unwrap_or_default();
     match write(runtime, &mut parts, &cut, store, &folder) {
-        Ok(manifest) => Ok(CompletedBackup { folder, manifest, held, unrecorded: None }),
+        Ok(manifest) => Ok((CompletedBackup { folder, manifest, held, unrecorded: None }, cut)),
         Err(error) => {
-            if let Err(error) = store.remove(&folder) {
+            // The remains of killed backups may be what fills the store.
+            let abandoned_ms = cut.at_ms.saturating_sub(ABANDONED_MS);
+            let removed = store
+                .remove(&folder)
+                .and_then(|()| remove_incomplete(store, &cut.topology.cluster_id, origin, abandoned_ms));
+            if let Err(error) = removed {
                 warn!("{error:#}");
             }
             Err(error)
@@ -149,72 +164,11 @@ fn write(
 }
 
 /// The beginning of a folder's name. Names sort by it.
-const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
+pub(crate) const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
 
-/// The rest of a folder's name.
-fn suffix(cluster_id: &str, origin: Origin) -> String {
+/// The folder of a backup that is cut at this time.
+pub(crate) fn folder_name(at_ms: u64, cluster_id: &str, origin: Origin) -> String {
     let cluster: String = cluster_id.chars().take(8).collect();
-    format!("-{cluster}{}", if origin == Origin::Schedule { "-scheduled" } else { "" })
-}
-
-/// Keeps the `keep` newest whole backups of the cluster and origin of `backup`, which always stays. Removes the older ones, and returns their
-/// number. Also removes unfinished ones that nobody can be writing any more.
-///
-/// # Errors
-/// Those of the store.
-pub fn remove_old(store: &Store, backup: &CompletedBackup, keep: u64) -> Result<usize> {
-    let time_len = formatted(0, TIME).len();
-    let is_older =
-        |folder: &String| *folder < backup.folder && folder.get(time_len..) == backup.folder.get(time_len..);
-    let abandoned = formatted(backup.manifest.at_ms.saturating_sub(ABANDONED_MS), TIME);
-    let (mut kept, mut removed) = (1, 0);
-    for folder in store.folders()?.into_iter().rev().filter(is_older) {
-        let is_whole = store.len(&format!("{folder}/{MANIFEST}"))?.is_some();
-        if is_whole && kept < keep {
-            kept += 1;
-        } else if is_whole || folder < abandoned {
-            store.remove(&folder)?;
-            removed += usize::from(is_whole);
-        }
-    }
-    Ok(removed)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::manifest::tests::manifest;
-    use crate::store::tests::{put, stores};
-
-    #[test]
-    fn retention_counts_whole_backups_of_one_cluster_and_origin() {
-        let name = |half_day: u64, cluster: &str, origin| {
-            formatted(manifest(b"").at_ms + half_day * ABANDONED_MS / 2 - 5 * ABANDONED_MS / 2, TIME)
-                + &suffix(cluster, origin)
-        };
-        let own = |half_day| name(half_day, "own", Origin::Schedule);
-        let others =
-            [name(0, "other", Origin::Schedule), name(0, "own", Origin::Command), "notes".to_owned()];
-        for store in stores(&tempfile::tempdir().unwrap()) {
-            [own(1), own(3), own(5)]
-                .iter()
-                .chain(&others)
-                .for_each(|folder| put(&store, &format!("{folder}/{MANIFEST}"), b"{}"));
-            [own(2), own(4), own(6)]
-                .iter()
-                .for_each(|folder| put(&store, &format!("{folder}/shard-0.snapshot"), b"half"));
-            let backup = CompletedBackup {
-                folder: own(5),
-                manifest: manifest(b""),
-                held: Duration::ZERO,
-                unrecorded: None,
-            };
-            assert_eq!(remove_old(&store, &backup, 2).unwrap(), 1);
-            let mut left = [&others[..], &[own(3), own(4), own(5), own(6)]].concat();
-            left.sort();
-            assert_eq!(store.folders().unwrap(), left);
-            assert_eq!(remove_old(&store, &backup, 1).unwrap(), 1);
-            assert!(store.folders().unwrap().contains(&own(4)), "it may still be written");
-        }
-    }
+    let suffix = if origin == Origin::Schedule { "-scheduled" } else { "" };
+    format!("{}-{cluster}{suffix}", formatted(at_ms, TIME))
 }

@@ -84,6 +84,7 @@ fn backup_schedule(config: &Config) -> Option<Schedule> {
         to: config.backup_to.clone(),
         interval: Duration::from_secs(config.backup_interval),
         keep: config.backup_keep,
+        archives_log: config.backup_log,
         peer: config.local_peer(),
     })
 }

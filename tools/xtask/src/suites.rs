@@ -61,6 +61,7 @@ const SUITES: &[Suite] = &[
     suite("tls", Concurrent, &[Redis, Python]),
     suite("restore", Concurrent, &[]),
     suite("backup", Concurrent, &[]),
+    suite("log_archive", Concurrent, &[]),
     suite("namespaces", Concurrent, &[Root, Firewall]),
     suite("point_in_time", Concurrent, &[]),
     suite("partition", Concurrent, &[]),

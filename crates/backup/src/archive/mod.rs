@@ -18,7 +18,7 @@ mod segment;
 mod shard;
 mod target;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod timeline;
 
 pub(crate) use history::{History, end_ms, folder, unusable_end};

@@ -47,7 +47,7 @@ fn at(offset_ms: u64) -> RecoveryTarget {
     RecoveryTarget::Time(START_MS + offset_ms)
 }
 
-fn topology(count: u16) -> Topology {
+pub(crate) fn topology(count: u16) -> Topology {
     let shard = |id: u16| {
         let replica = json!({"id": id + 1, "server": 1, "node_id": format!("{id:040}")});
         json!({"id": id, "group": id + 1, "slots": SlotSet::from(slots_of_shard(id, count)), "replicas": [replica]})
