@@ -92,3 +92,38 @@ fn a_redis_cluster_is_a_source() -> Result<()> {
 fn both_sides_have_tls_and_users() -> Result<()> {
     run("live.secured")
 }
+
+#[test]
+fn a_selection_leaves_other_keys_alone() -> Result<()> {
+    run("selection.files")
+}
+
+#[test]
+fn replayed_commands_stay_inside_the_selection() -> Result<()> {
+    run("selection.commands")
+}
+
+#[test]
+fn a_backup_brings_back_missing_keys() -> Result<()> {
+    run("from_backup.keys")
+}
+
+#[test]
+fn a_backup_import_checks_ttls_and_memory() -> Result<()> {
+    run("from_backup.ttls_and_memory")
+}
+
+#[test]
+fn a_backup_import_splits_large_values_and_writes_once() -> Result<()> {
+    run("from_backup.large_values")
+}
+
+#[test]
+fn a_backup_import_keeps_compaction_rules() -> Result<()> {
+    run("from_backup.series")
+}
+
+#[test]
+fn a_backup_import_survives_resharding_and_a_failover() -> Result<()> {
+    run("from_backup.resharding")
+}

@@ -36,6 +36,8 @@ pub(crate) enum Error {
     #[error(transparent)]
     Selection(#[from] crate::selection::SelectionError),
     #[error(transparent)]
+    BackupImport(#[from] crate::import::BackupImportError),
+    #[error(transparent)]
     Capacity(#[from] CapacityError),
     #[error(transparent)]
     File(#[from] FileError),

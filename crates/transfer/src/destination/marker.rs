@@ -11,7 +11,7 @@ use crate::error::{Result, TargetError};
 use crate::net::connection::integer;
 use crate::selection::Selection;
 
-const PREFIX: &str = "kvorum-import:{";
+pub(crate) const PREFIX: &str = "kvorum-import:{";
 const CLAIM: &str = include_str!("claim.lua");
 const RELEASE: &str = "\
 local owner = redis.call('HGET', KEYS[1], 'owner')

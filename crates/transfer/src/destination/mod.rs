@@ -10,6 +10,7 @@ pub(crate) mod marker;
 pub(crate) mod model;
 pub(crate) mod route;
 pub(crate) mod sink;
+pub(crate) mod slot_client;
 
 use std::sync::Arc;
 

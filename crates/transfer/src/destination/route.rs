@@ -15,7 +15,7 @@ use crate::selection::Selection;
 use crate::selection::commands::{SelectedEffect, selected_effects};
 
 /// Most words of a command. Lua passes at most 8,000 values to a function.
-const MAX_WORDS: usize = 7_900;
+pub(crate) const MAX_WORDS: usize = 7_900;
 /// The databases of a target in standalone mode that does not tell.
 const USUAL_DATABASES: u32 = 16;
 

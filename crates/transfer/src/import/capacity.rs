@@ -110,6 +110,11 @@ impl Capacity {
         Ok(capacity)
     }
 
+    /// For an import that does not enable `import-mode`.
+    pub(super) fn without_import_margin(self) -> Capacity {
+        Capacity { has_import_margin: false, ..self }
+    }
+
     fn add_replica(&mut self, shard: usize, node: &Address, info: &Info) {
         let Some(limit) = info.limit("server_memory_data_limit") else { return };
         let id = (node.host.clone(), info.number("process_id").unwrap_or(0));

@@ -1,8 +1,9 @@
-//! `kvorum import`: copies an RDB file, an AOF, or a running Redis into Kvorum.
+//! `kvorum import`: copies an RDB file, an AOF, a Kvorum backup, or a running Redis into Kvorum.
 //!
 //! Contract: nothing is written before the whole file, or the snapshot of a running source, has been checked. An import that is started again
 //! continues where the shards are, and no command of the source runs twice.
 
+mod backup;
 mod capacity;
 mod files;
 mod findings;
@@ -22,6 +23,7 @@ use crate::error::{Result, SourceError, TransferError};
 use crate::net::access::{Address, KvorumArgs, Secret, SourceArgs, Url};
 use crate::report::{note, say};
 use crate::selection::SelectionArgs;
+pub(crate) use backup::BackupImportError;
 pub(crate) use capacity::CapacityError;
 use capacity::{Capacity, Merge};
 use findings::Findings;
@@ -43,7 +45,7 @@ pub struct Args {
     /// Delete all keys in the target first, discarding any unfinished import
     #[arg(long)]
     flush: bool,
-    /// Merge an RDB file into a non-empty target, overwriting keys with the same name
+    /// Merge an RDB file or a backup into a non-empty target, overwriting keys with the same name
     #[arg(long, conflicts_with = "flush")]
     replace: bool,
     /// Skip unsupported data instead of failing
@@ -57,6 +59,8 @@ pub struct Args {
     validation_memory: u32,
     #[command(flatten)]
     selection: SelectionArgs,
+    #[command(flatten)]
+    backup: backup::BackupSourceArgs,
     #[command(flatten)]
     live: LiveArgs,
     #[command(flatten)]
@@ -116,6 +120,9 @@ pub fn run(args: &Args) -> Result<(), TransferError> {
 fn import(args: &Args) -> Result<()> {
     if args.live.abandon {
         return live::abandon(args);
+    }
+    if let Some(location) = backup::location(args)? {
+        return backup::import(location, args);
     }
     let urls = args.from.iter().map(|source| Url::parse(&source.0)).collect::<Result<Vec<_>, _>>()?;
     match &urls[..] {

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use kvorum_keyspace::Slot;
 use kvorum_resp::client::{ErrorCode, Reply};
 use redis_protocol::redis_keyslot;
 
@@ -71,6 +72,14 @@ impl Slots {
 
     pub(crate) fn shard_of(&self, key: &[u8]) -> usize {
         if self.shards() == 1 { 0 } else { self.owners[usize::from(redis_keyslot(key))].into() }
+    }
+
+    pub(crate) fn owner(&self, slot: Slot) -> usize {
+        self.owners[slot.index()].into()
+    }
+
+    pub(crate) fn owned_by(&self, shard: usize) -> impl Iterator<Item = Slot> {
+        (0..).map_while(Slot::new).filter(move |slot| self.owner(*slot) == shard)
     }
 
     /// A number that changes when a slot gets another shard.

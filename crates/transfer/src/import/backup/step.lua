@@ -1,0 +1,30 @@
+-- Runs a step once. KEYS[1] is its ticket; ARGV: step, the ticket's TTL, then the writes.
+local ticket, step = KEYS[1], tonumber(ARGV[1])
+local last, outcomes = string.match(redis.call('GET', ticket) or '', '^(%d+):(.*)$')
+local LOST = '!a temporary key of the import was flushed, evicted or deleted'
+if not last then return LOST end
+if step <= tonumber(last) then return outcomes end
+-- A full shard refuses the first write of a script, so this one comes before anything changes.
+redis.call('SET', ticket, last .. ':', 'KEEPTTL')
+local time = redis.call('TIME')
+local now, at = time[1] * 1000 + math.floor(time[2] / 1000), 3
+outcomes = ''
+while at <= #ARGV do
+  local condition, key, expires, commands = unpack(ARGV, at, at + 3)
+  local exists, outcome = redis.call('EXISTS', key) == 1, 'w'
+  if expires ~= '' and tonumber(expires) <= now then outcome = 'e'
+  elseif exists and condition == 'missing' then outcome = 'k'
+  elseif not exists and condition == 'present' then outcome = LOST end
+  at = at + 4
+  for _ = 1, tonumber(commands) do
+    local stop = at + ARGV[at]
+    local reply = outcome == 'w' and redis.pcall(unpack(ARGV, at + 1, stop))
+    -- Rules are verified at the end of the import.
+    if type(reply) == 'table' and reply.err and ARGV[at + 1] ~= 'TS.CREATERULE' then outcome = '!' .. reply.err end
+    at = stop + 1
+  end
+  outcomes = outcomes .. outcome
+  if #outcome > 1 then break end
+end
+redis.call('SET', ticket, step .. ':' .. outcomes, 'PX', ARGV[2])
+return outcomes

@@ -1,0 +1,155 @@
+//! Writes keys to the target: small ones in batches, and large ones in pieces under a temporary name.
+//!
+//! Contract: clients see each key either complete or not at all.
+
+use std::collections::BTreeMap;
+
+use kvorum_keyspace::{Slot, StoredKey, slot_of};
+
+use super::rules::CompactionRules;
+use super::ticket::{self, Condition, Outcomes, TEMPORARY_TTL_MS, Ticket, Write};
+use crate::destination::route::MAX_WORDS;
+use crate::destination::slot_client::{KeyedCommand, SlotClient};
+use crate::error::Result;
+use crate::net::connection::integer;
+
+/// The size at which a batch or piece is sent, and above which a value is split. Even a full shard allows scripts of several times this size.
+pub(super) const STEP_BYTES: usize = 512 << 10;
+/// What an argument costs a script, beside its bytes.
+const WORD_BYTES: usize = 32;
+/// Most keys of a batch. Clients wait while its scripts run.
+const BATCH_KEYS: usize = 512;
+
+pub(super) struct KeyWriter<'a> {
+    client: &'a mut SlotClient,
+    rules: &'a CompactionRules,
+    condition: Condition,
+    batch: Batch,
+    pub(super) outcomes: Outcomes,
+}
+
+#[derive(Default)]
+struct Batch {
+    db: u32,
+    tickets: BTreeMap<Slot, Ticket>,
+    keys: usize,
+    bytes: usize,
+}
+
+impl<'a> KeyWriter<'a> {
+    pub(super) fn new(
+        client: &'a mut SlotClient,
+        rules: &'a CompactionRules,
+        replace: bool,
+    ) -> KeyWriter<'a> {
+        let condition = if replace { Condition::Always } else { Condition::Missing };
+        KeyWriter { client, rules, condition, batch: Batch::default(), outcomes: Outcomes::default() }
+    }
+
+    /// Writes a key, at the latest during the next [`send_batch`](Self::send_batch).
+    pub(super) fn write(&mut self, db: u32, key: &StoredKey<'_>) -> Result<()> {
+        if key.value_bytes() > STEP_BYTES && key.longest_rebuild_command() <= MAX_WORDS {
+            return self.write_large(db, key);
+        }
+        if db != self.batch.db || self.batch.keys >= BATCH_KEYS || self.batch.bytes >= STEP_BYTES {
+            self.send_batch()?;
+        }
+        let deadline = key.deadline_ms.unwrap_or(0).to_string();
+        let restore = vec![
+            "RESTORE".into(),
+            key.name.to_vec(),
+            deadline.into(),
+            key.dump(),
+            "REPLACE".into(),
+            "ABSTTL".into(),
+        ];
+        let write = self.write_of(key, vec![restore]);
+        // In standalone mode, one ticket serves all slots.
+        let slot = if self.client.target().slots.is_cluster { key.slot } else { slot_of(b"") };
+        self.batch.tickets.entry(slot).or_insert_with(|| Ticket::new(slot)).push(key.name, write);
+        self.batch.db = db;
+        self.batch.keys += 1;
+        self.batch.bytes += key.name.len() + key.value_bytes();
+        Ok(())
+    }
+
+    pub(super) fn send_batch(&mut self) -> Result<()> {
+        let Batch { db, tickets, .. } = std::mem::take(&mut self.batch);
+        let mut tickets: Vec<_> = tickets.into_values().collect();
+        self.outcomes += ticket::with_tickets(self.client, db, &mut tickets, |client, tickets| {
+            ticket::run_steps(client, db, tickets)
+        })?;
+        Ok(())
+    }
+
+    fn write_large(&mut self, db: u32, key: &StoredKey<'_>) -> Result<()> {
+        let now_ms = super::target_time_ms(self.client, key.name)?;
+        if key.expires_at_ms().is_some_and(|at| at <= now_ms) {
+            self.outcomes.expired += 1;
+            return Ok(());
+        }
+        let exists = KeyedCommand { key: key.name, words: vec![b"EXISTS", key.name] };
+        if self.condition == Condition::Missing
+            && integer::<u8>(&self.client.call_all(db, &[exists])?[0])? == 1
+        {
+            self.outcomes.kept += 1;
+            return Ok(());
+        }
+        let temporary = ticket::temporary_key(key.slot);
+        let mut commands = vec![vec!["RENAME".into(), temporary.clone(), key.name.to_vec()]];
+        commands.extend(key.finishing_commands());
+        // A series also remembers rules that were no longer active.
+        commands.retain(|words| {
+            words[0] != b"TS.CREATERULE" || self.rules.is_restorable(db, key.name, &words[2])
+        });
+        let publication = self.write_of(key, commands);
+        let outcome =
+            ticket::with_tickets(self.client, db, &mut [Ticket::new(key.slot)], |client, tickets| {
+                build_in_pieces(key, &temporary, now_ms, |piece| {
+                    tickets[0].push(key.name, piece);
+                    ticket::run_steps(client, db, tickets).map(drop)
+                })?;
+                tickets[0].push(key.name, publication);
+                ticket::run_steps(client, db, tickets)
+            });
+        self.outcomes += ticket::remove_after(outcome, self.client, db, &[temporary])?;
+        Ok(())
+    }
+
+    fn write_of(&self, key: &StoredKey<'_>, commands: Vec<Vec<Vec<u8>>>) -> Write {
+        Write {
+            key: key.name.to_vec(),
+            condition: self.condition,
+            expires_at_ms: key.expires_at_ms(),
+            commands,
+        }
+    }
+}
+
+/// Passes to `send` the writes that build a value under a temporary name.
+fn build_in_pieces(
+    key: &StoredKey<'_>,
+    temporary: &[u8],
+    now_ms: u64,
+    mut send: impl FnMut(Write) -> Result<()>,
+) -> Result<()> {
+    let mut next_condition = Condition::Always;
+    let mut send_piece = |mut commands: Vec<Vec<Vec<u8>>>| {
+        commands.push(vec!["PEXPIRE".into(), temporary.to_vec(), TEMPORARY_TTL_MS.to_vec()]);
+        // If the key was evicted, later pieces must not begin it again.
+        let condition = std::mem::replace(&mut next_condition, Condition::Present);
+        send(Write { key: temporary.to_vec(), condition, expires_at_ms: key.expires_at_ms(), commands })
+    };
+    let mut commands = Vec::new();
+    let mut bytes = 0;
+    key.rebuild(temporary, now_ms, &mut |words| {
+        bytes += words.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
+        commands.push(words);
+        if bytes < STEP_BYTES {
+            return Ok(());
+        }
+        bytes = 0;
+        send_piece(std::mem::take(&mut commands))
+    })?;
+    send_piece(commands)
+}

@@ -1,0 +1,173 @@
+"""Import from a Kvorum backup into a running cluster."""
+
+import signal
+from pathlib import Path
+from typing import Any
+
+from checks import assert_same, digest, noise
+from dataset import LATE, describe, send
+from disturbances import Relay
+from make_files import DATA
+from processes import Kvorum, World, connect, wait
+
+
+def administer(world: World, cluster: Kvorum, *words: Any) -> None:
+    world.kvorum(*words, "--server", f"127.0.0.1:{cluster.bases[min(cluster.alive)] + 98}").finish()
+
+
+def back_up(world: World, cluster: Kvorum) -> Path:
+    location = world.path("backups")
+    administer(world, cluster, "backup", "--to", location)
+    return location
+
+
+def on_all_shards(cluster: Kvorum, *commands: str) -> None:
+    for leader in cluster.leaders():
+        send(leader, *commands)
+
+
+def keys(world: World) -> None:
+    """One key comes back, or all of them with their functions. Existing keys stay unless a flag says otherwise."""
+    cluster = Kvorum(world, 1, shards=3)
+    rdb = DATA / "redis-8.8/dump.rdb"
+    world.importer(rdb, cluster, "--at", "latest").finish("holds Kvorum backups", code=1)
+    world.importer(rdb, cluster).finish("Imported")
+    expected = describe(cluster.leaders())
+    location = back_up(world, cluster)
+    on_all_shards(cluster, "FLUSHALL", "FUNCTION FLUSH")
+    world.importer(back_up(world, cluster), cluster).finish("no matching keys", code=1)
+    world.importer(location, cluster, "--dry-run").finish(f"Would restore {len(expected)} keys and 1 library")
+    world.importer(location, cluster, "--match", "a", "--flush").finish("--flush cannot be combined", code=1)
+
+    last_file = next(location.glob("*/shard-2.snapshot"))
+    intact = last_file.read_bytes()
+    last_file.write_bytes(intact[:-1] + b"?")
+    world.importer(location, cluster).finish("shard-2.snapshot is corrupt", code=1)
+    last_file.write_bytes(intact)
+    world.importer(last_file.parent, cluster, "--match", "string:16").finish("Restored 1 key and 0 libraries")
+    assert (cluster.keys(), cluster.ask("INCR", "string:16")) == (1, 30001)
+
+    world.importer(location, cluster).finish(f"Restored {len(expected) - 1} keys", "Skipped 1 existing key")
+    assert cluster.ask("GET", "string:16") == b"30001"
+    assert all(leader.fcall("price", 0) == 42 for leader in cluster.leaders())
+    world.importer(location, cluster, "--match", "string:16", "--replace").finish("Restored 1 key")
+    assert_same(describe(cluster.leaders()), expected)
+    world.importer(location, cluster, "--prefix", "old:").finish("Restored")
+    assert (cluster.keys(), cluster.ask("GET", "old:string:16")) == (2 * len(expected), b"30000")
+    world.importer(location, cluster, "--flush").finish("Restored")
+    assert_same(describe(cluster.leaders()), expected)
+
+
+def ttls_and_memory(world: World) -> None:
+    """Expired keys are counted or revived, and only the keys to be written must fit."""
+    cluster = Kvorum(world, 1)
+    client = cluster.leaders()[0]
+    # The mode keeps an expired key for the backup, however long that takes.
+    send(client, "CONFIG SET import-mode yes")
+    wait("import-mode", lambda: client.set("expired", "old", pxat=1) and client.exists("expired"))
+    send(client, f"SET session a PXAT {LATE}", f"HSETEX hash PXAT {LATE} FIELDS 1 f v")
+    filler = cluster.leaders(db=3)[0]
+    filler.mset({f"filler:{n}": noise(100_000) for n in range(40)})
+    location = back_up(world, cluster)
+    send(client, "CONFIG SET import-mode no", "SET expired new")
+    world.importer(location, cluster, "--db", 0, "--replace").finish("Restored 2 keys", "Skipped 1 expired key")
+    assert (client.get("expired"), client.pexpiretime("session")) == (b"new", LATE)
+    world.importer(location, cluster, "--db", 0, "--replace", "--shift-ttls").finish("Skipped 1 expired key")
+    assert cluster.ask("HPEXPIRETIME", "hash", "FIELDS", 1, "f")[0] == client.pexpiretime("session") > LATE
+
+    send(filler, "CONFIG SET maxmemory 6mb", "DEL filler:0")
+    world.importer(location, cluster, "--db", "3:4").finish("maxmemory", code=1)
+    assert cluster.leaders(db=4)[0].dbsize() == 0
+    world.importer(location, cluster).finish("Restored 1 key")
+    world.importer(location, cluster, "--replace").finish("Restored 42 keys")
+    filler.set("excess", noise(3 << 20))
+    world.importer(location, cluster, "--flush").finish("Restored 42 keys")
+    assert filler.dbsize() == 40
+
+
+def large_values(world: World) -> None:
+    """Values above the request limit arrive in pieces. A lost reply repeats neither a piece nor a key."""
+    cluster = Kvorum(world, 1)
+    client = cluster.leaders()[0]
+    elements = [b"INCR" + noise(3000) for _ in range(400)]
+    client.set("string", b"".join(elements), pxat=LATE)
+    client.rpush("list", *elements)
+    client.sadd("set", *elements)
+    client.zadd("zset", {element: n / 3 for n, element in enumerate(elements)} | {b"top": "inf", b"tiny": 1e-300})
+    client.hset("fields:hash", mapping=dict(enumerate(elements)))
+    pipeline = client.pipeline()
+    for n, element in enumerate(elements, 1):
+        pipeline.xadd("stream", {"field": element}, id=f"{n}-1")
+    pipeline.execute()
+    send(client, f"HPEXPIREAT fields:hash {LATE} FIELDS 1 7", "XGROUP CREATE stream g 0", "XGROUP CREATE stream new $")
+    send(client, "XREADGROUP GROUP g ada COUNT 9 STREAMS stream >", "XTRIM stream MINID 3", "XDEL stream 5-1 400-1")
+    send(client, "TS.CREATE raw ENCODING UNCOMPRESSED RETENTION 900000 LABELS room hall", "TS.CREATE counts")
+    send(client, "TS.CREATERULE raw counts AGGREGATION count 1000", "MSET small:1 INCR small:2 INCR")
+    client.execute_command("TS.MADD", *(word for n in range(70_500) for word in ("raw", n, n / 7)))
+
+    def state() -> dict[str, str]:
+        extra = {"stream": cluster.ask("XINFO", "STREAM", "stream")[6:], "series": cluster.ask("TS.INFO", "raw")}
+        return describe([client]) | {name: repr(reply) for name, reply in extra.items()}
+
+    expected = state()
+    location = back_up(world, cluster)
+    send(client, "FLUSHALL", "CONFIG SET proto-max-bulk-len 1mb", "CONFIG SET client-query-buffer-limit 1mb")
+    relay = Relay(world, cluster.leader_port(0))
+    through_relay = ["import", "--from", location, "--to", f"127.0.0.1:{relay.port}"]
+    relay.replies_to_lose = 2
+    world.kvorum(*through_relay, "--match", "list").finish("Restored 1 key")
+    world.importer(location, cluster).finish("Restored 9 keys", "Skipped 1 existing key")
+    assert_same(state(), expected)
+    send(client, "TS.ADD raw 71000 0", "DEL small:1 small:2")
+    assert cluster.ask("TS.GET", "counts") == [70_000, b"500"]
+
+    relay.replies_to_lose = 1_000_000
+    importer = world.kvorum(*through_relay, "--match", "small:*", "--replace")
+    wait("the first attempt", lambda: importer.check_alive() and client.exists("small:1"))
+    send(client, "SET small:1 newer", "DEL small:2")
+    relay.replies_to_lose = 0
+    importer.finish("Restored 2 keys")
+    assert client.mget("small:1", "small:2") == [b"newer", None]
+
+
+def series(world: World) -> None:
+    """Compaction rules work after the import, or the import says that they do not."""
+    standalone = Kvorum(world, 1)
+    cluster = Kvorum(world, 1, shards=2)
+    on_all_shards(standalone, "TS.ADD raw 0 0", "TS.CREATE sums", "TS.CREATERULE raw sums AGGREGATION sum 10")
+    on_all_shards(standalone, "TS.MADD raw 1 2 raw 2 3")
+    location = back_up(world, standalone)
+    world.importer(location, cluster).finish('"raw" to "sums"', "different slots", code=1)
+    world.importer(location, cluster, "--prefix", "{t}", "--match", "raw").finish("only one of the keys", code=1)
+    assert cluster.keys() == 0
+    world.importer(location, cluster, "--drop-rules").finish("dropping 1 compaction rule", "Restored 2 keys")
+    world.importer(location, cluster, "--prefix", "{t}").finish("Restored 2 keys")
+    cluster.ask("TS.ADD", "{t}raw", 10, 0)
+    assert cluster.ask("TS.GET", "{t}sums") == [0, b"5"]
+
+    on_all_shards(standalone, "DEL raw")
+    world.importer(location, standalone, "--match", "raw").finish("Restored 1 key")
+    on_all_shards(standalone, "FLUSHALL", "TS.ADD raw 20 1")
+    world.importer(location, standalone).finish("but not 1 compaction rule", code=1)
+    world.importer(location, standalone, "--replace").finish("Restored 2 keys")
+
+
+def resharding(world: World) -> None:
+    """An import goes on through a new shard, a removed shard and a killed leader."""
+    cluster = Kvorum(world, 3, shards=2)
+    on_all_shards(cluster, "DEBUG POPULATE 10000")
+    count = cluster.keys()
+    expected = digest(cluster.leaders())
+    location = back_up(world, cluster)
+    on_all_shards(cluster, "FLUSHALL")
+    first = cluster.leaders()[0]
+    importer = world.importer(location, cluster)
+    wait("the first keys", lambda: first.dbsize() > 0 or not importer.check_alive())
+    importer.child.send_signal(signal.SIGSTOP)
+    assert cluster.import_mode() == b"no"
+    administer(world, cluster, "cluster", "add-shard")
+    administer(world, cluster, "cluster", "remove-shard", "--shard", 1)
+    importer.child.send_signal(signal.SIGCONT)
+    cluster.kill_leader()
+    importer.finish(f"Restored {count:,} keys")
+    assert digest([connect(cluster.leader_port(shard)) for shard in (0, 2)]) == expected
