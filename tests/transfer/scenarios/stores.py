@@ -1,0 +1,83 @@
+"""Backup, restore, export and import with S3 and Azure Blob Storage."""
+
+from checks import digest, noise
+from object_stores import SAS_TOKEN, SECRET, STALL, ObjectStore
+from processes import Kvorum, Process, World
+
+
+def back_up(world: World, cluster: Kvorum, store: ObjectStore, **env: str) -> Process:
+    peer = f"127.0.0.1:{cluster.bases[0] + 98}"
+    return world.kvorum("backup", "--server", peer, "--to", f"{store.url}/a folder", "--keep", 1, env=store.env | env)
+
+
+def folders(store: ObjectStore) -> set[str]:
+    return {name.rpartition("/")[0] for name in store.objects}
+
+
+def round_trip(world: World) -> None:
+    """Backups and RDB files of several parts are read back intact."""
+    cluster = Kvorum(world, 1)
+    for n in range(17):
+        cluster.ask("SET", n, noise(1_050_000))
+    expected = digest(cluster.leaders())
+    for scheme in ("s3", "az"):
+        store = ObjectStore(world, scheme)
+        back_up(world, cluster, store).finish()
+        assert len(store.parts) == 2
+        world.kvorum("restore", "--verify", "--from", f"{store.url}/a folder", env=store.env).finish("intact")
+
+        export = ["export", "--from", cluster.address, "--to", f"{store.url}/dump.rdb"]
+        world.kvorum(*export, env=store.env).finish("17 keys")
+        world.kvorum(*export, env=store.env).finish("exists", code=1)
+        world.kvorum("import", "--from", export[-1], "--to", cluster.address, "--flush", env=store.env).finish()
+        assert digest(cluster.leaders()) == expected
+
+
+def retries(world: World) -> None:
+    """Throttled and stalled requests are retried, and retention needs no bulk deletion."""
+    cluster = Kvorum(world, 1, shards=3)
+    short_timeout = {"AWS_TIMEOUT": "3s", "AZURE_TIMEOUT": "3s"}
+    running = []
+    for scheme in ("s3", "az"):
+        for method in ("PUT", "GET", "DELETE"):
+            for faults, env in ([503, 429, 500], {}), ([STALL], short_timeout):
+                store = ObjectStore(world, scheme)
+                back_up(world, cluster, store).finish()
+                store.fail_next(**{method: faults})
+                old = folders(store)
+                running.append((store, old, faults, back_up(world, cluster, store, **env)))
+    for store, old, faults, backup in running:
+        backup.finish()
+        assert not faults and len(folders(store)) == 1 and folders(store) != old, backup.output()
+
+
+def azure_credentials(world: World) -> None:
+    """Each kind of credential authorizes writes, listings and deletions, and no error prints one."""
+    cluster = Kvorum(world, 1)
+    store = ObjectStore(world, "az")
+    store.env |= {
+        "AZURE_STORAGE_CONNECTION_STRING": "",
+        "AZURE_STORAGE_ACCOUNT_NAME": "account",
+        "AZURE_STORAGE_ENDPOINT": store.endpoint,
+        "AZURE_AUTHORITY_HOST": store.endpoint,
+        "IDENTITY_ENDPOINT": f"{store.endpoint}/managed/token",
+        "AZURE_CLIENT_ID": "client",
+        "AZURE_TENANT_ID": "tenant",
+    }
+    (token_file := world.path("token")).write_text("federated")
+    for name, value, token_request in [
+        ("AZURE_STORAGE_ACCOUNT_KEY", f"{SECRET}\n", ""),
+        ("AZURE_STORAGE_SAS_TOKEN", f"?{SAS_TOKEN}", ""),
+        ("AZURE_STORAGE_CONNECTION_STRING", f"BlobEndpoint={store.endpoint};SharedAccessSignature={SAS_TOKEN}", ""),
+        ("AZURE_CLIENT_SECRET", SECRET, "client_secret="),
+        ("AZURE_FEDERATED_TOKEN_FILE", str(token_file), "client_assertion=federated"),
+        ("AZURE_CREDENTIAL_TYPE", "managed_identity", "/managed/token"),
+    ]:
+        store.token_requests.clear()
+        back_up(world, cluster, store, **{name: value}).finish()
+        assert len(folders(store)) == 1
+        assert [token_request in request for request in store.token_requests] == [True] * bool(token_request)
+        store.fail_next(PUT=[403], DELETE=[403])
+        output = back_up(world, cluster, store, **{name: value}).finish("403", code=1)
+        assert SECRET[:12] not in output, output
+        store.fail_next()
