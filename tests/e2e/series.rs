@@ -116,7 +116,9 @@ async fn series_and_rules_outlive_a_move_a_restart_and_a_restore() -> Result<()>
     ensure!(say(&mut cluster.connect(1, 0).await?, ALL).await? == expected);
 
     let file = cluster.dir().join("dump.rdb");
-    let export = cluster.kvorum(&["export", "--from", &cluster.addr(1, 0), "--to"]).arg(&file).output()?;
+    let mut command = cluster.kvorum(&["export", "--from", &cluster.addr(1, 0), "--to"]);
+    ensure!(!command.arg(&file).output()?.status.success() && !file.exists());
+    let export = command.arg("--skip-unsupported").output()?;
     ensure!(String::from_utf8(export.stderr)?.contains("{boots}:clicks:hour"));
     ensure!(String::from_utf8(export.stdout)?.contains("Skipped 22 keys"));
     ensure!(succeed(Command::new("redis-check-rdb").arg(file))?.contains("4000 keys read"));

@@ -64,6 +64,41 @@ fn redis_loads_an_export() -> Result<()> {
 }
 
 #[test]
+fn redis_6_loads_an_export() -> Result<()> {
+    run("export.versions")
+}
+
+#[test]
+fn an_export_follows_a_failover_into_a_managed_redis_6() -> Result<()> {
+    run("export.rollback")
+}
+
+#[test]
+fn an_export_rejects_what_the_target_cannot_hold() -> Result<()> {
+    run("export.rejections")
+}
+
+#[test]
+fn an_export_to_a_cluster_stays_inside_its_selection() -> Result<()> {
+    run("export.cluster_selection")
+}
+
+#[test]
+fn object_stores_hold_backups_and_rdb_files() -> Result<()> {
+    run("stores.round_trip")
+}
+
+#[test]
+fn object_store_requests_are_retried() -> Result<()> {
+    run("stores.retries")
+}
+
+#[test]
+fn every_azure_credential_works() -> Result<()> {
+    run("stores.azure_credentials")
+}
+
+#[test]
 fn a_replica_survives_kills_of_importer_and_leader() -> Result<()> {
     run("live.psync")
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvorum_resp::client::{ClientError, DecodeError, ErrorCode, ErrorReply, Interruption};
 use kvorum_tls::TlsError;
 
+use crate::export::ExportError;
 use crate::format::{FormatError, ReadError};
 use crate::import::CapacityError;
 use crate::net::access::{Address, UrlError};
@@ -41,6 +42,8 @@ pub(crate) enum Error {
     Capacity(#[from] CapacityError),
     #[error(transparent)]
     File(#[from] FileError),
+    #[error(transparent)]
+    Export(#[from] ExportError),
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("invalid URL or connection string: {0}")]
@@ -162,8 +165,6 @@ pub(crate) enum SourceError {
     TooManyDatabases(u32),
     #[error("the source is still receiving writes")]
     StillWritten,
-    #[error("the server sent a Valkey snapshot; only Kvorum can be exported")]
-    NotKvorum,
 }
 
 /// A permanent problem with the Kvorum cluster.

@@ -164,6 +164,9 @@ pub(crate) fn backup(args: BackupArgs) -> Result<()> {
             cluster.backups().len()
         ));
     }
+    if !store.is_remote() && !std::path::Path::new(&args.to).exists() {
+        eprintln!("kvorum: warning: creating {store}; if it should exist already, check that it is mounted");
+    }
     let backup = kvorum_backup::take(&args.server, args.credentials.load()?.0, &store, Origin::Command)?;
     let (location, held_ms) = (store.location(&backup.folder), backup.held.as_secs_f64() * 1000.0);
     print(&format!("{}Writes were held for {held_ms:.1} ms.\n", backup.manifest.describe(&location)))?;

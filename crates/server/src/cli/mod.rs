@@ -102,8 +102,8 @@ enum Command {
     Healthcheck(healthcheck::Args),
     /// Import data from an RDB file, an AOF or a running Redis server
     Import(Box<kvorum_transfer::import::Args>),
-    /// Export the data of a cluster to an RDB file
-    Export(kvorum_transfer::export::Args),
+    /// Export the data of a cluster to an RDB file or a Redis server
+    Export(Box<kvorum_transfer::export::Args>),
     /// Convert the data directories of a stopped cluster from the legacy format of early 0.1 builds
     Migrate(migrate::Args),
     /// Generate a shell completion script

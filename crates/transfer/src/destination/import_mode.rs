@@ -41,6 +41,9 @@ pub(crate) fn enter(target: &Target) -> Result<Heartbeat> {
 
 /// Returns once the mode is off in every shard.
 pub(crate) fn end(target: &Target) -> Result<()> {
+    if !target.is_kvorum()? {
+        return Ok(());
+    }
     let setting =
         target.leader(0).run(|connection| connection.call_if_allowed(&["CONFIG", "GET", "import-mode"]))?;
     let is_on = match setting {

@@ -68,6 +68,10 @@ impl Target {
         Connection::open(node, &self.access)
     }
 
+    pub(crate) fn is_kvorum(&self) -> Result<bool> {
+        Ok(self.leader(0).run(|connection| connection.info("server", "kvorum_version"))?.is_some())
+    }
+
     pub(crate) fn leader(&self, shard: usize) -> Leader {
         Leader { access: self.access.clone(), nodes: self.slots.nodes[shard].clone(), connection: None }
     }

@@ -9,6 +9,7 @@ use super::Target;
 use super::model::ValueLimits;
 use crate::error::Result;
 use crate::format::number;
+use crate::format::value::RdbVersion;
 use crate::net::connection::integer;
 use crate::net::slots::Slots;
 use crate::selection::Selection;
@@ -51,6 +52,8 @@ pub(crate) struct Router {
     commands: HashMap<Vec<u8>, KeyRange>,
     selection: Selection,
     pub(crate) value_limits: ValueLimits,
+    /// The format of dumps for the target of an export; `None` for Kvorum.
+    pub(crate) redis_version: Option<RdbVersion>,
 }
 
 impl Router {
@@ -73,11 +76,16 @@ impl Router {
             commands,
             selection: Selection::default(),
             value_limits: ValueLimits::default(),
+            redis_version: None,
         })
     }
 
     pub(crate) fn with_selection(self, selection: Selection) -> Router {
         Router { selection, ..self }
+    }
+
+    pub(crate) fn for_redis(self, version: RdbVersion, databases: u32) -> Router {
+        Router { redis_version: Some(version), databases, ..self }
     }
 
     pub(crate) fn selection(&self) -> &Selection {
@@ -298,6 +306,7 @@ pub(crate) mod tests {
             commands: commands.collect(),
             selection: Selection::default(),
             value_limits: ValueLimits::default(),
+            redis_version: None,
         }
     }
 

@@ -61,6 +61,8 @@ pub enum FormatError {
     InvalidLength,
     #[error("corrupt LZF string")]
     InvalidLzf,
+    #[error("invalid listpack")]
+    InvalidListpack,
     #[error("corrupt module data")]
     InvalidModuleData,
     #[error("corrupt array element")]

@@ -1,7 +1,7 @@
 //! The bytes of one value. A large value waits in a temporary file, so that its size does not decide the memory of a transfer.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::FileExt;
 
 /// More bytes than these go to the file.
@@ -66,6 +66,15 @@ impl Payload {
             self.tail.clear();
         }
         Ok(())
+    }
+
+    /// Reads all bytes. Nothing may be pushed afterwards, because this moves the file's position.
+    pub(crate) fn reader(&self) -> io::Result<Box<dyn Read + '_>> {
+        let Some(mut file) = self.file.as_ref().map(|(file, _)| file) else {
+            return Ok(Box::new(&self.tail[..]));
+        };
+        file.rewind()?;
+        Ok(Box::new(file.chain(&self.tail[..])))
     }
 
     /// Hands all bytes over, in pieces.

@@ -200,10 +200,12 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the header of this version of Redis.
+    /// Writes the header of this RDB version.
     pub(crate) fn open(out: W, version: u16) -> io::Result<Writer<W>> {
         let mut writer = Writer { out, checksum: CRC.digest(), db: None };
-        writer.put(format!("REDIS{version:04}").as_bytes())?;
+        let header =
+            if version == OF_VALKEY { format!("VALKEY{version:03}") } else { format!("REDIS{version:04}") };
+        writer.put(header.as_bytes())?;
         Ok(writer)
     }
 

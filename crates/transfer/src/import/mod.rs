@@ -9,6 +9,7 @@ mod files;
 mod findings;
 mod footprint;
 mod live;
+pub(crate) mod outbound;
 mod progress;
 mod replay;
 
@@ -29,7 +30,7 @@ use capacity::{Capacity, Merge};
 use findings::Findings;
 
 /// Arguments of `kvorum import`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct Args {
     /// RDB files or an AOF (path, directory, s3://, az://, or - for standard input), a Kvorum backup, or a live
     /// server: redis[s]://USER:PASSWORD@HOST:PORT or a .NET connection string. The password defaults to
@@ -69,7 +70,7 @@ pub struct Args {
     source_credentials: SourceArgs,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Live migration")]
 struct LiveArgs {
     /// How to replicate the source
@@ -89,9 +90,10 @@ struct LiveArgs {
     abandon: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 enum Method {
     /// Use PSYNC, and fall back to SCAN if the source rejects it
+    #[default]
     Auto,
     /// Connect as a replica
     Psync,

@@ -9,6 +9,7 @@ use super::progress::Gauge;
 use crate::destination::route::{Route, Router};
 use crate::destination::sink::Sink;
 use crate::error::{Result, SourceError};
+use crate::export::libraries::name_of;
 use crate::format::aof::Command;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value::Value;
@@ -57,6 +58,7 @@ impl Replay {
     }
 
     pub(super) fn record(&mut self, record: Record) -> Result<()> {
+        let Some(record) = self.convert(record)? else { return Ok(()) };
         if let Record::Key(entry) = &record
             && let Some(reason) = refusal(&self.router, entry)
         {
@@ -70,6 +72,15 @@ impl Replay {
             }
             None => Ok(()),
         }
+    }
+
+    /// The part of a selected record that the target of an export can hold.
+    fn convert(&mut self, record: Record) -> Result<Option<Record>> {
+        let Some(version) = self.router.redis_version else { return Ok(Some(record)) };
+        if let Some(reason) = version.loss(&record)? {
+            self.skip(reason, name_of(&record))?;
+        }
+        version.convert(record)
     }
 
     pub(super) fn delete(&mut self, db: u32, key: &[u8]) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use kvorum_tls::Dialer;
@@ -86,7 +86,7 @@ impl Access {
 }
 
 /// The credentials for Kvorum, with the flags of redis-cli.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Credentials for Kvorum")]
 pub(crate) struct KvorumArgs {
     /// ACL user name [default: default]
@@ -123,7 +123,7 @@ impl KvorumArgs {
 }
 
 /// The credentials for a source, beside those in its URL.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "TLS for a rediss:// source")]
 pub(crate) struct SourceArgs {
     /// CA certificate for verifying the source [default: system trust store]
@@ -139,15 +139,48 @@ pub(crate) struct SourceArgs {
 
 impl SourceArgs {
     pub(crate) fn load(&self, url: &Url) -> Result<Access> {
-        let has_files = self.source_cacert.is_some() || self.source_cert.is_some();
-        if has_files && !url.has_tls {
+        let identity = self.source_cert.as_deref().zip(self.source_key.as_deref());
+        Access::of_url(url, self.source_cacert.as_deref(), identity, "KVORUM_SOURCE_PASSWORD")
+    }
+}
+
+/// The credentials for the target of an export, beside those in its URL.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "TLS for a rediss:// target")]
+pub(crate) struct TargetArgs {
+    /// CA certificate for verifying the target [default: system trust store]
+    #[arg(long, value_name = "FILE")]
+    target_cacert: Option<PathBuf>,
+    /// Client certificate for mTLS with the target
+    #[arg(long, value_name = "FILE", requires = "target_key")]
+    target_cert: Option<PathBuf>,
+    /// Private key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "target_cert")]
+    target_key: Option<PathBuf>,
+}
+
+impl TargetArgs {
+    pub(crate) fn load(&self, url: &Url) -> Result<Access> {
+        let identity = self.target_cert.as_deref().zip(self.target_key.as_deref());
+        Access::of_url(url, self.target_cacert.as_deref(), identity, "KVORUM_TARGET_PASSWORD")
+    }
+}
+
+impl Access {
+    /// `identity` is a client certificate and its key.
+    fn of_url(
+        url: &Url,
+        cacert: Option<&Path>,
+        identity: Option<(&Path, &Path)>,
+        password_variable: &str,
+    ) -> Result<Access> {
+        if (cacert.is_some() || identity.is_some()) && !url.has_tls {
             return Err(UrlError::TlsRequired.into());
         }
-        let identity = self.source_cert.as_deref().zip(self.source_key.as_deref());
         Ok(Access {
             user: url.user.clone(),
-            password: password(url.password.clone(), &["KVORUM_SOURCE_PASSWORD"]),
-            tls: url.has_tls.then(|| Dialer::load(self.source_cacert.as_deref(), identity)).transpose()?,
+            password: password(url.password.clone(), &[password_variable]),
+            tls: url.has_tls.then(|| Dialer::load(cacert, identity)).transpose()?,
             tls_name: url.tls_name.clone(),
             certified_name: Some(url.address.host.clone()).filter(|host| host.parse::<IpAddr>().is_err()),
         })

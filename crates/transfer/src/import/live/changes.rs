@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::source::Source;
 use super::{Migration, Threads};
-use crate::error::{Context, Result, ServerError, SourceError};
+use crate::error::{Context, Error, Result, ServerError, SourceError};
 use crate::format::number;
 use crate::net::connection::{Connection, TIMEOUT};
 use crate::net::retry::Retry;
@@ -51,7 +51,14 @@ impl Changes {
     /// Subscribes to a master's notifications. All keys count as changed at first.
     pub(super) fn listen(migration: &Arc<Migration>, master: usize) -> Result<Arc<Changes>> {
         let source = &migration.source;
-        let is_unverified = !verify_setting(&mut source.connect(master)?)?;
+        let is_unverified = match verify_setting(&mut source.connect(master)?) {
+            Err(Error::Source(SourceError::NotificationsDisabled { .. }))
+                if !migration.needs_notifications =>
+            {
+                true
+            }
+            is_verified => !is_verified?,
+        };
         let changes = Arc::new(Changes {
             is_unverified,
             most_bytes: MAX_BYTES / source.masters(),

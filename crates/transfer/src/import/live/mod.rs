@@ -22,6 +22,7 @@ mod touched;
 use std::sync::Arc;
 
 use super::findings::Findings;
+use super::outbound::ExportCheck;
 use super::progress::{Phase, Progress};
 use super::replay::Replay;
 use super::{Args, Method, Plan};
@@ -50,6 +51,8 @@ struct Migration {
     router: Arc<Router>,
     progress: Arc<Progress>,
     deletions: DeletionAudit,
+    /// False for an export without `--follow`.
+    needs_notifications: bool,
     /// The threads that receive replication streams or notifications.
     receivers: Arc<Threads>,
 }
@@ -84,6 +87,7 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
         router: Arc::clone(&plan.router),
         progress: Progress::start(source.masters(), Phase::Receiving),
         deletions: DeletionAudit::new(&source, &plan.target, &plan.router, target_deadlines),
+        needs_notifications: !args.live.once || plan.router.redis_version.is_none(),
         receivers: Arc::default(),
         source,
     });
@@ -151,6 +155,9 @@ impl Migration {
     }
 
     fn check(&self, feed: &Feed) -> Result<Findings> {
+        if let Some(version) = self.router.redis_version {
+            return scan::check_export(self, ExportCheck::new(&self.router, version));
+        }
         let mut findings = Findings::default();
         for (master, gauge) in self.progress.gauges.iter().enumerate() {
             match feed {
@@ -169,7 +176,8 @@ impl Migration {
         args: &Args,
         requests: &CutoverRequests,
     ) -> Result<()> {
-        let _heartbeat = import_mode::enter(&self.target)?;
+        let is_import = self.router.redis_version.is_none();
+        let _heartbeat = is_import.then(|| import_mode::enter(&self.target)).transpose()?;
         loop {
             let writers = Arc::new(Threads::default());
             let changes = self.start_writers(feed, &claim, args.skip_unsupported, &writers)?;

@@ -22,6 +22,7 @@ use crate::format::input::Input;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value;
 use crate::import::findings::Findings;
+use crate::import::outbound::ExportCheck;
 use crate::import::replay::Replay;
 use crate::net::connection::{Connection, integer};
 use crate::net::keyspace::{self, PAGE_KEYS, Scan};
@@ -60,6 +61,26 @@ pub(super) fn check(migration: &Migration, master: usize, findings: &mut Finding
         Err(error) => return Err(error),
     }
     Ok(())
+}
+
+/// Like [`check`], for all shards of Kvorum and a Redis target.
+pub(super) fn check_export(migration: &Migration, mut check: ExportCheck<'_>) -> Result<Findings> {
+    for (master, gauge) in migration.progress.gauges.iter().enumerate() {
+        let connection = &mut migration.source.connect(master)?;
+        for db in begin_pass(migration, master, connection)? {
+            let mut scan = Scan::new(db);
+            while let Some(keys) = scan.page(connection)? {
+                gauge.done.add(keys.len() as u64);
+                read_keys(migration, connection, db, keys, |entry| check.add(Record::Key(entry)))?;
+            }
+        }
+        if migration.router.selection().has_functions() {
+            for code in read_libraries(connection)?.into_values() {
+                check.add(Record::Library(code))?;
+            }
+        }
+    }
+    Ok(check.findings)
 }
 
 /// Starts a thread that copies whatever `changes` names.

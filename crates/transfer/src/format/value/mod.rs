@@ -3,6 +3,8 @@
 //! A value is not decoded, except a short string. Streams of Redis 8.6 and later become streams of Redis 7.2, which RESTORE reads: they
 //! lose the ids that XADD IDMP remembers.
 
+mod convert;
+
 use std::io::{self, Read, Write};
 
 use kvorum_keyspace::{RdbLength, lzf_decompress};
@@ -11,6 +13,7 @@ use super::input::Input;
 use super::payload::Payload;
 use super::rdb::OF_VALKEY;
 use super::{CRC, FormatError, ReadError};
+pub(crate) use convert::RdbVersion;
 
 /// The longest key, and the longest library of functions.
 const MAX_NAME_BYTES: u64 = 8 << 20;

@@ -1,0 +1,84 @@
+//! The errors that only an export has.
+
+use kvorum_resp::client::ErrorCode;
+
+use crate::error::{Error, SourceError, TargetError};
+use crate::net::access::{Address, UrlError};
+use crate::report::{counted, quoted};
+
+const SKIP_HINT: &str = "use --skip-unsupported to export the rest";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExportError {
+    #[error("invalid --to: {0}")]
+    Url(UrlError),
+    #[error(
+        "--replace and --rdb-version apply only to files; for a non-empty server, use --flush or --mirror"
+    )]
+    FileFlags,
+    #[error("--follow, --flush, --mirror and --ignore-memory apply only to a redis:// or rediss:// target")]
+    ServerFlags,
+    #[error("--from is not a Kvorum server")]
+    SourceIsNotKvorum,
+    #[error("the target is a Kvorum server; use kvorum import to copy between clusters")]
+    TargetIsKvorum,
+    #[error("the target requires a password; set KVORUM_TARGET_PASSWORD")]
+    PasswordRequired,
+    #[error("the target reports version {0:?}; Redis 6.0 or later is required")]
+    TargetVersion(String),
+    #[error("{0} is a replica; export to its master")]
+    TargetIsReplica(Address),
+    #[error(
+        "the target has {} that the export would overwrite or delete; use --mirror to allow that",
+        counted(*.0, "key")
+    )]
+    NotEmpty(u64),
+    #[error(
+        "the target has function libraries; --flush or --mirror allows overwriting those with the same name"
+    )]
+    HasLibraries,
+    #[error("the target cannot hold all data, so nothing was written; {SKIP_HINT}")]
+    CheckFailed,
+    #[error("cannot export {reason} (key {}); {SKIP_HINT}", quoted(key))]
+    Unsupported { reason: String, key: Vec<u8> },
+    #[error(
+        "--follow requires keyspace notifications; run CONFIG SET notify-keyspace-events {0}EA on Kvorum"
+    )]
+    NotificationsDisabled(String),
+    #[error(
+        "the target has an unfinished export that this command cannot resume ({0}); delete its kvorum-import:* keys \
+         and use --mirror, or start over with --flush"
+    )]
+    CannotResume(String),
+    #[error("the target's kvorum-import:* key was evicted or deleted, or another export has taken over")]
+    MarkerLost,
+    #[error("{0}. The export is unfinished: keep clients on Kvorum, and rerun the command to resume it")]
+    Unfinished(Box<Error>),
+}
+
+/// Replaces the importer's errors whose remedy differs for an export.
+pub(super) fn reword(error: Error) -> Error {
+    Error::from(match error {
+        Error::Url(cause) => ExportError::Url(cause),
+        Error::Unfinished(cause) => ExportError::Unfinished(reword(*cause).into()),
+        Error::Delivery(cause) if cause.code() == Some(ErrorCode::Other(b"IMPORTLOST")) => {
+            ExportError::MarkerLost
+        }
+        Error::Source(SourceError::CheckFailed) => ExportError::CheckFailed,
+        Error::Source(SourceError::Unsupported { reason, key }) => ExportError::Unsupported { reason, key },
+        Error::Source(SourceError::NotificationsDisabled { flags, .. }) => {
+            ExportError::NotificationsDisabled(flags)
+        }
+        Error::Target(TargetError::NotEmpty(keys) | TargetError::SelectionNotEmpty(keys)) => {
+            ExportError::NotEmpty(keys)
+        }
+        Error::Target(TargetError::OtherSelection) => {
+            ExportError::CannotResume("another selection".to_owned())
+        }
+        Error::Target(TargetError::OtherImport { source_id }) => ExportError::CannotResume(source_id),
+        Error::Target(TargetError::FailedImport { recorded_reply }) => {
+            ExportError::CannotResume(recorded_reply)
+        }
+        error => return error,
+    })
+}

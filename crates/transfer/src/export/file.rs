@@ -1,0 +1,183 @@
+//! Merges the data and functions of all shards into one RDB file.
+//!
+//! Each shard's leader sends a snapshot after SYNC. They are asked at the same time, but the snapshots are no consistent cut across shards.
+
+use std::fs::File;
+use std::io::{BufWriter, Seek, Write};
+use std::path::Path;
+
+use super::libraries::{self, LibrarySet};
+use super::output::Output;
+use super::{Args, ExportError};
+use crate::destination::{Leader, Target};
+use crate::error::{Context, Error, FileError, Result, SourceError};
+use crate::format::input::Input;
+use crate::format::rdb::{self, Record};
+use crate::format::value::{RdbVersion, Values};
+use crate::net::slots::Slots;
+use crate::net::snapshot;
+use crate::report::{counted, quoted, say, warn};
+use crate::selection::Selection;
+
+/// Later cases of unsupported data are only counted.
+const MAX_LISTED_LOSSES: u64 = 1000;
+
+pub(super) fn export(location: &str, args: &Args) -> Result<()> {
+    let selection = args.selection.load(false)?;
+    let mut output = Output::create(location, args.file.replace)?;
+    let cluster = args.discover_source()?;
+    let snapshots = Snapshots { files: download_all(&cluster, &output)?, selection };
+    let survey = snapshots.survey(args.file.rdb_version)?;
+    if survey.losses > MAX_LISTED_LOSSES {
+        warn(format_args!("{} more are not listed", survey.losses - MAX_LISTED_LOSSES));
+    }
+    if survey.losses > 0 && !args.skip_unsupported {
+        return Err(ExportError::CheckFailed.into());
+    }
+    if args.dry_run {
+        say("Dry run succeeded. Nothing was written.");
+        return Ok(());
+    }
+    let written = snapshots.write(&survey, output.writer()).in_file(Path::new(location))?;
+    output.publish().in_file(Path::new(location))?;
+
+    say(format_args!(
+        "Wrote {} and {} to {location}.",
+        counted(written.keys, "key"),
+        counted(written.libraries, "library")
+    ));
+    if written.skipped_keys > 0 {
+        say(format_args!(
+            "Skipped {}. Use `kvorum backup` for a complete copy.",
+            counted(written.skipped_keys, "key")
+        ));
+    }
+    let version = survey.version;
+    say(format_args!("The file uses the {} format (RDB version {}).", version.product(), version as u16));
+    if args.file.rdb_version.is_none() && version > RdbVersion::Redis6 {
+        say("For an older server or Valkey, see --rdb-version.");
+    }
+    Ok(())
+}
+
+fn download_all(cluster: &Target, output: &Output) -> Result<Vec<File>> {
+    let files = std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for leader in cluster.leaders() {
+            let file = output.scratch_file()?;
+            threads.push(scope.spawn(move || download(leader, file)));
+        }
+        let joined = threads.into_iter().map(|thread| thread.join().map_err(|_| Error::Panicked)?);
+        joined.collect::<Result<Vec<_>>>()
+    })?;
+    for mut leader in cluster.leaders() {
+        if leader.run(Slots::read)?.fingerprint() != cluster.slots.fingerprint() {
+            return Err(SourceError::SlotMigration.into());
+        }
+    }
+    Ok(files)
+}
+
+fn download(mut leader: Leader, mut file: File) -> Result<File> {
+    leader.run(|connection| {
+        file.set_len(0).and_then(|()| file.rewind()).map_err(FileError::SnapshotWrite)?;
+        snapshot::announce(connection, "capa", "eof")?;
+        snapshot::announce(connection, "rdb-only", "1")?;
+        connection.client.queue(&["SYNC"]);
+        snapshot::receive(connection, &file, drop).on_server("SYNC", &connection.address)
+    })?;
+    Ok(file)
+}
+
+/// The downloaded snapshot of each shard.
+struct Snapshots {
+    files: Vec<File>,
+    selection: Selection,
+}
+
+/// What is known before the first byte is written.
+struct Survey {
+    version: RdbVersion,
+    libraries: LibrarySet,
+    /// The number of keys and libraries that the file cannot hold completely.
+    losses: u64,
+}
+
+#[derive(Default)]
+struct Written {
+    keys: u64,
+    libraries: u64,
+    skipped_keys: u64,
+}
+
+impl Snapshots {
+    /// Lists the unsupported data, and chooses the version unless the user has.
+    fn survey(&self, chosen: Option<RdbVersion>) -> Result<Survey> {
+        let mut survey = Survey {
+            version: chosen.unwrap_or(RdbVersion::Redis6),
+            libraries: LibrarySet::default(),
+            losses: 0,
+        };
+        self.visit(|shard, record| {
+            if chosen.is_none() {
+                survey.version = survey.version.max(RdbVersion::needed_for(&record)?);
+            }
+            let loss = match &record {
+                Record::Library(code) if !survey.libraries.add(code) => Some(libraries::CONFLICT.to_owned()),
+                _ => survey.version.loss(&record)?,
+            };
+            let Some(reason) = loss else { return Ok(()) };
+            survey.losses += 1;
+            if survey.losses <= MAX_LISTED_LOSSES {
+                let place = match &record {
+                    Record::Key(entry) => format!("in database {}", entry.db),
+                    Record::Library(_) => format!("on shard {shard}"),
+                };
+                warn(format_args!("cannot export {reason}: {} {place}", quoted(libraries::name_of(&record))));
+            }
+            Ok(())
+        })?;
+        Ok(survey)
+    }
+
+    fn write(&self, survey: &Survey, out: &mut dyn Write) -> Result<Written> {
+        let mut written = Written::default();
+        let mut writer = rdb::Writer::open(BufWriter::with_capacity(1 << 20, out), survey.version as u16)?;
+        if survey.version >= RdbVersion::Redis7 {
+            for code in survey.libraries.0.values() {
+                writer.library(code)?;
+                written.libraries += 1;
+            }
+        }
+        self.visit(|_, record| {
+            if matches!(record, Record::Library(_)) {
+                return Ok(());
+            }
+            if let Some(Record::Key(entry)) = survey.version.convert(record)? {
+                writer.key(entry)?;
+                written.keys += 1;
+            } else {
+                written.skipped_keys += 1;
+            }
+            Ok(())
+        })?;
+        writer.finish()?;
+        Ok(written)
+    }
+
+    /// Visits each selected record, under its name in the output, with its shard.
+    fn visit(&self, mut visit: impl FnMut(usize, Record) -> Result<()>) -> Result<()> {
+        for (shard, mut file) in self.files.iter().enumerate() {
+            let in_snapshot = |cause| Error::InSnapshot { shard, cause };
+            file.rewind()?;
+            let mut input = Input::with_checksum(file);
+            let mut reader = rdb::Reader::open(&mut input, Values::Verbatim).map_err(in_snapshot)?;
+            while let Some(record) = reader.next().map_err(in_snapshot)? {
+                if let Some(record) = self.selection.apply(record) {
+                    visit(shard, record)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

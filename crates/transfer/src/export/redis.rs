@@ -1,0 +1,103 @@
+//! What a Redis or Valkey server can hold. Nothing here needs CONFIG, which managed services forbid.
+
+use kvorum_keyspace::RdbLength;
+use kvorum_resp::client::ErrorCode;
+
+use super::ExportError;
+use crate::error::Result;
+use crate::format::input::Input;
+use crate::format::rdb::Entry;
+use crate::format::value::{RdbVersion, Value};
+use crate::net::connection::Connection;
+use crate::net::info::Info;
+
+/// Databases above this number are not probed.
+const MAX_DATABASES: u32 = 1 << 16;
+
+/// The memory of an empty server, which counts against `maxmemory`, and of the exporter's connections.
+pub(crate) const SERVER_BYTES: u64 = 1 << 20;
+
+// What Redis 6 needs in addition to Kvorum's accounted size.
+const KEY_BYTES: u64 = 48;
+const TTL_BYTES: u64 = 32;
+/// For each element of a set, a hash and a sorted set that is not packed, by RDB type.
+const ELEMENT_BYTES: [(u8, u64); 3] = [(2, 32), (4, 32), (5, 64)];
+
+/// Checks that the server can be a target, and returns the version of the dumps that it restores.
+pub(crate) fn rdb_version(connection: &mut Connection) -> Result<RdbVersion> {
+    if connection.call(&["PING"]).is_err_and(|error| error.code() == Some(ErrorCode::NoAuth)) {
+        return Err(ExportError::PasswordRequired.into());
+    }
+    let info = Info::read(connection, &["server", "replication", "cluster"])?;
+    if info.text("kvorum_version").is_some() {
+        return Err(ExportError::TargetIsKvorum.into());
+    }
+    // Following the replica to its master would overwrite a server that the user has not named.
+    if info.text("role") == Some("slave") && info.text("cluster_enabled") != Some("1") {
+        return Err(ExportError::TargetIsReplica(connection.address.clone()).into());
+    }
+    let redis = info.text("redis_version").unwrap_or_default();
+    let version = version_of(redis, info.text("valkey_version").unwrap_or_default());
+    Ok(version.ok_or_else(|| ExportError::TargetVersion(redis.to_owned()))?)
+}
+
+/// Valkey reports Redis 7.2 beside its own version.
+fn version_of(redis: &str, valkey: &str) -> Option<RdbVersion> {
+    let numbers =
+        |version: &str| version.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
+    match (&numbers(redis)[..], &numbers(valkey)[..]) {
+        (_, [major, ..]) if *major >= 9 => Some(RdbVersion::Valkey9),
+        ([major, minor, ..], _) if (*major, *minor) >= (7, 4) => Some(RdbVersion::Redis7_4),
+        ([7, ..], _) => Some(RdbVersion::Redis7),
+        ([6, ..], _) => Some(RdbVersion::Redis6),
+        _ => None,
+    }
+}
+
+/// Finds the number of databases by bisection with SELECT.
+pub(crate) fn count_databases(connection: &mut Connection) -> Result<u32> {
+    let mut unknown = 1..MAX_DATABASES;
+    while !unknown.is_empty() {
+        let db = unknown.start.midpoint(unknown.end);
+        match connection.select(db) {
+            Ok(()) => unknown.start = db + 1,
+            Err(error) if error.is_permanent_rejection() => unknown.end = db,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(unknown.start)
+}
+
+/// Estimates how much more memory a key takes in Redis than in Kvorum.
+pub(crate) fn extra_bytes(entry: &Entry) -> Result<u64> {
+    let mut bytes = KEY_BYTES + entry.deadline_ms.map_or(0, |_| TTL_BYTES);
+    if let Value::Dump(dump) = &entry.value
+        && let Some((_, element_bytes)) = ELEMENT_BYTES.iter().find(|(kind, _)| *kind == dump.kind)
+    {
+        let mut input = Input::with_len(dump.body.reader()?, dump.body.len());
+        if let Some(RdbLength::Plain(elements)) = RdbLength::read(|| input.byte())? {
+            bytes += elements * element_bytes;
+        }
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_server_version_selects_the_rdb_version() {
+        for (redis, valkey, expected) in [
+            ("", "", None),
+            ("5.0.14", "", None),
+            ("6.0.14", "", Some(9)),
+            ("7.2.4", "8.1.0", Some(10)),
+            ("7.2.4", "9.1.0", Some(80)),
+            ("7.4.0", "", Some(12)),
+            ("10.0.0", "", Some(12)),
+        ] {
+            assert_eq!(version_of(redis, valkey).map(|version| version as u16), expected, "{redis} {valkey}");
+        }
+    }
+}
