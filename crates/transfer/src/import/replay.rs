@@ -37,7 +37,7 @@ pub(super) fn refusal(router: &Router, entry: &Entry) -> Option<String> {
 
 /// A key with its database and name on the target; `None` if it is not selected or not supported.
 pub(super) fn on_target(router: &Router, entry: Entry) -> Option<Entry> {
-    if replay::refusal(router, &entry).is_some() {
+    if refusal(router, &entry).is_some() {
         return None;
     }
     match router.selection().apply(Record::Key(entry))? {
