@@ -119,6 +119,51 @@ fn writes_and_differences_prevent_the_cut_over() -> Result<()> {
 }
 
 #[test]
+fn writes_without_notifications_prevent_the_cutover() -> Result<()> {
+    run("cutover.hidden_writes")
+}
+
+#[test]
+fn deletions_prevent_the_cutover_but_expirations_do_not() -> Result<()> {
+    run("cutover.deletions")
+}
+
+#[test]
+fn a_stale_replica_prevents_the_cutover() -> Result<()> {
+    run("cutover.stale_replica")
+}
+
+#[test]
+fn a_source_with_another_history_deletes_nothing() -> Result<()> {
+    run("cutover.identity")
+}
+
+#[test]
+fn import_mode_is_reported_and_ended() -> Result<()> {
+    run("cutover.import_mode")
+}
+
+#[test]
+fn redis_6_is_a_source() -> Result<()> {
+    run("cutover.redis6")
+}
+
+#[test]
+fn keys_of_commands_that_cannot_be_replayed_are_copied() -> Result<()> {
+    run("cutover.unreplayable")
+}
+
+#[test]
+fn an_import_follows_a_cluster_failover() -> Result<()> {
+    run("cutover.cluster_failover")
+}
+
+#[test]
+fn a_live_import_stays_inside_its_selection() -> Result<()> {
+    run("cutover.selection")
+}
+
+#[test]
 fn a_redis_cluster_is_a_source() -> Result<()> {
     run("live.cluster")
 }

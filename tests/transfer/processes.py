@@ -84,7 +84,9 @@ class Redis:
         self.dir.mkdir(exist_ok=True)
         self.url = f"redis://127.0.0.1:{self.port}"
         usual = ["--bind", "127.0.0.1", "--port", self.port, "--dir", self.dir, "--save", ""]
-        usual += ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", 0, "--repl-backlog-size", "256mb"]
+        usual += ["--repl-diskless-sync-delay", 0, "--repl-backlog-size", "256mb"]
+        if program != os.environ.get("REDIS6"):
+            usual += ["--enable-debug-command", "yes"]
         self.process = Process(world, [program, *usual, *flags])
         self.client = connect(self.port)
         wait("Redis", lambda: self.process.check_alive() and self.client.dbsize() >= 0)

@@ -132,8 +132,8 @@ def cutover(world: World) -> None:
     importer = world.importer(source.url, target, "--flush")
     importer.expect(IN_STEP)
     send(source.client, "RENAME a b")
-    importer.finish("RENAME with cross-slot keys", code=1)
-    world.importer(source.url, target, "--flush", "--once").finish(EQUAL)
+    importer.press_enter()
+    importer.finish("cannot replay RENAME with cross-slot keys", EQUAL)
     assert_cut_over(world, [source], target)
 
     # Keys that expire during the cut-over are neither writes nor differences.
