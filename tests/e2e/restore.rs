@@ -230,3 +230,29 @@ async fn too_few_seeds_are_unready_until_other_servers_have_the_data() -> Result
     assert_eq!(call(&cluster, "GET kept").await, Value::bulk("1"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_from_includes_the_log_archive_of_each_generation() -> Result<()> {
+    let place = tempfile::tempdir()?;
+    let place = place.path();
+    let settings = vec![format!("backup-to = {place:?}"), "backup-log = true".to_owned()];
+    let mut cluster = Cluster::start(Shape { settings, ..Shape::standalone(1, "quorum-fsync") }).await?;
+    cluster.configure(1, &["standalone = true", &format!("restore-from = {place:?}")])?;
+    for keys in 1..=2 {
+        let flags = format!(
+            "--verify --at latest --cluster {}",
+            cluster.status()?["cluster_id"].as_str().context("an ID")?
+        );
+        let verify = |cluster: &Cluster| succeed(&mut restore(place, cluster, &[], &flags));
+        cluster.wait("the first backup exists", async |cluster| verify(cluster).map(drop)).await?;
+        call(&cluster, &format!("SET {keys} archived")).await;
+        let has_key = async |cluster: &mut Cluster| {
+            verify(cluster)?.contains(&format!("keys: {keys},")).then_some(()).context("not yet")
+        };
+        cluster.wait("the write is archived", has_key).await?;
+        lose_volumes(&mut cluster)?;
+        start_all(&mut cluster).await?;
+        assert_eq!(call(&cluster, "EXISTS 1 2").await.integer(), Some(keys));
+    }
+    Ok(())
+}

@@ -33,6 +33,19 @@ def round_trip(world: World) -> None:
         assert digest(cluster.leaders()) == expected
 
 
+def resharding_restore(world: World) -> None:
+    """A restore into more shards downloads the backup once, and leaves no copy."""
+    store = ObjectStore(world, "s3")
+    back_up(world, Kvorum(world, 1), store).finish()
+    requests: list[tuple[str, str]] = []
+    store.fault = lambda request: requests.append((request.command, request.name.rpartition("/")[2])) or 0
+    (home := world.path("restored")).mkdir()
+    (config := home / "kvorum.toml").write_text('dir = "data"')
+    world.kvorum("restore", "--from", f"{store.url}/a folder", "--config", config, "--shards", 6, env=store.env).finish()
+    assert requests.count(("GET", "shard-0.snapshot")) == 1, requests
+    assert {path.name for path in home.iterdir()} == {"kvorum.toml", "data"}
+
+
 def retries(world: World) -> None:
     """Throttled and stalled requests are retried, and retention needs no bulk deletion."""
     cluster = Kvorum(world, 1, shards=3)

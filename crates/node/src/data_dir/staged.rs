@@ -103,3 +103,67 @@ fn remove(path: &Path) -> io::Result<()> {
         removed => removed,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data_dir::identity::Membership;
+    use kvorum_raft::Environment;
+
+    fn identity_in(dir: &Path) -> Identity {
+        Identity::load(&StdDisk, dir, &dir.join("wal"), &Environment::real()).unwrap()
+    }
+
+    fn make_member(dir: &Path, cluster_id: &str) -> Identity {
+        let identity = identity_in(dir).with(Membership {
+            cluster_id: cluster_id.to_owned(),
+            server_id: 1,
+            meta_members: Vec::new(),
+            create: serde_json::Value::Null,
+            joined: true,
+        });
+        identity.save(&StdDisk, dir).unwrap();
+        identity
+    }
+
+    fn prepare(dir: &Path) -> (StagedRestore, Identity) {
+        let staged = StagedRestore::of(dir);
+        staged.begin().unwrap();
+        let restored = make_member(&staged.data_dir(), "restored");
+        staged.mark_prepared("restored").unwrap();
+        (staged, restored)
+    }
+
+    #[test]
+    fn an_interrupted_installation_continues_at_the_next_start() {
+        for finished_steps in 0..=4 {
+            let dir = tempfile::tempdir().unwrap();
+            let dir = dir.path();
+            let empty = identity_in(dir);
+            let (staged, restored) = prepare(dir);
+            staged.install().unwrap();
+            assert_eq!(identity_in(dir), empty, "nothing is committed");
+            staged.commit().unwrap();
+            for step in 0..finished_steps {
+                let name = ["wal", IDENTITY][step / 2];
+                match step % 2 {
+                    0 => remove(&dir.join(name)).unwrap(),
+                    _ => fs::rename(staged.data_dir().join(name), dir.join(name)).unwrap(),
+                }
+            }
+            staged.install().unwrap();
+            assert_eq!(identity_in(dir), restored);
+            assert!(!staged.root.exists());
+        }
+    }
+
+    #[test]
+    fn a_server_that_has_joined_a_cluster_keeps_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let (staged, _) = prepare(dir.path());
+        staged.commit().unwrap();
+        let member = make_member(dir.path(), "former");
+        staged.install().unwrap();
+        assert_eq!(identity_in(dir.path()), member);
+    }
+}
