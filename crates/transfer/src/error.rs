@@ -126,6 +126,11 @@ pub(crate) enum SourceError {
          string in quotes"
     )]
     SeveralSources,
+    #[error(
+        "cannot copy or skip {reason} (key {}); delete the key, leave it out with --match, or use an RDB file",
+        quoted(key)
+    )]
+    NotSkippable { reason: String, key: Vec<u8> },
     #[error("the source contains unsupported data, so nothing was written; {SKIP_HINT}")]
     CheckFailed,
     #[error("cannot import {reason} (key {}); {SKIP_HINT}", quoted(key))]

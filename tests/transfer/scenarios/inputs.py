@@ -6,9 +6,10 @@ import os
 import shutil
 from typing import Any
 
-from checks import assert_same, noise
+from checks import assert_same, digest, noise
 from dataset import describe, send
 from make_files import DATA
+from object_stores import ObjectStore
 from processes import Kvorum, Redis, World
 from rdb import snapshot, string_key
 
@@ -62,6 +63,21 @@ def file_forms(world: World) -> None:
     world.importer(shards, target, "--flush", "--from", stale).finish('"{t}a" is also in', code=1)
     world.importer(shards, target, "--flush", "--from", DATA / "redis-8.8/commands.aof").finish("only RDB", code=1)
     assert target.keys() == len(expected) + 2
+
+    for scheme in ("s3", "az"):
+        store = ObjectStore(world, scheme)
+        store.objects.update({f"export/{file.name}": file.read_bytes() + bytes(512) for file in shards.iterdir()})
+        for path, text, code in ("", "2 keys", 0), ("/export", "2 keys", 0), ("/export/1", "1 key", 0), ("/x", "no RDB", 1):
+            words = ("--from", store.url + path, "--to", target.address, "--flush")
+            world.kvorum("import", *words, env=store.env).finish(text, code=code)
+
+    old = Redis(world, "--appendonly", "yes", "--appendfsync", "always", program=os.environ["REDIS6"])
+    send(old.client, "HSET h a 1", "RPUSH l a 1", "ZADD z 1.5 a", "SADD s 1", "XADD x 1-1 a b", "XGROUP CREATE x g 0")
+    old.rewrite_aof()
+    send(old.client, "XREADGROUP GROUP g c STREAMS x >", "SETEX t 100000 a")
+    for source in (old.dir / "appendonly.aof", old.save()):
+        world.importer(source, target, "--flush").finish("Imported")
+        assert digest(target.leaders()) == digest([old.client])
 
     large = noise(2 << 20)
     words = ("--from", world.file(snapshot(string_key(b"large", large))), "--to", target.address, "--flush")

@@ -6,7 +6,7 @@ import redis
 from checks import digest, noise
 from dataset import send
 from disturbances import Relay
-from processes import Kvorum, World, wait
+from processes import Kvorum, Redis, World, wait
 from rdb import aof, snapshot, string, string_key
 
 
@@ -47,6 +47,13 @@ def values(world: World) -> None:
     for content in (aof("SETRANGE a 3000000 x"), snapshot(string_key(b"a", noise(1 << 20)))):
         importer = world.importer(world.file(content), target, "--flush", "--dry-run", "--validation-memory", 1)
         importer.finish("Not validated", "--validation-memory")
+
+    source = Redis(world, "--notify-keyspace-events", "EA")
+    source.client.set("huge", noise(3 << 20))
+    for method in ("psync", "scan"):
+        importer = world.importer(source.url, target, "--flush", "--skip-unsupported", "--method", method)
+        importer.finish("request limit", '(key "huge")', code=1)
+    assert leader.keys() == [b"stream"]
 
     # Another client deletes a key before the import ends.
     relay = Relay(world, target.leader_port(0))
@@ -90,7 +97,7 @@ def fill(leader: redis.Redis, tag: str) -> None:
 
 def full_server(world: World) -> None:
     """The export of a full server fits the same configuration, and more data does not."""
-    target = Kvorum(world, 1, shards=2, more_flags=("--server-memory", "192mb"))
+    target = Kvorum(world, 1, shards=2, more_flags=("--server-memory", "96mb"))
     for maxmemory in ("2mb", "0"):
         leaders = target.leaders()
         send(leaders[0], f"CONFIG SET maxmemory {maxmemory}")
@@ -99,7 +106,11 @@ def full_server(world: World) -> None:
         keys = target.keys()
         file = world.path("export")
         world.kvorum("export", "--from", target.address, "--to", file).finish()
-        world.importer(file, target, "--flush").finish(f"Imported {keys:,} keys")
+        # Concurrent writers overshoot a limit by a few percent.
+        excess = keys // 12
+        importer = world.importer(file, target, "--flush", "--from", strings(world, excess))
+        keys += excess
+        importer.finish(f"Imported {keys:,} keys")
         wait("the end of import-mode", lambda: target.import_mode() == b"no")
     world.importer(file, target, "--flush", "--from", strings(world, keys // 3)).finish("server-memory", code=1)
     assert target.keys() == keys

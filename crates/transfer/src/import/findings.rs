@@ -7,7 +7,7 @@ use super::footprint::Footprint;
 use super::replay;
 use crate::destination::model::{KeyVerdict, ShardModel};
 use crate::destination::route::Router;
-use crate::error::Result;
+use crate::error::{Result, SourceError};
 use crate::format::rdb::Entry;
 use crate::report::{counted, grouped, quoted, size};
 
@@ -20,6 +20,8 @@ pub(super) struct Findings {
     pub(super) libraries: u64,
     pub(super) commands: u64,
     pub(super) footprint: Footprint,
+    /// The first key of a supported type that the target would reject, and the reason.
+    rejected: Option<(Vec<u8>, String)>,
     /// Whether an AOF was too large to replay in memory.
     pub(super) has_unchecked_commands: bool,
     /// The number of values that were too large to decode, and the first key.
@@ -45,6 +47,7 @@ impl Findings {
                 size
             }
             KeyVerdict::Rejected(reason) => {
+                self.rejected.get_or_insert_with(|| (entry.key.clone(), reason.clone()));
                 self.add(reason, &entry.key);
                 return Ok(());
             }
@@ -63,6 +66,15 @@ impl Findings {
         let (cases, _) = self.unsupported.entry(reason).or_insert_with(|| (0, quoted(key)));
         *cases += 1;
         *cases == 1
+    }
+
+    /// A live transfer cannot skip a key of a supported type: later commands would recreate a part of it, and
+    /// the cutover would find it different.
+    pub(super) fn require_skippable_live(&self) -> Result<()> {
+        match self.rejected.clone() {
+            Some((key, reason)) => Err(SourceError::NotSkippable { reason, key }.into()),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn is_clean(&self) -> bool {

@@ -123,10 +123,11 @@ fn import(args: &Args) -> Result<()> {
     if args.live.abandon {
         return live::abandon(args);
     }
+    // First, because other messages quote a location, and this rejects those with credentials.
+    let urls = args.from.iter().map(|source| Url::parse(&source.0)).collect::<Result<Vec<_>, _>>()?;
     if let Some(location) = backup::location(args)? {
         return backup::import(location, args);
     }
-    let urls = args.from.iter().map(|source| Url::parse(&source.0)).collect::<Result<Vec<_>, _>>()?;
     match &urls[..] {
         [Some(url)] => live::import(url, args),
         _ if urls.iter().all(Option::is_none) => files::import(args),

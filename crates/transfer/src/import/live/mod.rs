@@ -94,7 +94,9 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     let (feed, name) = migration.open(&plan)?;
 
     migration.progress.enter(Phase::Checking);
-    if !plan.approve(&retrying(|| migration.check(&feed))?, &name)? {
+    let findings = retrying(|| migration.check(&feed))?;
+    findings.require_skippable_live()?;
+    if !plan.approve(&findings, &name)? {
         return migration.receivers.stop();
     }
     if let Feed::Psync(spool, _) = &feed {
