@@ -67,6 +67,7 @@ pub fn unpack<'a>(packed: &mut &'a [u8]) -> Result<ArgVec<'a>, Malformed> {
 }
 
 /// Appends an unsigned LEB128 number.
+#[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

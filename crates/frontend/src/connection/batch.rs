@@ -306,7 +306,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Polls pending outcomes from the oldest batch on, which is also the order in which batches enter the log.
     pub(super) fn poll_running(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut progress = self.poll_round(cx);
+        let mut progress = self.pipeline.round().is_some() && self.poll_round(cx);
         for index in 0..self.pipeline.dispatched().len() {
             let Some(running) = self.pipeline.running_mut(index) else { continue };
             let outcome = match &mut running.work {

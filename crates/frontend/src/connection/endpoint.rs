@@ -80,6 +80,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.view.as_deref().filter(|_| self.session.is_at_base_port())
     }
 
+    #[inline(never)]
     pub(super) fn decide_at_endpoint(&self, command: &Command, args: Args<'_>) -> Decision {
         let Some(view) = self.base_port_view() else { return Decision::Run(Executor::Forward) };
         let Some(leader) = view.topology.shards.first().and_then(|shard| view.leader(shard)) else {

@@ -236,6 +236,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// Where a command on data would run now; `None` without a cluster.
+    #[inline(always)]
     pub(super) fn decide(
         &self,
         command: &Command,

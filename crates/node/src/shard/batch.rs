@@ -205,7 +205,7 @@ impl Batch {
     }
 
     /// Registers the command that was packed last. Only a transaction needs its arguments.
-    #[inline]
+    #[inline(always)]
     fn add_item(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
         let runs_lua = command.runs_lua(argv);
         self.runs_lua |= runs_lua;
