@@ -141,6 +141,22 @@ async fn lost_writes_begin_a_new_history_and_retention_deletes_the_old_one() -> 
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovered_shard_begins_a_new_history() -> Result<()> {
+    let place = tempfile::tempdir()?;
+    let mut cluster =
+        Cluster::start(archiving(place.path(), Shape { servers: 5, shards: 2, ..Shape::default() })).await?;
+    catches_up(&cluster, place.path()).await?;
+    // Shard 1 is on servers 4, 5 and 1.
+    cluster.kill_together(&[4, 5])?;
+    let mut recover = cluster.kvorum(&["cluster", "recover-shard", "--server", &cluster.peer_addr(1)]);
+    recover.args(["--shard", "1", "--confirm-stopped", "4,5", "--accept-data-loss"]);
+    wait::until("the shard is recovered", async || succeed(&mut recover)).await?;
+    let listing = catches_up(&cluster, place.path()).await?;
+    assert!(listing.contains("shard 1 was recovered"), "{listing}");
+    Ok(())
+}
+
 fn cluster_id(cluster: &Cluster) -> Result<String> {
     Ok(serde_json::from_value(cluster.status()?["cluster_id"].clone())?)
 }

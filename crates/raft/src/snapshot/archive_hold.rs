@@ -4,7 +4,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use super::SnapshotConfig;
 use crate::wal::GroupLog;
 
 /// The first entry of a group that its archive lacks.
@@ -36,10 +35,10 @@ impl ArchiveHold {
         (snapshot + 1).saturating_sub(self.from.load(Relaxed).max(log.range().start))
     }
 
-    /// Suspends the hold while it exceeds its limit, or the server is short of space.
-    pub(super) fn review(&self, log: &GroupLog, config: &SnapshotConfig, is_server_short: bool) {
+    /// Suspends the hold while it exceeds `limit_bytes`. `None` allows no hold.
+    pub(super) fn review(&self, log: &GroupLog, limit_bytes: Option<u64>) {
         // The newest segment is never dropped.
         let bytes = log.pinned_bytes_from(self.from.load(Relaxed)).saturating_sub(log.segment_bytes());
-        self.is_suspended.store(is_server_short || bytes > config.archive_bytes, Relaxed);
+        self.is_suspended.store(limit_bytes.is_none_or(|limit| bytes > limit), Relaxed);
     }
 }

@@ -187,7 +187,10 @@ impl Snapshots {
         let held_entries: u64 = groups.iter().map(|managed| managed.entries_held_for_archive()).sum();
         let is_short = held_entries > self.config.log_entries || self.space.worthwhile_bytes().is_some();
         for managed in groups {
-            managed.archive.review(&managed.replica.shared.log, &self.config, is_short);
+            let log = &managed.replica.shared.log;
+            // A backlog must be gone before it can cost a write. A working archive needs little.
+            let room = if self.space.is_low() { log.segment_bytes() } else { u64::MAX };
+            managed.archive.review(log, (!is_short).then_some(self.config.archive_bytes.min(room)));
             if managed.is_purge_held.load(Ordering::Relaxed) {
                 managed.purge(false);
             }

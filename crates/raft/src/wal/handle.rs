@@ -50,6 +50,11 @@ impl SpaceHandle {
         }
     }
 
+    /// Whether a few seconds of heavy writes could make the disk nearly full.
+    pub(crate) fn is_low(&self) -> bool {
+        self.0.space.is_nearly_full(4 * self.0.config.segment_bytes)
+    }
+
     /// Approximate size of the largest snapshot that fits on the disk.
     pub(crate) fn snapshot_room(&self) -> io::Result<u64> {
         Ok(self.0.disk.available_bytes(&self.0.dir)? + self.reserve().lendable_bytes())
