@@ -204,6 +204,11 @@ fn a_backup_import_splits_large_values_and_writes_once() -> Result<()> {
 }
 
 #[test]
+fn a_backup_import_reads_object_stores_and_libraries() -> Result<()> {
+    run("from_backup.locations")
+}
+
+#[test]
 fn a_backup_import_keeps_compaction_rules() -> Result<()> {
     run("from_backup.series")
 }

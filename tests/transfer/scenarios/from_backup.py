@@ -5,14 +5,15 @@ from pathlib import Path
 from typing import Any
 
 from checks import assert_same, digest, noise
-from dataset import LATE, describe, send
+from dataset import LATE, LIBRARY, describe, send
 from disturbances import Relay
 from make_files import DATA
+from object_stores import ObjectStore
 from processes import Kvorum, World, connect, wait
 
 
-def administer(world: World, cluster: Kvorum, *words: Any) -> None:
-    world.kvorum(*words, "--server", f"127.0.0.1:{cluster.bases[min(cluster.alive)] + 98}").finish()
+def administer(world: World, cluster: Kvorum, *words: Any, env: dict[str, str] | None = None) -> None:
+    world.kvorum(*words, "--server", f"127.0.0.1:{cluster.bases[min(cluster.alive)] + 98}", env=env).finish()
 
 
 def back_up(world: World, cluster: Kvorum) -> Path:
@@ -130,6 +131,26 @@ def large_values(world: World) -> None:
     assert client.mget("small:1", "small:2") == [b"newer", None]
 
 
+def locations(world: World) -> None:
+    """Backups come from S3 and Azure, and each shard gets its own version of a library."""
+    cluster = Kvorum(world, 1, shards=2)
+    cluster.ask("SET", "key", "value")
+    for price, leader in enumerate(cluster.leaders()):
+        leader.execute_command("FUNCTION", "LOAD", LIBRARY.replace("42", str(price)))
+    for scheme in ("s3", "az"):
+        store = ObjectStore(world, scheme)
+        url = f"{store.url}/daily"
+        administer(world, cluster, "backup", "--to", url, env=store.env)
+        on_all_shards(cluster, "FLUSHALL", "FUNCTION FLUSH")
+        world.kvorum("import", "--from", url, "--to", cluster.address, env=store.env).finish("Restored 1 key")
+        assert [leader.fcall("price", 0) for leader in cluster.leaders()] == [0, 1]
+
+    standalone = Kvorum(world, 1)
+    location = back_up(world, cluster)
+    world.importer(location, standalone).finish("several versions of library shop", code=1)
+    world.importer(location, standalone, "--match", "*").finish("Restored 1 key and 0 libraries")
+
+
 def series(world: World) -> None:
     """Compaction rules work after the import, or the import says that they do not."""
     standalone = Kvorum(world, 1)
@@ -155,8 +176,11 @@ def series(world: World) -> None:
 def resharding(world: World) -> None:
     """An import goes on through a new shard, a removed shard and a killed leader."""
     cluster = Kvorum(world, 3, shards=2)
-    on_all_shards(cluster, "DEBUG POPULATE 10000")
-    count = cluster.keys()
+    for leader in cluster.leaders():
+        pipeline = leader.pipeline(transaction=False)
+        for n in range(10_000):
+            pipeline.set(f"key:{n}", n)
+        pipeline.execute(raise_on_error=False)
     expected = digest(cluster.leaders())
     location = back_up(world, cluster)
     on_all_shards(cluster, "FLUSHALL")
@@ -169,5 +193,5 @@ def resharding(world: World) -> None:
     administer(world, cluster, "cluster", "remove-shard", "--shard", 1)
     importer.child.send_signal(signal.SIGCONT)
     cluster.kill_leader()
-    importer.finish(f"Restored {count:,} keys")
+    importer.finish("Restored 10,000 keys")
     assert digest([connect(cluster.leader_port(shard)) for shard in (0, 2)]) == expected
