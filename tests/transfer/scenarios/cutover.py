@@ -110,7 +110,7 @@ def identity(world: World) -> None:
 
 def import_mode(world: World) -> None:
     """The mode is reported once its importer is gone, and ends with --abandon or with any finished import."""
-    source, target = Redis(world, *NOTIFYING), Kvorum(world, 1, shards=2)
+    source, target = Redis(world, *NOTIFYING), Kvorum(world, 1)
     send(source.client, "SET a 1")
 
     def has_metrics(mode: int, connected: int) -> bool:
@@ -132,10 +132,22 @@ def import_mode(world: World) -> None:
     # A spool that cannot be created does not stop a source that SCAN can follow.
     unwritable = ("--flush", "--spool", source.save() / "spool")
     world.importer(source.url, target, *unwritable, "--method", "psync", "--dry-run").finish("--spool", code=1)
-    following(world, source.url, target, *unwritable).kill()
+    proxy = world.port()
+    world.kvorum("proxy", "--seeds", target.address, "--port", proxy, "--http-port", 0)
+    wait("the proxy", lambda: connect(proxy).dbsize())
+    importer = world.kvorum("import", "--from", source.url, "--to", f"127.0.0.1:{proxy}", *unwritable)
+    importer.expect(IN_STEP)
+    wait("a heartbeat through the proxy", lambda: has_metrics(1, 1))
+    importer.kill()
     world.importer(source.save(), target, "--flush").finish("Imported")
     target.ask("SET", "lock", 1, "PXAT", 1)
     assert target.ask("GET", "lock") is None and has_metrics(0, 0)
+
+    # Without the mode, the target may drop keys by itself.
+    importer = following(world, source.url, target, "--flush", "--compare", "none")
+    send(target.leaders()[0], "CONFIG SET import-mode no", "DEL a")
+    importer.press_enter()
+    importer.finish('"a" in database 0 differs', code=1)
 
 
 def redis6(world: World) -> None:

@@ -3,7 +3,7 @@
 use crate::acl::{DEFAULT, Login, User};
 use crate::client::{Client, Clients};
 use crate::port::outcome::BatchOutcome;
-use crate::port::{OpenPort, Port};
+use crate::port::{IMPORTER_NAME, OpenPort, Port};
 use crate::route;
 use crate::stats::{Tally, clock, count_error};
 use bytes::Bytes;
@@ -47,6 +47,9 @@ impl<'a> Origin<'a> {
             None if request.user == DEFAULT => users.stored(DEFAULT),
             None => Some(users.stored(request.user)?),
         };
+        if request.name == IMPORTER_NAME {
+            *port.importer_seen.lock() = Some(clock::now());
+        }
         let is_restricted = user.as_ref().is_some_and(|user| user.is_restricted());
         Some(Origin { port, request, proxy, user, is_restricted })
     }

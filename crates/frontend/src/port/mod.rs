@@ -40,11 +40,15 @@ use kvorum_config::{OutputLimit, Settings};
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Effect, Flags, slot_of};
 use kvorum_node::{ChangeListener, Node, Publication, Shard};
+use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tracing::warn;
+
+/// The name of the connection on which `kvorum import` sends heartbeats.
+pub(crate) const IMPORTER_NAME: &[u8] = b"kvorum-import";
 
 /// The Redis version whose commands and replies this server follows.
 pub const REDIS_VERSION: &str = "7.4.0";
@@ -62,6 +66,8 @@ pub(crate) struct Port {
     pub(crate) peer_port: u16,
     /// 40 hex digits that identify the port from its opening to its closing.
     pub(crate) run_id: String,
+    /// When a link last carried a request of the client [`IMPORTER_NAME`], which may be connected to a proxy.
+    pub(crate) importer_seen: Mutex<Option<Instant>>,
     /// 40 hex digits that identify the server while it belongs to no cluster.
     pub(crate) server_hex: String,
     /// When it was opened.
@@ -98,6 +104,7 @@ impl Port {
             upstream: OnceLock::new(),
             peer_port,
             run_id: random_hex(),
+            importer_seen: Mutex::default(),
             server_hex,
             started: Instant::now(),
             settings: Arc::clone(&server.settings),

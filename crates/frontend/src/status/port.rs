@@ -3,10 +3,10 @@
 use crate::client::Client;
 use crate::client::leak::Activity;
 use crate::memory::rejections::OomCause;
-use crate::port::Port;
 use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::PortState;
+use crate::port::{IMPORTER_NAME, Port};
 use crate::stats::histogram::Distribution;
 use crate::stats::keyspace::KeyspaceStats;
 use crate::stats::slowlog::SlowLogEntry;
@@ -119,10 +119,13 @@ impl PortStatus {
         self.port.slowlog.count_since(at_s, threshold)
     }
 
-    /// Whether a client with this name has been idle for less than `max_idle`.
-    pub fn has_active_client(&self, name: &[u8], max_idle: Duration) -> bool {
+    /// Whether `kvorum import` has sent a heartbeat within this time, directly or through a link.
+    pub fn has_importer(&self, max_idle: Duration) -> bool {
         let now = clock::now();
-        self.port.clients.all().into_iter().any(|client| client.idle(now) < max_idle && client.name() == name)
+        let forwarded = *self.port.importer_seen.lock();
+        let is_importer = |client: Arc<Client>| client.idle(now) < max_idle && client.name() == IMPORTER_NAME;
+        forwarded.is_some_and(|at| now.saturating_duration_since(at) < max_idle)
+            || self.port.clients.all().into_iter().any(is_importer)
     }
 
     /// The open connections, except those of proxies, which would look like leaks.

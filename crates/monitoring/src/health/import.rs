@@ -10,7 +10,6 @@ use kvorum_node::Node;
 
 use super::problems::{Found, Level, found, remedy};
 
-const IMPORTER_NAME: &[u8] = b"kvorum-import";
 /// The importer sends a heartbeat every second.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,7 +57,5 @@ pub(crate) fn is_mode_on(node: &Node) -> bool {
 
 /// Whether an importer is sending heartbeats to this server. `None` while the mode is off.
 pub(crate) fn has_importer(node: &Node, status: &ServerStatus) -> Option<bool> {
-    is_mode_on(node).then(|| {
-        status.all_ports().iter().any(|port| port.has_active_client(IMPORTER_NAME, HEARTBEAT_TIMEOUT))
-    })
+    is_mode_on(node).then(|| status.all_ports().iter().any(|port| port.has_importer(HEARTBEAT_TIMEOUT)))
 }

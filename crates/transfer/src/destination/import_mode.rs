@@ -39,18 +39,16 @@ pub(crate) fn enter(target: &Target) -> Result<Heartbeat> {
     Ok(heartbeat)
 }
 
+pub(crate) fn is_on(target: &Target) -> Result<bool> {
+    match target.leader(0).run(|connection| connection.call_if_allowed(&["CONFIG", "GET", "import-mode"]))? {
+        Some(setting) => Ok(setting.element(1).bytes() == b"yes"),
+        None => is_in_effect(target, 0),
+    }
+}
+
 /// Returns once the mode is off in every shard.
 pub(crate) fn end(target: &Target) -> Result<()> {
-    if !target.is_kvorum()? {
-        return Ok(());
-    }
-    let setting =
-        target.leader(0).run(|connection| connection.call_if_allowed(&["CONFIG", "GET", "import-mode"]))?;
-    let is_on = match setting {
-        Some(setting) => setting.element(1).bytes() == b"yes",
-        None => is_in_effect(target, 0)?,
-    };
-    if is_on {
+    if target.is_kvorum()? && is_on(target)? {
         set(target, false).map_err(|cause| TargetError::ImportModeStaysOn(cause.into()))?;
     }
     Ok(())

@@ -23,6 +23,8 @@ const MAX_DIFFERENCE_BYTES: usize = 16 << 20;
 const COMPUTED_DEADLINE_SLACK_MS: u64 = 1000;
 /// A replayed TTL that is off by less than this is not corrected.
 const TTL_TOLERANCE_MS: u64 = 50;
+/// Hash fields that expire within this time may vanish between the reads of the two sides.
+const FIELD_READ_TIME_MS: i64 = 1000;
 
 /// The deadline of a key that does not exist.
 const MISSING: i64 = -2;
@@ -215,7 +217,13 @@ impl<'a> Comparison<'a> {
                 continue;
             }
             compared += 1;
-            if !copies[index].is_copy_of(originals[index], slack_ms, now_ms) {
+            let copy = copies[index];
+            let original = originals[index];
+            let may_have_expired_fields =
+                kind == "hash" && source.has_field_ttls && copy.deadline_ms == original.deadline_ms;
+            let is_equal = copy.is_copy_of(original, slack_ms, now_ms)
+                || may_have_expired_fields && self.has_same_lasting_fields(master, db, key)?;
+            if !is_equal {
                 found.add(master, db, key);
             } else if let Some(changes) = changes
                 && (kind == "stream" || kind == "hash" && source.has_field_ttls && changes.is_unverified)
@@ -225,6 +233,18 @@ impl<'a> Comparison<'a> {
             }
         }
         Ok(compared)
+    }
+
+    /// Redis hides an expired field at once, but may replicate its deletion seconds later.
+    fn has_same_lasting_fields(&mut self, master: usize, db: u32, key: &[u8]) -> Result<bool> {
+        let cutoff_ms = self.migration.source.now_ms() + FIELD_READ_TIME_MS;
+        let mut copy = None;
+        self.on_target(db, &[key.to_vec()], |connection, _, names| {
+            copy = fingerprint::of_lasting_fields(connection, &names[0], cutoff_ms)?;
+            Ok(())
+        })?;
+        Ok(copy.is_some()
+            && copy == fingerprint::of_lasting_fields(&mut self.masters[master], key, cutoff_ms)?)
     }
 
     /// Runs `work` on each shard that has some of the keys, with their indexes in `keys` and their names on the target.

@@ -17,6 +17,7 @@ use super::changes::Changes;
 use super::compare::{Comparison, Differences};
 use super::info::{ServerInfo, WriteActivity};
 use super::{Migration, Threads};
+use crate::destination::import_mode;
 use crate::error::{Error, Result, SourceError, TargetError};
 use crate::import::progress::Phase;
 use crate::import::{Compare, LiveArgs};
@@ -144,12 +145,13 @@ impl Cutover<'_> {
         }
         deletions.start();
         self.require_quiet(&baseline, QUIET)?;
+        let extent = self.extent()?;
         if !self.changes.is_empty() {
             self.verify_copied(&mut comparison, &baseline)?;
-        } else if self.args.compare == Some(Compare::None) {
+        } else if extent == Compare::None {
             return Ok(());
         } else {
-            let differences = comparison.run(self.args.compare != Some(Compare::All))?;
+            let differences = comparison.run(extent == Compare::Sample)?;
             let differences = self.lasting(&mut comparison, differences)?;
             self.require_quiet(&baseline, Duration::ZERO)?;
             require_equal(&differences)?;
@@ -158,13 +160,21 @@ impl Cutover<'_> {
         Ok(())
     }
 
-    /// Differences in the first pass are no fault, because writes such as FLUSHDB have no notification. The second pass must have none.
-    fn verify_copied(&self, comparison: &mut Comparison<'_>, baseline: &Baseline) -> Result<()> {
+    /// Only a replayed stream misses no write, and only `import-mode` keeps the target from dropping keys by itself.
+    fn extent(&self) -> Result<Compare> {
+        if self.changes.is_empty() && import_mode::is_on(&self.migration.target)? {
+            return Ok(self.args.compare.unwrap_or(Compare::Sample));
+        }
         if self.args.compare.is_some_and(|extent| extent != Compare::All) {
             note(
-                "Comparing all keys regardless of --compare, because some writes show only in a comparison.",
+                "Comparing all keys regardless of --compare, because nothing else would show a missing write.",
             );
         }
+        Ok(Compare::All)
+    }
+
+    /// Differences in the first pass are no fault, because writes such as FLUSHDB have no notification. The second pass must have none.
+    fn verify_copied(&self, comparison: &mut Comparison<'_>, baseline: &Baseline) -> Result<()> {
         let mut pass = || {
             let differences = comparison.run(false)?;
             self.lasting(comparison, differences)

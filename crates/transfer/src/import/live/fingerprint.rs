@@ -72,6 +72,42 @@ pub(super) fn add_groups(
     Ok(())
 }
 
+/// A fingerprint of the fields of a hash that outlast `cutoff_ms`. `None` if the server has no field TTLs, or the key is no hash.
+pub(super) fn of_lasting_fields(
+    connection: &mut Connection,
+    key: &[u8],
+    cutoff_ms: i64,
+) -> Result<Option<u64>> {
+    if connection.call_if_allowed(&[&b"HPEXPIRETIME"[..], key, b"FIELDS", b"1", b""])?.is_none() {
+        return Ok(None);
+    }
+    let mut sum = 0u64;
+    let mut cursor = b"0".to_vec();
+    loop {
+        let scan: [&[u8]; 6] = [b"HSCAN", key, &cursor, b"COUNT", b"256", b"NOVALUES"];
+        let Some(page) = connection.call_if_allowed(&scan)? else { return Ok(None) };
+        let fields = page.element(1).elements();
+        for field in fields {
+            connection.client.queue(&[&b"HPEXPIRETIME"[..], key, b"FIELDS", b"1", field.bytes()]);
+            connection.client.queue(&[&b"HGET"[..], key, field.bytes()]);
+        }
+        for field in fields {
+            let deadline_ms: Option<i64> = connection.client.read_reply()?.element(0).integer();
+            let mut hasher = DefaultHasher::new();
+            field.bytes().hash(&mut hasher);
+            let value = connection.client.read_header()?;
+            add(&mut connection.client, value, 1, &mut hasher)?;
+            if deadline_ms.is_some_and(|at| at == -1 || at > cutoff_ms) {
+                sum = sum.wrapping_add(hasher.finish());
+            }
+        }
+        cursor = page.element(0).bytes().to_vec();
+        if cursor == b"0" || cursor.is_empty() {
+            return Ok(Some(sum));
+        }
+    }
+}
+
 fn of_reply(client: &mut BlockingClient, kind: &str) -> Result<u64> {
     let (parts, width) = match (client.read_header()?, kind) {
         (ReplyHeader::Array(parts), "set") => (parts, 1),
