@@ -108,7 +108,7 @@ def full_server(world: World) -> None:
         world.kvorum("export", "--from", target.address, "--to", file).finish()
         # Concurrent writers overshoot a limit by a few percent.
         excess = keys // 12
-        importer = world.importer(file, target, "--flush", "--from", strings(world, excess))
+        importer = world.importer(file, target, "--flush", "--from", strings(world, excess, f"{maxmemory}:".encode()))
         keys += excess
         importer.finish(f"Imported {keys:,} keys")
         wait("the end of import-mode", lambda: target.import_mode() == b"no")
