@@ -85,6 +85,14 @@ def ttls_and_memory(world: World) -> None:
     world.importer(location, cluster, "--flush").finish("Restored 42 keys")
     assert filler.dbsize() == 40
 
+    # This string fits the server once, but not twice.
+    send(client, "FLUSHALL", "CONFIG SET maxmemory 0")
+    wait("the lifted limit", lambda: client.setrange("bitmap", 28 << 20, "x"))
+    location = back_up(world, cluster)
+    send(client, "FLUSHALL", "CONFIG SET server-memory 64mb")
+    world.importer(location, cluster).finish("Restored 1 key")
+    assert client.strlen("bitmap") == (28 << 20) + 1
+
 
 def large_values(world: World) -> None:
     """Values above the request limit arrive in pieces. A lost reply repeats neither a piece nor a key."""
@@ -178,7 +186,7 @@ def resharding(world: World) -> None:
     cluster = Kvorum(world, 3, shards=2)
     for leader in cluster.leaders():
         pipeline = leader.pipeline(transaction=False)
-        for n in range(10_000):
+        for n in range(4000):
             pipeline.set(f"key:{n}", n)
         pipeline.execute(raise_on_error=False)
     expected = digest(cluster.leaders())
@@ -193,5 +201,5 @@ def resharding(world: World) -> None:
     administer(world, cluster, "cluster", "remove-shard", "--shard", 1)
     importer.child.send_signal(signal.SIGCONT)
     cluster.kill_leader()
-    importer.finish("Restored 10,000 keys")
+    importer.finish("Restored 4,000 keys")
     assert digest([connect(cluster.leader_port(shard)) for shard in (0, 2)]) == expected

@@ -29,10 +29,7 @@ impl StoredKey<'_> {
     ) -> Result<(), E> {
         let mut out = Commands { key: temporary, emit };
         match self.value() {
-            ValueRef::String(text) => {
-                out.command(&[b"SET", temporary, b""])?;
-                text.chunks(COMMAND_BYTES).try_for_each(|chunk| out.command(&[b"APPEND", temporary, chunk]))
-            }
+            ValueRef::String(string) => out.string(string),
             ValueRef::List(list) => {
                 out.variadic(&[b"RPUSH", temporary], list.iter(0).map(|it| [it.to_vec()]))
             }
@@ -141,6 +138,16 @@ impl<E> Commands<'_, E> {
                 words.extend(element);
             }
             (self.emit)(words)?;
+        }
+        Ok(())
+    }
+
+    fn string(&mut self, string: &[u8]) -> Result<(), E> {
+        let key = self.key;
+        self.command(&[b"SET", key, b""])?;
+        // The end comes first, because extending a string needs free memory for a copy of it.
+        for (index, chunk) in string.chunks(COMMAND_BYTES).enumerate().rev() {
+            self.command(&[b"SETRANGE", key, &text(index * COMMAND_BYTES), chunk])?;
         }
         Ok(())
     }

@@ -85,7 +85,7 @@ pub(crate) enum BackupImportError {
     Rejected { key: Vec<u8>, reason: String },
     #[error("the target evicted {} during the import, which may include restored ones", counted(*.0, "key"))]
     Evicted(u64),
-    #[error("{0}. Some keys may have been restored; rerun the command to restore the rest")]
+    #[error("{0}\nSome keys may have been restored; rerun the command to restore the rest")]
     Incomplete(Box<Error>),
 }
 
