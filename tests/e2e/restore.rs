@@ -75,12 +75,12 @@ async fn shard_ids_slots_placement_functions_and_changed_limits_are_kept() -> Re
         cluster.wait(line, async |cluster| operate(cluster, line).map(drop)).await?;
     }
     call(&cluster, "CONFIG SET maxmemory 4mb").await;
-    for (reply, key) in [(0, "b"), (3, "c")] {
-        call(&cluster, &format!("SETRANGE {key} 2500000 end")).await;
-        cluster.client().call_on(key, &["FUNCTION", "LOAD", &library(reply)]).await.expect_ok();
+    call(&cluster, "SETRANGE b 2500000 end").await;
+    call(&cluster, "SETRANGE c 2500000 end").await;
+    for (server, shard) in [(1, 0), (1, 2), (2, 3)] {
+        let load = ["FUNCTION", "LOAD", &library(shard.into())];
+        assert_eq!(cluster.connect(server, shard).await?.call(&load).await?, Value::bulk("shop"));
     }
-    let idle = ["FUNCTION", "LOAD", &library(2)];
-    assert_eq!(cluster.connect(1, 2).await?.call(&idle).await?, Value::bulk("shop"));
     // Above the configured value, and below the size of the data.
     call(&cluster, "CONFIG SET maxmemory 2mb").await;
     let before = back_up(&cluster, place)?;
@@ -194,11 +194,17 @@ async fn seeds_restore_the_latest_successor_after_each_loss_of_all_volumes() -> 
     assert!(refusal(&mut cluster.create()).contains("has restore-from set"));
     cluster.kill_together(&[1, 2, 3])?;
     cluster.configure(1, &[&setting])?;
-    cluster.configure(2, &[&setting])?;
-
-    // All die around the moment of their agreement.
+    cluster.configure(2, &[&setting, "maxmemory = \"1gb\""])?;
     cluster.spawn_founders().await?;
-    await_log(&mut cluster, 1, "restored this server's replicas").await?;
+    await_log(&mut cluster, 1, "restored different data").await?;
+    cluster.kill_together(&[1, 2, 3])?;
+    for number in [1, 3] {
+        cluster.configure(number, &["maxmemory = \"1gb\""])?;
+    }
+
+    // All die while they switch to the restored data.
+    cluster.spawn_founders().await?;
+    await_log(&mut cluster, 1, "starting again").await?;
     cluster.kill_together(&[1, 2, 3])?;
     for losses in 1..=3 {
         start_all(&mut cluster).await?;

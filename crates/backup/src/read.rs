@@ -47,17 +47,6 @@ impl VerifyReport {
 }
 
 impl<'a> Backup<'a> {
-    /// All backups of the store, the oldest first, or why they cannot be read.
-    ///
-    /// # Errors
-    /// When the store cannot be listed.
-    pub fn all(store: &'a Store) -> Result<Vec<Result<Backup<'a>>>> {
-        Ok(Backup::folders(store)?
-            .into_iter()
-            .filter_map(|folder| Backup::open(store, folder).transpose())
-            .collect())
-    }
-
     pub(crate) fn folders(store: &Store) -> Result<Vec<String>> {
         if store.len(MANIFEST)?.is_some() {
             return Ok(vec![String::new()]);
