@@ -11,7 +11,7 @@ use crate::local::views::Views;
 use crate::shard::Shard;
 use crate::shard::memory::Allowed;
 use kvorum_cluster::recount::{NEW_LEVEL, OLD_LEVEL};
-use kvorum_cluster::{Feature, FeatureLevel, ServerId, ShardId, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, IMPORT_MODE, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -267,9 +267,14 @@ impl Budgets {
                 server.staged.retain(|shard, _| view.topology.moves.running_on(*shard).is_some());
             }
         }
-        let server = |it: &Announced, there: &Sizes| Server {
-            borrowed: view.as_ref().map_or(0, |view| it.borrowed(&view.topology, level)),
-            ..it.server(there, &sizes, level)
+        let is_importing = view.as_ref().is_some_and(|view| view.topology.setting(IMPORT_MODE) == 1);
+        let server = |it: &Announced, there: &Sizes| {
+            let mut server = it.server(there, &sizes, level);
+            server.borrowed = view.as_ref().map_or(0, |view| it.borrowed(&view.topology, level));
+            if is_importing && level.supports(Feature::AllocatedSizes) {
+                server.memory = with_import_margin(server.memory);
+            }
+            server
         };
         let here = server(&own, &sizes);
         let others: BTreeMap<u64, Server> =
@@ -283,6 +288,12 @@ impl Budgets {
             shard.limit_memory(Allowed { is_short, sized_at, mark, ..allowed(used, &here, voters, level) });
         }
     }
+}
+
+/// A limit in `import-mode`. A full server exceeds its limits by its last writes, and its export has to fit the
+/// same configuration. The margin is that of eviction lag, which is free because the mode suspends eviction.
+pub(crate) fn with_import_margin(limit: u64) -> u64 {
+    limit.saturating_add(limit / LAG_PART)
 }
 
 /// The limits of a shard of `used` bytes, whose voters are on this server and on the others.

@@ -2,6 +2,7 @@
 //!
 //! While the policy has keys to evict, no write is refused for `maxmemory`: its entry, or the next one, makes room.
 
+use crate::health::budget::with_import_margin;
 use crate::health::staging::{Ended, Handovers};
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Budget, Order};
@@ -286,7 +287,9 @@ impl Memory {
         // Writes wait while eviction is behind, so the data cannot creep upwards with these limits.
         let lagging = |limit: u64| limit.max(self.bytes()).saturating_add(lag + self.uploading.load(Relaxed));
         match (self.evicts(), self.is_exhausted.load(Relaxed)) {
-            (false, _) if self.is_importing.load(Relaxed) => with_import_margin(budget),
+            (false, _) if self.is_importing.load(Relaxed) => {
+                Budget { max_memory: with_import_margin(max_memory), ..budget }
+            }
             (false, _) => budget,
             (true, true) if lag > 0 => budget,
             (true, false) if lag > 0 => {
@@ -313,17 +316,6 @@ impl Memory {
                 || self.is_short.load(Relaxed) && !self.evicts_when_short(),
             limited_by_maxmemory: limit(budget.ceiling) == Some(max_memory),
         }
-    }
-}
-
-/// A full server exceeds its limits by its last writes, and its export has to fit the same configuration. The
-/// margin is the one that eviction lag may use, which `import-mode` suspends.
-fn with_import_margin(budget: Budget) -> Budget {
-    let raised = |limit: u64| limit.saturating_add(limit / 16);
-    Budget {
-        max_memory: raised(budget.max_memory),
-        ceiling: raised(budget.ceiling),
-        room: raised(budget.room),
     }
 }
 

@@ -17,6 +17,8 @@ use crate::report::{size, warn};
 const OWN_BYTES: u64 = 16 << 10;
 /// Data may exceed a limit by this part of it in `import-mode`. The server allows a sixteenth.
 const MARGIN_PART: u64 = 20;
+/// Above this part of its limit, a server needs twice the size of a write.
+const LARGE_VALUE_PART: u64 = 16;
 const IGNORE_HINT: &str =
     "raise the limit, add shards or servers, or select fewer keys; --ignore-memory skips this check";
 
@@ -139,7 +141,9 @@ impl Capacity {
         let mut fit = Fit::Loose;
         for Server { address, limit, shards } in self.servers.values() {
             // Shards divide the free memory, and a large value has to fit the share of its shard.
-            let headroom = footprint.largest * (shards.len() as u64 - 1);
+            // A very large one is also held twice: as a command, and as data.
+            let copies = u64::from(footprint.largest > limit / LARGE_VALUE_PART);
+            let headroom = footprint.largest * copies.max(shards.len() as u64 - 1);
             let needed = shards.iter().copied().map(needed_by).sum::<u64>() + headroom;
             let error = || CapacityError::Server { address: address.clone(), needed, limit: *limit, evicts };
             fit = fit.max(self.fit(needed, *limit, merge).ok_or_else(error)?);
