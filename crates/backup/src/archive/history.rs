@@ -2,7 +2,7 @@
 
 use super::error::ArchiveError;
 use super::flushes::Flush;
-use super::record::{self, Base, ENVELOPE_BYTES, Gap, Mark};
+use super::record::{self, Base, ENVELOPE_BYTES, Gap, LastMark, Mark};
 use super::segment::{self, SEGMENT_ENTRIES, Segment, Span};
 use crate::manifest::{MANIFEST, formatted};
 use crate::store::Store;
@@ -25,6 +25,11 @@ const OBJECT_BYTES: u64 = 256 << 20;
 /// The folder of a cluster's archive.
 pub(crate) fn folder(cluster_id: &str) -> String {
     format!("log-{cluster_id}")
+}
+
+/// The name of the object in which the writer keeps its position.
+pub(crate) fn cursor_name(cluster_id: &str) -> String {
+    format!("{}/cursor.json", folder(cluster_id))
 }
 
 /// A warning line if the newest history has no base, as when the cluster was lost before its backup finished.
@@ -127,6 +132,13 @@ impl<'a> History<'a> {
             return Err(self.corrupt(&name, "its shards do not match its topology"));
         }
         Ok(mark)
+    }
+
+    /// The time of the last mark according to the writer's cursor, which is optional and may lag.
+    pub(super) fn last_written_ms(&self, cluster_id: &str) -> Result<Option<u64>> {
+        let bytes = self.store.get(&cursor_name(cluster_id), OBJECT_BYTES)?.unwrap_or_default();
+        let last = serde_json::from_slice::<LastMark>(&bytes).ok();
+        Ok(last.filter(|last| last.history_ms == self.id_ms).map(|last| last.mark_ms))
     }
 
     /// Bisects marks for the last intact one that passes a test. Those that pass must come first.

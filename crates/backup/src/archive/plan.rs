@@ -58,6 +58,13 @@ impl<'a> ReplayPlan<'a> {
             })?,
             None => base.mark.clone(),
         };
+        // No later mark refers to the newest ones, so only the cursor shows that they are missing.
+        let written_ms = history.last_written_ms(&mark.topology.cluster_id)?;
+        if let Some(written_ms) =
+            written_ms.filter(|written_ms| (mark.at_ms + 1..=at_ms).contains(written_ms))
+        {
+            history.mark(written_ms).map_err(|error| Fault { error, unaffected_ms: Some(mark.at_ms) })?;
+        }
         let tail = match next_ms.filter(|_| mark.at_ms < at_ms) {
             Some(next_ms) => Tail::between(history, &mark, at_ms, next_ms)
                 .map_err(|error| Fault { error, unaffected_ms: Some(mark.at_ms) })?,

@@ -52,6 +52,13 @@ pub(crate) struct Gap {
     pub(crate) reason: String,
 }
 
+/// The part of the writer's cursor that reveals when the newest marks were deleted.
+#[derive(Deserialize)]
+pub(super) struct LastMark {
+    pub(super) history_ms: u64,
+    pub(super) mark_ms: u64,
+}
+
 impl Mark {
     /// Each shard with its position.
     pub(super) fn positions(&self) -> impl Iterator<Item = (&Shard, ShardMark)> {

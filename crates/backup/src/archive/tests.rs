@@ -255,6 +255,17 @@ fn an_unusable_object_is_named_with_a_time_that_works() {
 }
 
 #[test]
+fn the_cursor_reveals_that_the_newest_mark_is_missing() {
+    let mut cluster = Cluster::new(2);
+    cluster.run(2);
+    let cursor = json!({"history_ms": START_MS, "mark_ms": START_MS + 4000});
+    cluster.store.put(&cursor_name(CLUSTER), cursor.to_string().as_bytes()).unwrap();
+    let mark = cluster.history().mark_name(START_MS + 4000);
+    cluster.store.remove_file(&mark).unwrap();
+    cluster.assert_fails(RecoveryTarget::Latest, &format!("{mark} is missing"), 2000);
+}
+
+#[test]
 fn a_wrong_checksum_fails_the_replay() {
     for shards in [1, 2] {
         let mut cluster = Cluster::new(shards);

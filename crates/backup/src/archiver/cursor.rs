@@ -1,5 +1,5 @@
 //! How far the current history reaches. It is stored after the objects that it describes, and the next
-//! coordinator continues from it. Restores do not read it.
+//! coordinator continues from it. Restores work without it.
 
 use super::marks::LogMark;
 use super::protocol::encode;
@@ -83,7 +83,7 @@ impl Cursor {
 
     /// An invalid cursor counts as none, so that a new history begins.
     pub(crate) fn load(store: &Store, cluster_id: &str) -> Result<Option<Cursor>> {
-        let name = name(cluster_id);
+        let name = archive::cursor_name(cluster_id);
         let Some(bytes) = store.get(&name, MAX_BYTES)? else { return Ok(None) };
         let cursor = serde_json::from_slice(&bytes);
         Ok(cursor
@@ -92,7 +92,7 @@ impl Cursor {
     }
 
     pub(super) fn save(&self, store: &Store, cluster_id: &str) -> Result<()> {
-        store.put(&name(cluster_id), &encode(self))
+        store.put(&archive::cursor_name(cluster_id), &encode(self))
     }
 
     /// Adds new shards, which are archived from their first entry.
@@ -165,10 +165,6 @@ impl From<LogPosition> for Position {
     fn from(LogPosition { index, term, leader }: LogPosition) -> Position {
         Position { index, term, leader }
     }
-}
-
-fn name(cluster_id: &str) -> String {
-    format!("{}/cursor.json", archive::folder(cluster_id))
 }
 
 #[cfg(test)]
