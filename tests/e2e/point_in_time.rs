@@ -201,6 +201,8 @@ async fn restores_to_random_times_are_consistent_under_faults() -> Result<()> {
     }
     ensure!(writers.iter().all(|writes| writes.len() > KEYS), "a writer made no progress");
 
+    drop(cluster);
+
     let mut server = prepare(Shape::standalone(1, "none"))?;
     let lost_ms = killed_ms - check_restore(place, &mut server, "latest", &writers).await?;
     let ranges = recoverable_ranges(place)?;

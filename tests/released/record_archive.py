@@ -20,7 +20,6 @@ PEER = f"127.0.0.1:{PORT + 98}"
 REDIS_CLI = ["redis-cli", "-e", "-p", str(ENDPOINT)]
 CONFIG = f"""
 dir = "data"
-host = "127.0.0.1"
 base-port = {PORT}
 endpoint-port = {ENDPOINT}
 sentinel-port = 0
