@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::{Cluster, Shape, os::binary};
 
 /// Runs a subcommand of `kvorum cluster`. Returns whether it succeeded, and all its output.
 fn ask(cluster: &Cluster, arguments: &str) -> Result<(bool, String)> {
@@ -30,8 +30,11 @@ async fn increment(cluster: &Cluster, key: &str) -> Option<i64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_the_surviving_replica_while_the_other_shards_serve() -> Result<()> {
-    let mut cluster =
-        Cluster::start(Shape { servers: 5, shards: 3, leader_ports: true, ..Shape::default() }).await?;
+    let shape = Shape { servers: 5, leader_ports: true, ..Shape::default() };
+    let mut cluster = Cluster::prepare(&binary::kvorum(), shape)?;
+    cluster.spawn_founders().await?;
+    let peers = Vec::from_iter(cluster.numbers().map(|number| cluster.peer_addr(number))).join(",");
+    succeed(&mut cluster.kvorum(&["cluster", "create", "--servers", &peers]))?;
     // Shard 0 is on servers 1, 2 and 3, and shard 1 on servers 4, 5 and 1.
     let healthy = cluster.key_on(0, "healthy").await?;
     let key = cluster.key_on(1, "counter").await?;

@@ -147,7 +147,8 @@ impl MetaDriver {
             let is_heard = |server: ServerId| {
                 server == me
                     || self.local.now().saturating_sub(since) < DOWN_AFTER && self.was_up(server)
-                    || self.peers.heard_within(server, DOWN_AFTER)
+                    || self.peers.heard_within(server, DOWN_AFTER) && self.was_up(server)
+                    || self.peers.received_within(server, DOWN_AFTER)
             };
             let relocation =
                 self.views.current().and_then(|view| self.addresses.relocation(me, &view.topology));

@@ -58,6 +58,12 @@ impl Peers {
         self.since_heard(server).is_some_and(|since| since <= bound)
     }
 
+    /// Like [`heard_within`](Self::heard_within), but a stall of this server does not excuse the silence.
+    pub(crate) fn received_within(&self, server: ServerId, bound: Duration) -> bool {
+        let heard = self.heard.servers.lock().get(&server).copied();
+        heard.is_some_and(|heard| self.local.now().saturating_sub(heard) <= bound)
+    }
+
     /// How long another server has been silent; `None` when it was never heard. Silence before the end of this server's
     /// last stall does not count.
     pub(crate) fn since_heard(&self, server: ServerId) -> Option<Duration> {

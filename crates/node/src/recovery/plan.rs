@@ -4,6 +4,7 @@ use super::protocol::{Inspection, RecoveryCall};
 use super::{
     RecoveryPlan, RecoveryRejection, RecoveryRequest, ShardPlan, ShardRecoveries, ShardRequest, Survivor,
 };
+use crate::config::DOWN_AFTER;
 use crate::control::{ControlError, Rejection};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -86,7 +87,7 @@ impl ShardRecoveries {
         for (server, answer) in others.into_iter().zip(answers) {
             match answer {
                 Ok(found) if found.cluster_id == topology.cluster_id && found.server_id == server.id.0 => {}
-                _ if server.up || self.peers.is_present(server.id) => {
+                _ if server.up || self.peers.received_within(server.id, DOWN_AFTER) => {
                     return Err(RecoveryRejection::NotStopped(server.id));
                 }
                 Ok(found) if found.cluster_id.is_empty() => _ = plan.emptied.insert(server.id),
