@@ -186,7 +186,7 @@ def resharding(world: World) -> None:
     cluster = Kvorum(world, 3, shards=2)
     for leader in cluster.leaders():
         pipeline = leader.pipeline(transaction=False)
-        for n in range(4000):
+        for n in range(10_000):
             pipeline.set(f"key:{n}", n)
         pipeline.execute(raise_on_error=False)
     expected = digest(cluster.leaders())
@@ -201,5 +201,5 @@ def resharding(world: World) -> None:
     administer(world, cluster, "cluster", "remove-shard", "--shard", 1)
     importer.child.send_signal(signal.SIGCONT)
     cluster.kill_leader()
-    importer.finish("Restored 4,000 keys")
+    importer.finish("Restored 10,000 keys")
     assert digest([connect(cluster.leader_port(shard)) for shard in (0, 2)]) == expected

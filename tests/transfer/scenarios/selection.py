@@ -8,7 +8,7 @@ from processes import Kvorum, Redis, World, connect, wait
 
 
 def strings(target: Kvorum, db: int = 0) -> dict[str, str]:
-    return {key.decode(): leader.get(key).decode() for leader in target.leaders(db) for key in leader.keys()}
+    return {key.decode(): leader.get(key).decode() for leader in target.leaders(db) for key in leader.keys("*")}
 
 
 def write_aof(world: World, *commands: str) -> Path:
