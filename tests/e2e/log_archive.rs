@@ -145,7 +145,7 @@ async fn lost_writes_begin_a_new_history_and_retention_deletes_the_old_one() -> 
 async fn a_recovered_shard_begins_a_new_history() -> Result<()> {
     let place = tempfile::tempdir()?;
     let mut cluster =
-        Cluster::start(archiving(place.path(), Shape { servers: 5, shards: 2, ..Shape::default() })).await?;
+        Cluster::start(archiving(place.path(), Shape { servers: 5, ..Shape::default() })).await?;
     catches_up(&cluster, place.path()).await?;
     // Shard 1 is on servers 4, 5 and 1.
     cluster.kill_together(&[4, 5])?;
@@ -155,6 +155,26 @@ async fn a_recovered_shard_begins_a_new_history() -> Result<()> {
     let listing = catches_up(&cluster, place.path()).await?;
     assert!(listing.contains("shard 1 was recovered"), "{listing}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_after_a_clock_correction_is_the_latest() -> Result<()> {
+    let place = tempfile::tempdir()?;
+    let mut cluster = prepare(archiving(place.path(), Shape::standalone(1, "none")))?;
+    cluster.set_clock(1, 3_600_000);
+    cluster.bring_up().await?;
+    catches_up(&cluster, place.path()).await?;
+    cluster.stop(1).await?;
+    cluster.set_clock(1, 0);
+    start(&mut cluster).await?;
+    cluster.client().call(&["SET", "later", "1"]).await.expect_ok();
+    wait::until("the later key is recoverable", async || -> Result<()> {
+        let mut verify = cluster.kvorum(&["restore", "--verify", "--at", "latest", "--from"]);
+        let report = succeed(verify.arg(place.path()))?;
+        ensure!(report.contains("keys: 2,"), "{report}");
+        Ok(())
+    })
+    .await
 }
 
 fn cluster_id(cluster: &Cluster) -> Result<String> {

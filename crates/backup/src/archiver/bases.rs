@@ -49,7 +49,7 @@ impl BaseBackups {
     /// Takes the folder and cut of the backup, if it is complete.
     pub(crate) fn end_backup(&self, complete: Option<(&str, &BackupCut)>) {
         let mut state = self.0.lock();
-        // After a reset, another coordinator may have stored marks that ignore this backup.
+        // The history or its coordinator may have changed meanwhile.
         let is_known = std::mem::take(&mut state.is_running);
         state.has_run_since_mark = true;
         if let Some((folder, cut)) = complete.filter(|_| is_known) {
@@ -74,6 +74,13 @@ impl BaseBackups {
         let mut state = self.0.lock();
         state.offered.take_if(|offered| offered.folder == base.folder);
         state.is_wanted = false;
+    }
+
+    /// A history has begun. Backups that began before it cannot be its base.
+    pub(super) fn discard(&self) {
+        let mut state = self.0.lock();
+        state.offered = None;
+        state.is_running = false;
     }
 
     pub(super) fn request(&self) {

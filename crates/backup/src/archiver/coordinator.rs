@@ -87,8 +87,14 @@ impl Coordinator<'_> {
     }
 
     async fn begin(&self, after_gap: bool) -> Result<OpenHistory> {
+        let cluster_id = self.cluster_id.clone();
+        let listing =
+            self.store.run(move |store| Ok(History::all(store, &cluster_id)?.last().map(|last| last.id_ms)));
+        let lowest_id = listing.await?.map_or(0, |id_ms| id_ms + 1);
         let start = self.sampler.restart().await;
-        let cursor = Cursor::begin(&start, after_gap.then_some(start.at_ms));
+        self.bases.discard();
+        // Restores take the highest ID for the newest history.
+        let cursor = Cursor::begin(start.at_ms.max(lowest_id), &start, after_gap.then_some(start.at_ms));
         self.save(&cursor).await?;
         self.bases.request();
         info!(history = cursor.history_ms, "log archiving started; waiting for a base backup");
@@ -114,7 +120,7 @@ impl Coordinator<'_> {
 
         if let Some(reason) = history.end.filter(|_| settled_marks < MARKS_PER_ROUND) {
             let gap = Gap { from_ms: history.cursor.mark_ms, reason: reason.to_string() };
-            self.write(&history.cursor, move |history| history.put_gap(&gap)).await?;
+            self.with_history(&history.cursor, move |history| history.put_gap(&gap)).await?;
             error!(%reason, from_ms = history.cursor.mark_ms, "the log archive has a gap");
             *history = self.begin(true).await?;
             return Ok(());
@@ -123,6 +129,10 @@ impl Coordinator<'_> {
             self.bases.request();
         }
         let failure = uploads.iter().find_map(|upload| upload.failure.clone());
+        if failure.is_some() {
+            // Uploaders look for the cursor, which may have been deleted or overwritten.
+            self.overwrite(&history.cursor).await?;
+        }
         if failure.is_some() || settled_marks > 0 {
             self.progress.lock().failure = failure;
         }
@@ -182,7 +192,7 @@ impl Coordinator<'_> {
                     Coverage::Removed | Coverage::Foreign => {}
                     Coverage::Archived => {
                         let record = mark.record(history.previous_ms);
-                        self.write(&history.cursor, move |history| history.put_mark(&record)).await?;
+                        self.with_history(&history.cursor, move |history| history.put_mark(&record)).await?;
                         history.previous_ms = Some(mark.at_ms);
                         history.cursor.mark_ms = mark.at_ms;
                     }
@@ -199,10 +209,9 @@ impl Coordinator<'_> {
             return Ok(());
         };
         // The keys of a removed shard arrive in the logs of others.
-        if offer.mark.at_ms > cursor.history_ms && cursor.coverage(&offer.mark, topology) <= Coverage::Removed
-        {
+        if cursor.coverage(&offer.mark, topology) <= Coverage::Removed {
             let base = Base { folder: offer.folder.clone(), mark: offer.mark.record(None) };
-            self.write(cursor, move |history| history.put_base(&base)).await?;
+            self.with_history(cursor, move |history| history.put_base(&base)).await?;
             cursor.base = Some(offer.folder.clone());
             // Retention reads it next.
             self.save(cursor).await?;
@@ -211,16 +220,18 @@ impl Coordinator<'_> {
         Ok(())
     }
 
-    /// Forgets a base whose backup was deleted, so that another one is taken.
+    /// Forgets a base that was deleted, so that another one is taken.
     async fn check_base(&self, history: &mut OpenHistory) -> Result<()> {
         if Instant::now() < history.next_base_check {
             return Ok(());
         }
-        if let Some(folder) = history.cursor.base.clone()
-            && !self.store.run(move |store| is_complete(store, &folder)).await?
-        {
-            error!(folder = history.cursor.base, "the base backup of the log archive was deleted");
-            history.cursor.base = None;
+        if let Some(folder) = history.cursor.base.clone() {
+            let is_registered =
+                !self.with_history(&history.cursor, |history| history.bases()).await?.is_empty();
+            if !is_registered || !self.store.run(move |store| is_complete(store, &folder)).await? {
+                error!(folder = history.cursor.base, "the log archive or its base backup was deleted");
+                history.cursor.base = None;
+            }
         }
         history.next_base_check = Instant::now() + BASE_CHECK_INTERVAL;
         Ok(())
@@ -229,22 +240,24 @@ impl Coordinator<'_> {
     /// Stores the cursor if it has changed. Replicas may then purge their logs up to it.
     async fn save(&self, cursor: &Cursor) -> Result<()> {
         let is_saved = self.progress.lock().cursor.as_ref() == Some(cursor);
-        if !is_saved {
-            let cluster_id = self.cluster_id.clone();
-            let copy = cursor.clone();
-            self.store.run(move |store| copy.save(store, &cluster_id)).await?;
-            self.progress.lock().cursor = Some(cursor.clone());
-        }
+        if is_saved { Ok(()) } else { self.overwrite(cursor).await }
+    }
+
+    async fn overwrite(&self, cursor: &Cursor) -> Result<()> {
+        let cluster_id = self.cluster_id.clone();
+        let copy = cursor.clone();
+        self.store.run(move |store| copy.save(store, &cluster_id)).await?;
+        self.progress.lock().cursor = Some(cursor.clone());
         Ok(())
     }
 
-    async fn write(
+    async fn with_history<T: Send + 'static>(
         &self,
         cursor: &Cursor,
-        put: impl FnOnce(&History<'_>) -> Result<()> + Send + 'static,
-    ) -> Result<()> {
+        job: impl FnOnce(&History<'_>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let cluster_id = self.cluster_id.clone();
         let history_ms = cursor.history_ms;
-        self.store.run(move |store| put(&History::new(store, &cluster_id, history_ms))).await
+        self.store.run(move |store| job(&History::new(store, &cluster_id, history_ms))).await
     }
 }

@@ -19,7 +19,7 @@ const LEADERS: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// The ID of the history, which is the time at which it began.
+    /// The ID of the history, which is the time at which it began unless the clock moved backwards.
     pub(crate) history_ms: u64,
     /// The time of its last mark.
     pub(super) mark_ms: u64,
@@ -73,12 +73,12 @@ pub(super) enum Discontinuity {
 
 impl Cursor {
     /// A history that begins after `start`.
-    pub(super) fn begin(start: &LogMark, gap_ms: Option<u64>) -> Cursor {
+    pub(super) fn begin(history_ms: u64, start: &LogMark, gap_ms: Option<u64>) -> Cursor {
         let shards = start
             .shards
             .iter()
             .map(|point| (point.shard, ArchivedLog { group: point.group, ends: vec![point.position] }));
-        Cursor { history_ms: start.at_ms, mark_ms: start.at_ms, gap_ms, base: None, shards: shards.collect() }
+        Cursor { history_ms, mark_ms: start.at_ms, gap_ms, base: None, shards: shards.collect() }
     }
 
     /// An invalid cursor counts as none, so that a new history begins.
