@@ -199,6 +199,16 @@ fn a_backup_import_checks_ttls_and_memory() -> Result<()> {
 }
 
 #[test]
+fn a_backup_import_refills_a_full_server() -> Result<()> {
+    run("from_backup.full_server")
+}
+
+#[test]
+fn a_backup_import_reports_evictions_and_other_imports() -> Result<()> {
+    run("from_backup.interference")
+}
+
+#[test]
 fn a_backup_import_splits_large_values_and_writes_once() -> Result<()> {
     run("from_backup.large_values")
 }

@@ -9,7 +9,7 @@ from dataset import LATE, LIBRARY, describe, send
 from disturbances import Relay
 from make_files import DATA
 from object_stores import ObjectStore
-from processes import Kvorum, World, connect, wait
+from processes import Kvorum, Redis, World, connect, wait
 
 
 def administer(world: World, cluster: Kvorum, *words: Any, env: dict[str, str] | None = None) -> None:
@@ -92,6 +92,72 @@ def ttls_and_memory(world: World) -> None:
     send(client, "FLUSHALL", "CONFIG SET server-memory 64mb")
     world.importer(location, cluster).finish("Restored 1 key")
     assert client.strlen("bitmap") == (28 << 20) + 1
+
+    # This field needs four times its size.
+    send(client, "CONFIG SET server-memory 256mb")
+    wait("the raised limit", lambda: client.hset("wide", "field", bytes(7 << 20)))
+    location = back_up(world, cluster)
+    send(client, "DEL wide", "CONFIG SET server-memory 64mb")
+    world.importer(location, cluster, "--dry-run").finish("server-memory", code=1)
+    send(client, "DEL bitmap")
+    world.importer(location, cluster, "--match", "wide").finish("Restored 1 key")
+
+
+def fill(cluster: Kvorum, keys: int, value_bytes: int) -> None:
+    for leader in cluster.leaders():
+        for first in range(0, keys, 10):
+            pipeline = leader.pipeline(transaction=False)
+            for n in range(first, first + 10):
+                pipeline.set(f"key:{n}", bytes(value_bytes))
+            pipeline.execute(raise_on_error=False)
+
+
+def full_server(world: World) -> None:
+    """All keys of a full server or cache come back after a FLUSHALL, and with --flush."""
+    cluster = Kvorum(world, 1, shards=2)
+    for leader in cluster.leaders():
+        leader.execute_command("FUNCTION", "LOAD", LIBRARY)
+    for limits, value_bytes in (
+        ("maxmemory 2mb maxmemory-policy noeviction", 10_000),
+        ("maxmemory 2mb maxmemory-policy allkeys-lfu", 10_000),
+        ("maxmemory 0 maxmemory-policy noeviction", 80_000),
+    ):
+        on_all_shards(cluster, "FLUSHALL", "CONFIG SET server-memory 64mb", f"CONFIG SET {limits}")
+        fill(cluster, 800, value_bytes)
+        wait("a full server", lambda: cluster.keys() < 800)
+        location = back_up(world, cluster)
+        expected = digest(cluster.leaders())
+        on_all_shards(cluster, "FLUSHALL")
+        for flags in ([], ["--flush"]):
+            world.importer(location, cluster, *flags).finish("Restored")
+            assert (digest(cluster.leaders()), cluster.import_mode()) == (expected, b"no"), limits
+
+
+def interference(world: World) -> None:
+    """Only --flush replaces an unfinished import, and evictions are an error unless a flag accepts them."""
+    source, cluster = Redis(world), Kvorum(world, 1)
+    client = cluster.leaders()[0]
+    client.mset({f"key:{n}": b"INCR" + noise(10_000) for n in range(20)})
+    location = back_up(world, cluster)
+    send(source.client, "SET foreign 1")
+    other = world.importer(source.url, cluster, "--flush")
+    wait("the other import", lambda: other.check_alive() and client.exists("foreign"))
+    other.kill()
+    world.importer(location, cluster).finish("unfinished import", code=1)
+    world.importer(location, cluster, "--flush").finish("Restored 20 keys")
+    assert (cluster.keys(), cluster.import_mode()) == (20, b"no")
+
+    relay = Relay(world, cluster.leader_port(0))
+    for flags, code in (([], 1), (["--ignore-memory"], 0)):
+        send(client, "FLUSHALL", "CONFIG SET maxmemory 8mb maxmemory-policy volatile-ttl")
+        client.set("victim", bytes(2 << 20), ex=400)
+        relay.replies_to_lose = 1_000_000
+        importer = world.kvorum("import", "--from", location, "--to", f"127.0.0.1:{relay.port}", *flags)
+        wait("the first attempt", lambda: client.exists("key:0"))
+        send(client, "CONFIG SET maxmemory 1mb")
+        wait("the eviction", lambda: not client.exists("victim"))
+        relay.replies_to_lose = 0
+        importer.finish("evicted 1 key", code=code)
 
 
 def large_values(world: World) -> None:

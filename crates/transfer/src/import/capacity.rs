@@ -65,6 +65,7 @@ pub(super) struct Capacity {
     /// By host and process ID.
     servers: BTreeMap<(String, u64), Server>,
     has_import_margin: bool,
+    allows_full_cache: bool,
     pub(super) evicts: bool,
     /// The sum of the leaders' counters.
     pub(super) evicted_keys: u64,
@@ -112,9 +113,9 @@ impl Capacity {
         Ok(capacity)
     }
 
-    /// For an import that does not enable `import-mode`.
-    pub(super) fn without_import_margin(self) -> Capacity {
-        Capacity { has_import_margin: false, ..self }
+    /// For an import whose data may fill a cache exactly, as its own backup does.
+    pub(super) fn allowing_full_cache(self) -> Capacity {
+        Capacity { allows_full_cache: true, ..self }
     }
 
     fn add_replica(&mut self, shard: usize, node: &Address, info: &Info) {
@@ -144,6 +145,7 @@ impl Capacity {
             // A very large one is also held twice: as a command, and as data.
             let copies = u64::from(footprint.largest > limit / LARGE_VALUE_PART);
             let headroom = footprint.largest * copies.max(shards.len() as u64 - 1);
+            let headroom = headroom.max(footprint.working_bytes * shards.len() as u64);
             let needed = shards.iter().copied().map(needed_by).sum::<u64>() + headroom;
             let error = || CapacityError::Server { address: address.clone(), needed, limit: *limit, evicts };
             fit = fit.max(self.fit(needed, *limit, merge).ok_or_else(error)?);
@@ -160,8 +162,9 @@ impl Capacity {
     fn fit(&self, needed: u64, limit: u64, merge: Merge) -> Option<Fit> {
         let margin = limit / MARGIN_PART;
         // `import-mode` would stop the expiry of other keys, and a cache would evict the excess afterwards.
-        let has_margin = self.has_import_margin && merge == Merge::Exclusive && !self.evicts;
-        if has_margin && needed.abs_diff(limit) <= margin {
+        let has_margin = self.has_import_margin && merge == Merge::Exclusive;
+        let fits_cache = self.allows_full_cache && needed <= limit + OWN_BYTES * self.shards.len() as u64;
+        if has_margin && (!self.evicts || fits_cache) && needed.abs_diff(limit) <= margin {
             return Some(Fit::Tight);
         }
         (needed <= limit).then_some(Fit::Loose)

@@ -12,6 +12,8 @@ pub(super) struct Footprint {
     slots: Vec<u64>,
     /// The size of the largest key.
     pub(super) largest: u64,
+    /// The free memory that a shard needs for the largest write, beyond the data that it adds.
+    pub(super) working_bytes: u64,
 }
 
 impl Footprint {

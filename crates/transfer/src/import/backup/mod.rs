@@ -1,8 +1,8 @@
 //! Restores keys from a Kvorum backup into a cluster that keeps serving its clients.
 //!
 //! Contract: nothing is written before the whole backup has been verified and the target's memory checked. Each key is written atomically
-//! and at most once; the import as a whole is not atomic. Unlike other imports, this one neither claims the shards nor enables `import-mode`,
-//! so keys expire and slots migrate as usual.
+//! and at most once; the import as a whole is not atomic. Unlike other imports, this one does not claim the shards, so slots migrate
+//! as usual. It enables `import-mode` only to fill an empty target to its memory limit.
 
 mod libraries;
 mod mapping;
@@ -17,7 +17,7 @@ use std::time::Instant;
 use kvorum_backup::{Backup, BackupSelector, RecoveryTarget, Store, VisitError};
 
 use super::Args;
-use super::capacity::{Capacity, Merge};
+use super::capacity::{Capacity, Fit, Merge};
 use super::progress::{Gauge, Phase, Progress};
 use crate::destination::marker::{Existing, Inspection};
 use crate::destination::route::Router;
@@ -25,6 +25,7 @@ use crate::destination::slot_client::{KeyedCommand, SlotClient};
 use crate::destination::{Target, import_mode};
 use crate::error::{Error, Result, SourceError};
 use crate::net::connection::integer;
+use crate::net::keyspace;
 use crate::report::{counted, quoted, say, warn};
 use crate::selection::Selection;
 use mapping::KeyMapping;
@@ -154,7 +155,7 @@ pub(super) fn import(location: &str, args: &Args) -> Result<()> {
     };
     let survey = import.check()?;
     let capacity = import.capacity()?;
-    import.check_memory(&survey, &capacity)?;
+    let fit = import.check_memory(&survey, &capacity)?;
     let libraries = survey.libraries.check(&mut import.client, replaces_libraries(args))?;
     if args.dry_run {
         let expected = survey.expected();
@@ -169,7 +170,12 @@ pub(super) fn import(location: &str, args: &Args) -> Result<()> {
     }
 
     progress.enter(Phase::Copying);
-    let outcomes = import.write(&survey).map_err(|error| BackupImportError::Incomplete(error.into()))?;
+    let outcomes = import.write(&survey, fit).map_err(|error| {
+        if fit == Fit::Tight {
+            import_mode::end(import.client.target()).unwrap_or_else(warn);
+        }
+        BackupImportError::Incomplete(error.into())
+    })?;
     let keys = counted(outcomes.written, "key");
     say(format_args!(
         "Restored {keys} and {} in {:.1} s.",
@@ -177,8 +183,9 @@ pub(super) fn import(location: &str, args: &Args) -> Result<()> {
         started.elapsed().as_secs_f64()
     ));
     import.report_skipped(outcomes);
-    import.check_evictions(&capacity)?;
+    let evictions = import.check_evictions(&capacity);
     import_mode::end(import.client.target())?;
+    evictions?;
     let inactive = survey.rules.find_inactive(&mut import.client)?;
     import.admit_broken(inactive, BackupImportError::InactiveRules)
 }
@@ -211,11 +218,12 @@ impl<'a> BackupImport<'a> {
         Ok(survey)
     }
 
-    fn write(&mut self, survey: &Survey<'_>) -> Result<Outcomes> {
+    fn write(&mut self, survey: &Survey<'_>, fit: Fit) -> Result<Outcomes> {
         survey.libraries.load(&mut self.client, replaces_libraries(self.args))?;
         if self.args.flush {
             ticket::flush_all(&mut self.client)?;
         }
+        let _heartbeat = (fit == Fit::Tight).then(|| import_mode::enter(self.client.target())).transpose()?;
         let mapping = self.mapping()?;
         let mut writer = KeyWriter::new(&mut self.client, &survey.rules, self.args.replace);
         let (needed, unneeded): (Vec<&FileSurvey<'_>>, Vec<_>) =
@@ -257,15 +265,24 @@ impl<'a> BackupImport<'a> {
     }
 
     fn capacity(&mut self) -> Result<Capacity> {
-        Ok(Capacity::read(self.client.current_target()?)?.without_import_margin())
+        Ok(Capacity::read(self.client.current_target()?)?.allowing_full_cache())
     }
 
-    fn check_memory(&self, survey: &Survey<'_>, capacity: &Capacity) -> Result<()> {
-        if !self.args.ignore_memory && survey.expected().written > 0 {
-            let merge = if self.args.flush { Merge::Exclusive } else { Merge::Add };
-            capacity.check(&survey.footprint(&self.client.target().slots), merge)?;
+    fn check_memory(&mut self, survey: &Survey<'_>, capacity: &Capacity) -> Result<Fit> {
+        let merge = if self.args.flush || self.is_target_empty()? { Merge::Exclusive } else { Merge::Add };
+        match capacity.check(&survey.footprint(&self.client.target().slots), merge) {
+            Err(_) if self.args.ignore_memory || survey.expected().written == 0 => Ok(Fit::Loose),
+            fit => Ok(fit?),
         }
-        Ok(())
+    }
+
+    fn is_target_empty(&mut self) -> Result<bool> {
+        let mut is_empty = true;
+        self.client.on_every_shard(|connection, _, _| {
+            is_empty &= keyspace::sizes(connection)?.values().all(|keys| *keys == 0);
+            Ok(())
+        })?;
+        Ok(is_empty)
     }
 
     /// Other clients may have used up the memory that was free `before` the import.

@@ -9,7 +9,7 @@ use super::libraries::Libraries;
 use super::mapping::KeyMapping;
 use super::rules::CompactionRules;
 use super::ticket::Outcomes;
-use super::writer::STEP_BYTES;
+use super::writer::{STEP_BYTES, working_bytes};
 use crate::destination::slot_client::{KeyedCommand, SlotClient};
 use crate::error::Result;
 use crate::import::Args;
@@ -27,6 +27,7 @@ pub(super) struct Survey<'a> {
     pub(super) rules: CompactionRules,
     /// By database and slot of the target.
     growth: BTreeMap<(u32, Slot), Growth>,
+    working_bytes: u64,
 }
 
 pub(super) struct FileSurvey<'a> {
@@ -51,6 +52,7 @@ struct Candidate {
     name: Vec<u8>,
     tally: Tally,
     is_large: bool,
+    working_bytes: u64,
     has_rule: bool,
 }
 
@@ -112,6 +114,7 @@ impl<'a> Survey<'a> {
             let peak_bytes = sum.added.bytes_at(FEATURE_LEVEL) + sum.overlap_bytes;
             footprint.add(shard, peak_bytes.saturating_sub(sum.replaced_bytes));
         }
+        footprint.working_bytes = self.working_bytes;
         footprint
     }
 
@@ -142,6 +145,7 @@ impl<'a> Survey<'a> {
             name: key.name.to_vec(),
             tally: key.tally(),
             is_large: key.value_bytes() > STEP_BYTES,
+            working_bytes: working_bytes(key),
             has_rule: is_rule_source || key.rule_source().is_some(),
         }))
     }
@@ -166,6 +170,7 @@ impl<'a> Survey<'a> {
     }
 
     fn note_write(&mut self, candidate: &Candidate, replaced_bytes: u64) {
+        self.working_bytes = self.working_bytes.max(candidate.working_bytes);
         let growth = self.growth.entry((candidate.db, candidate.slot)).or_default();
         growth.added.change(Tally::default(), candidate.tally);
         growth.replaced_bytes += replaced_bytes;

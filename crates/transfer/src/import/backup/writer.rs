@@ -3,6 +3,7 @@
 //! Contract: clients see each key either complete or not at all.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 
 use kvorum_keyspace::{Slot, StoredKey, slot_of};
 
@@ -19,6 +20,10 @@ pub(super) const STEP_BYTES: usize = 512 << 10;
 const WORD_BYTES: usize = 32;
 /// Most keys of a batch. Clients wait while its scripts run.
 const BATCH_KEYS: usize = 512;
+/// A script may always write this much.
+const SCRIPT_WRITE_BYTES: usize = 4 << 20;
+/// Beyond that, it may write this part of its shard's free memory.
+const SCRIPT_WRITE_PART: usize = 4;
 
 pub(super) struct KeyWriter<'a> {
     client: &'a mut SlotClient,
@@ -48,7 +53,7 @@ impl<'a> KeyWriter<'a> {
 
     /// Writes a key, at the latest during the next [`send_batch`](Self::send_batch).
     pub(super) fn write(&mut self, db: u32, key: &StoredKey<'_>) -> Result<()> {
-        if key.value_bytes() > STEP_BYTES && key.longest_rebuild_command() <= MAX_WORDS {
+        if is_split(key) {
             return self.write_large(db, key);
         }
         if db != self.batch.db || self.batch.keys >= BATCH_KEYS || self.batch.bytes >= STEP_BYTES {
@@ -124,6 +129,27 @@ impl<'a> KeyWriter<'a> {
             commands,
         }
     }
+}
+
+fn is_split(key: &StoredKey<'_>) -> bool {
+    key.value_bytes() > STEP_BYTES && key.longest_rebuild_command() <= MAX_WORDS
+}
+
+/// The free memory that writing a key needs beyond its size, because an element cannot be split.
+pub(super) fn working_bytes(key: &StoredKey<'_>) -> u64 {
+    let is_unrestricted = |command_bytes: usize| command_bytes + STEP_BYTES <= SCRIPT_WRITE_BYTES;
+    let mut command_bytes = key.value_bytes();
+    if !is_unrestricted(command_bytes) && is_split(key) {
+        command_bytes = 0;
+        let Ok(()) = key.rebuild::<Infallible>(key.name, 0, &mut |words| {
+            command_bytes = command_bytes.max(words.iter().map(Vec::len).sum());
+            Ok(())
+        });
+    }
+    if is_unrestricted(command_bytes) {
+        return 0;
+    }
+    (SCRIPT_WRITE_PART * (command_bytes + STEP_BYTES) - command_bytes) as u64
 }
 
 /// Passes to `send` the writes that build a value under a temporary name.
