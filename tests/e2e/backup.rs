@@ -319,11 +319,11 @@ async fn damage_and_a_shape_that_cannot_hold_the_data_are_refused_before_anythin
     let mut bytes = std::fs::read(&file)?;
     new.configure(1, &["server-memory = \"10mb\""])?;
     refuses(place, "", "server-memory leaves");
-    // The data of a full server is slightly above its limit, which is three quarters of the setting.
+    // The data of a full server can be a tenth above its limit, which is three quarters of the setting.
     let said = refusal(&mut restore(place, &new, &[1], ""));
     let data: u64 = said.split_once("would have ").unwrap().1.split(' ').next().unwrap().parse()?;
     let config = new.server_dir(1).join("kvorum.toml");
-    let setting = format!("\"{}\"", (data - 1000) * 4 / 3);
+    let setting = format!("\"{}\"", data * 10 / 11 * 4 / 3);
     std::fs::write(&config, std::fs::read_to_string(&config)?.replace("\"10mb\"", &setting))?;
     assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("fits the new cluster"));
     bytes[4_500_000] ^= 1;

@@ -40,15 +40,17 @@ impl BackupCheck {
             written.map_err(violation("an accepted command never stops a serving group"))?;
             self.written_keys += 1;
         }
+        let began = Instant::now();
         let folder = match take(cluster).await {
             Ok(folder) => folder,
             Err(error) => return Ok(format!("no backup: {error:#}")),
         };
+        let taken = Instant::now();
         let compared = self.restore_and_compare(cluster, &folder).await;
         compared.map_err(violation("every backup restores with its own configuration"))?;
         std::fs::remove_dir_all(folder)?;
         self.restored += 1;
-        Ok("a backup is restored and compared".to_owned())
+        Ok(format!("a backup took {:.1?}, its restore and comparison {:.1?}", taken - began, taken.elapsed()))
     }
 
     async fn restore_and_compare(&self, original: &Cluster, folder: &Path) -> Result<()> {

@@ -15,7 +15,8 @@ use crate::read::{Backup, VerifyReport};
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
-    Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, Mode, ServerId, Shard, ShardMachine, Topology,
+    Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, MAX_MEMORY_POLICY, Mode, ServerId, Shard,
+    ShardMachine, Topology,
 };
 use kvorum_node::{NewDirectory, NodeConfig};
 use kvorum_raft::Environment;
@@ -246,17 +247,35 @@ impl<'a> Restoration<'a> {
             .sum()
     }
 
-    fn check_server_memory(&self, report: &VerifyReport) -> Result<()> {
+    /// The data of the old cluster's fullest server, or all data if the placement is unknown.
+    fn fullest_old_server(&self, report: &VerifyReport) -> u64 {
+        let old = &self.backup.manifest;
+        let bytes = |file: &ShardFile| report.bytes_in(&file.slots, self.topology.level);
+        let servers = old.placement.values().map(|hosted| {
+            old.shards.iter().filter(|file| hosted.contains(&file.shard)).map(bytes).sum::<u64>()
+        });
+        servers.max().unwrap_or_else(|| old.shards.iter().map(bytes).sum())
+    }
+
+    fn check_server_memory(&mut self, report: &VerifyReport) -> Result<()> {
+        let evicts = self.topology.setting(MAX_MEMORY_POLICY) != 0;
+        let fullest = self.fullest_old_server(report);
         for (server, config) in &self.targets {
             let bytes = self.bytes_on(*server, report);
             let limit = config.data_memory.at(self.topology.level);
             // A full server is above its limit by its last writes, and its backup has to fit the same server.
+            // Large pipelined writes need the wider margin, which is still within server-memory.
+            let margin = if bytes <= fullest && !evicts { limit / 4 } else { limit / 16 };
             ensure!(
-                bytes <= limit.saturating_add(limit / 16),
+                bytes <= limit.saturating_add(margin),
                 "server {server} would have {bytes} bytes of data, but its server-memory leaves {limit} for \
                  data; add memory (and increase server-memory if it is set), or restore with more servers \
                  or fewer replicas",
             );
+            if bytes > limit {
+                self.warnings
+                    .push(format!("Server {server} starts full: {bytes} bytes of data, limit {limit}."));
+            }
         }
         Ok(())
     }

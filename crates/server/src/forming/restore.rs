@@ -121,6 +121,9 @@ fn write_staged(config: &Config, seeds: &[Description]) -> Result<String> {
     if let Some(why) = restoration.over_limit {
         warn!(%why, "the restored cluster keeps the feature level of its backup");
     }
+    for warning in &restoration.warnings {
+        warn!("{warning}");
+    }
     restoration.write()?;
     kvorum_frontend::offer_password_in(&dir)?;
     kvorum_frontend::withhold_settings_in(&dir, withheld)?;
