@@ -1,7 +1,7 @@
 //! Gives every slot one owner among copies of shards that end at different times, as `kvorum cluster recover` finds them.
 //!
 //! The owner is the copy that has the slot and knows the latest move. If no copy has it, the keys that a target was getting count. If there are
-//! none either, the topology decides.
+//! none either, the topology decides. A shard that was recovered in place has forgotten its moves, so the topology vouches for it.
 
 use super::{ShardMachine, Unobserved};
 use crate::{MoveState, Moves, Phase, ShardId, SlotSet, Topology};
@@ -35,6 +35,12 @@ impl Claim {
         self.last.as_ref().map_or((0, false), |last| (last.id, last.phase == Phase::Arrived))
     }
 
+    /// Whether the copy knows of a move whose outcome the topology lacks.
+    fn is_ahead_of(&self, moves: &Moves) -> bool {
+        let is_open = |id| id > moves.last || moves.queue.iter().any(|queued| queued.id == id);
+        self.last.as_ref().is_some_and(|last| is_open(last.id))
+    }
+
     /// Whether this source has released exactly the keys that a target has staged.
     fn vouches_for(&self, staged: &MoveState) -> bool {
         self.last.as_ref().is_some_and(|last| match (&last.phase, &staged.phase) {
@@ -56,8 +62,9 @@ pub fn settle(topology: &Topology, claims: &BTreeMap<ShardId, Claim>) -> Settlem
                 claims.iter().filter(|(_, claim)| has(claim).is_some_and(|slots| slots.contains(slot)));
             having.max_by_key(|(_, claim)| claim.rank())
         };
-        let (owner, is_whole) = if let Some((id, _)) = latest(&|claim| claim.slots.as_ref()) {
-            (*id, true)
+        let (owner, is_whole) = if let Some((id, claim)) = latest(&|claim| claim.slots.as_ref()) {
+            let recovered = recovered_owner(topology, claims, slot);
+            (recovered.filter(|_| !claim.is_ahead_of(&topology.moves)).unwrap_or(*id), true)
         } else if let Some((id, claim)) = latest(&|claim| claim.staged().map(|staged| &staged.slots)) {
             (
                 *id,
@@ -80,6 +87,14 @@ pub fn settle(topology: &Topology, claims: &BTreeMap<ShardId, Claim>) -> Settlem
         (shard.slots, shard.leaving) = (owned.remove(&shard.id).unwrap_or_default(), false);
     }
     Settlement { topology: Topology::new(layout).expect("each slot has one owner"), incomplete }
+}
+
+/// The slot's owner in the topology, if that was recovered in place and its copy has the slot.
+fn recovered_owner(topology: &Topology, claims: &BTreeMap<ShardId, Claim>, slot: Slot) -> Option<ShardId> {
+    let id = topology.shard_of_slot(slot)?.id;
+    let is_recovered = topology.recoveries_of(id).next().is_some();
+    let has_slot = claims.get(&id)?.slots.as_ref()?.contains(slot);
+    (is_recovered && has_slot).then_some(id)
 }
 
 impl ShardMachine {

@@ -1,5 +1,7 @@
 //! Names and numbers that are fixed by the layout of a data directory.
 
+use std::path::{Path, PathBuf};
+
 /// The meta group's number. The groups of shards are numbered from 1.
 pub(crate) const META_GROUP: u64 = 0;
 
@@ -12,3 +14,8 @@ pub(crate) const FENCED: &str = "fenced";
 
 /// The subdirectory for data from a backup, until a shard is recovered from it.
 pub(crate) const UPLOADS: &str = "uploads";
+
+/// Where the data directory `dir` keeps its replica of a retired group.
+pub(crate) fn fenced_group(dir: &Path, group: u64) -> PathBuf {
+    dir.join(FENCED).join(format!("group-{group}"))
+}

@@ -3,7 +3,7 @@
 //! That directory has the layout of a data directory, with a topology in which the group still exists. So
 //! `kvorum cluster recover` can read it. Every step can be repeated, and the original is deleted last.
 
-use crate::data_dir::layout::{FENCED, META_GROUP};
+use crate::data_dir::layout::{META_GROUP, fenced_group};
 use crate::local::LocalServer;
 use crate::membership::meta;
 use kvorum_cluster::{Layout, MetaMachine, Moves, RecoveryDecision, Shard, SlotSet, Topology};
@@ -19,7 +19,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// The directory for this server's replica of a retired group.
 pub(crate) fn dir_of(local: &LocalServer, group: u64) -> PathBuf {
-    local.config().dir.join(FENCED).join(format!("group-{group}"))
+    fenced_group(&local.config().dir, group)
 }
 
 /// Saves the log and the snapshots of a closed replica. The host may forget the group afterwards.

@@ -25,7 +25,7 @@ use kvorum_cluster::{
 };
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::wal::GroupId;
-use kvorum_raft::{Committed, Environment, Fatal, Image, Machine, OfflineGroups, Reached};
+use kvorum_raft::{Committed, Environment, Fatal, Image, Machine, OfflineGroups, Reached, Replayed};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,6 +33,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 mod copies;
+mod retired;
 #[cfg(test)]
 mod tests;
 
@@ -101,6 +102,8 @@ pub struct Recovery {
     pub durability: Durability,
     /// Servers of the old cluster whose directories are missing, with their addresses.
     pub absent: Vec<(ServerId, Address)>,
+    /// Whether the directories hold a majority of the meta group. Otherwise their topology may be outdated.
+    pub has_meta_majority: bool,
     /// The shards.
     pub shards: Vec<RecoveredShard>,
     /// Why the new cluster does not have the newest level.
@@ -162,14 +165,19 @@ pub fn recover<'a>(
                 return Err(RecoverError::NoData(dir.clone()));
             }
         }
-        let topology = newest_topology(&old)?;
+        let (meta, topology) = newest_topology(&old)?;
         if let Some(cut) = cuts.iter().find(|cut| topology.shard(cut.shard).is_none()) {
             return Err(RecoverError::NoShard(cut.shard));
         }
         // The new server will hold all of them, too.
         let (mut shards, mut claims, mut machines) = (Vec::new(), BTreeMap::new(), Vec::new());
         for shard in &topology.shards {
-            let (found, machine) = copies::choose(&old, &topology, shard, cuts);
+            let mut chosen = copies::choose(&old, &topology, shard, cuts);
+            if chosen.0.from.is_none() {
+                chosen =
+                    retired::choose(&environment, &old, &topology, shard, cuts, &chosen.0)?.unwrap_or(chosen);
+            }
+            let (found, machine) = chosen;
             shards.push(found);
             claims.insert(shard.id, machine.claim());
             machines.extend(target.map(|_| machine));
@@ -202,7 +210,11 @@ pub fn recover<'a>(
         let new_cluster = new.map(NewCluster::finish).transpose()?;
         let present: BTreeSet<ServerId> = old.iter().filter_map(|dir| dir.server).collect();
         let absent = topology.servers.values().filter(|server| !present.contains(&server.id));
+        let is_majority = |voters: &BTreeSet<u64>| {
+            2 * present.iter().filter(|server| voters.contains(&server.0)).count() > voters.len()
+        };
         Ok(Recovery {
+            has_meta_majority: meta.voters.iter().all(is_majority),
             old_cluster: topology.cluster_id.clone(),
             new_cluster,
             over_limit,
@@ -245,7 +257,7 @@ impl OldDirectory {
     }
 
     /// The last topology that this server knew.
-    fn topology(&self) -> Option<(Reached, Arc<Topology>)> {
+    fn topology(&self) -> Option<(Replayed, Arc<Topology>)> {
         let machine = OldMeta(Mutex::new(MetaMachine::new()));
         let replayed = match self.groups.group(GroupId(META_GROUP))?.replay(&machine) {
             Ok(replayed) => replayed?,
@@ -258,20 +270,20 @@ impl OldDirectory {
             }
         };
         let topology = machine.0.lock().topology()?;
-        Some((replayed.reached, topology))
+        Some((replayed, topology))
     }
 }
 
 /// The newest topology in any of the directories. Fails if a directory belongs to another cluster.
-fn newest_topology(old: &[OldDirectory]) -> Result<Arc<Topology>, RecoverError> {
-    let known = old.iter().filter_map(OldDirectory::topology).max_by_key(|(reached, _)| *reached);
-    let (_, topology) = known.ok_or(RecoverError::NoTopology)?;
+fn newest_topology(old: &[OldDirectory]) -> Result<(Replayed, Arc<Topology>), RecoverError> {
+    let known = old.iter().filter_map(OldDirectory::topology).max_by_key(|(meta, _)| meta.reached);
+    let (meta, topology) = known.ok_or(RecoverError::NoTopology)?;
     let clusters = || old.iter().filter_map(|dir| Some((dir.path.clone(), dir.cluster.clone()?)));
     let one = clusters().find(|(_, cluster)| *cluster == topology.cluster_id);
     let other = clusters().find(|(_, cluster)| *cluster != topology.cluster_id);
     match (one, other) {
         (Some(one), Some(other)) => Err(RecoverError::TwoClusters { one, other }),
-        _ => Ok(topology),
+        _ => Ok((meta, topology)),
     }
 }
 

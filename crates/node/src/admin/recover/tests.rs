@@ -3,7 +3,9 @@
 use super::*;
 use crate::data_dir::identity::Membership;
 use crate::data_dir::running::Running;
-use kvorum_cluster::{Create, EntryBuilder, Header, MetaCommand, Shard};
+use kvorum_cluster::{
+    Create, EntryBuilder, Header, MetaCommand, RecoveryDecision, RecoverySource, Shard, ShardRecovery,
+};
 use kvorum_keyspace::argv;
 use kvorum_proto::raft as wire;
 use kvorum_raft::disk::StdDisk;
@@ -96,8 +98,8 @@ async fn leave_with(
     let beginning = Beginning {
         group: GroupId(META_GROUP),
         at: Reached { term: 1, index: 0 },
-        members: [(server, Member::default())].into(),
-        voters: [server].into(),
+        members: (1..=3).map(|server| (server, Member::default())).collect(),
+        voters: (1..=3).collect(),
     };
     begin_with(&wal, &snapshots, &environment, server, beginning, meta).await.unwrap();
     for (shard, terms) in topology.shards.iter().zip(logs) {
@@ -161,6 +163,7 @@ async fn each_shard_is_taken_from_the_copy_that_reaches_farthest() {
     let alone = recover(&dirs[..1], &[], None).await.unwrap();
     assert_eq!(seen(&alone.shards[1]), (Some(one.path()), Some((1, 5)), 4, 1005));
     assert_eq!(complete(&alone), [false; 3]);
+    assert!(found.has_meta_majority && !alone.has_meta_majority);
     assert_eq!(alone.shards[1].absent, [ServerId(2), ServerId(3)]);
 }
 
@@ -277,4 +280,48 @@ async fn data_that_does_not_fit_at_level_3_is_recovered_at_level_2() {
         let (_, stored) = OldDirectory::open(&Environment::real(), new.path()).unwrap().topology().unwrap();
         assert_eq!((stored.level, made.over_limit.is_some()), (level, level == 2));
     }
+}
+
+/// The topology after shard 0 was recovered in place.
+fn with_recovered_shard(old: &Topology) -> Topology {
+    let mut layout = old.layout().clone();
+    let shard = &mut layout.shards[0];
+    let decision = RecoveryDecision {
+        shard: shard.id,
+        old_group: shard.group,
+        server: ServerId(1),
+        source: RecoverySource::Replica,
+        term: 100,
+    };
+    shard.group = 9;
+    let founder = shard.replicas[0].id;
+    layout.recoveries.push(ShardRecovery { decision, founder, old_servers: [].into(), aborted_move: None });
+    Topology::new(layout).unwrap()
+}
+
+#[tokio::test]
+async fn a_recovered_shard_without_a_new_replica_is_taken_from_a_fenced_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = topology("old", 7);
+    let fenced = dir.path().join("fenced/group-1");
+    std::fs::create_dir_all(&fenced).unwrap();
+    leave(&fenced, &old, 1, [Some(&[1, 1]), None, None]).await;
+    leave(dir.path(), &with_recovered_shard(&old), 1, [None; 3]).await;
+    let found = recover(&[dir.path().to_owned()], &[], None).await.unwrap();
+    assert_eq!(seen(&found.shards[0]), (Some(&*fenced), Some((1, 3)), 2, 1003));
+    assert!(found.shards[0].loses_writes);
+}
+
+#[tokio::test]
+async fn a_recovered_shard_keeps_slots_that_an_outdated_copy_claims() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let old = topology("old", 7);
+    let mut layout = with_recovered_shard(&old).layout().clone();
+    layout.shards[0].slots = old.shards[1].slots.clone();
+    layout.shards[1].slots = old.shards[0].slots.clone();
+    leave(dirs[0].path(), &old, 1, [None, Some(&[1]), None]).await;
+    leave(dirs[1].path(), &Topology::new(layout).unwrap(), 2, [Some(&[1]), None, None]).await;
+    // The meta logs are equally long, so the last topology counts.
+    let found = recover(&dirs.each_ref().map(|dir| dir.path().to_owned()), &[], None).await.unwrap();
+    assert_eq!(found.shards[0].slots, old.shards[1].slots.to_string());
 }

@@ -121,6 +121,12 @@ fn report(found: &Recovery, now_ms: u64) -> String {
         let servers = absent.iter().map(|(server, address)| format!("server {server} ({address})"));
         let _ = writeln!(text, "\nNo data directory was given for {}.", listed(servers));
     }
+    if !found.has_meta_majority && shards.iter().any(|shard| shard.is_complete) {
+        text.push_str(
+            "These servers are no majority of the meta group. A shard is complete only if it was not recovered \
+             with `recover-shard` while they were down.\n",
+        );
+    }
     text
 }
 
@@ -142,7 +148,7 @@ fn verdict(shard: &RecoveredShard) -> String {
 }
 
 fn next_step(found: &Recovery, args: &Args) -> String {
-    if found.shards.iter().all(|shard| shard.is_complete) {
+    if found.has_meta_majority && found.shards.iter().all(|shard| shard.is_complete) {
         return "\nNothing was changed. These servers form a quorum: start them to resume the existing cluster \
              without data loss.\n"
             .to_owned();
@@ -221,6 +227,7 @@ mod tests {
             old_cluster: "c0ffee".to_owned(),
             new_cluster: None,
             over_limit: None,
+            has_meta_majority: true,
             mode: Mode::Cluster,
             durability: Durability::QuorumFsync,
             absent: vec![(ServerId(2), Address::new("::1", 7200)), (ServerId(3), Address::new("c", 7300))],
@@ -243,6 +250,31 @@ Shard 2 is LOST: no replica was found. It would start empty.
 No data directory was given for server 2 ([::1]:7200) and server 3 (c:7300).
 "
         );
+    }
+
+    #[test]
+    fn a_restart_is_advised_only_with_a_meta_majority() {
+        let args = Args {
+            data: Vec::new(),
+            accept_data_loss: false,
+            config: None,
+            until_index: Vec::new(),
+            skip_entry: Vec::new(),
+        };
+        for has_meta_majority in [true, false] {
+            let found = Recovery {
+                old_cluster: "c0ffee".to_owned(),
+                new_cluster: None,
+                over_limit: None,
+                has_meta_majority,
+                mode: Mode::Standalone,
+                durability: Durability::QuorumFsync,
+                absent: Vec::new(),
+                shards: vec![RecoveredShard { is_complete: true, ..shard(0) }],
+            };
+            assert_eq!(next_step(&found, &args).contains("start them"), has_meta_majority);
+            assert_eq!(report(&found, 0).contains("recover-shard"), !has_meta_majority);
+        }
     }
 
     #[test]
