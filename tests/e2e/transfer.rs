@@ -89,6 +89,11 @@ fn object_stores_hold_backups_and_rdb_files() -> Result<()> {
 }
 
 #[test]
+fn object_stores_hold_the_log_archive() -> Result<()> {
+    run("stores.log_archive")
+}
+
+#[test]
 fn a_restore_into_more_shards_downloads_the_backup_once() -> Result<()> {
     run("stores.resharding_restore")
 }

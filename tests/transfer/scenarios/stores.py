@@ -2,7 +2,7 @@
 
 from checks import digest, noise
 from object_stores import SAS_TOKEN, SECRET, STALL, ObjectStore
-from processes import Kvorum, Process, World
+from processes import Kvorum, Process, World, connect, wait
 
 
 def back_up(world: World, cluster: Kvorum, store: ObjectStore, **env: str) -> Process:
@@ -31,6 +31,34 @@ def round_trip(world: World) -> None:
         world.kvorum(*export, env=store.env).finish("exists", code=1)
         world.kvorum("import", "--from", export[-1], "--to", cluster.address, "--flush", env=store.env).finish()
         assert digest(cluster.leaders()) == expected
+
+
+def log_archive(world: World) -> None:
+    """A server archives its log in each store, and the listed time undoes a FLUSHALL."""
+    for scheme in ("s3", "az"):
+        undo_flush(world, world.hundred_ports(), ObjectStore(world, scheme))
+
+
+def undo_flush(world: World, port: int, store: ObjectStore) -> None:
+    (home := world.path("server")).mkdir()
+    config = home / "kvorum.toml"
+    config.write_text(f'sentinel-port = 0\nbackup-to = "{store.url}"\nbackup-log = true')
+    server = world.kvorum("server", "--standalone", "--base-port", port, "--config", config, env=store.env)
+
+    def has(kind: str) -> bool:
+        return server.check_alive() and any(f"/{kind}/" in name for name in list(store.objects))
+
+    def restore(*flags: str) -> str:
+        return world.kvorum("restore", "--from", store.url, *flags, env=store.env).finish()
+
+    wait("a base backup", lambda: has("bases"))
+    connect(port).mset({"a": 1, "b": 2})
+    wait("the archived keys", lambda: "keys: 2," in restore("--verify", "--at", "latest"))
+    connect(port).flushall()
+    wait("the archived flush", lambda: has("flushes"))
+    before = restore("--list").split("--at ")[1].strip()
+    assert "keys: 2," in restore("--verify", "--at", before)
+    server.kill()
 
 
 def resharding_restore(world: World) -> None:
