@@ -232,3 +232,23 @@ fn a_backup_import_keeps_compaction_rules() -> Result<()> {
 fn a_backup_import_survives_resharding_and_a_failover() -> Result<()> {
     run("from_backup.resharding")
 }
+
+#[test]
+fn a_cutover_waits_until_the_target_has_room() -> Result<()> {
+    run("safeguards.grown_source")
+}
+
+#[test]
+fn a_cutover_finds_unsupported_data_without_notifications() -> Result<()> {
+    run("safeguards.late_unsupported_data")
+}
+
+#[test]
+fn an_export_protects_the_data_of_its_target() -> Result<()> {
+    run("safeguards.export_target")
+}
+
+#[test]
+fn an_export_stops_after_a_shard_recovery() -> Result<()> {
+    run("safeguards.recovered_source")
+}

@@ -170,6 +170,11 @@ pub(crate) enum SourceError {
     TooManyDatabases(u32),
     #[error("the source is still receiving writes")]
     StillWritten,
+    #[error(
+        "the source may be incomplete, because an import or export into it is unfinished. Finish that first, or \
+         accept the data as it is: run kvorum import --abandon on Kvorum, or delete the kvorum-import:* keys on Redis"
+    )]
+    Incomplete,
 }
 
 /// A permanent problem with the Kvorum cluster.

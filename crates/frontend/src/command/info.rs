@@ -143,6 +143,7 @@ fn section(title: &str, fields: &[(&str, &dyn std::fmt::Display)]) -> String {
 
 fn server(facts: &Facts<'_>) -> String {
     let cluster_id = facts.context.replica.map(|replica| replica.view().topology.cluster_id.clone());
+    let recoveries = facts.context.replica.map_or(0, |replica| replica.view().topology.recoveries.len());
     let port = facts.context.port;
     let uptime = port.started.elapsed().as_secs();
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
@@ -168,6 +169,7 @@ fn server(facts: &Facts<'_>) -> String {
             ("process_supervised", &"no"),
             ("run_id", &port.run_id),
             ("kvorum_cluster_id", &cluster_id.unwrap_or_default()),
+            ("kvorum_shard_recoveries", &recoveries),
             ("tcp_port", &port.number),
             ("server_time_usec", &wall_time().as_micros()),
             ("uptime_in_seconds", &uptime),

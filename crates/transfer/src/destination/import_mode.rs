@@ -70,7 +70,7 @@ fn set(target: &Target, is_on: bool) -> Result<()> {
 }
 
 fn is_in_effect(target: &Target, shard: usize) -> Result<bool> {
-    let key = format!("{}:probe", marker_name(target, shard)?);
+    let key = format!("{}:probe", marker_name(&target.slots, shard)?);
     match target.leader(shard).run(|connection| connection.call(&["EVAL", PROBE, "1", &key])) {
         // The end of the mode takes its memory margin away, which can leave no room for the probe.
         Err(error) if error.reply().is_some_and(|reply| reply.as_bytes().starts_with(b"OOM ")) => Ok(false),
@@ -80,7 +80,7 @@ fn is_in_effect(target: &Target, shard: usize) -> Result<bool> {
 
 impl Heartbeat {
     fn start(target: &Target) -> Result<Heartbeat> {
-        let marker = marker_name(target, 0)?;
+        let marker = marker_name(&target.slots, 0)?;
         let beat = move |connection: &mut Connection| {
             connection.call_if_allowed(&["CLIENT", "SETNAME", CLIENT_NAME])?;
             // A command with a key reaches a server even through a proxy.

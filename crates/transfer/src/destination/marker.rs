@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use super::{Leader, Target, import_mode};
 use crate::error::{Result, TargetError};
-use crate::net::connection::integer;
+use crate::net::connection::{Connection, integer};
+use crate::net::slots::Slots;
 use crate::selection::Selection;
 
 pub(crate) const PREFIX: &str = "kvorum-import:{";
@@ -29,12 +30,16 @@ pub(crate) fn is_marker(key: &[u8]) -> bool {
     key.starts_with(PREFIX.as_bytes())
 }
 
-pub(crate) fn marker_name(target: &Target, shard: usize) -> Result<String> {
+pub(crate) fn marker_name(slots: &Slots, shard: usize) -> Result<String> {
     // These tags reach every slot.
     let mut names = (0..1 << 20).map(|tag| format!("{PREFIX}{tag}}}"));
-    Ok(names
-        .find(|name| target.slots.shard_of(name.as_bytes()) == shard)
-        .ok_or(TargetError::NoSlots(shard))?)
+    Ok(names.find(|name| slots.shard_of(name.as_bytes()) == shard).ok_or(TargetError::NoSlots(shard))?)
+}
+
+/// Whether a transfer into this server is unfinished. False also if the user may not read the marker.
+pub(crate) fn has_marker(connection: &mut Connection, marker: &str) -> Result<bool> {
+    let reply = connection.call_if_allowed(&["EXISTS", marker])?;
+    Ok(reply.is_some_and(|reply| reply.integer::<u64>() == Some(1)))
 }
 
 /// A text that no other importer has.
@@ -80,7 +85,7 @@ impl Inspection {
     pub(crate) fn of(target: &Arc<Target>, existing: Existing, selection: &Selection) -> Result<Inspection> {
         let mut shards = Vec::new();
         for (shard, mut leader) in target.leaders().into_iter().enumerate() {
-            let marker = marker_name(target, shard)?;
+            let marker = marker_name(&target.slots, shard)?;
             shards.push(leader.run(|connection| {
                 let fields = connection.call(&["HMGET", &marker, "owner", "source", "failure"])?;
                 let [owner, source, failure] = [0, 1, 2].map(|index| fields.element(index).text());

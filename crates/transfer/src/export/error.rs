@@ -20,6 +20,13 @@ pub(crate) enum ExportError {
     ServerFlags,
     #[error("--from is not a Kvorum server")]
     SourceIsNotKvorum,
+    #[error("cannot export to standard output; name a file")]
+    StandardOutput,
+    #[error(
+        "Kvorum was restored, or a shard was recovered, since this export began. The target keeps its keys, and may \
+         hold the only copy of lost writes. To overwrite them, delete its kvorum-import:* keys and use --mirror"
+    )]
+    HistoryChanged,
     #[error("the target is a Kvorum server; use kvorum import to copy between clusters")]
     TargetIsKvorum,
     #[error("the target requires a password; set KVORUM_TARGET_PASSWORD")]
@@ -60,10 +67,14 @@ pub(crate) enum ExportError {
 pub(super) fn reword(error: Error) -> Error {
     Error::from(match error {
         Error::Url(cause) => ExportError::Url(cause),
+        Error::Unfinished(cause) if matches!(*cause, Error::Source(SourceError::HistoryChanged(_))) => {
+            ExportError::HistoryChanged
+        }
         Error::Unfinished(cause) => ExportError::Unfinished(reword(*cause).into()),
         Error::Delivery(cause) if cause.code() == Some(ErrorCode::Other(b"IMPORTLOST")) => {
             ExportError::MarkerLost
         }
+        error if error.code() == Some(ErrorCode::Other(b"IMPORTLOST")) => ExportError::MarkerLost,
         Error::Source(SourceError::CheckFailed) => ExportError::CheckFailed,
         Error::Source(SourceError::Unsupported { reason, key }) => ExportError::Unsupported { reason, key },
         Error::Source(SourceError::NotificationsDisabled { flags, .. }) => {

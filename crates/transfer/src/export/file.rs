@@ -9,6 +9,7 @@ use std::path::Path;
 use super::libraries::{self, LibrarySet};
 use super::output::Output;
 use super::{Args, ExportError};
+use crate::destination::marker::{has_marker, marker_name};
 use crate::destination::{Leader, Target};
 use crate::error::{Context, Error, FileError, Result, SourceError};
 use crate::format::input::Input;
@@ -26,6 +27,9 @@ pub(super) fn export(location: &str, args: &Args) -> Result<()> {
     let selection = args.selection.load(false)?;
     let mut output = Output::create(location, args.file.replace)?;
     let cluster = args.discover_source()?;
+    if has_unfinished_import(&cluster)? {
+        warn("the cluster has an unfinished import, so its data may be incomplete");
+    }
     let snapshots = Snapshots { files: download_all(&cluster, &output)?, selection };
     let survey = snapshots.survey(args.file.rdb_version)?;
     if survey.losses > MAX_LISTED_LOSSES {
@@ -58,6 +62,11 @@ pub(super) fn export(location: &str, args: &Args) -> Result<()> {
         say("For an older server or Valkey, see --rdb-version.");
     }
     Ok(())
+}
+
+fn has_unfinished_import(cluster: &Target) -> Result<bool> {
+    let marker = marker_name(&cluster.slots, 0)?;
+    cluster.leader(0).run(|connection| has_marker(connection, &marker))
 }
 
 fn download_all(cluster: &Target, output: &Output) -> Result<Vec<File>> {

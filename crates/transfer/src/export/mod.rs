@@ -101,6 +101,7 @@ fn export(args: &Args) -> Result<()> {
         Some(_) if args.file != FileArgs::default() => Err(ExportError::FileFlags.into()),
         Some(url) => outbound::export(&url, args),
         None if args.server != ServerArgs::default() => Err(ExportError::ServerFlags.into()),
+        None if args.to.0 == "-" => Err(ExportError::StandardOutput.into()),
         None => file::export(&args.to.0, args),
     }
 }

@@ -54,6 +54,16 @@ fn version_of(redis: &str, valkey: &str) -> Option<RdbVersion> {
     }
 }
 
+/// Fails if the server forbids scripts or RESTORE. Writes nothing, because an empty dump is invalid.
+pub(crate) fn check_commands(connection: &mut Connection, key: &str) -> Result<()> {
+    connection.call(&["EVAL", "return 1", "0"])?;
+    let Err(error) = connection.call(&["RESTORE", key, "0", ""]) else { return Ok(()) };
+    match error.code() {
+        None | Some(ErrorCode::NoPerm | ErrorCode::UnknownCommand) => Err(error),
+        Some(_) => Ok(()),
+    }
+}
+
 /// Finds the number of databases by bisection with SELECT.
 pub(crate) fn count_databases(connection: &mut Connection) -> Result<u32> {
     let mut unknown = 1..MAX_DATABASES;

@@ -85,6 +85,11 @@ struct Server {
 
 impl Capacity {
     pub(super) fn read(target: &Target) -> Result<Capacity> {
+        Ok(Capacity::of_leaders(target)?.with_servers(target))
+    }
+
+    /// Leaves out `server-memory`, and so waits for no replica that is down.
+    pub(super) fn of_leaders(target: &Target) -> Result<Capacity> {
         let mut capacity = Capacity::default();
         for mut leader in target.leaders() {
             let (address, info) = leader.run(|connection| {
@@ -102,15 +107,28 @@ impl Capacity {
             capacity.evicts |= info.text("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
             capacity.evicted_keys += info.number::<u64>("evicted_keys").unwrap_or(0);
         }
+        Ok(capacity)
+    }
+
+    fn with_servers(mut self, target: &Target) -> Capacity {
         for (shard, nodes) in target.slots.nodes.iter().enumerate() {
             for node in nodes {
                 match target.connect(node).and_then(|mut open| Info::read(&mut open, &["server", "memory"])) {
-                    Ok(info) => capacity.add_replica(shard, node, &info),
+                    Ok(info) => self.add_replica(shard, node, &info),
                     Err(error) => warn(format_args!("cannot check the memory of a replica: {error}")),
                 }
             }
         }
-        Ok(capacity)
+        self
+    }
+
+    /// Fails if the target holds more than its limits, so that it would evict keys once `import-mode` ends.
+    pub(super) fn require_no_eviction(target: &Target) -> Result<()> {
+        let capacity = Capacity::of_leaders(target)?;
+        if capacity.evicts {
+            capacity.with_servers(target).check(&Footprint::default(), Merge::Resume)?;
+        }
+        Ok(())
     }
 
     /// For an import whose data may fill a cache exactly, as its own backup does.

@@ -22,7 +22,7 @@ use crate::destination::model::ValueLimits;
 use crate::destination::route::Router;
 use crate::error::{Result, SourceError, TransferError};
 use crate::net::access::{Address, KvorumArgs, Secret, SourceArgs, Url};
-use crate::report::{note, say};
+use crate::report::{note, say, warn};
 use crate::selection::SelectionArgs;
 pub(crate) use backup::BackupImportError;
 pub(crate) use capacity::CapacityError;
@@ -179,6 +179,9 @@ impl<'a> Plan<'a> {
         // A spool no longer has the snapshot that the target has taken.
         if findings.keys + findings.commands > 0 || self.inspection.unfinished().is_none() {
             say(findings);
+            if findings.keys + findings.commands == 0 && !self.router.selection().is_everything() {
+                warn("no key of the source matches the selection");
+            }
         }
         if !findings.is_clean() && !self.args.skip_unsupported {
             return Err(SourceError::CheckFailed.into());

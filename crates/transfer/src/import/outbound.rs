@@ -6,7 +6,7 @@ use super::capacity::Capacity;
 use super::findings::Findings;
 use super::{Args, LiveArgs, Method, Plan, live};
 use crate::destination::Target;
-use crate::destination::marker::{Existing, Inspection};
+use crate::destination::marker::{Existing, Inspection, marker_name};
 use crate::destination::model::{ShardModel, ValueLimits};
 use crate::destination::route::Router;
 use crate::error::Result;
@@ -54,10 +54,9 @@ fn plan<'a>(url: &Url, options: &export::Args, args: &'a Args) -> Result<Plan<'a
     };
     let inspection = Inspection::of(&target, existing, &selection)?;
     let must_be_empty = existing == Existing::Refuse && inspection.unfinished().is_none();
-    for mut leader in target.leaders() {
+    for (shard, mut leader) in target.leaders().into_iter().enumerate() {
         version = version.min(leader.run(redis::rdb_version)?);
-        // A dry run must find a target that forbids scripts.
-        leader.run(|connection| connection.call(&["EVAL", "return 1", "0"]))?;
+        leader.run(|connection| redis::check_commands(connection, &marker_name(&target.slots, shard)?))?;
         if must_be_empty && selection.has_functions() {
             let libraries = leader.run(|connection| connection.call_if_allowed(&["FUNCTION", "LIST"]))?;
             if libraries.is_some_and(|libraries| !libraries.elements().is_empty()) {

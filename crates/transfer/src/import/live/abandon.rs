@@ -15,7 +15,7 @@ pub(in crate::import) fn abandon(args: &Args) -> Result<()> {
     let mut source_name = String::new();
     let mut keys = 0;
     for (shard, mut leader) in target.leaders().into_iter().enumerate() {
-        let marker = marker_name(&target, shard)?;
+        let marker = marker_name(&target.slots, shard)?;
         if source_name.is_empty() {
             source_name = leader.run(|connection| connection.call(&["HGET", &marker, "source"]))?.text();
         }

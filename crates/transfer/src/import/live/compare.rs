@@ -11,7 +11,7 @@ use super::scan::missing_keys;
 use super::source::database_sizes;
 use super::{Migration, fingerprint};
 use crate::destination::Leader;
-use crate::error::Result;
+use crate::error::{Result, SourceError};
 use crate::net::connection::Connection;
 use crate::net::keyspace::{self, Deadlines, PAGE_KEYS, Scan};
 
@@ -141,7 +141,10 @@ impl<'a> Comparison<'a> {
         let gauge = &migration.progress.comparison;
         let mut all_sizes = self.masters.iter_mut().map(database_sizes).collect::<Result<Vec<_>>>()?;
         for sizes in &mut all_sizes {
-            sizes.retain(|db, _| migration.takes_database(*db));
+            sizes.retain(|db, _| migration.router.selection().target_db(*db).is_some());
+            if migration.skips_unsupported {
+                sizes.retain(|db, _| migration.takes_database(*db));
+            }
         }
         gauge.done.set(0);
         gauge.total.set(all_sizes.iter().map(|sizes| sizes.values().sum::<u64>().min(most_keys)).sum());
@@ -154,6 +157,11 @@ impl<'a> Comparison<'a> {
                 {
                     gauge.done.add(keys.len() as u64);
                     keys.retain(|key| migration.router.selection().contains(db, key));
+                    if let Some(reason) = migration.router.refuses_database(db)
+                        && let Some(key) = keys.pop()
+                    {
+                        return Err(SourceError::Unsupported { reason, key }.into());
+                    }
                     visited += keys.len() as u64;
                     visit(self, master, db, &keys)?;
                 }
@@ -191,7 +199,7 @@ impl<'a> Comparison<'a> {
         Ok(expected == found)
     }
 
-    /// Returns the number of compared keys. Those of an unsupported type are left out.
+    /// Returns the number of compared keys. Those of an unsupported type fail, unless they may be skipped.
     fn compare(&mut self, master: usize, db: u32, keys: &[Vec<u8>], found: &mut Differences) -> Result<u64> {
         let Migration { source, target_deadlines, .. } = self.migration;
         let changes = self.changes.get(master);
@@ -214,7 +222,11 @@ impl<'a> Comparison<'a> {
         let mut compared = 0;
         for (index, (key, kind)) in keys.iter().zip(&kinds).enumerate() {
             if kind != "none" && !fingerprint::knows(kind) {
-                continue;
+                if self.migration.skips_unsupported {
+                    continue;
+                }
+                let reason = format!("values of type {}", kind.escape_default());
+                return Err(SourceError::Unsupported { reason, key: key.clone() }.into());
             }
             compared += 1;
             let copy = copies[index];

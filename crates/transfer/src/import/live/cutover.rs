@@ -5,6 +5,7 @@
 //! - The source is *current*: it has the same identity, and a replica has heard from its master since the attempt began.
 //! - It is *quiet*: neither its own counters nor its stream or notifications show a client's write.
 //! - The compared keys are equal. Notifications can miss writes, so copied keys need one whole pass that finds nothing to repair.
+//! - The target has room to keep them.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -19,8 +20,9 @@ use super::info::{ServerInfo, WriteActivity};
 use super::{Migration, Threads};
 use crate::destination::import_mode;
 use crate::error::{Error, Result, SourceError, TargetError};
+use crate::import::capacity::Capacity;
 use crate::import::progress::Phase;
-use crate::import::{Compare, LiveArgs};
+use crate::import::{Args, Compare};
 use crate::net::keyspace::Deadlines;
 use crate::net::retry::retrying;
 use crate::net::runtime;
@@ -84,7 +86,7 @@ impl CutoverRequests {
         self.is_open.get()
     }
 
-    fn postpone(&self, reason: &SourceError) {
+    fn postpone(&self, reason: &Error) {
         say(format_args!("Cutover postponed: {reason}. Replication continues."));
         self.is_open.set(false);
         self.has_prompted.set(false);
@@ -96,7 +98,7 @@ pub(super) struct Cutover<'a> {
     pub(super) writers: &'a Threads,
     /// Empty while commands are replayed.
     pub(super) changes: &'a [Arc<Changes>],
-    pub(super) args: &'a LiveArgs,
+    pub(super) args: &'a Args,
 }
 
 /// The source at the start of an attempt.
@@ -111,7 +113,7 @@ impl Cutover<'_> {
         let progress = &self.migration.progress;
         self.wait(|| Ok(progress.current_at().is_some_and(|at| at.elapsed() < IN_STEP_LAG)))?;
         loop {
-            if !self.args.once {
+            if !self.args.live.once {
                 progress.enter(Phase::Following);
                 requests.prompt();
                 self.wait(|| Ok(requests.has_request()))?;
@@ -119,9 +121,10 @@ impl Cutover<'_> {
             let outcome = retrying(|| self.attempt());
             self.migration.deletions.stop();
             match outcome {
-                Err(Error::Source(reason @ (SourceError::StillWritten | SourceError::StaleReplica(_))))
-                    if !self.args.once =>
-                {
+                Err(
+                    reason @ (Error::Source(SourceError::StillWritten | SourceError::StaleReplica(_))
+                    | Error::Capacity(_)),
+                ) if !self.args.live.once => {
                     requests.postpone(&reason);
                 }
                 outcome => return outcome,
@@ -146,8 +149,11 @@ impl Cutover<'_> {
         deletions.start();
         self.require_quiet(&baseline, QUIET)?;
         let extent = self.extent()?;
+        self.require_room()?;
         if !self.changes.is_empty() {
             self.verify_copied(&mut comparison, &baseline)?;
+            // The comparison may have copied more keys.
+            self.require_room()?;
         } else if extent == Compare::None {
             return Ok(());
         } else {
@@ -160,12 +166,17 @@ impl Cutover<'_> {
         Ok(())
     }
 
+    /// The source may have grown since it was measured.
+    fn require_room(&self) -> Result<()> {
+        if self.args.ignore_memory { Ok(()) } else { Capacity::require_no_eviction(&self.migration.target) }
+    }
+
     /// Only a replayed stream misses no write, and only `import-mode` keeps the target from dropping keys by itself.
     fn extent(&self) -> Result<Compare> {
         if self.changes.is_empty() && import_mode::is_on(&self.migration.target)? {
-            return Ok(self.args.compare.unwrap_or(Compare::Sample));
+            return Ok(self.args.live.compare.unwrap_or(Compare::Sample));
         }
-        if self.args.compare.is_some_and(|extent| extent != Compare::All) {
+        if self.args.live.compare.is_some_and(|extent| extent != Compare::All) {
             note(
                 "Comparing all keys regardless of --compare, because nothing else would show a missing write.",
             );

@@ -5,7 +5,7 @@ use super::info::ServerInfo;
 /// The dataset of one master. An ID that the server hides is empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct SourceIdentity {
-    kvorum_cluster_id: String,
+    kvorum_history: String,
     run_id: String,
     replication_id: String,
     /// The target may hold writes up to this replication offset, so a successor must have them too.
@@ -15,7 +15,7 @@ pub(super) struct SourceIdentity {
 impl SourceIdentity {
     pub(super) fn of(info: &ServerInfo, copied_offset: u64) -> SourceIdentity {
         SourceIdentity {
-            kvorum_cluster_id: info.text("kvorum_cluster_id").to_owned(),
+            kvorum_history: kvorum_history(info),
             run_id: info.text("run_id").to_owned(),
             replication_id: info.text("master_replid").to_owned(),
             copied_offset,
@@ -36,8 +36,8 @@ impl SourceIdentity {
 
     /// Whether this is the same server, or a successor that has lost nothing.
     pub(super) fn is_continued_by(&self, info: &ServerInfo) -> bool {
-        if !self.kvorum_cluster_id.is_empty() {
-            return self.kvorum_cluster_id == info.text("kvorum_cluster_id");
+        if !self.kvorum_history.is_empty() {
+            return self.kvorum_history == kvorum_history(info);
         }
         let has_same_run_id = self.run_id == info.text("run_id");
         let has_copied_writes = |offset: Option<u64>| offset.unwrap_or(0) >= self.copied_offset;
@@ -59,17 +59,26 @@ impl SourceIdentity {
 
     /// The form in the target's marker. Persisted and frozen.
     pub(super) fn encode(&self) -> String {
-        format!("{},{},{},{}", self.kvorum_cluster_id, self.run_id, self.replication_id, self.copied_offset)
+        format!("{},{},{},{}", self.kvorum_history, self.run_id, self.replication_id, self.copied_offset)
     }
 
     pub(super) fn decode(text: &str) -> Option<SourceIdentity> {
         let mut fields = text.split(',').map(str::to_owned);
         Some(SourceIdentity {
-            kvorum_cluster_id: fields.next()?,
+            kvorum_history: fields.next()?,
             run_id: fields.next()?,
             replication_id: fields.next()?,
             copied_offset: fields.next()?.parse().ok()?,
         })
+    }
+}
+
+/// A shard recovery keeps the cluster's ID, but can lose writes. Empty for Redis.
+fn kvorum_history(info: &ServerInfo) -> String {
+    let cluster_id = info.text("kvorum_cluster_id");
+    match info.number("kvorum_shard_recoveries") {
+        None | Some(0) => cluster_id.to_owned(),
+        Some(recoveries) => format!("{cluster_id}/{recoveries}"),
     }
 }
 

@@ -21,6 +21,7 @@ mod touched;
 
 use std::sync::Arc;
 
+use super::capacity::Capacity;
 use super::findings::Findings;
 use super::outbound::ExportCheck;
 use super::progress::{Phase, Progress};
@@ -34,7 +35,7 @@ use crate::error::{Error, Result, SourceError};
 use crate::net::access::{Access, Address, Url};
 use crate::net::keyspace::Deadlines;
 use crate::net::retry::retrying;
-use crate::report::{note, say, warn};
+use crate::report::{counted, note, say, warn};
 pub(super) use abandon::abandon;
 use changes::Changes;
 use cutover::{Cutover, CutoverRequests};
@@ -53,6 +54,7 @@ struct Migration {
     deletions: DeletionAudit,
     /// False for an export without `--follow`.
     needs_notifications: bool,
+    skips_unsupported: bool,
     /// The threads that receive replication streams or notifications.
     receivers: Arc<Threads>,
 }
@@ -80,6 +82,7 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     let requests = CutoverRequests::listen(!args.live.once && !args.dry_run)?;
     let source = Arc::new(Source::discover(seeds, access)?);
     retrying(|| source.check_apart_from(&plan.target))?;
+    retrying(|| source.check_complete())?;
     let target_deadlines = plan.target.leader(0).run(Deadlines::of)?;
     let migration = Arc::new(Migration {
         target: Arc::clone(&plan.target),
@@ -88,6 +91,7 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
         progress: Progress::start(source.masters(), Phase::Receiving),
         deletions: DeletionAudit::new(&source, &plan.target, &plan.router, target_deadlines),
         needs_notifications: !args.live.once || plan.router.redis_version.is_none(),
+        skips_unsupported: args.skip_unsupported,
         receivers: Arc::default(),
         source,
     });
@@ -109,7 +113,22 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     if let Feed::Psync(spool, _) = feed {
         spool.discard();
     }
+    if !plan.router.selection().is_everything() {
+        warn_of_evictions(&plan.target, &plan.capacity);
+    }
     Ok(())
+}
+
+/// The comparison does not cover the keys that the target has evicted to make room for the selection.
+fn warn_of_evictions(target: &Target, before: &Capacity) {
+    match Capacity::of_leaders(target).map(|now| now.evicted_keys.saturating_sub(before.evicted_keys)) {
+        Ok(0) => {}
+        Ok(keys) => warn(format_args!(
+            "the target has evicted {} meanwhile, possibly outside the selection",
+            counted(keys, "key")
+        )),
+        Err(error) => warn(format_args!("cannot check whether the target has evicted keys: {error}")),
+    }
 }
 
 impl Migration {
@@ -182,8 +201,8 @@ impl Migration {
         let _heartbeat = is_import.then(|| import_mode::enter(&self.target)).transpose()?;
         loop {
             let writers = Arc::new(Threads::default());
-            let changes = self.start_writers(feed, &claim, args.skip_unsupported, &writers)?;
-            let cutover = Cutover { migration: self, writers: &writers, changes: &changes, args: &args.live };
+            let changes = self.start_writers(feed, &claim, &writers)?;
+            let cutover = Cutover { migration: self, writers: &writers, changes: &changes, args };
             match (cutover.guide(requests), feed) {
                 (Err(error), Feed::Psync(spool, _)) if changes.is_empty() && error.is_replay_failure() => {
                     warn(format_args!(
@@ -209,13 +228,12 @@ impl Migration {
         self: &Arc<Self>,
         feed: &Feed,
         claim: &Arc<Claim>,
-        may_skip: bool,
         writers: &Arc<Threads>,
     ) -> Result<Vec<Arc<Changes>>> {
         let mut all = Vec::new();
         for (master, gauge) in self.progress.gauges.iter().enumerate() {
             let sink = Sink::open(claim, master, Delivery::ExactlyOnce)?;
-            let replay = Replay::new(sink, &self.router, gauge, may_skip);
+            let replay = Replay::new(sink, &self.router, gauge, self.skips_unsupported);
             let changes = match feed {
                 Feed::Psync(spool, streams) if spool.is_replayed() => {
                     streams[master].start_replay(replay, writers);

@@ -256,6 +256,11 @@ impl Copier {
         self.confirm_source(connection)?;
         let missing = read_keys(&self.migration, connection, db, keys, |entry| {
             self.replay.sink.begin_next()?;
+            let is_import = self.migration.router.redis_version.is_none();
+            if is_import && matches!(entry.value, value::Value::Unsupported(_)) {
+                // An earlier value of a supported type may have been copied.
+                self.replay.delete(db, &entry.key)?;
+            }
             self.replay.record(Record::Key(entry))
         })?;
         self.delete(connection, db, &missing)

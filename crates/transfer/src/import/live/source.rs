@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::identity::SourceIdentity;
 use super::info::ServerInfo;
 use crate::destination::Target;
-use crate::destination::marker::unique_id;
+use crate::destination::marker::{has_marker, marker_name, unique_id};
 use crate::error::{Error, Result, ServerError, SourceError, TargetError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::{Connection, integer};
@@ -189,6 +189,17 @@ impl Source {
             _ => shares("run_id") || shares("kvorum_cluster_id"),
         };
         if is_target { Err(SourceError::IsTarget.into()) } else { Ok(()) }
+    }
+
+    /// Rejects the target of an unfinished transfer. Copying it back would replace the original with a part of itself.
+    pub(super) fn check_complete(&self) -> Result<()> {
+        for master in 0..self.masters() {
+            let marker = marker_name(&self.slots, master)?;
+            if self.inspect(master, |connection| has_marker(connection, &marker))? {
+                return Err(SourceError::Incomplete.into());
+            }
+        }
+        Ok(())
     }
 
     /// Identifies a source without INFO: a message that is published on the target arrives on the source.

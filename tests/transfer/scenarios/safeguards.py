@@ -1,0 +1,90 @@
+"""Transfers whose comparison would succeed although data is lost."""
+
+import redis
+from checks import EQUAL, IN_STEP
+from dataset import send
+from processes import Kvorum, Redis, World, connect, wait
+
+from scenarios.cutover import NOTIFYING, cut_over, following, hiding
+from scenarios.export import export
+
+
+def fill(client: redis.Redis, prefix: str, count: int, ttl: int | None = None) -> None:
+    """Writes values of 100 kB."""
+    for index in range(count):
+        client.set(f"{prefix}{index}", b"x" * 100_000, ex=ttl)
+
+
+def grown_source(world: World) -> None:
+    """A source outgrows a cache, which would evict the excess after the cutover."""
+    source = Redis(world)
+    target = Kvorum(world, 1, more_flags=("--maxmemory", "2mb", "--maxmemory-policy", "allkeys-lru"))
+    importer = following(world, source.url, target)
+    fill(source.client, "key", 40)
+    importer.press_enter()
+    importer.expect("it would evict keys")
+    importer.expect(IN_STEP, times=2)
+    target.ask("CONFIG", "SET", "maxmemory", "20mb")
+    cut_over(importer)
+    assert target.keys() == 40
+
+
+def late_unsupported_data(world: World) -> None:
+    """A database or a type that the target lacks appears after validation."""
+    source = Redis(world, "--databases", 64, *hiding("CONFIG", "PSYNC"))
+    target = Kvorum(world, 1)
+    importer = following(world, source.url, target)
+    connect(source.port, db=40).set("late", 1)
+    importer.press_enter()
+    importer.finish("database 40", '"late"', code=1)
+
+    origin = Kvorum(world, 1)
+    origin.ask("SET", "series", "outdated")
+    send(origin.leaders()[0], "ACL SETUSER mover on >secret ~* &* +@all -config")
+    url = f"redis://mover:secret@{origin.address}"
+    importer = following(world, url, target, "--flush", "--method", "scan")
+    origin.ask("DEL", "series")
+    origin.ask("TS.ADD", "series", 1, 1)
+    importer.press_enter()
+    importer.finish("TSDB-TYPE", '"series"', code=1)
+    world.importer(url, target, "--once", "--skip-unsupported").finish(EQUAL)
+    assert target.keys() == 0
+
+
+def export_target(world: World) -> None:
+    """A partial copy never replaces its original, and evictions outside a selection are reported."""
+    cache = Redis(world, "--maxmemory-policy", "volatile-lru")
+    cluster = Kvorum(world, 1, more_flags=NOTIFYING)
+    following(world, cache.url, cluster).kill()
+    fill(cache.client, "other", 60, ttl=3600)
+    export(world, cluster, cache.url, "--mirror").finish("may be incomplete", code=1)
+    export(world, cluster, world.path("rdb")).finish("unfinished import")
+    world.kvorum("import", "--abandon", "--to", cluster.address).finish()
+
+    export(world, cluster, "-").finish("standard output", code=1)
+    send(cache.client, "ACL SETUSER mover on >secret ~* +@all -restore")
+    export(world, cluster, f"redis://mover:secret@127.0.0.1:{cache.port}", "--flush").finish("RESTORE", code=1)
+    assert cache.client.dbsize() == 60
+
+    exporter = export(world, cluster, cache.url, "--follow", "--match", "key*")
+    exporter.expect(IN_STEP)
+    cache.client.config_set("maxmemory", cache.client.info()["used_memory"] + 500_000)
+    fill(cluster.leaders()[0], "key", 15)
+    cut_over(exporter, "no key of the source matches", "has evicted")
+
+
+def recovered_source(world: World) -> None:
+    """After a shard is recovered without its keys, the target has their only copy."""
+    cluster = Kvorum(world, 5, more_flags=NOTIFYING)
+    target = Redis(world)
+    cluster.ask("SET", "key", 1)
+    exporter = export(world, cluster, target.url, "--follow")
+    exporter.expect(IN_STEP)
+    cluster.kill(1)
+    cluster.kill(2)
+    recover = ["cluster", "recover-shard", "--server", f"127.0.0.1:{cluster.bases[0] + 98}", "--shard", 0, "--empty"]
+    recover += ["--confirm-stopped", "2,3", "--accept-data-loss"]
+    wait("the recovery", lambda: world.kvorum(*recover).child.wait() == 0)
+    exporter.finish("only copy", code=1)
+    export(world, cluster, target.url).finish("only copy", code=1)
+    assert target.client.get("key") == b"1"
