@@ -298,6 +298,10 @@ impl Error {
         }
     }
 
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.reply().is_some_and(|reply| reply.as_bytes().starts_with(b"OOM "))
+    }
+
     /// Whether the server rejected the command and would do so again, for example because it is disabled.
     pub(crate) fn is_permanent_rejection(&self) -> bool {
         self.reply().is_some() && !self.is_transient()

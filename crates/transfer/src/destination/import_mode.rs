@@ -73,7 +73,7 @@ fn is_in_effect(target: &Target, shard: usize) -> Result<bool> {
     let key = format!("{}:probe", marker_name(&target.slots, shard)?);
     match target.leader(shard).run(|connection| connection.call(&["EVAL", PROBE, "1", &key])) {
         // The end of the mode takes its memory margin away, which can leave no room for the probe.
-        Err(error) if error.reply().is_some_and(|reply| reply.as_bytes().starts_with(b"OOM ")) => Ok(false),
+        Err(error) if error.is_out_of_memory() => Ok(false),
         reply => Ok(integer::<u64>(&reply?)? == 1),
     }
 }

@@ -219,9 +219,15 @@ impl<'a> BackupImport<'a> {
     }
 
     fn write(&mut self, survey: &Survey<'_>, fit: Fit) -> Result<Outcomes> {
-        survey.libraries.load(&mut self.client, replaces_libraries(self.args))?;
-        if self.args.flush {
-            ticket::flush_all(&mut self.client)?;
+        // Libraries go first, so that a rejected one costs no keys. A full target has to be flushed for them.
+        let loaded = survey.libraries.load(&mut self.client, replaces_libraries(self.args));
+        match loaded {
+            Ok(()) if self.args.flush => ticket::flush_all(&mut self.client)?,
+            Err(error) if self.args.flush && error.is_out_of_memory() => {
+                ticket::flush_all(&mut self.client)?;
+                survey.libraries.load(&mut self.client, true)?;
+            }
+            loaded => loaded?,
         }
         let _heartbeat = (fit == Fit::Tight).then(|| import_mode::enter(self.client.target())).transpose()?;
         let mapping = self.mapping()?;
