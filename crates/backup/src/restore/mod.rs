@@ -18,6 +18,7 @@ use kvorum_cluster::{
     Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, MAX_MEMORY_POLICY, Mode, ServerId, Shard,
     ShardMachine, Topology,
 };
+use kvorum_keyspace::Policy;
 use kvorum_node::{NewDirectory, NodeConfig};
 use kvorum_raft::Environment;
 use kvorum_raft::disk::{Disk, StdDisk};
@@ -258,7 +259,7 @@ impl<'a> Restoration<'a> {
     }
 
     fn check_server_memory(&mut self, report: &VerifyReport) -> Result<()> {
-        let evicts = self.topology.setting(MAX_MEMORY_POLICY) != 0;
+        let evicts = Policy::numbered(self.topology.setting(MAX_MEMORY_POLICY) as usize).order.is_some();
         let fullest = self.fullest_old_server(report);
         for (server, config) in &self.targets {
             let bytes = self.bytes_on(*server, report);
