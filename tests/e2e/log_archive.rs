@@ -144,8 +144,10 @@ async fn lost_writes_begin_a_new_history_and_retention_deletes_the_old_one() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovered_shard_begins_a_new_history() -> Result<()> {
     let place = tempfile::tempdir()?;
-    let mut cluster =
-        Cluster::start(archiving(place.path(), Shape { servers: 5, ..Shape::default() })).await?;
+    let mut cluster = prepare(archiving(place.path(), Shape { servers: 5, ..Shape::default() }))?;
+    cluster.spawn_founders().await?;
+    let peers = Vec::from_iter(cluster.numbers().map(|number| cluster.peer_addr(number))).join(",");
+    succeed(&mut cluster.kvorum(&["cluster", "create", "--replicas", "3", "--servers", &peers]))?;
     catches_up(&cluster, place.path()).await?;
     // Shard 1 is on servers 4, 5 and 1.
     cluster.kill_together(&[4, 5])?;

@@ -47,7 +47,7 @@ impl BackupSelector {
         let mut warning = String::new();
         if target == Some(RecoveryTarget::Latest) {
             warning = archive::unusable_end(&store, &cluster_id)?.unwrap_or_default();
-            if archive::end_ms(&store, &cluster_id)? < Some(newest.manifest.at_ms) {
+            if !archive::supersedes(&store, &cluster_id, newest.manifest.at_ms)? {
                 target = None;
             }
         }

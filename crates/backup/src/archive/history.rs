@@ -52,6 +52,17 @@ pub(crate) fn end_ms(store: &Store, cluster_id: &str) -> Result<Option<u64>> {
     Ok(None)
 }
 
+/// Whether the archive is at least as new as the backup with this time. It continues each of its bases, even
+/// one that a wrong clock has dated after its end.
+pub(crate) fn supersedes(store: &Store, cluster_id: &str, backup_ms: u64) -> Result<bool> {
+    for history in History::all(store, cluster_id)? {
+        if history.bases()?.contains(&backup_ms) {
+            return Ok(true);
+        }
+    }
+    Ok(end_ms(store, cluster_id)? >= Some(backup_ms))
+}
+
 /// A part of an archive in which no shard's log is interrupted or replaced.
 #[derive(Clone)]
 pub(crate) struct History<'a> {

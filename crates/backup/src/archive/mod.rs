@@ -21,7 +21,7 @@ mod target;
 pub(crate) mod tests;
 mod timeline;
 
-pub(crate) use history::{History, cursor_name, end_ms, folder, unusable_end};
+pub(crate) use history::{History, cursor_name, end_ms, folder, supersedes, unusable_end};
 pub(crate) use record::{Base, Gap, Mark, ShardMark};
 pub(crate) use replay::materialize;
 pub(crate) use segment::SegmentBuilder;
