@@ -44,9 +44,9 @@ impl BackupSelector {
         let work_dir = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
         let cluster_id = newest.manifest.cluster_id.clone();
         let mut target = self.at;
-        let mut warning = String::new();
+        let mut warning = archive::check_end(&store, &newest.manifest, target)?.unwrap_or_default();
         if target == Some(RecoveryTarget::Latest) {
-            warning = archive::unusable_end(&store, &cluster_id)?.unwrap_or_default();
+            warning += &archive::unusable_end(&store, &cluster_id)?.unwrap_or_default();
             if !archive::supersedes(&store, &cluster_id, newest.manifest.at_ms)? {
                 target = None;
             }

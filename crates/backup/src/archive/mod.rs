@@ -8,6 +8,7 @@
 //!
 //! Left out: when objects are written and removed.
 
+mod end;
 mod error;
 mod flushes;
 mod history;
@@ -21,6 +22,7 @@ mod target;
 pub(crate) mod tests;
 mod timeline;
 
+pub(crate) use end::check_end;
 pub(crate) use history::{History, cursor_name, end_ms, folder, supersedes, unusable_end};
 pub(crate) use record::{Base, Gap, Mark, ShardMark};
 pub(crate) use replay::materialize;

@@ -22,7 +22,7 @@ pub(crate) struct Cursor {
     /// The ID of the history, which is the time at which it began unless the clock moved backwards.
     pub(crate) history_ms: u64,
     /// The time of its last mark.
-    pub(super) mark_ms: u64,
+    pub(crate) mark_ms: u64,
     /// When the last gap was found.
     pub(super) gap_ms: Option<u64>,
     /// The folder of the history's newest base backup.

@@ -1,0 +1,96 @@
+//! Keeps a restore from leaving out archived writes unnoticed.
+
+use super::history::{History, end_ms, folder};
+use super::target::{RecoveryTarget, Timestamp};
+use crate::archiver::Cursor;
+use crate::manifest::Manifest;
+use crate::store::Store;
+use anyhow::Result;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{object} is missing; the last recoverable time before it is {last}, that of the newest backup")]
+struct LostBase {
+    object: String,
+    last: Timestamp,
+}
+
+/// Compares the archive with the cluster's `newest` backup. Returns a line for the user if `target` takes that
+/// backup although the archive reaches further, or because there is none.
+///
+/// # Errors
+/// When `target` needs the current history, and that has lost its bases.
+pub(crate) fn check_end(
+    store: &Store,
+    newest: &Manifest,
+    target: Option<RecoveryTarget>,
+) -> Result<Option<String>> {
+    let cluster_id = &newest.cluster_id;
+    match target {
+        None => {
+            // A backup must restore even if the archive is unreadable.
+            let end_ms = end_ms(store, cluster_id).ok().flatten();
+            let end = end_ms.filter(|end_ms| *end_ms > newest.at_ms).map(Timestamp);
+            Ok(end.map(|end| format!("The log archive continues to {end}; add --at latest to include it.\n")))
+        }
+        Some(RecoveryTarget::Time(at_ms)) if at_ms < newest.at_ms => Ok(None),
+        Some(_) => {
+            check_base(store, newest)?;
+            let location = store.location(&folder(cluster_id));
+            let line = format!("There is no log archive in {location}, so the backup is the latest state.\n");
+            Ok(History::all(store, cluster_id)?.is_empty().then_some(line))
+        }
+    }
+}
+
+/// Only the cursor tells a history that lost its bases from one that never had any.
+fn check_base(store: &Store, newest: &Manifest) -> Result<()> {
+    let Some(cursor) = Cursor::load(store, &newest.cluster_id)? else { return Ok(()) };
+    let Some(backup) = cursor.base.filter(|_| cursor.mark_ms > newest.at_ms) else { return Ok(()) };
+    let history = History::new(store, &newest.cluster_id, cursor.history_ms);
+    if !history.bases()?.is_empty() {
+        return Ok(());
+    }
+    // A base is named after the time in its backup's folder.
+    let time = backup.split('-').next().unwrap_or_default();
+    let object = store.location(&history.name(&format!("bases/{time}")));
+    Err(LostBase { object, last: Timestamp(newest.at_ms) }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::BackupSelector;
+    use crate::archive::cursor_name;
+    use crate::manifest::tests::manifest;
+
+    #[test]
+    fn archived_writes_are_never_left_out_silently() {
+        let dir = tempfile::tempdir().unwrap();
+        let location = dir.path().to_str().unwrap();
+        let store = Store::open(location).unwrap();
+        let select = |at| {
+            let selected = BackupSelector { at, ..BackupSelector::default() }.select(location);
+            selected.map(|selected| selected.describe()).map_err(|error| error.to_string())
+        };
+        let back_up = |folder: &str, at_ms| {
+            let manifest = Manifest { at_ms, cluster_id: "a".to_owned(), ..manifest(b"") };
+            store.put(&format!("{folder}/manifest.json"), manifest.encode().as_bytes()).unwrap();
+        };
+        let latest = Some(RecoveryTarget::Latest);
+        back_up("19700101T000001.000Z-a", 1000);
+        assert!(select(latest).unwrap().contains("no log archive"));
+
+        let history = History::new(&store, "a", 0);
+        let cursor = br#"{"history_ms": 0, "mark_ms": 2000, "base": "19700101T000001.000Z-a", "shards": {}}"#;
+        store.put(&cursor_name("a"), cursor).unwrap();
+        store.put(&history.base_name(1000), b"").unwrap();
+        store.put(&history.mark_name(2000), b"").unwrap();
+        assert!(select(None).unwrap().contains("continues to 1970-01-01T00:00:02.000Z"));
+
+        store.remove_file(&history.base_name(1000)).unwrap();
+        assert!(select(latest).unwrap_err().contains(&format!("{} is missing", history.base_name(1000))));
+        select(None).unwrap();
+        back_up("19700101T000003.000Z-a", 3000);
+        select(latest).unwrap();
+    }
+}
