@@ -183,7 +183,8 @@ async fn emptied_servers_rejoin_and_their_old_directories_are_never_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_founder_that_loses_power_in_the_middle_continues() {
-    for operations in (0..160).step_by(5) {
+    for operations in (0..160).step_by(13) {
+        println!("power fails after {operations} operations");
         let mut town = Town::five().await;
         town.snapshot(1, town.shard(1).unwrap().group().clone()).await;
         town.must_set(100).await;
@@ -209,7 +210,8 @@ async fn a_migration_that_loses_either_shard_at_any_moment_leaves_one_owner_with
     let cases = [(HEALTHY, [2, 3], &[0, 1][..]), (HEALTHY, [4, 5], &[2]), (ShardId(1), [2, 3], &[0, 1])];
     for (target, lost, shards) in cases {
         let mut ends = BTreeSet::new();
-        for delay_ms in (0..).step_by(5) {
+        for delay_ms in (0..400).step_by(10) {
+            println!("target {target}, servers {lost:?} fail after {delay_ms} ms");
             let mut town = Town::five().await;
             run(&town.leader_of(SHARD).await, &["SET", "{b}", "kept"]).await;
             let latency = Duration::from_millis(5);

@@ -156,16 +156,31 @@ async fn another_server_may_stop_as_soon_as_a_new_one_is_ready() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_whose_shards_serve_is_ready_without_the_meta_group() {
-    let mut town = Town::new(Durability::QuorumFsync).await;
-    town.change(1, Change::Want(rpc::WantReplicas { replicas: 1 })).await.unwrap();
-    town.settled(&[1, 2, 3], 1).await;
-    town.await_shortages(&[]).await;
-    for server in 1..=3 {
-        town.kill(server);
+    for level in [2, 3] {
+        let mut town = Town::without_cluster().await;
+        town.restart_with(3, Some(level)).await;
+        town.create(Durability::QuorumFsync, 1, 3).await;
+        town.leader(&[1, 2, 3]).await;
+        town.change(1, Change::Want(rpc::WantReplicas { replicas: 1 })).await.unwrap();
+        town.settled(&[1, 2, 3], 1).await;
+        town.await_shortages(&[]).await;
+        town.kill(2);
+        town.kill(3);
+        town.await_shortages(&[ShortageCause::NoMajority]).await;
+        eventually("readiness", || town.node(1).unready().is_empty()).await;
+
+        town.kill(1);
+        town.start(1).await;
+        if level == 2 {
+            town.await_shortages(&[ShortageCause::NoMajority]).await;
+        } else {
+            // The other two servers may have recovered the shard meanwhile.
+            sleep(Duration::from_secs(5)).await;
+            assert!(!town.shard(1).unwrap().serves());
+            town.start(2).await;
+        }
+        eventually("readiness after a restart", || town.node(1).unready().is_empty()).await;
     }
-    town.start(1).await;
-    town.await_shortages(&[ShortageCause::NoMajority]).await;
-    eventually("readiness", || town.node(1).unready().is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
