@@ -27,7 +27,9 @@ impl MountPin {
     pub(super) fn create(directory: &Path) -> io::Result<MountPin> {
         let directory = std::path::absolute(directory)?;
         let missing = directory.ancestors().take_while(|path| !path.exists()).count();
-        fs::create_dir_all(&directory)?;
+        if missing > 0 {
+            fs::create_dir_all(&directory)?;
+        }
         for parent in directory.ancestors().skip(1).take(missing) {
             File::open(parent)?.sync_all()?;
         }
