@@ -139,6 +139,7 @@ async fn a_majority_waits_for_an_operator() -> Result<()> {
     let table = String::from_utf8(status.stdout)?;
     assert!(status.status.code() == Some(3) && table.contains("recovery.md"), "{table}");
     assert!(table.contains("distrusted") && table.contains("was not started"), "{table}");
+    assert!(table.contains("trust-log"), "{table}");
     assert!(!table.contains("The other replicas serve"), "{table}");
     let refused = cluster.connect(3, 0).await?.call(&["SET", "key", "value"]).await?;
     assert!(refused.error().is_some(), "{refused:?}");

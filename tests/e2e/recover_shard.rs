@@ -98,7 +98,7 @@ async fn from_a_backup_with_another_slot_map_when_no_replica_survives() -> Resul
     cluster.wait("one replica per shard", is_shrunk).await?;
     cluster.kill(2)?;
 
-    expect(&mut cluster, "recover-shard --shard 1", false, &["no usable replica"]).await?;
+    expect(&mut cluster, "recover-shard --shard 1", false, &["no usable replica", "trust-log"]).await?;
     let (recovered, said) =
         ask(&cluster, "recover-shard --shard 1 --from backups --confirm-stopped 2 --accept-data-loss")?;
     ensure!(recovered && said.contains("with 3 keys") && said.contains("Lost: all writes"), "{said}");

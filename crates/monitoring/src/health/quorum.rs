@@ -43,7 +43,7 @@ pub(super) fn leaderless(scene: &Observations<'_>) -> Option<Found> {
     remedies.extend(restart(scene, &(&(&hosts & &down) - &emptied)));
     if shards.iter().flat_map(|shard| &shard.replicas).any(|replica| replica.failed.is_some()) {
         let text = "Replicas have stopped. See `kvorum cluster status` for the cause, and docs/recovery.md for the \
-                    recovery steps.";
+                    recovery steps. After a power loss, use `kvorum cluster trust-log`.";
         remedies.push(remedy(text, None));
     }
     if !short.is_empty() {
@@ -51,6 +51,7 @@ pub(super) fn leaderless(scene: &Observations<'_>) -> Option<Found> {
     } else if scene.recovery == InPlaceRecovery::NoMetaMajority {
         let text = "Restarted servers elect no leaders until the meta group has a majority. Start the other servers.";
         remedies.push(remedy(text, None));
+        remedies.push(recover(scene, &shards, false));
     } else if remedies.is_empty() {
         remedies
             .push(remedy("A leader election is in progress. It usually takes about half a second.", None));

@@ -23,8 +23,8 @@ pub enum RecoveryRejection {
     )]
     Unconfirmed(ServerId),
     #[error(
-        "shard {shard} has no usable replica{reasons}. Recover it from a backup with --from, or without its keys \
-         with --empty"
+        "shard {shard} has no usable replica{reasons}. After a power loss, use `kvorum cluster trust-log`, \
+         which keeps the data. Otherwise recover it from a backup with --from, or without its keys with --empty"
     )]
     NoSurvivor { shard: ShardId, reasons: String },
     #[error("no running server has the memory, disk space and port for the {bytes} bytes of shard {shard}")]
