@@ -46,6 +46,11 @@ pub(super) struct FlushScanner {
 impl FlushScanner {
     pub(super) fn scan(&mut self, group: u64, index: u64, data: &[u8]) {
         let Ok(entry) = Entry::decode(data) else { return };
+        // A search is much faster than decoding every command. A chunk is alone in its entry.
+        let is_chunk = matches!(entry.parts().next(), Some(Ok(Part::Chunk { .. })));
+        if !is_chunk && !mentions_flush(data) {
+            return;
+        }
         let mut scopes = Vec::new();
         for part in entry.parts() {
             match &part {
@@ -87,10 +92,14 @@ impl FlushScanner {
     }
 }
 
+fn mentions_flush(data: &[u8]) -> bool {
+    memchr::memchr2_iter(b'u', b'U', data)
+        .filter_map(|middle| data.get(middle.checked_sub(2)?..middle + 3))
+        .any(|word| word.eq_ignore_ascii_case(b"flush"))
+}
+
 fn scan_command(db: u16, args: Args<'_>, scopes: &mut Vec<FlushScope>) {
-    // This spares most writes the lookup.
-    let name = args.first().filter(|name| matches!(name.first(), Some(b'f' | b'F' | b'e')));
-    let Some(command) = name.and_then(|name| lookup(name)) else { return };
+    let Some(command) = args.first().and_then(|name| lookup(name)) else { return };
     if command.transaction {
         for packed in args.iter().skip(2) {
             if let Ok(transaction::Part::Data(_, db, argv)) = transaction::part(packed) {
