@@ -117,6 +117,8 @@ class Kvorum:
         self.options: dict[str, Any] = {"ssl": True, "ssl_ca_certs": self.dir / "tls/ca.crt"} if has_tls else {}
         flags = ["--data", self.dir, "--servers", servers, "--base-port", self.bases[0], "--sentinel-port", 0]
         flags += ["--shards", shards] if shards else ["--mode", "standalone", "--leader-port", 0]
+        if "--proxy-port" not in more_flags:
+            flags += ["--proxy-port", 0]
         self.process = world.kvorum("dev", *flags, *["--tls"] * has_tls, *more_flags)
         self.alive = set(range(servers))
         world.stack.callback(self.stop)
