@@ -83,7 +83,8 @@ def stale_replica(world: World) -> None:
     importer.press_enter()
     importer.expect("without a confirmed link")
     world.importer(replica.url, target, "--flush", "--dry-run").finish("without a confirmed link", code=1)
-    send(master.client, "ACL SETUSER default +@all")
+    # SYNC stays denied: a replica whose PSYNC has just failed would use it, and lose its history.
+    send(master.client, "ACL SETUSER default +psync")
     wait("the missed write", lambda: target.ask("GET", "missed"))
     cut_over(importer)
     assert_cut_over(world, [master], target)
