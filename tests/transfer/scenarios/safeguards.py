@@ -4,7 +4,6 @@ import redis
 from checks import EQUAL, IN_STEP
 from dataset import send
 from processes import Kvorum, Redis, World, connect, wait
-
 from scenarios.cutover import NOTIFYING, cut_over, following, hiding
 from scenarios.export import export
 
