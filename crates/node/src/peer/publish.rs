@@ -280,9 +280,8 @@ impl Publisher {
             for publication in request.publications {
                 match self.listeners.get() {
                     _ if !publication.is_event => {
-                        if !subscribers(publication.into()) {
-                            self.lost.fetch_add(1, Ordering::Relaxed);
-                        }
+                        let is_lost = !subscribers(publication.into());
+                        self.lost.fetch_add(is_lost.into(), Ordering::Relaxed);
                     }
                     Some(listeners) if publication.channel.is_empty() => {
                         listeners(EndpointEvent::Commands(publication.message))
