@@ -86,7 +86,7 @@ pub enum MoveRefusal {
     Standalone,
     #[error("slots cannot be migrated until the upgrade is finished: run `kvorum cluster upgrade --finish`")]
     Level,
-    #[error("slots cannot be migrated during an import. Finish it, or run CONFIG SET import-mode no")]
+    #[error("slots cannot be migrated during an import. Finish it, or run kvorum import --abandon")]
     Importing,
     #[error("there is no shard {0}")]
     UnknownShard(ShardId),

@@ -42,8 +42,10 @@ pub(crate) fn read_unit<R: Read>(
     let (mut commands, mut room, mut line) = (Vec::new(), MAX_UNIT_BYTES, Vec::new());
     let mut is_in_transaction = false;
     loop {
+        // A text file of comments must not pass as an empty AOF.
+        let annotation: &[u8] = if input.offset() == 0 { b"#TS:" } else { b"#" };
         input.line(&mut line)?;
-        if !line.starts_with(b"#") {
+        if !line.starts_with(annotation) {
             let command = read_command(input, &mut line, *db, &mut room)?;
             match (command.name(), is_in_transaction) {
                 (b"MULTI", false) => is_in_transaction = true,
@@ -107,6 +109,7 @@ mod tests {
         let unit = first_unit(&encoded("multi; incr a; select 3; del b; exec; ping")).unwrap().unwrap();
         let found: Vec<_> = unit.iter().map(|command| (command.db, command.words().join(&b' '))).collect();
         assert_eq!(found, [(0, b"INCR a".to_vec()), (3, b"DEL b".to_vec())]);
+        assert!(first_unit("# notes\r\n").is_err());
         assert!(first_unit("#TS:1\r\n").unwrap().unwrap().is_empty());
     }
 
