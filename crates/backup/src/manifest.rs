@@ -16,7 +16,11 @@ pub(crate) const MANIFEST_BYTES: u64 = 64 << 20;
 /// Bytes of a file that have one checksum.
 pub(crate) const BLOCK_BYTES: usize = 4 << 20;
 
-const FORMAT: u32 = 1;
+/// Format 2 adds `lineage` and `placement`.
+const FORMAT: u32 = 2;
+
+/// Below this feature level, backups keep format 1, so that Kvorum 0.2 can restore them after a rollback.
+const FORMAT_LEVEL: u16 = 3;
 
 /// The content of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,7 +46,7 @@ pub struct Manifest {
     /// The clusters from which this one has its data.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub lineage: Lineage,
-    /// The shards on each server, by peer address. Empty in backups of Kvorum 0.2.
+    /// The shards on each server, by peer address. Empty in format 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placement: BTreeMap<String, Vec<u16>>,
 }
@@ -112,7 +116,7 @@ impl Manifest {
             users: topology.users.clone(),
             shards,
             lineage: topology.lineage.clone(),
-            placement: placement.collect(),
+            placement: if topology.level >= FORMAT_LEVEL { placement.collect() } else { BTreeMap::new() },
         }
     }
 
@@ -152,7 +156,8 @@ impl Manifest {
     }
 
     pub(crate) fn encode(&self) -> String {
-        let envelope = Envelope { format: FORMAT, checksum: NO_CHECKSUM.to_owned(), backup: self };
+        let format = if self.lineage.is_empty() && self.placement.is_empty() { 1 } else { FORMAT };
+        let envelope = Envelope { format, checksum: NO_CHECKSUM.to_owned(), backup: self };
         let text =
             serde_json::to_string_pretty(&envelope).expect("numbers and texts have a JSON form") + "\n";
         text.replacen(NO_CHECKSUM, &checksum(&text), 1)
@@ -162,7 +167,7 @@ impl Manifest {
         let text = std::str::from_utf8(bytes).context("corrupt manifest")?;
         let any: Envelope<serde_json::Value> = serde_json::from_str(text).context("corrupt manifest")?;
         ensure!(
-            any.format == FORMAT,
+            any.format <= FORMAT,
             "backup format {} requires a version newer than Kvorum {VERSION}",
             any.format
         );
@@ -243,10 +248,18 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn only_new_fields_need_format_2() {
+        assert!(manifest(b"").encode().contains("\"format\": 1"));
+        let placed = Manifest { placement: [("db1:7198".to_owned(), vec![0])].into(), ..manifest(b"") };
+        assert!(placed.encode().contains("\"format\": 2"));
+        assert_eq!(Manifest::decode(placed.encode().as_bytes()).unwrap(), placed);
+    }
+
+    #[test]
     fn a_later_format_or_level_names_the_version() {
         let error = |text: String| format!("{:#}", Manifest::decode(text.as_bytes()).unwrap_err());
         assert!(
-            error(manifest(b"").encode().replace("\"format\": 1", "\"format\": 2"))
+            error(manifest(b"").encode().replace("\"format\": 1", "\"format\": 3"))
                 .contains("requires a version newer than")
         );
         assert!(error(Manifest { level: 103, ..manifest(b"") }.encode()).contains("needs Kvorum 1.3"));
