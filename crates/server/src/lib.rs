@@ -3,8 +3,10 @@
 //! The binary adds the command line. Tests call [`serve()`] to run a server in their own process.
 
 mod forming;
+mod node;
 mod serve;
 mod version;
 
-pub use serve::{node_config, serve};
+pub use node::node_config;
+pub use serve::serve;
 pub use version::VERSION;

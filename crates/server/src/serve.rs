@@ -1,24 +1,18 @@
 //! Starts the layers above a node, and stops them in order.
 
 use crate::forming;
-use crate::version::COMMIT;
 use futures::future::BoxFuture;
 use kvorum_backup::Schedule;
 use kvorum_config::Config;
-use kvorum_frontend::{Frontend, ServeError, process_heap};
+use kvorum_frontend::{Frontend, ServeError};
 use kvorum_monitoring::{Console, HttpServer, serve_http};
-use kvorum_node::{Build, Node, NodeConfig};
+use kvorum_node::Node;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tracing::info;
-
-/// The configuration of a node that runs in this process.
-pub fn node_config(config: &Config) -> NodeConfig {
-    NodeConfig { heap: process_heap(), ..config.node(Build::own(COMMIT)) }
-}
 
 /// Serves clients of the node until `shutdown` resolves, then finishes the requests received so far. Signals
 /// `listening` when the ports are open. The caller stops the node afterwards.

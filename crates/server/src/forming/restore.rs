@@ -116,7 +116,7 @@ fn write_staged(config: &Config, seeds: &[Description]) -> Result<String> {
         ..Shape::default()
     };
     let dir = staging.data_dir();
-    let targets = [NodeConfig { dir: dir.clone(), ..crate::node_config(config) }];
+    let targets = [NodeConfig { dir: dir.clone(), ..crate::node::node_config(config) }];
     let restoration = Restoration::plan(&backup, &backup.verify()?, &shape, &targets)?;
     if let Some(why) = restoration.over_limit {
         warn!(%why, "the restored cluster keeps the feature level of its backup");
