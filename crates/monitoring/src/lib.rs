@@ -9,6 +9,7 @@ mod events;
 mod health;
 mod history;
 mod http;
+mod import;
 mod json;
 mod metrics;
 mod samples;

@@ -6,7 +6,7 @@
 //!
 //! CONFIG RESETSTAT resets the counters of a port; to Prometheus that looks like a restart.
 
-use crate::health::import;
+use crate::import;
 use kvorum_config::Config;
 use kvorum_frontend::{
     MemoryReport, OomCause, PortSnapshot, PortStatus, ProxyStatus, REDIS_VERSION, ServerSnapshot,

@@ -3,9 +3,9 @@
 use super::{Console, millis, wall_ms};
 use crate::details::keys::Keys;
 use crate::details::{self, Details};
-use crate::health::import;
 use crate::health::overview::{PortReport, ReplicaReport, Report};
 use crate::history::{History, Span};
+use crate::import;
 use kvorum_cluster::ShardId;
 use kvorum_frontend::{OomCause, PortStatus, process_start, wall_time};
 use std::time::Duration;

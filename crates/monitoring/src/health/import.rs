@@ -1,17 +1,9 @@
 //! Distinguishes a running import from an `import-mode` that was left on.
-//!
-//! While it needs the mode, `kvorum import` keeps a named connection active.
 
-use std::time::Duration;
-
-use kvorum_cluster::IMPORT_MODE;
-use kvorum_frontend::ServerStatus;
 use kvorum_node::Node;
 
 use super::problems::{Found, Level, found, remedy};
-
-/// The importer sends a heartbeat every second.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::import::is_mode_on;
 
 /// The state of `import-mode` in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +14,7 @@ pub(crate) enum ImportState {
 }
 
 impl ImportState {
-    /// `reports` has each server's [`has_importer`], or `None` if its version does not report it.
+    /// `reports` has each server's [`has_importer`](crate::import::has_importer), or `None` if its version does not report it.
     pub(crate) fn of(node: &Node, mut reports: impl Iterator<Item = Option<bool>>) -> ImportState {
         if !is_mode_on(node) {
             ImportState::Off
@@ -49,13 +41,4 @@ impl ImportState {
         let remedies = vec![remedy(format!("{action}, or abandon the import and keep its keys:"), command)];
         Some(found(level, title.to_owned(), None, means, remedies))
     }
-}
-
-pub(crate) fn is_mode_on(node: &Node) -> bool {
-    node.view().is_some_and(|view| view.topology.setting(IMPORT_MODE) == 1)
-}
-
-/// Whether an importer is sending heartbeats to this server. `None` while the mode is off.
-pub(crate) fn has_importer(node: &Node, status: &ServerStatus) -> Option<bool> {
-    is_mode_on(node).then(|| status.all_ports().iter().any(|port| port.has_importer(HEARTBEAT_TIMEOUT)))
 }

@@ -60,7 +60,7 @@ pub(crate) struct Report {
     pub(crate) standalone: bool,
     /// The command that starts it again; `None` from version 0.1.
     pub(crate) start_command: Option<String>,
-    /// See [`has_importer`](super::import::has_importer).
+    /// See [`has_importer`](crate::import::has_importer).
     pub(crate) has_importer: Option<bool>,
     /// Why `/readyz` says that it is not ready.
     pub(crate) unready: Vec<String>,
