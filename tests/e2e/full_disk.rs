@@ -20,7 +20,7 @@ async fn run(cluster: &Cluster, command: &[&str]) -> String {
 }
 
 async fn until(cluster: &mut Cluster, command: &[&str], wanted: &str) -> Result<()> {
-    let what = format!("{command:?} is answered {wanted}");
+    let what = format!("{:.40} is answered {wanted}", command.join(" "));
     cluster
         .wait(&what, async |cluster: &mut Cluster| {
             let reply = run(cluster, command).await;
@@ -70,6 +70,11 @@ async fn filled_by_their_own_data() -> Result<()> {
     let value = "x".repeat(200_000);
     for round in 0..2 {
         let mut keys = 0;
+        // The probe can succeed before the snapshot that frees the space of the deleted keys is finished.
+        while round > 0 && keys <= 100 {
+            until(&mut cluster, &["SET", &format!("key:{keys}"), &value], "OK").await?;
+            keys += 1;
+        }
         let refused = loop {
             let reply = run(&cluster, &["SET", &format!("key:{keys}"), &value]).await;
             if reply != "OK" {
