@@ -252,3 +252,8 @@ fn an_export_protects_the_data_of_its_target() -> Result<()> {
 fn an_export_stops_after_a_shard_recovery() -> Result<()> {
     run("safeguards.recovered_source")
 }
+
+#[test]
+fn imports_continue_when_server_memory_becomes_free() -> Result<()> {
+    run("memory.late_room")
+}

@@ -1,15 +1,18 @@
 -- Runs a batch if it is the next one of the importer that owns the shard, and records the position behind it.
 -- ARGV: owner, source, stream, sequence, position, db; then each command, after the number of its words.
 local marker, stream, sequence = KEYS[1], ARGV[3], tonumber(ARGV[4])
-local state = redis.call('HMGET', marker, 'owner', 'failure', 'sequence:' .. stream)
+local state = redis.call('HMGET', marker, 'owner', 'failure', 'sequence:' .. stream, 'failed-batch', 'failed-at', 'failed-db')
 if state[1] ~= ARGV[1] then
   return redis.error_reply('IMPORTLOST another importer has taken over, or the key ' .. marker .. ' was removed')
 end
-if state[2] then
+-- Only the batch that failed can continue, at the command that was rejected.
+local batch = ARGV[1] .. ' ' .. stream .. ' ' .. ARGV[4]
+local continues = state[2] and state[4] == batch
+if state[2] and not continues then
   return redis.error_reply('IMPORTFAILED ' .. state[2])
 end
 local last = tonumber(state[3])
-if sequence <= last then
+if sequence <= last and not continues then
   return 0
 end
 if sequence > last + 1 then
@@ -27,6 +30,13 @@ local function purge(_, pattern)
 end
 local words, try, unpack, type = ARGV, redis.pcall, unpack, type
 local at, count, failure, db = 7, #words, nil, '0'
+if continues then
+  at, db = tonumber(state[5]), state[6]
+  redis.call('HDEL', marker, 'failed-batch', 'failed-at', 'failed-db')
+  if db ~= '0' then
+    redis.call('SELECT', db)
+  end
+end
 while at <= count do
   local stop = at + words[at]
   local name = words[at + 1]
@@ -53,7 +63,10 @@ end
 redis.call('HSET', marker, 'owner', ARGV[1], 'source', ARGV[2],
   'sequence:' .. stream, ARGV[4], 'position:' .. stream, ARGV[5], 'db:' .. stream, ARGV[6])
 if failure then
-  redis.call('HSET', marker, 'failure', failure)
+  redis.call('HSET', marker, 'failure', failure, 'failed-batch', batch, 'failed-at', at, 'failed-db', db)
   return redis.error_reply('IMPORTFAILED ' .. failure)
+end
+if continues then
+  redis.call('HDEL', marker, 'failure')
 end
 return 1

@@ -34,6 +34,10 @@ impl Request {
         self.parts.iter().map(Payload::len).sum()
     }
 
+    pub(super) fn is_pipeline(&self) -> bool {
+        !self.starts.is_empty()
+    }
+
     /// The first key of the command with this index in a pipeline. A script names the key in its own error.
     pub(super) fn key_of(&self, command: usize) -> Option<Vec<u8>> {
         let (part, offset) = *self.starts.get(command)?;

@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use super::Leader;
 use super::batch::Request;
 use crate::error::{Context, Error, Result};
-use crate::net::retry::Retry;
+use crate::net::retry::{Retry, lacks_server_memory};
 
 /// Requests that are sent before the first is answered.
 const WINDOW: usize = 8;
@@ -100,8 +100,19 @@ fn deliver(mut leader: Leader, requests: &Receiver<Request>, backlog: &Backlog) 
             }
             Err(error) => {
                 sent = 0;
-                retry.after(error)?;
+                if can_await_memory(&window[0], &error) {
+                    retry.await_memory(error)?;
+                } else {
+                    retry.after(error)?;
+                }
             }
         }
     }
+}
+
+/// A pipeline can always be repeated, and a script if it has recorded where it stopped.
+fn can_await_memory(request: &Request, error: &Error) -> bool {
+    let Some(reply) = error.reply() else { return false };
+    let is_repeatable = request.is_pipeline() || reply.as_bytes().starts_with(b"IMPORTFAILED ");
+    is_repeatable && lacks_server_memory(reply.as_bytes())
 }

@@ -13,6 +13,7 @@ use super::BackupImportError;
 use crate::destination::marker::{PREFIX, unique_id};
 use crate::destination::slot_client::{KeyedCommand, SlotClient};
 use crate::error::{Error, Result, TargetError};
+use crate::net::retry::{Retry, lacks_server_memory};
 
 const SCRIPT: &[u8] = include_bytes!("step.lua");
 
@@ -85,8 +86,8 @@ impl Ticket {
         }
     }
 
-    /// Ends a step. Its reply has a letter for each write, or `!` and a message for one that failed.
-    fn complete(&mut self, reply: &Reply) -> Result<Outcomes> {
+    /// Reads the reply of a step. It has a letter for each write, or `!` and a message for one that failed.
+    fn outcomes(&self, reply: &Reply) -> Result<Outcomes> {
         let text = match reply {
             Reply::Error(error) => format!("!{error}"),
             reply => reply.text(),
@@ -95,9 +96,6 @@ impl Ticket {
         if let Some(key) = self.subjects.get(letters.len()) {
             return Err(BackupImportError::Rejected { key: key.clone(), reason: reason.to_owned() }.into());
         }
-        self.steps += 1;
-        self.subjects.clear();
-        self.arguments.clear();
         let count = |letter: char| letters.matches(letter).count() as u64;
         Ok(Outcomes { written: count('w'), kept: count('k'), expired: count('e') })
     }
@@ -146,10 +144,27 @@ pub(super) fn run_steps(client: &mut SlotClient, db: u32, tickets: &mut [Ticket]
         words.extend(ticket.arguments.iter().map(Vec::as_slice));
         commands.push(KeyedCommand { key: &ticket.name, words });
     }
-    let replies = client.try_all(db, &commands)?;
-    let mut outcomes = Outcomes::default();
-    for (ticket, reply) in tickets.iter_mut().zip(&replies) {
-        outcomes += ticket.complete(reply)?;
+    let mut retry = Retry::default();
+    let outcomes = 'attempt: loop {
+        let replies = client.try_all(db, &commands)?;
+        let mut outcomes = Outcomes::default();
+        // A script that was aborted has not recorded its progress.
+        let is_repeatable = !replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
+        for (ticket, reply) in tickets.iter().zip(&replies) {
+            match ticket.outcomes(reply) {
+                Err(error) if is_repeatable && lacks_server_memory(reply.bytes()) => {
+                    retry.await_memory(error)?;
+                    continue 'attempt;
+                }
+                of_ticket => outcomes += of_ticket?,
+            }
+        }
+        break outcomes;
+    };
+    for ticket in tickets {
+        ticket.steps += 1;
+        ticket.subjects.clear();
+        ticket.arguments.clear();
     }
     Ok(outcomes)
 }
@@ -202,9 +217,9 @@ mod tests {
     fn a_failure_names_the_key_of_its_write() {
         let mut ticket = Ticket::new(slot_of(b"a"));
         ticket.subjects = vec![b"a".to_vec(), b"b".to_vec(), b"c\n".to_vec()];
-        let error = ticket.complete(&Reply::String("wk!OOM".into())).unwrap_err();
+        let error = ticket.outcomes(&Reply::String("wk!OOM".into())).unwrap_err();
         assert_eq!(error.to_string(), r#"cannot restore key "c\n": OOM"#);
-        let outcomes = ticket.complete(&Reply::String("wew".into())).unwrap();
+        let outcomes = ticket.outcomes(&Reply::String("wew".into())).unwrap();
         assert_eq!((outcomes.written, outcomes.kept, outcomes.expired), (2, 0, 1));
     }
 }

@@ -1,0 +1,25 @@
+"""Imports into a target that lacks memory for a while."""
+
+from checks import digest
+from dataset import send
+from processes import Kvorum, Redis, World
+
+from scenarios.from_backup import back_up
+
+
+def late_room(world: World) -> None:
+    """Each kind of import continues at the rejected command, and repeats none."""
+    cluster = Kvorum(world, 1)
+    target = cluster.leaders()[0]
+    source = Redis(world, "--appendonly", "yes", "--appendfsync", "always")
+    for client in (source.client, target):
+        for n in range(600):
+            send(client, "INCR counter", f"SETRANGE {{tag}}{n} 100000 x")
+    expected = digest([target])
+    for location in (back_up(world, cluster), source.save(), source.dir / "appendonlydir"):
+        send(target, "FLUSHALL", "CONFIG SET server-memory 64mb")
+        importer = world.importer(location, cluster, "--ignore-memory")
+        importer.expect("; retrying")
+        send(target, "CONFIG SET server-memory 256mb")
+        importer.finish("server-memory", "601 keys" if location.name != "appendonlydir" else "1,200 commands")
+        assert digest([target]) == expected, location
