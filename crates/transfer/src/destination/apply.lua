@@ -19,7 +19,9 @@ if sequence > last + 1 then
   return redis.error_reply('IMPORTGAP an earlier batch has not run')
 end
 -- A full shard refuses the first write of a script, so this one comes before anything changes.
-redis.call('HSET', marker, 'owner', ARGV[1])
+if not continues then
+  redis.call('HSET', marker, 'owner', ARGV[1])
+end
 -- The pseudo-command PURGE deletes the keys that match a pattern.
 local function purge(_, pattern)
   for _, key in ipairs(redis.call('KEYS', pattern)) do
