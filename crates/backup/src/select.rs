@@ -49,6 +49,9 @@ impl BackupSelector {
             warning += &archive::unusable_end(&store, &cluster_id)?.unwrap_or_default();
             if !archive::supersedes(&store, &cluster_id, newest.manifest.at_ms)? {
                 target = None;
+                let reached = archive::Timestamp(newest.manifest.at_ms);
+                warning +=
+                    &format!("Reached {reached}, the time of this backup. Later writes are missing.\n");
             }
         }
         if let Some(target) = target {

@@ -91,6 +91,6 @@ mod tests {
         assert!(select(latest).unwrap_err().contains(&format!("{} is missing", history.base_name(1000))));
         select(None).unwrap();
         back_up("19700101T000003.000Z-a", 3000);
-        select(latest).unwrap();
+        assert!(select(latest).unwrap().contains("Reached 1970-01-01T00:00:03.000Z"));
     }
 }

@@ -27,5 +27,6 @@ pub(crate) use history::{History, cursor_name, end_ms, folder, supersedes, unusa
 pub(crate) use record::{Base, Gap, Mark, ShardMark};
 pub(crate) use replay::materialize;
 pub(crate) use segment::SegmentBuilder;
+pub(crate) use target::Timestamp;
 pub use target::{ParseTargetError, RecoveryTarget};
 pub use timeline::Timeline;

@@ -27,7 +27,7 @@ pub struct ParseTargetError;
 
 /// Milliseconds since the Unix epoch, displayed so that they can be pasted after `--at`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Timestamp(pub(super) u64);
+pub(crate) struct Timestamp(pub(crate) u64);
 
 const LAYOUTS: [&str; 5] =
     ["%Y-%m-%dT%H:%M:%S%.f", "%Y-%m-%d %H:%M:%S%.f", "%Y-%m-%dT%H:%M", "%Y-%m-%d %H:%M", "%Y%m%dT%H%M%S%.f"];
