@@ -76,7 +76,9 @@ async fn probes_say_whether_the_server_lives_and_is_ready() {
     let long = format!("GET /healthz HTTP/1.1\r\nHost: {}\r\n\r\n", "x".repeat(64 << 10));
     assert_eq!(send(http, &long).await.status, 431);
     server.stop().await;
-    assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, http)).await.is_err(), "it stops with the server");
+    // A thread of low priority closes the port.
+    let is_closed = async || TcpStream::connect((Ipv4Addr::LOCALHOST, http)).await.is_err();
+    wait::until("the port closes with the server", is_closed).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
