@@ -125,6 +125,11 @@ def full_server(world: World) -> None:
         on_all_shards(cluster, "FLUSHALL", "CONFIG SET server-memory 64mb", f"CONFIG SET {limits}")
         fill(cluster, 800, value_bytes)
         wait("a full server", lambda: cluster.keys() < 800)
+        if "lfu" in limits:
+            wait(
+                "the end of eviction",
+                lambda: all(leader.info()["used_memory_dataset"] <= 2 << 20 for leader in cluster.leaders()),
+            )
         location = back_up(world, cluster)
         expected = digest(cluster.leaders())
         on_all_shards(cluster, "FLUSHALL")
