@@ -31,7 +31,7 @@ async fn increment(cluster: &Cluster, key: &str) -> Option<i64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_the_surviving_replica_while_the_other_shards_serve() -> Result<()> {
     let shape = Shape { servers: 5, leader_ports: true, ..Shape::default() };
-    let mut cluster = Cluster::prepare(&binary::kvorum(), shape)?;
+    let mut cluster = Cluster::prepare(binary::kvorum(), shape)?;
     cluster.spawn_founders().await?;
     let peers = Vec::from_iter(cluster.numbers().map(|number| cluster.peer_addr(number))).join(",");
     succeed(&mut cluster.kvorum(&["cluster", "create", "--servers", &peers]))?;
