@@ -257,3 +257,8 @@ fn an_export_stops_after_a_shard_recovery() -> Result<()> {
 fn imports_continue_when_server_memory_becomes_free() -> Result<()> {
     run("memory.late_room")
 }
+
+#[test]
+fn reading_a_nearly_full_cache_evicts_nothing() -> Result<()> {
+    run("safeguards.nearly_full_cache")
+}

@@ -194,6 +194,12 @@ pub(crate) enum TargetError {
     )]
     Evicting,
     #[error(
+        "{address} is too close to its maxmemory to take key {} without evicting keys outside the selection; raise \
+         the limit, or accept evictions with --ignore-memory",
+        quoted(key)
+    )]
+    WouldEvict { address: Address, key: Vec<u8> },
+    #[error(
         "the target has {}; use --flush to empty it first, or --replace to merge an RDB file into it",
         counted(*.0, "key")
     )]

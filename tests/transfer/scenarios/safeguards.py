@@ -51,7 +51,7 @@ def late_unsupported_data(world: World) -> None:
 
 
 def export_target(world: World) -> None:
-    """A partial copy never replaces its original, and evictions outside a selection are reported."""
+    """A partial copy never replaces its original, and only a flag lets an export evict keys outside its selection."""
     cache = Redis(world, "--maxmemory-policy", "volatile-lru")
     cluster = Kvorum(world, 1, more_flags=NOTIFYING)
     following(world, cache.url, cluster).kill()
@@ -69,7 +69,24 @@ def export_target(world: World) -> None:
     exporter.expect(IN_STEP)
     cache.client.config_set("maxmemory", cache.client.info()["used_memory"] + 500_000)
     fill(cluster.leaders()[0], "key", 15)
-    cut_over(exporter, "no key of the source matches", "has evicted")
+    exporter.finish("no key of the source matches", "without evicting", code=1)
+    assert cache.client.info()["evicted_keys"] == 0
+    export(world, cluster, cache.url, "--match", "key*", "--ignore-memory").finish(EQUAL, "has evicted")
+
+
+def nearly_full_cache(world: World) -> None:
+    """Small values are read in few round trips, and replies with large ones do not make a cache evict keys."""
+    cache = Redis(world, *NOTIFYING, "--maxmemory-policy", "allkeys-lru", "--rdbcompression", "no")
+    cluster = Kvorum(world, 1)
+    fill(cache.client, "large", 200)
+    send(connect(cache.port, db=1), "DEBUG POPULATE 10000")
+    cache.client.config_set("maxmemory", cache.client.info()["used_memory"] + (4 << 20))
+    world.importer(cache.url, cluster, "--method", "scan", "--once").finish("Compared 10,200 keys")
+    assert cache.client.info()["evicted_keys"] == 0
+    assert cache.client.info("commandstats")["cmdstat_scan"]["calls"] < 30
+
+    send(cache.client, "ACL SETUSER default -memory")
+    world.importer(cache.url, cluster, "--method", "scan", "--db", "1:2", "--dry-run").finish("10,000 keys")
 
 
 def recovered_source(world: World) -> None:

@@ -72,7 +72,7 @@ pub(crate) struct ServerArgs {
     /// Accept a non-empty target: overwrite its selected keys, and delete those of them that Kvorum lacks
     #[arg(long, conflicts_with = "flush")]
     pub(crate) mirror: bool,
-    /// Export even if the estimated size exceeds the target's maxmemory
+    /// Export even if the estimated size exceeds the target's maxmemory; a cache may then evict any key
     #[arg(long)]
     pub(crate) ignore_memory: bool,
 }

@@ -7,8 +7,14 @@ use kvorum_resp::client::Reply;
 use super::connection::{Connection, integer};
 use crate::error::{Context, Result};
 
-/// Keys that one step of SCAN asks for, and that one pipeline reads.
-pub(crate) const PAGE_KEYS: usize = 256;
+/// Most keys that one step of SCAN asks for, and that one pipeline examines.
+pub(crate) const PAGE_KEYS: usize = 4096;
+/// The intended size of the key names of a page.
+pub(crate) const PAGE_NAME_BYTES: usize = 256 << 10;
+/// The keys of a page whose names are long, or of unknown length.
+const SHORT_PAGE_KEYS: usize = 256;
+/// The TTLs that are read after each TIME.
+const KEYS_PER_TIME: usize = 64;
 
 /// The number of keys in each database that has any.
 pub(crate) fn sizes(connection: &mut Connection) -> Result<BTreeMap<u32, u64>> {
@@ -36,21 +42,25 @@ pub(crate) struct Scan {
     db: u32,
     /// `None` behind the last page.
     cursor: Option<Vec<u8>>,
+    count: usize,
 }
 
 impl Scan {
     pub(crate) fn new(db: u32) -> Scan {
-        Scan { db, cursor: Some(b"0".to_vec()) }
+        Scan { db, cursor: Some(b"0".to_vec()), count: SHORT_PAGE_KEYS }
     }
 
     /// The next keys. After an error, the same page can be asked for on another connection.
     pub(crate) fn page(&mut self, connection: &mut Connection) -> Result<Option<Vec<Vec<u8>>>> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         connection.select(self.db)?;
-        let reply = connection.call(&[b"SCAN", &cursor[..], b"COUNT", PAGE_KEYS.to_string().as_bytes()])?;
+        let reply = connection.call(&[b"SCAN", &cursor[..], b"COUNT", self.count.to_string().as_bytes()])?;
         self.cursor =
             Some(reply.element(0).bytes().to_vec()).filter(|cursor| cursor != b"0" && !cursor.is_empty());
-        Ok(Some(reply.element(1).elements().iter().map(|key| key.bytes().to_vec()).collect()))
+        let keys: Vec<_> = reply.element(1).elements().iter().map(|key| key.bytes().to_vec()).collect();
+        let name_bytes: usize = keys.iter().map(Vec::len).sum();
+        self.count = (PAGE_NAME_BYTES * keys.len() / name_bytes.max(1)).clamp(SHORT_PAGE_KEYS, PAGE_KEYS);
+        Ok(Some(keys))
     }
 }
 
@@ -95,10 +105,24 @@ impl Deadlines {
         if self == Deadlines::Exact {
             return for_each(connection, "PEXPIRETIME", keys, integer);
         }
-        let time = connection.call(&["TIME"])?;
-        let now_ms =
-            i64::from(integer::<u32>(time.element(0))?) * 1000 + integer::<i64>(time.element(1))? / 1000;
-        let deadline = |left: i64| if left < 0 { left } else { now_ms.saturating_add(left) };
-        for_each(connection, "PTTL", keys, |reply| integer(reply).map(deadline))
+        // In one pipeline, so that the round trip does not shorten the TTLs.
+        for group in keys.chunks(KEYS_PER_TIME) {
+            connection.client.queue(&["TIME"]);
+            for key in group {
+                connection.client.queue(&[b"PTTL", &key[..]]);
+            }
+        }
+        let mut deadlines = Vec::new();
+        for group in keys.chunks(KEYS_PER_TIME) {
+            let time = connection.client.read_reply().on_server("TIME", &connection.address)?;
+            let now_ms =
+                i64::from(integer::<u32>(time.element(0))?) * 1000 + integer::<i64>(time.element(1))? / 1000;
+            for _ in group {
+                let left: i64 =
+                    integer(&connection.client.read_reply().on_server("PTTL", &connection.address)?)?;
+                deadlines.push(if left < 0 { left } else { now_ms.saturating_add(left) });
+            }
+        }
+        Ok(deadlines)
     }
 }

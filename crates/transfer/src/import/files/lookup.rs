@@ -66,8 +66,10 @@ impl KeyLookup<'_> {
             if is_rejected || entry.has_expired(self.router.value_limits.now_ms) {
                 return Ok(());
             }
-            if let Value::Dump(dump) = &mut entry.value {
-                dump.body = Payload::default();
+            match &mut entry.value {
+                Value::Dump(dump) => dump.body = Payload::default(),
+                Value::Text(text) => *text = Vec::new(),
+                Value::Unsupported(_) => {}
             }
             let shard = self.router.shard_of(&entry.key);
             let page = &mut pages[shard];

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::changes::Changes;
 use super::scan::missing_keys;
 use super::source::database_sizes;
-use super::{Migration, fingerprint};
+use super::{Migration, batches, fingerprint};
 use crate::destination::Leader;
 use crate::error::{Result, SourceError};
 use crate::net::connection::Connection;
@@ -206,11 +206,14 @@ impl<'a> Comparison<'a> {
         let connection = &mut self.masters[master];
         connection.select(db)?;
         let kinds = keyspace::types(connection, keys)?;
-        let originals = State::read(connection, source.deadlines, keys, &kinds, changes.is_some())?;
+        let sizes = self.migration.key_sizes.read(connection, keys)?;
+        let originals = State::read(connection, source.deadlines, keys, &kinds, &sizes, changes.is_some())?;
         let mut copies = vec![State::ABSENT; keys.len()];
         self.on_target(db, keys, |connection, indexes, names| {
             let kinds: Vec<_> = indexes.iter().map(|index| kinds[*index].clone()).collect();
-            let states = State::read(connection, *target_deadlines, names, &kinds, changes.is_some())?;
+            let sizes: Vec<_> = indexes.iter().map(|index| sizes[*index]).collect();
+            let states =
+                State::read(connection, *target_deadlines, names, &kinds, &sizes, changes.is_some())?;
             for (index, state) in indexes.iter().zip(states) {
                 copies[*index] = state;
             }
@@ -320,10 +323,14 @@ impl State {
         deadlines: Deadlines,
         keys: &[Vec<u8>],
         kinds: &[String],
+        sizes: &[u64],
         has_groups: bool,
     ) -> Result<Vec<State>> {
         let deadlines = deadlines.read(connection, keys)?;
-        let mut fingerprints = fingerprint::read(connection, keys, kinds)?;
+        let mut fingerprints = Vec::new();
+        for batch in batches::split(keys, sizes) {
+            fingerprints.extend(fingerprint::read(connection, &keys[batch.clone()], &kinds[batch])?);
+        }
         if has_groups {
             fingerprint::add_groups(connection, keys, kinds, &mut fingerprints)?;
         }

@@ -5,10 +5,12 @@
 //! stream, so later commands would be applied to it twice.
 
 mod abandon;
+mod batches;
 mod changes;
 mod compare;
 mod cutover;
 mod deletions;
+mod eviction;
 mod fingerprint;
 mod identity;
 mod info;
@@ -37,9 +39,11 @@ use crate::net::keyspace::Deadlines;
 use crate::net::retry::retrying;
 use crate::report::{counted, note, say, warn};
 pub(super) use abandon::abandon;
+use batches::KeySizes;
 use changes::Changes;
 use cutover::{Cutover, CutoverRequests};
 use deletions::DeletionAudit;
+use eviction::EvictionGuard;
 use source::Source;
 use spool::Spool;
 use threads::Threads;
@@ -52,6 +56,8 @@ struct Migration {
     router: Arc<Router>,
     progress: Arc<Progress>,
     deletions: DeletionAudit,
+    key_sizes: KeySizes,
+    eviction_guard: Option<EvictionGuard>,
     /// False for an export without `--follow`.
     needs_notifications: bool,
     skips_unsupported: bool,
@@ -90,6 +96,8 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
         router: Arc::clone(&plan.router),
         progress: Progress::start(source.masters(), Phase::Receiving),
         deletions: DeletionAudit::new(&source, &plan.target, &plan.router, target_deadlines),
+        key_sizes: KeySizes::default(),
+        eviction_guard: EvictionGuard::of(&plan),
         needs_notifications: !args.live.once || plan.router.redis_version.is_none(),
         skips_unsupported: args.skip_unsupported,
         receivers: Arc::default(),
@@ -98,8 +106,11 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     let (feed, name) = migration.open(&plan)?;
 
     migration.progress.enter(Phase::Checking);
-    let findings = retrying(|| migration.check(&feed))?;
+    let mut findings = retrying(|| migration.check(&feed))?;
     findings.require_skippable_live()?;
+    if let Some(guard) = &migration.eviction_guard {
+        guard.add_headroom(&mut findings.footprint);
+    }
     if !plan.approve(&findings, &name)? {
         return migration.receivers.stop();
     }
@@ -119,7 +130,7 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     Ok(())
 }
 
-/// The comparison does not cover the keys that the target has evicted to make room for the selection.
+/// The comparison does not cover keys outside the selection, which other clients or `--ignore-memory` can displace.
 fn warn_of_evictions(target: &Target, before: &Capacity) {
     match Capacity::of_leaders(target).map(|now| now.evicted_keys.saturating_sub(before.evicted_keys)) {
         Ok(0) => {}

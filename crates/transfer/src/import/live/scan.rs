@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use kvorum_resp::client::{BlockingClient, ErrorCode, Reply, ReplyHeader};
 use super::changes::Changes;
 use super::identity::SourceIdentity;
 use super::source::database_sizes;
-use super::{Migration, Threads};
+use super::{Migration, Threads, batches};
 use crate::destination::Leader;
 use crate::destination::marker::Claim;
 use crate::destination::model::ShardModel;
@@ -254,16 +255,29 @@ impl Copier {
 
     fn copy(&mut self, connection: &mut Connection, db: u32, keys: Vec<Vec<u8>>) -> Result<()> {
         self.confirm_source(connection)?;
-        let missing = read_keys(&self.migration, connection, db, keys, |entry| {
-            self.replay.sink.begin_next()?;
-            let is_import = self.migration.router.redis_version.is_none();
-            if is_import && matches!(entry.value, value::Value::Unsupported(_)) {
-                // An earlier value of a supported type may have been copied.
-                self.replay.delete(db, &entry.key)?;
+        let migration = Arc::clone(&self.migration);
+        let page = Page::read(&migration, connection, db, keys)?;
+        let mut missing = Vec::new();
+        for batch in batches::split(&page.keys, &page.sizes) {
+            let bytes: u64 = page.sizes[batch.clone()].iter().sum();
+            let guard = migration.eviction_guard.as_ref();
+            let reservation = guard.map(|guard| guard.reserve(&page.keys[batch.start], bytes)).transpose()?;
+            missing.extend(page.read_values(connection, batch, |entry| self.write(entry))?);
+            if reservation.is_some() {
+                self.replay.sink.settle()?;
             }
-            self.replay.record(Record::Key(entry))
-        })?;
+        }
         self.delete(connection, db, &missing)
+    }
+
+    fn write(&mut self, entry: Entry) -> Result<()> {
+        self.replay.sink.begin_next()?;
+        let is_import = self.migration.router.redis_version.is_none();
+        if is_import && matches!(entry.value, value::Value::Unsupported(_)) {
+            // An earlier value of a supported type may have been copied.
+            self.replay.delete(entry.db, &entry.key)?;
+        }
+        self.replay.record(Record::Key(entry))
     }
 
     fn delete(&mut self, connection: &mut Connection, db: u32, keys: &[Vec<u8>]) -> Result<()> {
@@ -298,32 +312,67 @@ fn begin_pass(migration: &Migration, master: usize, connection: &mut Connection)
     Ok(sizes.into_keys().collect())
 }
 
-/// Visits the selected keys that exist, and returns the selected keys that do not.
+/// Visits the selected keys that exist.
 fn read_keys(
     migration: &Migration,
     connection: &mut Connection,
     db: u32,
-    mut keys: Vec<Vec<u8>>,
+    keys: Vec<Vec<u8>>,
     mut visit: impl FnMut(Entry) -> Result<()>,
-) -> Result<Vec<Vec<u8>>> {
-    keys.retain(|key| migration.router.selection().contains(db, key));
-    connection.select(db)?;
-    let deadlines = migration.source.deadlines.read(connection, &keys)?;
-    for key in &keys {
-        connection.client.queue(&[b"DUMP", &key[..]]);
+) -> Result<()> {
+    let page = Page::read(migration, connection, db, keys)?;
+    for batch in batches::split(&page.keys, &page.sizes) {
+        page.read_values(connection, batch, &mut visit)?;
     }
-    let mut missing = Vec::new();
-    for (key, deadline_ms) in keys.into_iter().zip(deadlines) {
-        let deadline_ms = Some(deadline_ms).filter(|at| *at >= 0);
-        match read_dump(&mut connection.client) {
-            Ok(Some(value)) => visit(Entry { db, key, value, deadline_ms, usage: None })?,
-            Ok(None) => missing.push(key),
-            Err(error) => {
-                return Err(error).on_server(&format!("DUMP {}", quoted(&key)), &connection.address);
+    Ok(())
+}
+
+/// Selected keys whose values have yet to be read.
+struct Page {
+    db: u32,
+    keys: Vec<Vec<u8>>,
+    sizes: Vec<u64>,
+    deadlines: Vec<i64>,
+}
+
+impl Page {
+    fn read(
+        migration: &Migration,
+        connection: &mut Connection,
+        db: u32,
+        mut keys: Vec<Vec<u8>>,
+    ) -> Result<Page> {
+        keys.retain(|key| migration.router.selection().contains(db, key));
+        connection.select(db)?;
+        let sizes = migration.key_sizes.read(connection, &keys)?;
+        let deadlines = migration.source.deadlines.read(connection, &keys)?;
+        Ok(Page { db, keys, sizes, deadlines })
+    }
+
+    /// Visits the keys of a batch that exist, and returns the others.
+    fn read_values(
+        &self,
+        connection: &mut Connection,
+        batch: Range<usize>,
+        mut visit: impl FnMut(Entry) -> Result<()>,
+    ) -> Result<Vec<Vec<u8>>> {
+        for key in &self.keys[batch.clone()] {
+            connection.client.queue(&[b"DUMP", &key[..]]);
+        }
+        let mut missing = Vec::new();
+        for index in batch {
+            let key = self.keys[index].clone();
+            let deadline_ms = Some(self.deadlines[index]).filter(|at| *at >= 0);
+            match read_dump(&mut connection.client) {
+                Ok(Some(value)) => visit(Entry { db: self.db, key, value, deadline_ms, usage: None })?,
+                Ok(None) => missing.push(key),
+                Err(error) => {
+                    return Err(error).on_server(&format!("DUMP {}", quoted(&key)), &connection.address);
+                }
             }
         }
+        Ok(missing)
     }
-    Ok(missing)
 }
 
 fn read_libraries(connection: &mut Connection) -> Result<Libraries> {
