@@ -262,3 +262,13 @@ fn imports_continue_when_server_memory_becomes_free() -> Result<()> {
 fn reading_a_nearly_full_cache_evicts_nothing() -> Result<()> {
     run("safeguards.nearly_full_cache")
 }
+
+#[test]
+fn denied_commands_and_keys_are_found_first() -> Result<()> {
+    run("validation.permissions")
+}
+
+#[test]
+fn a_lack_of_disk_space_is_found_first() -> Result<()> {
+    run("validation.disk")
+}

@@ -65,6 +65,8 @@ class Relay:
         self.word_to_hold: bytes | None = None
         # Runs before a request with the word is passed on.
         self.before_word: tuple[bytes, Callable[[], Any]] | None = None
+        # A text in replies, and the one that the client gets instead.
+        self.replacement = (b"", b"")
         self.held: list[tuple[socket.socket, bytearray]] = []
         self.late_replies = b""
         self.listener = world.stack.enter_context(socket.create_server(("127.0.0.1", self.port)))
@@ -104,7 +106,7 @@ class Relay:
                     client.shutdown(socket.SHUT_RDWR)
                     return
                 else:
-                    client.sendall(data)
+                    client.sendall(data.replace(*self.replacement))
 
     def hold(self, word: bytes) -> None:
         """Returns when requests are kept back, and no more of them have come for a while."""

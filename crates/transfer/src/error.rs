@@ -184,6 +184,8 @@ pub(crate) enum TargetError {
     NoAddress,
     #[error("shard {0} has no slots")]
     NoSlots(usize),
+    #[error("nothing was written, because the ACL of the target's user denies {0}")]
+    Denied(String),
     #[error(
         "the target lacks {} after the import (first key: {}); they were evicted, or deleted by another client",
         counted(*count, "key"), quoted(first)

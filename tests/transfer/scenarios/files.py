@@ -7,6 +7,7 @@ import dataset
 import make_files
 from checks import assert_same, digest, noise
 from dataset import describe, send
+from disturbances import Relay
 from make_files import DATA
 from processes import Kvorum, Redis, World, connect, wait
 
@@ -88,8 +89,10 @@ def refusals(world: World) -> None:
 
     # A command that fails in the target ends the import for good.
     damaged.write_bytes(b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n*3\r\n$5\r\nRPUSH\r\n$4\r\n{a}l\r\n$1\r\nb\r\n")
-    send(target.leaders()[0], "ACL SETUSER default -rpush")
-    world.importer(damaged, target, "--flush").finish("RPUSH {a}l: ", "unfinished", code=1)
+    relay = Relay(world, target.leader_port(0))
+    relay.before_word = (b"IMPORTGAP", lambda: send(target.leaders()[0], "ACL SETUSER default -rpush"))
+    importer = world.kvorum("import", "--from", damaged, "--to", f"127.0.0.1:{relay.port}", "--flush")
+    importer.finish("RPUSH {a}l: ", "unfinished", code=1)
     world.importer(damaged, target).finish("cannot continue", code=1)
     world.importer(good, target).finish("unfinished import from another source", code=1)
     assert target.ask("GET", "a") == b"1"

@@ -4,10 +4,13 @@ from pathlib import Path
 
 import redis
 from checks import digest, noise
-from dataset import send
+from dataset import LIBRARY, send
 from disturbances import Relay
 from processes import Kvorum, Redis, World, wait
 from rdb import aof, snapshot, string, string_key
+
+from scenarios.export import export
+from scenarios.from_backup import back_up
 
 
 def assert_rejected(world: World, file: Path, target: Kvorum, *texts: str) -> None:
@@ -60,6 +63,59 @@ def values(world: World) -> None:
     relay.before_word = (b"IMPORTGAP", lambda: leader.delete("3"))
     importer = world.kvorum("import", "--from", strings(world, 5), "--to", f"127.0.0.1:{relay.port}", "--flush")
     assert "Imported" not in importer.finish("lacks 1 key", '"3"', code=1)
+
+
+def permissions(world: World) -> None:
+    """A command or key that an ACL denies is found before --flush deletes anything."""
+    source = Redis(world, "--notify-keyspace-events", "EA")
+    target = Kvorum(world, 1)
+    leader = target.leaders()[0]
+    for client in (source.client, leader):
+        send(client, "SET app:text 1", "RPUSH list a", "SETRANGE app:large 600000 x")
+        client.execute_command("FUNCTION", "LOAD", LIBRARY)
+    file = source.save()
+    backup = back_up(world, target)
+    commands = world.file(aof("SETRANGE a 3000000 x", "SET b 1", "INCR b"))
+    as_mover = ("--user", "mover", "--pass", "secret", "--validation-memory", 1)
+    some_keys = "resetkeys ~kvorum-import:* ~app:*"
+    for origin, rules, text in (
+        (file, "-flushall", "denies FLUSHALL"),
+        (file, "-hset", "denies HSET"),
+        (file, "-mset", 'denies MSET (key "app:'),
+        (file, "-function|load", "denies FUNCTION LOAD"),
+        (commands, "-incr", 'denies INCR (key "b")'),
+        (backup, "-restore", "denies RESTORE"),
+        (backup, "-rename", "denies RENAME"),
+        (source.url, "-lrange", "LRANGE"),
+        (source.url, some_keys, 'denies RESTORE (key "list")'),
+    ):
+        send(leader, f"ACL SETUSER mover reset on >secret ~* +@all {rules}")
+        for flags in (["--dry-run"], []):
+            world.importer(origin, target, "--flush", *as_mover, *flags).finish(text, code=1)
+        assert target.keys() == 3
+    world.importer(file, target, "--prefix", "app:", *as_mover).finish("Imported 3 keys")
+
+    send(source.client, f"ACL SETUSER mover on >secret +@all {some_keys}")
+    url = f"redis://mover:secret@127.0.0.1:{source.port}"
+    export(world, target, url, "--flush").finish('denies RESTORE (key "list")', code=1)
+    assert source.client.dbsize() == 3
+    send(source.client, "ACL SETUSER mover allkeys -get")
+    world.importer(url, target, "--flush", "--dry-run").finish("GET", "NOPERM", code=1)
+
+
+def disk(world: World) -> None:
+    """A server that reports too little disk space gets no import."""
+    target = Kvorum(world, 1)
+    file = strings(world, 100)
+    world.importer(file, target).finish()
+    relay = Relay(world, target.leader_port(0))
+    unused_field = b"module_fork_last_cow_size:0"
+    for origin in (file, back_up(world, target)):
+        command = ("import", "--from", origin, "--to", f"127.0.0.1:{relay.port}", "--prefix", "copy:", "--dry-run")
+        for field, text in ((b"disk_full:1", "is full"), (b"disk_free_bytes:150000", "of disk space")):
+            relay.replacement = (unused_field, field.ljust(len(unused_field), b"\n"))
+            world.kvorum(*command).finish(text, code=1)
+        world.kvorum(*command, "--ignore-memory").finish("Dry run succeeded")
 
 
 def memory(world: World) -> None:

@@ -1,6 +1,6 @@
-//! Decides before the first write whether an import fits `maxmemory` on each shard and `server-memory` on each server.
+//! Decides before the first write whether an import fits `maxmemory` on each shard, and `server-memory` and the disk on each server.
 //!
-//! Left out: servers that are down, disk space, and whatever other clients write meanwhile.
+//! Left out: servers that are down or share a disk, and whatever other clients write meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,9 @@ const OWN_BYTES: u64 = 16 << 10;
 const MARGIN_PART: u64 = 20;
 /// Above this part of its limit, a server needs twice the size of a write.
 const LARGE_VALUE_PART: u64 = 16;
+/// A server stores its data, and rejects writes unless the next snapshot fits beside it.
+const DISK_COPIES: u64 = 2;
+const DISK_HINT: &str = "free up space or enlarge the disk; --ignore-memory skips this check";
 const IGNORE_HINT: &str =
     "raise the limit, add shards or servers, or select fewer keys; --ignore-memory skips this check";
 
@@ -52,6 +55,10 @@ pub(crate) enum CapacityError {
         size(*needed), size(*limit), consequence(*evicts)
     )]
     Server { address: Address, needed: u64, limit: u64, evicts: bool },
+    #[error("the disk of the server at {0} is full; {DISK_HINT}")]
+    DiskFull(Address),
+    #[error("the server at {address} needs {} of disk space, but has {}; {DISK_HINT}", size(*needed), size(*free))]
+    Disk { address: Address, needed: u64, free: u64 },
 }
 
 fn consequence(evicts: bool) -> &'static str {
@@ -79,7 +86,10 @@ struct Shard {
 
 struct Server {
     address: Address,
-    limit: u64,
+    limit: Option<u64>,
+    is_disk_full: bool,
+    /// `None` if the server does not report it.
+    disk_free_bytes: Option<u64>,
     shards: Vec<usize>,
 }
 
@@ -113,7 +123,10 @@ impl Capacity {
     fn with_servers(mut self, target: &Target) -> Capacity {
         for (shard, nodes) in target.slots.nodes.iter().enumerate() {
             for node in nodes {
-                match target.connect(node).and_then(|mut open| Info::read(&mut open, &["server", "memory"])) {
+                match target
+                    .connect(node)
+                    .and_then(|mut open| Info::read(&mut open, &["server", "memory", "persistence"]))
+                {
                     Ok(info) => self.add_replica(shard, node, &info),
                     Err(error) => warn(format_args!("cannot check the memory of a replica: {error}")),
                 }
@@ -137,10 +150,14 @@ impl Capacity {
     }
 
     fn add_replica(&mut self, shard: usize, node: &Address, info: &Info) {
-        let Some(limit) = info.limit("server_memory_data_limit") else { return };
         let id = (node.host.clone(), info.number("process_id").unwrap_or(0));
-        let server =
-            self.servers.entry(id).or_insert(Server { address: node.clone(), limit, shards: Vec::new() });
+        let server = self.servers.entry(id).or_insert(Server {
+            address: node.clone(),
+            limit: info.limit("server_memory_data_limit"),
+            is_disk_full: info.text("disk_full") == Some("1"),
+            disk_free_bytes: info.limit("disk_free_bytes"),
+            shards: Vec::new(),
+        });
         if !server.shards.contains(&shard) {
             server.shards.push(shard);
         }
@@ -149,16 +166,10 @@ impl Capacity {
     /// Checks the servers first, so [`CapacityError::Shard`] implies that they have room.
     pub(super) fn check(&self, footprint: &Footprint, merge: Merge) -> Result<Fit, CapacityError> {
         let evicts = self.evicts;
-        let needed_by = |shard: usize| {
-            let incoming = footprint.of_shard(shard) + OWN_BYTES;
-            match merge {
-                Merge::Exclusive => incoming,
-                Merge::Add => incoming + self.shards[shard].used,
-                Merge::Resume => incoming.max(self.shards[shard].used),
-            }
-        };
+        let needed_by = |shard: usize| self.final_bytes(shard, footprint, merge);
         let mut fit = Fit::Loose;
-        for Server { address, limit, shards } in self.servers.values() {
+        for Server { address, limit, shards, .. } in self.servers.values() {
+            let Some(limit) = limit else { continue };
             // Shards divide the free memory, and a large value has to fit the share of its shard.
             // A very large one is also held twice: as a command, and as data.
             let copies = u64::from(footprint.largest > limit / LARGE_VALUE_PART);
@@ -175,6 +186,33 @@ impl Capacity {
             fit = fit.max(self.fit(needed, limit, merge).ok_or_else(error)?);
         }
         Ok(fit)
+    }
+
+    pub(super) fn check_disks(&self, footprint: &Footprint, merge: Merge) -> Result<(), CapacityError> {
+        let growth = |shard: &usize| {
+            self.final_bytes(*shard, footprint, merge).saturating_sub(self.shards[*shard].used)
+        };
+        for server in self.servers.values() {
+            let address = server.address.clone();
+            if server.is_disk_full {
+                return Err(CapacityError::DiskFull(address));
+            }
+            let needed = DISK_COPIES * server.shards.iter().map(growth).sum::<u64>();
+            if let Some(free) = server.disk_free_bytes.filter(|free| *free < needed) {
+                return Err(CapacityError::Disk { address, needed, free });
+            }
+        }
+        Ok(())
+    }
+
+    /// The size of a shard after the import.
+    fn final_bytes(&self, shard: usize, footprint: &Footprint, merge: Merge) -> u64 {
+        let incoming = footprint.of_shard(shard) + OWN_BYTES;
+        match merge {
+            Merge::Exclusive => incoming,
+            Merge::Add => incoming + self.shards[shard].used,
+            Merge::Resume => incoming.max(self.shards[shard].used),
+        }
     }
 
     fn fit(&self, needed: u64, limit: u64, merge: Merge) -> Option<Fit> {
@@ -202,7 +240,16 @@ mod tests {
             capacity.shards.push(Shard { leader: address.clone(), used: 30 << 20, limit: Some(100 << 20) });
             footprint.add(shard, incoming << 20);
         }
-        capacity.servers.insert(Default::default(), Server { address, limit: 150 << 20, shards: vec![0, 1] });
+        capacity.servers.insert(
+            Default::default(),
+            Server {
+                address,
+                limit: Some(150 << 20),
+                is_disk_full: false,
+                disk_free_bytes: None,
+                shards: vec![0, 1],
+            },
+        );
         capacity.check(&footprint, merge)
     }
 

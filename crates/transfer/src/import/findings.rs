@@ -6,6 +6,7 @@ use std::fmt;
 use super::footprint::Footprint;
 use super::replay;
 use crate::destination::model::{KeyVerdict, ShardModel};
+use crate::destination::permissions::PermissionCheck;
 use crate::destination::route::Router;
 use crate::error::{Result, SourceError};
 use crate::format::rdb::Entry;
@@ -20,6 +21,7 @@ pub(super) struct Findings {
     pub(super) libraries: u64,
     pub(super) commands: u64,
     pub(super) footprint: Footprint,
+    pub(super) permissions: PermissionCheck,
     /// The first key of a supported type that the target would reject, and the reason.
     rejected: Option<(Vec<u8>, String)>,
     /// Whether an AOF was too large to replay in memory.
@@ -31,6 +33,10 @@ pub(super) struct Findings {
 }
 
 impl Findings {
+    pub(super) fn new(permissions: PermissionCheck) -> Findings {
+        Findings { permissions, ..Findings::default() }
+    }
+
     /// Counts, decodes and measures a key of the source, if it is selected.
     pub(super) fn check_key(&mut self, entry: Entry, router: &Router, model: &mut ShardModel) -> Result<()> {
         if let Some(reason) = replay::refusal(router, &entry) {
@@ -54,6 +60,7 @@ impl Findings {
         };
         if !entry.has_expired(router.value_limits.now_ms) {
             self.footprint.add_key(router.shard_of(&entry.key), &entry, size);
+            self.permissions.require_key(router, &entry)?;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use crate::destination::Target;
 use crate::destination::marker::{Existing, Inspection};
 use crate::destination::model::ValueLimits;
+use crate::destination::permissions::PermissionCheck;
 use crate::destination::route::Router;
 use crate::error::{Result, SourceError, TransferError};
 use crate::net::access::{Address, KvorumArgs, Secret, SourceArgs, Url};
@@ -52,7 +53,7 @@ pub struct Args {
     /// Skip unsupported data instead of failing
     #[arg(long)]
     skip_unsupported: bool,
-    /// Import even if the data exceeds the target's memory limits; keys may be evicted, or the import may fail
+    /// Import even if the data exceeds the target's memory or disk space; keys may be evicted, or the import may fail
     #[arg(long)]
     ignore_memory: bool,
     /// Memory in MiB for decoding large values and replaying an AOF before the first write
@@ -164,6 +165,13 @@ impl<'a> Plan<'a> {
         })
     }
 
+    /// The findings before the source has been read.
+    fn begin_check(&self) -> Result<Findings> {
+        let mut permissions = PermissionCheck::new(&self.target, &self.router, self.args.flush)?;
+        permissions.require_on_marker(&self.router, &["HGET field", "HSET field value"])?;
+        Ok(Findings::new(permissions))
+    }
+
     fn merge(&self) -> Merge {
         if !self.args.replace && self.router.selection().is_everything() {
             Merge::Exclusive
@@ -175,10 +183,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Reports the check of the source, and returns whether the import is to write.
-    fn approve(&self, findings: &Findings, source: &str) -> Result<bool> {
+    fn approve(&self, findings: &mut Findings, source: &str) -> Result<bool> {
         // A spool no longer has the snapshot that the target has taken.
         if findings.keys + findings.commands > 0 || self.inspection.unfinished().is_none() {
-            say(findings);
+            say(&*findings);
             if findings.keys + findings.commands == 0 && !self.router.selection().is_everything() {
                 warn("no key of the source matches the selection");
             }
@@ -187,8 +195,10 @@ impl<'a> Plan<'a> {
             return Err(SourceError::CheckFailed.into());
         }
         self.inspection.admit(source)?;
+        findings.permissions.finish(&self.router, findings.libraries > 0)?;
         if !self.args.ignore_memory {
             self.capacity.check(&findings.footprint, self.merge())?;
+            self.capacity.check_disks(&findings.footprint, self.merge())?;
         }
         if self.args.dry_run {
             say("Dry run succeeded. Nothing was written.");

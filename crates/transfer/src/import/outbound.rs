@@ -80,8 +80,7 @@ pub(super) struct ExportCheck<'a> {
 }
 
 impl<'a> ExportCheck<'a> {
-    pub(super) fn new(router: &'a Router, version: RdbVersion) -> ExportCheck<'a> {
-        let mut findings = Findings::default();
+    pub(super) fn new(router: &'a Router, version: RdbVersion, mut findings: Findings) -> ExportCheck<'a> {
         for shard in 0..router.shards() {
             findings.footprint.add(shard, redis::SERVER_BYTES);
         }

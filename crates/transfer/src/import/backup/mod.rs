@@ -276,7 +276,11 @@ impl<'a> BackupImport<'a> {
 
     fn check_memory(&mut self, survey: &Survey<'_>, capacity: &Capacity) -> Result<Fit> {
         let merge = if self.args.flush || self.is_target_empty()? { Merge::Exclusive } else { Merge::Add };
-        match capacity.check(&survey.footprint(&self.client.target().slots), merge) {
+        let footprint = survey.footprint(&self.client.target().slots);
+        if !self.args.ignore_memory && survey.expected().written > 0 {
+            capacity.check_disks(&footprint, merge)?;
+        }
+        match capacity.check(&footprint, merge) {
             Err(_) if self.args.ignore_memory || survey.expected().written == 0 => Ok(Fit::Loose),
             fit => Ok(fit?),
         }

@@ -9,7 +9,8 @@ use super::libraries::Libraries;
 use super::mapping::KeyMapping;
 use super::rules::CompactionRules;
 use super::ticket::Outcomes;
-use super::writer::{STEP_BYTES, working_bytes};
+use super::writer::{STEP_BYTES, require_permissions, working_bytes};
+use crate::destination::permissions::PermissionCheck;
 use crate::destination::slot_client::{KeyedCommand, SlotClient};
 use crate::error::Result;
 use crate::import::Args;
@@ -65,13 +66,21 @@ impl<'a> Survey<'a> {
         gauge: &Gauge,
     ) -> Result<Survey<'a>> {
         let mut survey = Survey::default();
+        let router = mapping.router;
+        let mut permissions = PermissionCheck::new(client.target(), router, args.flush)?;
+        permissions.require_on_marker(router, &["GET", "SET value", "UNLINK"])?;
         gauge.total.set(backup.manifest.keys());
         for file in &backup.manifest.shards {
             let mut found = FileSurvey { file, expected: Outcomes::default(), has_rule_sources: false };
             let mut page: Vec<Candidate> = Vec::new();
             let libraries = backup.visit(file, |key| -> Result<()> {
                 gauge.done.add(1);
-                page.extend(survey.examine(key, mapping, &mut found));
+                if let Some(candidate) = survey.examine(key, mapping, &mut found) {
+                    mapping.with_target_key(key, |key| {
+                        require_permissions(&mut permissions, router, candidate.db, key)
+                    })?;
+                    page.push(candidate);
+                }
                 if page.len() >= PAGE_KEYS {
                     found.expected += survey.look_up(&std::mem::take(&mut page), client, args)?;
                 }
@@ -84,6 +93,7 @@ impl<'a> Survey<'a> {
                 survey.libraries.0.push((file, libraries));
             }
         }
+        permissions.finish(router, survey.findings.libraries > 0)?;
         Ok(survey)
     }
 

@@ -9,7 +9,8 @@ use kvorum_keyspace::{Slot, StoredKey, slot_of};
 
 use super::rules::CompactionRules;
 use super::ticket::{self, Condition, Outcomes, TEMPORARY_TTL_MS, Ticket, Write};
-use crate::destination::route::MAX_WORDS;
+use crate::destination::permissions::PermissionCheck;
+use crate::destination::route::{MAX_WORDS, Router};
 use crate::destination::slot_client::{KeyedCommand, SlotClient};
 use crate::error::Result;
 use crate::net::connection::integer;
@@ -133,6 +134,28 @@ impl<'a> KeyWriter<'a> {
 
 fn is_split(key: &StoredKey<'_>) -> bool {
     key.value_bytes() > STEP_BYTES && key.longest_rebuild_command() <= MAX_WORDS
+}
+
+/// Requires the commands with which [`KeyWriter`] writes a key.
+pub(super) fn require_permissions(
+    permissions: &mut PermissionCheck,
+    router: &Router,
+    db: u32,
+    key: &StoredKey<'_>,
+) -> Result<()> {
+    if !is_split(key) {
+        return permissions.require(router, db, &[b"RESTORE", key.name, b"0", b""]);
+    }
+    let temporary = ticket::temporary_key(key.slot);
+    permissions.require(router, db, &[b"RENAME", &temporary, key.name])?;
+    let mut require_all = |commands: Vec<Vec<Vec<u8>>>| -> Result<()> {
+        for words in commands {
+            permissions.require(router, db, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        }
+        Ok(())
+    };
+    build_in_pieces(key, &temporary, 0, |piece| require_all(piece.commands))?;
+    require_all(key.finishing_commands())
 }
 
 /// The free memory that writing a key needs beyond its size, because an element cannot be split.

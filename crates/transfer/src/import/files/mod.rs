@@ -11,7 +11,6 @@ mod walk;
 use std::time::Instant;
 
 use super::capacity::{Capacity, CapacityError, Fit, Merge};
-use super::findings::Findings;
 use super::footprint::Footprint;
 use super::progress::{Phase, Progress};
 use super::replay::Replay;
@@ -38,7 +37,7 @@ pub(super) fn import(args: &Args) -> Result<()> {
     let gauge = &progress.gauges[0];
     let lookup = KeyLookup { files: &files, target: &target, router: &router, gauge };
 
-    let mut findings = Findings::default();
+    let mut findings = plan.begin_check()?;
     let checksum = files.check(&router, gauge, &mut findings)?;
     let has_commands = findings.commands > 0;
     if has_commands && args.replace {
@@ -51,8 +50,7 @@ pub(super) fn import(args: &Args) -> Result<()> {
         duplicates::check(&files, router.selection(), gauge)?;
     }
     if has_commands && (findings.is_clean() || args.skip_unsupported) {
-        findings.has_unchecked_commands =
-            !rehearsal::rehearse(&files, &router, gauge, &mut findings.footprint)?;
+        findings.has_unchecked_commands = !rehearsal::rehearse(&files, &router, gauge, &mut findings)?;
     }
     let merge = plan.merge();
     if args.replace && merge == Merge::Add && plan.capacity.check(&findings.footprint, merge).is_err() {
@@ -60,7 +58,7 @@ pub(super) fn import(args: &Args) -> Result<()> {
     }
     // Stored in the target's markers: an import resumes only if this text is identical.
     let source = format!("files of {} bytes with the checksum {checksum:016x}", files.len());
-    if !plan.approve(&findings, &source)? {
+    if !plan.approve(&mut findings, &source)? {
         return Ok(());
     }
     let fit = plan.capacity.check(&findings.footprint, merge);

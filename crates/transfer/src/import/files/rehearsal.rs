@@ -3,11 +3,13 @@
 
 use super::walk::{Files, Unit};
 use crate::destination::model::{KeyVerdict, ShardModel, is_out_of_memory};
+use crate::destination::permissions::PermissionCheck;
 use crate::destination::route::{Route, Router, is_any, shown};
 use crate::error::{Context, Error, FileError, Result};
 use crate::format::aof::Command;
 use crate::format::rdb::Record;
 use crate::format::value::Values;
+use crate::import::findings::Findings;
 use crate::import::footprint::Footprint;
 use crate::import::progress::Gauge;
 use crate::import::replay::on_target;
@@ -18,12 +20,14 @@ pub(super) fn rehearse(
     files: &Files,
     router: &Router,
     gauge: &Gauge,
-    footprint: &mut Footprint,
+    findings: &mut Findings,
 ) -> Result<bool> {
+    let Findings { footprint, permissions, .. } = findings;
     let shards = (0..router.shards()).map(|_| ShardModel::new(router.value_limits, router.databases().end));
-    let mut rehearsal = Rehearsal { router, shards: shards.collect(), is_complete: true };
+    let mut rehearsal = Rehearsal { router, permissions, shards: shards.collect(), is_complete: true };
     files.walk(Values::Keep, gauge, |file, _, unit| {
-        if rehearsal.is_complete {
+        // Permissions are checked to the end.
+        if rehearsal.is_complete || matches!(unit, Unit::Commands(_)) {
             rehearsal.apply(unit).in_file(&files.0[file].name)?;
             rehearsal.record_peaks(footprint);
         }
@@ -34,6 +38,7 @@ pub(super) fn rehearse(
 
 struct Rehearsal<'a> {
     router: &'a Router,
+    permissions: &'a mut PermissionCheck,
     shards: Vec<ShardModel>,
     is_complete: bool,
 }
@@ -72,7 +77,10 @@ impl Rehearsal<'_> {
                     self.route(db, words.iter().map(Vec::as_slice).collect())?
                 }
                 // The models hold only selected keys.
-                SelectedEffect::Purge { db } => self.route(db, vec![b"FLUSHDB"])?,
+                SelectedEffect::Purge { db } => {
+                    self.permissions.require_on_marker(self.router, &["UNLINK"])?;
+                    (0..self.shards.len()).try_for_each(|shard| self.simulate(shard, db, &[b"FLUSHDB"]))?;
+                }
                 SelectedEffect::Unsupported(_) => {}
             }
         }
@@ -89,7 +97,8 @@ impl Rehearsal<'_> {
             }
             // As in the import, a library that is missing need not be deleted.
             Route::Function(words) => {
-                self.run(0, 0, &words).or_else(|error| match is_any(words[1], &["DELETE"]) {
+                self.permissions.require(self.router, 0, &words)?;
+                self.simulate(0, 0, &words).or_else(|error| match is_any(words[1], &["DELETE"]) {
                     true => Ok(()),
                     false => Err(error),
                 })
@@ -99,6 +108,14 @@ impl Rehearsal<'_> {
     }
 
     fn run(&mut self, shard: usize, db: u32, words: &[&[u8]]) -> Result<()> {
+        self.permissions.require(self.router, db, words)?;
+        self.simulate(shard, db, words)
+    }
+
+    fn simulate(&mut self, shard: usize, db: u32, words: &[&[u8]]) -> Result<()> {
+        if !self.is_complete {
+            return Ok(());
+        }
         let Err(rejection) = self.shards[shard].run(db, words) else { return Ok(()) };
         self.is_complete &= !is_out_of_memory(&rejection);
         if !self.is_complete {

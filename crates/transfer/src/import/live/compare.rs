@@ -6,12 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvorum_resp::client::ErrorCode;
+
 use super::changes::Changes;
 use super::scan::missing_keys;
 use super::source::database_sizes;
 use super::{Migration, batches, fingerprint};
 use crate::destination::Leader;
-use crate::error::{Result, SourceError};
+use crate::destination::marker::unique_id;
+use crate::error::{Context, Result, SourceError};
 use crate::net::connection::Connection;
 use crate::net::keyspace::{self, Deadlines, PAGE_KEYS, Scan};
 
@@ -71,6 +74,17 @@ impl<'a> Comparison<'a> {
         let source = &migration.source;
         let masters = (0..source.masters()).map(|master| source.connect(master)).collect::<Result<_>>()?;
         Ok(Comparison { migration, changes, masters, leaders: migration.target.leaders(), compared: 0 })
+    }
+
+    /// Fails if a user may not run the commands of a comparison, which would otherwise show only after the writers have stopped.
+    pub(super) fn check_permissions(&mut self) -> Result<()> {
+        for connection in &mut self.masters {
+            try_reads(connection, self.migration.source.deadlines)?;
+        }
+        for leader in &mut self.leaders {
+            leader.run(|connection| try_reads(connection, self.migration.target_deadlines))?;
+        }
+        Ok(())
     }
 
     /// Compares all keys, or a sample if both sides have the same numbers of keys without a TTL.
@@ -306,6 +320,33 @@ impl<'a> Comparison<'a> {
         }
         Ok(())
     }
+}
+
+/// Reads a key that does not exist. Only a denied command counts: the key may be in another shard, or outside the user's patterns.
+fn try_reads(connection: &mut Connection, deadlines: Deadlines) -> Result<()> {
+    connection.call(&["SCAN", "0", "COUNT", "1"])?;
+    let name = unique_id();
+    let key = name.as_str();
+    let mut commands = vec![vec!["TYPE", key], vec!["EXISTS", key]];
+    commands.extend(fingerprint::READS.map(|(_, read, rest)| [&[read, key][..], rest].concat()));
+    if deadlines == Deadlines::Computed {
+        commands.extend([vec!["TIME"], vec!["PTTL", key]]);
+    }
+    for words in &commands {
+        connection.client.queue(words);
+    }
+    for words in &commands {
+        let Err(error) = connection.client.read_reply().on_server(words[0], &connection.address) else {
+            continue;
+        };
+        if error
+            .reply()
+            .is_none_or(|reply| reply.code() == ErrorCode::NoPerm && reply.as_bytes().ends_with(b"command"))
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// The state of a key on one side.

@@ -14,7 +14,7 @@ use crate::format::number;
 use crate::net::connection::Connection;
 
 /// For each type: the command that reads a value, and the words behind the key.
-const READS: [(&str, &str, &[&str]); 6] = [
+pub(super) const READS: [(&str, &str, &[&str]); 6] = [
     ("string", "GET", &[]),
     ("list", "LRANGE", &["0", "-1"]),
     ("set", "SMEMBERS", &[]),

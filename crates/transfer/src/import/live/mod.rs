@@ -28,7 +28,7 @@ use super::findings::Findings;
 use super::outbound::ExportCheck;
 use super::progress::{Phase, Progress};
 use super::replay::Replay;
-use super::{Args, Method, Plan};
+use super::{Args, Compare, Method, Plan};
 use crate::destination::marker::Claim;
 use crate::destination::route::Router;
 use crate::destination::sink::{Delivery, Sink};
@@ -41,6 +41,7 @@ use crate::report::{counted, note, say, warn};
 pub(super) use abandon::abandon;
 use batches::KeySizes;
 use changes::Changes;
+use compare::Comparison;
 use cutover::{Cutover, CutoverRequests};
 use deletions::DeletionAudit;
 use eviction::EvictionGuard;
@@ -104,14 +105,17 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
         source,
     });
     let (feed, name) = migration.open(&plan)?;
+    if args.live.compare != Some(Compare::None) || matches!(feed, Feed::Scan(_)) {
+        retrying(|| Comparison::new(&migration, &[])?.check_permissions())?;
+    }
 
     migration.progress.enter(Phase::Checking);
-    let mut findings = retrying(|| migration.check(&feed))?;
+    let mut findings = retrying(|| migration.check(&feed, plan.begin_check()?))?;
     findings.require_skippable_live()?;
     if let Some(guard) = &migration.eviction_guard {
         guard.add_headroom(&mut findings.footprint);
     }
-    if !plan.approve(&findings, &name)? {
+    if !plan.approve(&mut findings, &name)? {
         return migration.receivers.stop();
     }
     if let Feed::Psync(spool, _) = &feed {
@@ -186,11 +190,10 @@ impl Migration {
         Ok((Feed::Psync(spool, streams), name))
     }
 
-    fn check(&self, feed: &Feed) -> Result<Findings> {
+    fn check(&self, feed: &Feed, mut findings: Findings) -> Result<Findings> {
         if let Some(version) = self.router.redis_version {
-            return scan::check_export(self, ExportCheck::new(&self.router, version));
+            return scan::check_export(self, ExportCheck::new(&self.router, version, findings));
         }
-        let mut findings = Findings::default();
         for (master, gauge) in self.progress.gauges.iter().enumerate() {
             match feed {
                 Feed::Psync(_, streams) => streams[master].check(&self.router, gauge, &mut findings)?,
