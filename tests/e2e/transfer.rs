@@ -272,3 +272,8 @@ fn denied_commands_and_keys_are_found_first() -> Result<()> {
 fn a_lack_of_disk_space_is_found_first() -> Result<()> {
     run("validation.disk")
 }
+
+#[test]
+fn resharding_the_target_stops_an_import() -> Result<()> {
+    run("safeguards.resharded_target")
+}

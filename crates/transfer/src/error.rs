@@ -184,6 +184,8 @@ pub(crate) enum TargetError {
     NoAddress,
     #[error("shard {0} has no slots")]
     NoSlots(usize),
+    #[error("slot migration detected on the target; wait for it to finish, then start over")]
+    SlotMigration,
     #[error("nothing was written, because the ACL of the target's user denies {0}")]
     Denied(String),
     #[error(

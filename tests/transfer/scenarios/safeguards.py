@@ -3,9 +3,11 @@
 import redis
 from checks import EQUAL, IN_STEP
 from dataset import send
+from disturbances import Relay
 from processes import Kvorum, Redis, World, connect, wait
 from scenarios.cutover import NOTIFYING, cut_over, following, hiding
 from scenarios.export import export
+from scenarios.from_backup import administer
 
 
 def fill(client: redis.Redis, prefix: str, count: int, ttl: int | None = None) -> None:
@@ -87,6 +89,20 @@ def nearly_full_cache(world: World) -> None:
 
     send(cache.client, "ACL SETUSER default -memory")
     world.importer(cache.url, cluster, "--method", "scan", "--db", "1:2", "--dry-run").finish("10,000 keys")
+
+
+def resharded_target(world: World) -> None:
+    """A shard that is added during validation would escape --flush and the comparison."""
+    source = Redis(world)
+    target = Kvorum(world, 1, shards=1)
+    target.ask("SET", "a", "outdated")
+    target.ask("SET", "b", "outdated")
+    relay = Relay(world, source.port)
+    relay.before_word = (b"PSYNC", lambda: administer(world, target, "cluster", "add-shard"))
+    importer = world.importer(f"redis://127.0.0.1:{relay.port}", target, "--flush", "--once")
+    importer.finish("slot migration detected on the target", code=1)
+    target.shards = 2
+    assert target.keys() == 2
 
 
 def recovered_source(world: World) -> None:

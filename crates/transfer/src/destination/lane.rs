@@ -7,9 +7,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use kvorum_resp::client::ErrorCode;
 use parking_lot::{Condvar, Mutex};
 
-use super::Leader;
+use super::Target;
 use super::batch::Request;
 use crate::error::{Context, Error, Result};
 use crate::net::retry::{Retry, lacks_server_memory};
@@ -54,11 +55,12 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    pub(super) fn start(leader: Leader, backlog: &Arc<Backlog>) -> Result<Lane> {
+    pub(super) fn start(target: &Arc<Target>, shard: usize, backlog: &Arc<Backlog>) -> Result<Lane> {
         let (requests, receiver) = channel();
         let shared = Arc::clone(backlog);
+        let target = Arc::clone(target);
         let work = move || {
-            if let Err(error) = deliver(leader, &receiver, &shared) {
+            if let Err(error) = deliver(&target, shard, &receiver, &shared) {
                 shared.change(|state| state.failure = Some(Arc::new(error)));
             }
         };
@@ -73,7 +75,8 @@ impl Lane {
     }
 }
 
-fn deliver(mut leader: Leader, requests: &Receiver<Request>, backlog: &Backlog) -> Result<()> {
+fn deliver(target: &Target, shard: usize, requests: &Receiver<Request>, backlog: &Backlog) -> Result<()> {
+    let mut leader = target.leader(shard);
     let (mut window, mut sent, mut retry) = (VecDeque::new(), 0, Retry::default());
     loop {
         if window.is_empty() {
@@ -100,6 +103,9 @@ fn deliver(mut leader: Leader, requests: &Receiver<Request>, backlog: &Backlog) 
             }
             Err(error) => {
                 sent = 0;
+                if error.code() == Some(ErrorCode::Moved) {
+                    target.check_slots()?;
+                }
                 if can_await_memory(&window[0], &error) {
                     retry.await_memory(error)?;
                 } else {

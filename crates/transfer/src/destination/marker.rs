@@ -132,6 +132,7 @@ impl Inspection {
     /// Takes over all shards, for a source with this number of streams. This is the first write.
     pub(crate) fn claim(self, source: &str, streams: usize) -> Result<Arc<Claim>> {
         self.admit(source)?;
+        self.target.check_slots()?;
         let source: &str = &self.selection.qualify(source);
         let (owner, streams) = (unique_id(), streams.to_string());
         let flush = if self.existing == Existing::Flush { "flush" } else { "keep" };

@@ -73,6 +73,15 @@ impl Target {
         Ok(self.leader(0).run(|connection| connection.info("server", "kvorum_version"))?.is_some())
     }
 
+    /// Fails if slots have migrated since the discovery. Batches and markers are bound to shards.
+    fn check_slots(&self) -> Result<()> {
+        if self.slots.is_cluster && self.leader(0).run(Slots::read)?.fingerprint() != self.slots.fingerprint()
+        {
+            return Err(TargetError::SlotMigration.into());
+        }
+        Ok(())
+    }
+
     pub(crate) fn leader(&self, shard: usize) -> Leader {
         Leader { access: self.access.clone(), nodes: self.slots.nodes[shard].clone(), connection: None }
     }

@@ -47,9 +47,9 @@ impl Sink {
     pub(crate) fn open(claim: &Arc<Claim>, stream: usize, delivery: Delivery) -> Result<Sink> {
         let backlog = Arc::default();
         let mut shards = Vec::new();
-        for (places, leader) in claim.places.iter().zip(claim.target.leaders()) {
+        for (shard, places) in claim.places.iter().enumerate() {
             let recorded = places.get(stream).copied().unwrap_or_default();
-            let lane = Lane::start(leader, &backlog)?;
+            let lane = Lane::start(&claim.target, shard, &backlog)?;
             shards.push(Shard { lane, batch: Batch::new(delivery), sequence: 0, recorded });
         }
         let backlog_bytes = BACKLOG_BYTES / claim.places[0].len().max(1) as u64;
