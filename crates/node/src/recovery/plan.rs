@@ -6,6 +6,7 @@ use super::{
 };
 use crate::config::DOWN_AFTER;
 use crate::control::{ControlError, Rejection};
+use crate::health::budget::with_import_margin;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::{
@@ -188,7 +189,7 @@ impl ShardRecoveries {
             let has_room =
                 sizes.len() < usize::from(REPLICAS_PER_SERVER) && usage.free_disk(server)? >= disk_bytes;
             // A full server is above its limit by its last writes, and its backup has to fit again.
-            let limit = usage.limit(server).saturating_add(usage.limit(server) / 16);
+            let limit = with_import_margin(usage.limit(server));
             let free = sizes.into_values().fold(limit, u64::saturating_sub);
             (has_room && free >= memory_bytes).then_some(free)
         };
