@@ -41,6 +41,9 @@ pub struct RecoveryDecision {
     pub source: RecoverySource,
     /// The term of the first state. Routing follows the highest term, so it exceeds those of the old group.
     pub term: u64,
+    /// The last index that the best surviving replica had applied. As the source, its files must reach this far.
+    #[serde(default)]
+    pub applied: u64,
 }
 
 /// The record of a recovery.

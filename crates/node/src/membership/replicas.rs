@@ -157,6 +157,9 @@ impl LocalReplicas {
         }
         if let Some(open) = self.shards.get(shard).filter(|open| open.replica() < recovery.founder) {
             self.shards.remove(shard);
+            if self.local.identity().server_id == Some(recovery.decision.server) {
+                fenced::snapshot_if_corrupt(&self.wal, open.group()).await;
+            }
             open.group().shutdown().await;
             open.unload().await;
         }

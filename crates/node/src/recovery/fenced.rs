@@ -8,18 +8,45 @@ use crate::local::LocalServer;
 use crate::membership::meta;
 use kvorum_cluster::{Layout, MetaMachine, Moves, RecoveryDecision, Shard, SlotSet, Topology};
 use kvorum_raft::disk::has_files;
-use kvorum_raft::wal::{Wal, WalConfig};
-use kvorum_raft::{Beginning, GroupId, Host, Member, Reached, SnapshotConfig, begin_with, block_in_place};
+use kvorum_raft::wal::{GroupLog, Wal, WalConfig};
+use kvorum_raft::{
+    Beginning, Group, GroupId, Host, Member, Reached, SnapshotConfig, begin_with, block_in_place,
+};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tracing::error;
 
 /// Segments are preallocated, and most copies are short.
 const SEGMENT_BYTES: u64 = 4 << 20;
 
+/// Bytes of entries verified at a time.
+const READ_BYTES: usize = 1 << 20;
+
 /// The directory for this server's replica of a retired group.
 pub(crate) fn dir_of(local: &LocalServer, group: u64) -> PathBuf {
     fenced_group(&local.config().dir, group)
+}
+
+/// Takes a snapshot of an open replica whose log is corrupt: its memory may be the last copy of those entries.
+pub(crate) async fn snapshot_if_corrupt(wal: &Wal, group: &Group) {
+    if !block_in_place(|| is_readable(&wal.group(group.id())))
+        && let Err(error) = group.snapshot().await
+    {
+        error!(%error, group = group.id().0, "cannot take a snapshot of a replica whose log is corrupt");
+    }
+}
+
+fn is_readable(log: &GroupLog) -> bool {
+    let state = log.state();
+    let mut next = state.purged.map_or(0, |purged| purged.index + 1);
+    let end = state.last.map_or(0, |last| last.index + 1);
+    while next < end {
+        let records = log.read(next..end, READ_BYTES).unwrap_or_default();
+        let Some(last) = records.last() else { return false };
+        next = last.index + 1;
+    }
+    true
 }
 
 /// Saves the log and the snapshots of a closed replica. The host may forget the group afterwards.

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 pub(crate) enum FoundingError {
     #[error("the old replica cannot be set aside; see the server's log")]
     NotSetAside,
-    #[error("the surviving replica is missing or corrupt")]
+    #[error("the surviving replica is missing or corrupt; recover the shard again with --from or --empty")]
     CorruptReplica,
     #[error("the uploaded data is corrupt: checksum mismatch")]
     CorruptUpload,
@@ -91,6 +91,7 @@ fn replay(local: &LocalServer, recovery: &ShardRecovery) -> Result<ShardMachine,
     let disk = Arc::clone(&local.platform().disk);
     let groups = OfflineGroups::open(local.environment(), disk, dir.join("wal"), dir.join("snapshots"))?;
     let copy = groups.group(GroupId(group)).filter(|copy| copy.damage.is_none());
+    let copy = copy.filter(|copy| copy.reached.index >= recovery.decision.applied);
     let copy = copy.ok_or(FoundingError::CorruptReplica)?;
     let mut end = copy.reached.index + 1;
     loop {

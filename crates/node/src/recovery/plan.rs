@@ -150,6 +150,7 @@ impl ShardRecoveries {
                 server,
                 source: wanted.source,
                 term,
+                applied: survivor.as_ref().map_or(0, |survivor| survivor.applied),
             },
             configuration: Configure::of(topology, shard),
             incoming_slots: incoming.map_or(SlotSet::EMPTY, |it| it.transfer.slots.clone()),

@@ -91,6 +91,7 @@ pub struct Survivor {
     pub slots: Option<SlotSet>,
     pub(super) replica: ReplicaId,
     pub(super) term: u64,
+    pub(super) applied: u64,
     /// Term and index of the last entry in its log.
     pub(super) last: (u64, u64),
     pub(super) voters: Vec<BTreeSet<u64>>,
@@ -232,6 +233,7 @@ impl ShardRecoveries {
             slots: machine.configured().map(|configured| configured.slots.clone()),
             replica,
             term: status.term,
+            applied: machine.applied().unwrap_or(0),
             last: last.map_or((0, 0), |last| (last.term, last.index)),
             voters,
             last_move: machine.last_move().cloned(),

@@ -289,6 +289,7 @@ fn with_recovered_shard(old: &Topology) -> Topology {
     let decision = RecoveryDecision {
         shard: shard.id,
         old_group: shard.group,
+        applied: 0,
         server: ServerId(1),
         source: RecoverySource::Replica,
         term: 100,

@@ -3,7 +3,7 @@
 use super::migration::run;
 use super::*;
 use crate::{RecoveryPlan, RecoveryRejection, RecoveryRequest, Rejection, Reshard};
-use kvorum_cluster::{MoveEnd, RecoverySource};
+use kvorum_cluster::{MoveEnd, RecoveryDecision, RecoverySource};
 use kvorum_raft::{GroupId, OfflineGroups};
 use std::ops::Range;
 
@@ -179,6 +179,41 @@ async fn emptied_servers_rejoin_and_their_old_directories_are_never_deleted() {
     eventually("a new server ID", || town.node(2).server().server_id).await;
     let name = format!("server-2-{:.8}", town.node(2).server().server_hex);
     assert!(town.fenced_index(2, &name).is_some(), "{:?}", town.machines[&2].disk.paths());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_with_a_corrupt_log_keeps_the_keys_that_it_has_in_memory() {
+    let mut town = Town::five().await;
+    sleep(Duration::from_secs(1)).await;
+    town.lose_servers([2, 3]).await;
+    town.damage_log(1, b"value:10");
+    town.recover_both().await;
+    town.all_are_there(KEYS).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_whose_files_lack_planned_entries_does_not_serve() {
+    let mut town = Town::five().await;
+    town.lose_servers([2, 3]).await;
+    let decision = RecoveryDecision {
+        shard: SHARD,
+        old_group: 1,
+        server: ServerId(1),
+        source: RecoverySource::Replica,
+        term: 100,
+        applied: town.shard(1).unwrap().status().last + 1,
+    };
+    town.propose(move |_| MetaCommand::RecoverShards {
+        decisions: vec![decision],
+        stopped: [2, 3].map(ServerId).into(),
+        finished_moves: BTreeSet::new(),
+        id_seed: 1,
+    })
+    .await;
+    let failed = eventually("a failure", || town.node(1).0.replacements.unopened().into_iter().next()).await;
+    assert!(failed.why.contains("corrupt"), "{}", failed.why);
+    town.recover(&[0], RecoverySource::Empty, &[2, 3]).await.unwrap();
+    town.leader_of(SHARD).await;
 }
 
 #[tokio::test(start_paused = true)]
