@@ -24,17 +24,30 @@ async fn expect(cluster: &mut Cluster, arguments: &str, succeeds: bool, texts: &
     cluster.wait(arguments, check).await
 }
 
+async fn five_servers(replicas: &str) -> Result<Cluster> {
+    let shape = Shape { servers: 5, leader_ports: true, ..Shape::default() };
+    let mut cluster = Cluster::prepare(binary::kvorum(), shape)?;
+    cluster.spawn_founders().await?;
+    let peers = Vec::from_iter(cluster.numbers().map(|number| cluster.peer_addr(number))).join(",");
+    succeed(&mut cluster.kvorum(&["cluster", "create", "--servers", &peers, "--replicas", replicas]))?;
+    Ok(cluster)
+}
+
+fn back_up(cluster: &Cluster) -> Result<String> {
+    succeed(
+        cluster
+            .kvorum(&["backup", "--server", &cluster.peer_addr(1), "--to"])
+            .arg(cluster.dir().join("backups")),
+    )
+}
+
 async fn increment(cluster: &Cluster, key: &str) -> Option<i64> {
     cluster.client().call(&["INCR", key]).await.expect_ok().integer()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_the_surviving_replica_while_the_other_shards_serve() -> Result<()> {
-    let shape = Shape { servers: 5, leader_ports: true, ..Shape::default() };
-    let mut cluster = Cluster::prepare(binary::kvorum(), shape)?;
-    cluster.spawn_founders().await?;
-    let peers = Vec::from_iter(cluster.numbers().map(|number| cluster.peer_addr(number))).join(",");
-    succeed(&mut cluster.kvorum(&["cluster", "create", "--servers", &peers]))?;
+    let mut cluster = five_servers("3").await?;
     // Shard 0 is on servers 1, 2 and 3, and shard 1 on servers 4, 5 and 1.
     let healthy = cluster.key_on(0, "healthy").await?;
     let key = cluster.key_on(1, "counter").await?;
@@ -79,11 +92,7 @@ async fn from_a_backup_with_another_slot_map_when_no_replica_survives() -> Resul
     for key in [&stays, &leaves, &arrives] {
         increment(&cluster, key).await;
     }
-    succeed(
-        cluster
-            .kvorum(&["backup", "--server", &cluster.peer_addr(1), "--to"])
-            .arg(cluster.dir().join("backups")),
-    )?;
+    back_up(&cluster)?;
     cluster.migrate_key(&leaves, 0).await?;
     cluster.migrate_key(&arrives, 1).await?;
     for key in [&stays, &leaves, &arrives] {
@@ -108,5 +117,36 @@ async fn from_a_backup_with_another_slot_map_when_no_replica_survives() -> Resul
     }
     assert_eq!(endpoint.call(&["STRLEN", &large]).await?.integer(), Some(3_000_000));
     assert_eq!(endpoint.call(&["DBSIZE"]).await?.integer(), Some(4));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefer_replica_empties_only_the_shard_without_a_survivor() -> Result<()> {
+    // Shard 0 is on servers 1 and 2, and shard 2 on servers 5 and 1.
+    let mut cluster = five_servers("2").await?;
+    let lost = cluster.key_on(0, "lost").await?;
+    let kept = cluster.key_on(2, "kept").await?;
+    for key in [&lost, &kept] {
+        increment(&cluster, key).await;
+    }
+    back_up(&cluster)?;
+    cluster.caught_up().await?;
+    cluster.kill_together(&[1, 2])?;
+
+    let survivor = "Source: the replica on server 5, with 1 keys";
+    for (flags, texts) in [
+        ("--empty", ["Lost: all its keys", "Not used: the replica on server 5"]),
+        ("--from backups --prefer-replica", ["Source: the backup, with 1 keys", survivor]),
+    ] {
+        expect(&mut cluster, &format!("recover-shard --shard 0,2 {flags}"), true, &texts).await?;
+    }
+    let (recovered, said) = ask(
+        &cluster,
+        "recover-shard --shard 0,2 --empty --prefer-replica --confirm-stopped 1,2 --accept-data-loss",
+    )?;
+    ensure!(recovered && said.contains("Lost: all its keys") && said.contains(survivor), "{said}");
+    let mut endpoint = cluster.connect_endpoint(3).await?;
+    assert_eq!(endpoint.call(&["INCR", &lost]).await?.integer(), Some(1));
+    assert_eq!(endpoint.call(&["INCR", &kept]).await?.integer(), Some(2));
     Ok(())
 }
