@@ -5,12 +5,13 @@ use super::flushes::Flush;
 use super::record::{self, Base, ENVELOPE_BYTES, Gap, LastMark, Mark};
 use super::segment::{self, SEGMENT_ENTRIES, Segment, Span};
 use crate::manifest::{MANIFEST, formatted};
-use crate::store::Store;
+use crate::store::{Store, concurrent};
 use anyhow::{Context, Result};
 use chrono::NaiveDateTime;
 use kvorum_raft::wal::Position;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// A time in a name. Names sort by it.
@@ -192,9 +193,10 @@ impl<'a> History<'a> {
         self.spans_in(&self.name(&format!("segments/{group}")))
     }
 
-    /// The segments in the folder of those that begin at `first`.
-    pub(super) fn segments_near(&self, group: u64, first: u64) -> Result<Vec<Span>> {
-        self.spans_in(&self.segment_folder(group, first))
+    /// The segments in the folder of those that begin at `first`, with their sizes.
+    pub(super) fn segments_near(&self, group: u64, first: u64) -> Result<BTreeMap<Span, u64>> {
+        let files = self.store.list(&self.segment_folder(group, first))?;
+        Ok(files.iter().filter_map(|file| Some((Span::parse(&file.name)?, file.bytes))).collect())
     }
 
     /// The segments of a group that end after an index, if they continue without a hole.
@@ -205,7 +207,7 @@ impl<'a> History<'a> {
             if spans.is_empty() && first > index {
                 break;
             }
-            found.extend(spans.into_iter().filter(|span| span.last > index));
+            found.extend(spans.into_keys().filter(|span| span.last > index));
         }
         Ok(found)
     }
@@ -252,29 +254,29 @@ impl<'a> History<'a> {
         for hour in self.store.folders_in(&self.name("marks"))?.iter().filter(|hour| **hour < kept_hour) {
             self.store.remove_folder(&self.name(&format!("marks/{hour}")))?;
         }
-        for at_ms in self.marks(0..=kept.at_ms.saturating_sub(1))?.0 {
-            self.store.remove_file(&self.mark_name(at_ms))?;
-        }
+        let (marks, _) = self.marks(0..=kept.at_ms.saturating_sub(1))?;
+        self.remove_files(marks.into_iter().map(|at_ms| self.mark_name(at_ms)))?;
         self.groups()?.into_iter().try_for_each(|group| self.remove_segments_before(group, kept))
     }
 
     fn remove_segments_before(&self, group: u64, kept: &Mark) -> Result<()> {
         let is_obsolete = |index: u64| !kept.precedes(group, index);
-        for span in self.segments_with_flushes(group)?.into_iter().filter(|span| is_obsolete(span.last)) {
-            self.store.remove_file(&self.flushes_name(group, span))?;
-        }
+        let flushed = self.segments_with_flushes(group)?.into_iter().filter(|span| is_obsolete(span.last));
+        self.remove_files(flushed.map(|span| self.flushes_name(group, span)))?;
         for first in self.numbers_in(&format!("segments/{group}"))? {
             if is_obsolete(first.saturating_add(2 * SEGMENT_ENTRIES)) {
                 self.store.remove_folder(&self.segment_folder(group, first))?;
             } else if is_obsolete(first) {
-                for span in
-                    self.segments_near(group, first)?.into_iter().filter(|span| is_obsolete(span.last))
-                {
-                    self.store.remove_file(&self.segment_name(group, span))?;
-                }
+                let spans =
+                    self.segments_near(group, first)?.into_keys().filter(|span| is_obsolete(span.last));
+                self.remove_files(spans.map(|span| self.segment_name(group, span)))?;
             }
         }
         Ok(())
+    }
+
+    fn remove_files(&self, names: impl Iterator<Item = String>) -> Result<()> {
+        concurrent::try_for_each(&Vec::from_iter(names), |name| self.store.remove_file(name))
     }
 
     /// Removes the whole history, but no backup.

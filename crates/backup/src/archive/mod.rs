@@ -13,6 +13,7 @@ mod error;
 mod flushes;
 mod history;
 mod plan;
+mod reader;
 mod record;
 mod replay;
 mod segment;

@@ -2,8 +2,9 @@
 
 use super::error::ArchiveError;
 use super::history::History;
+use super::reader::SegmentReader;
 use super::record::Mark;
-use super::segment::{self, ArchivedEntry, SEGMENT_ENTRIES, Span};
+use super::segment::{self, ArchivedEntry};
 use kvorum_cluster::{Entry, Shard, ShardMachine, Unobserved};
 use kvorum_raft::wal::Position;
 
@@ -12,14 +13,14 @@ pub(super) struct ShardReplay<'a> {
     history: &'a History<'a>,
     shard: &'a Shard,
     pub(super) machine: ShardMachine,
-    /// The segments of the folder that was listed last.
-    listed: Vec<Span>,
+    segments: SegmentReader<'a>,
     last_applied: Option<Position>,
 }
 
 impl<'a> ShardReplay<'a> {
     pub(super) fn new(history: &'a History<'a>, shard: &'a Shard, machine: ShardMachine) -> ShardReplay<'a> {
-        ShardReplay { history, shard, machine, listed: Vec::new(), last_applied: None }
+        let segments = SegmentReader::new(history, shard.group);
+        ShardReplay { history, shard, machine, segments, last_applied: None }
     }
 
     pub(super) fn next_index(&self) -> u64 {
@@ -52,7 +53,7 @@ impl<'a> ShardReplay<'a> {
         stops: &dyn Fn(Entry<'_>) -> bool,
     ) -> Result<(), ArchiveError> {
         while self.next_index() <= end {
-            let (span, content) = self.next_segment(end)?;
+            let (span, content) = self.segments.read(self.next_index(), end)?;
             let name = self.history.segment_name(self.shard.group, span);
             let entries = segment::decode(span, &content);
             let entries = entries.ok_or_else(|| self.history.corrupt(&name, "malformed entries"))?;
@@ -89,27 +90,5 @@ impl<'a> ShardReplay<'a> {
             index,
             error,
         })
-    }
-
-    /// An intact segment with the next entry. Segments can overlap, so there may be several to try.
-    fn next_segment(&mut self, end: u64) -> Result<(Span, Vec<u8>), ArchiveError> {
-        let group = self.shard.group;
-        let index = self.next_index();
-        for first in [index, index.saturating_sub(SEGMENT_ENTRIES)] {
-            if !self.listed.iter().any(|span| span.contains(index)) {
-                self.listed = self.history.segments_near(group, first)?;
-            }
-        }
-        let mut failure = None;
-        for &span in self.listed.iter().rev().filter(|span| span.contains(index)) {
-            match self.history.get(&self.history.segment_name(group, span)) {
-                Ok(content) => return Ok((span, content)),
-                Err(error) => failure = Some(error),
-            }
-        }
-        match failure {
-            Some(error) => Err(error),
-            None => Err(self.history.missing_segment(group, index, &self.history.segments(group)?, end)),
-        }
     }
 }

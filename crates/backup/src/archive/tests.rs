@@ -205,6 +205,19 @@ fn several_shards_stop_at_the_preceding_mark() {
 }
 
 #[test]
+fn segments_are_downloaded_ahead_and_fail_only_when_needed() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(3);
+    cluster.store.put(&cluster.segment_of_round(1, 3), b"").unwrap();
+    let history = cluster.history();
+    let mut reader = reader::SegmentReader::new(&history, 1);
+    reader.read(1, 3).unwrap();
+    history.remove().unwrap();
+    assert_eq!(reader.read(2, 3).unwrap().0.first, 2);
+    assert!(reader.read(3, 3).unwrap_err().to_string().contains("is corrupt"));
+}
+
+#[test]
 fn one_shard_stops_at_any_entry() {
     let mut cluster = Cluster::new(1);
     cluster.run(1);

@@ -3,7 +3,7 @@
 use super::error::StoreError;
 use super::retry::RetryPolicy;
 use super::variables::Variables;
-use super::{Files, NewFile, StoredFile, azure, s3};
+use super::{Files, NewFile, StoredFile, azure, concurrent, s3};
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::TryStreamExt;
 use object_store::path::Path;
@@ -165,10 +165,8 @@ impl Files for Bucket {
     }
 
     fn remove_folder(&self, name: &str) -> Result<()> {
-        for object in self.objects_under(&self.path(name)?)? {
-            self.delete(&object.location)?;
-        }
-        Ok(())
+        let objects = self.objects_under(&self.path(name)?)?;
+        concurrent::try_for_each(&objects, |object| self.delete(&object.location))
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod azure;
 mod bucket;
+pub(crate) mod concurrent;
 mod directory;
 mod error;
 mod mount;
