@@ -72,9 +72,18 @@ impl Rounds {
     /// The median of the ratios of two columns. The numbers of one round are measured right after each other, so their ratio changes less
     /// than the speed of the machine.
     pub(crate) fn ratio(&self, row: usize, column: usize, to: usize) -> f64 {
+        self.ratio_interval(row, column, to).middle
+    }
+
+    /// The same median, with its confidence interval: at least 95 % from six rounds on.
+    pub(crate) fn ratio_interval(&self, row: usize, column: usize, to: usize) -> Spread {
         let [numbers, others] = [column, to].map(|column| &self.cells[row * self.columns + column]);
         let mut ratios: Vec<f64> = numbers.iter().zip(others).map(|(number, other)| number / other).collect();
-        median(&mut ratios).1
+        ratios.sort_by(f64::total_cmp);
+        // The number of rounds below the true median is binomial, with a standard deviation of √n / 2.
+        let n = ratios.len() as f64;
+        let outliers = ((n - 1.0) / 2.0 - n.sqrt()) as usize;
+        Spread::of(&ratios[outliers..ratios.len() - outliers])
     }
 }
 
@@ -148,6 +157,15 @@ mod tests {
     fn ratios_that_cancel_out_mean_one() {
         assert!((geometric_mean(&[0.5, 2.0]) - 1.0).abs() < 1e-9);
         assert!((geometric_mean(&[2.0, 2.0, 2.0]) - 2.0).abs() < 1e-9);
+    }
+
+    #[test]
+    fn the_confidence_interval_of_a_median_has_the_ranks_of_the_sign_test() {
+        for (count, low, high) in [(1, 1.0, 1.0), (6, 1.0, 6.0), (20, 6.0, 15.0), (100, 40.0, 61.0)] {
+            let mut rounds = Rounds::new(1, 2);
+            (1..=count).rev().for_each(|rank| rounds.push_row(0, [f64::from(rank), 1.0]));
+            assert_eq!(rounds.ratio_interval(0, 0, 1), Spread { low, middle: (low + high) / 2.0, high });
+        }
     }
 
     #[test]

@@ -29,7 +29,7 @@ const ARCHIVING: usize = 1;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Rounds of 12 seconds for each pipeline depth; the result is their median
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=100))]
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
     /// Pipeline depths
     #[arg(long, value_delimiter = ',', default_values_t = DEPTHS)]
@@ -111,7 +111,8 @@ async fn measure(args: &Args, program: &Path, depth: usize) -> Result<bool> {
     let listing = restore(&["--list"])?;
     ensure!(listing.matches("-scheduled").count() == 1, "a later backup has shortened the replay: {listing}");
 
-    let cost = 1.0 - rates.ratio(0, ARCHIVING, PLAIN);
+    let ratio = rates.ratio_interval(0, ARCHIVING, PLAIN);
+    let cost = 1.0 - ratio.middle;
     let replay_rate = archived_writes as f64 / replay_time.as_secs_f64();
     let speedup = replay_rate / rates.spread(0, ARCHIVING).middle;
     println!("pipeline depth {depth}");
@@ -123,7 +124,12 @@ async fn measure(args: &Args, program: &Path, depth: usize) -> Result<bool> {
             cpu_us.spread(0, column).middle
         );
     }
-    println!("  archiving costs {:.1} % of the throughput", 100.0 * cost);
+    println!(
+        "  archiving costs {:.1} % of the throughput (confidence interval: {:.1} to {:.1} %)",
+        100.0 * cost,
+        100.0 * (1.0 - ratio.high),
+        100.0 * (1.0 - ratio.low)
+    );
     println!("  replay: {} SET/s, {speedup:.1} times as fast as the writes", thousands(replay_rate));
     Ok(cost <= HIGHEST_COST && speedup >= LOWEST_SPEEDUP)
 }
