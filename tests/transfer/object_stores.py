@@ -25,6 +25,8 @@ PAGE_ENTRIES = 2
 class ObjectStore(ThreadingHTTPServer):
     """One bucket, `backups`. `fault` maps a request to a status code, to STALL, or to 0 for normal service."""
 
+    request_queue_size = 64
+
     def __init__(self, world: World, scheme: str) -> None:
         super().__init__(("127.0.0.1", world.port()), S3 if scheme == "s3" else Azure)
         self.url = f"{scheme}://backups"

@@ -9,6 +9,7 @@ use crate::store::{Store, concurrent};
 use anyhow::{Context, Result};
 use chrono::NaiveDateTime;
 use kvorum_raft::wal::Position;
+use object_store::PutPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -322,11 +323,14 @@ impl<'a> History<'a> {
     }
 
     fn put_json(&self, name: &str, value: &impl Serialize) -> Result<()> {
-        self.put(name, &serde_json::to_vec(value).with_context(|| self.store.location(name))?)
+        let json = serde_json::to_vec(value).with_context(|| self.store.location(name))?;
+        self.put(name, &json.into())
     }
 
-    fn put(&self, name: &str, content: &[u8]) -> Result<()> {
-        self.store.put(name, &[&record::envelope(name, content)[..], content].concat())
+    fn put(&self, name: &str, content: &PutPayload) -> Result<()> {
+        let envelope = record::envelope(name, content.as_ref());
+        let blocks = std::iter::once(envelope.into()).chain(content.iter().cloned());
+        self.store.put_blocks(name, &blocks.collect::<PutPayload>())
     }
 
     fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ArchiveError> {

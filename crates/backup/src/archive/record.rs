@@ -84,7 +84,7 @@ impl Mark {
 }
 
 /// The envelope of an object. Its checksum covers the name, so an object is valid in one place only.
-pub(super) fn envelope(name: &str, content: &[u8]) -> Vec<u8> {
+pub(super) fn envelope(name: &str, content: &[impl AsRef<[u8]>]) -> Vec<u8> {
     [&MAGIC[..], &[FORMAT], &checksum(FORMAT, name, content)].concat()
 }
 
@@ -94,7 +94,7 @@ pub(super) fn verify(name: &str, bytes: &[u8], object: String) -> Result<(), Arc
     let Some((&[format, ref stored @ ..], content)) = parts else {
         return Err(ArchiveError::Corrupt { object, reason: "invalid header".to_owned() });
     };
-    if *stored != checksum(format, name, content) {
+    if *stored != checksum(format, name, &[content]) {
         return Err(ArchiveError::Corrupt { object, reason: "checksum mismatch".to_owned() });
     }
     if format != FORMAT {
@@ -103,8 +103,9 @@ pub(super) fn verify(name: &str, bytes: &[u8], object: String) -> Result<(), Arc
     Ok(())
 }
 
-fn checksum(format: u8, name: &str, content: &[u8]) -> [u8; 4] {
-    [&[format][..], name.as_bytes(), content].into_iter().fold(0, crc32c::crc32c_append).to_le_bytes()
+fn checksum(format: u8, name: &str, content: &[impl AsRef<[u8]>]) -> [u8; 4] {
+    let start = crc32c::crc32c_append(crc32c::crc32c(&[format]), name.as_bytes());
+    content.iter().map(AsRef::as_ref).fold(start, crc32c::crc32c_append).to_le_bytes()
 }
 
 #[cfg(test)]
@@ -116,7 +117,7 @@ mod tests {
         let is_corrupt = |name: &str, bytes: &[u8]| {
             matches!(verify(name, bytes, String::new()), Err(ArchiveError::Corrupt { .. }))
         };
-        let bytes = [envelope("a", b"content"), b"content".to_vec()].concat();
+        let bytes = [envelope("a", &[b"content"]), b"content".to_vec()].concat();
         verify("a", &bytes, String::new()).unwrap();
         assert!(is_corrupt("b", &bytes));
         for bit in 0..8 * bytes.len() {
@@ -129,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_later_format_asks_for_a_newer_version() {
-        let bytes = [&MAGIC[..], &[2], &checksum(2, "a", b"")].concat();
+        let bytes = [&MAGIC[..], &[2], &checksum(2, "a", &[b""])].concat();
         assert!(verify("a", &bytes, String::new()).unwrap_err().to_string().contains("version newer than"));
     }
 }

@@ -3,6 +3,7 @@
 use super::flushes::{Flush, FlushScanner};
 use kvorum_keyspace::argv;
 use kvorum_raft::wal::Position;
+use object_store::{PutPayload, PutPayloadMut};
 use std::fmt;
 
 /// The most entries of a segment, and the number of first indexes that share a folder. An entry is therefore
@@ -11,6 +12,9 @@ pub(super) const SEGMENT_ENTRIES: u64 = 10_000;
 
 /// A segment ends with the entry that reaches this size.
 const SEGMENT_BYTES: usize = 4 << 20;
+
+/// A segment grows by blocks of this size. Each reallocation of a single buffer would fault in new pages.
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// The indexes of a segment's first and last entry, which are its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -23,7 +27,7 @@ pub(crate) struct Span {
 pub(crate) struct Segment {
     pub(super) group: u64,
     pub(super) span: Span,
-    pub(crate) content: Vec<u8>,
+    pub(crate) content: PutPayload,
     pub(super) flushes: Vec<Flush>,
 }
 
@@ -31,13 +35,13 @@ pub(crate) struct Segment {
 pub(crate) struct SegmentBuilder {
     group: u64,
     span: Option<Span>,
-    content: Vec<u8>,
+    content: PutPayloadMut,
     scanner: FlushScanner,
 }
 
 impl SegmentBuilder {
     pub(crate) fn new(group: u64) -> SegmentBuilder {
-        SegmentBuilder { group, span: None, content: Vec::new(), scanner: FlushScanner::default() }
+        SegmentBuilder { group, span: None, content: empty_content(), scanner: FlushScanner::default() }
     }
 
     /// Adds the next entry. Raft's own entries have no data.
@@ -46,10 +50,13 @@ impl SegmentBuilder {
         assert!(!self.is_full(), "a full segment is taken first");
         assert!(self.span.is_none_or(|span| span.last + 1 == index), "entries are consecutive");
         self.span = Some(Span { first: self.span.map_or(index, |span| span.first), last: index });
-        argv::put_varint(&mut self.content, term);
-        self.content.extend_from_slice(&leader.to_le_bytes());
-        argv::put_text(&mut self.content, data.unwrap_or_default());
+        let mut header = Vec::with_capacity(32);
+        argv::put_varint(&mut header, term);
+        header.extend_from_slice(&leader.to_le_bytes());
+        argv::put_varint(&mut header, data.map_or(0, |data| data.len() as u64));
+        self.content.extend_from_slice(&header);
         if let Some(data) = data {
+            self.content.extend_from_slice(data);
             self.scanner.scan(self.group, index, data);
         }
     }
@@ -57,15 +64,19 @@ impl SegmentBuilder {
     /// Whether the segment must be taken before the next entry is added.
     pub(crate) fn is_full(&self) -> bool {
         let entries = self.span.map_or(0, |span| span.last - span.first + 1);
-        self.content.len() >= SEGMENT_BYTES || entries >= SEGMENT_ENTRIES
+        self.content.content_length() >= SEGMENT_BYTES || entries >= SEGMENT_ENTRIES
     }
 
     /// Ends the segment, unless it is empty, and begins the next.
     pub(crate) fn take(&mut self) -> Option<Segment> {
         let span = self.span.take()?;
-        let content = std::mem::take(&mut self.content);
+        let content = std::mem::replace(&mut self.content, empty_content()).freeze();
         Some(Segment { group: self.group, span, content, flushes: self.scanner.take() })
     }
+}
+
+fn empty_content() -> PutPayloadMut {
+    PutPayloadMut::new().with_block_size(BLOCK_BYTES)
 }
 
 /// An entry of a stored segment.

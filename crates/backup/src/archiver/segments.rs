@@ -16,8 +16,8 @@ const READ_BYTES: usize = 128 << 10;
 /// A segment may have this size even when the memory pool is exhausted.
 const MIN_SEGMENT_BYTES: u64 = 128 << 10;
 
-/// Memory per byte of a segment: its growing buffer, the object and the store's request.
-const MEMORY_FACTOR: u64 = 4;
+/// Memory per byte of a segment: its blocks, and a margin for log reads and the store's request.
+const MEMORY_FACTOR: u64 = 2;
 
 /// Stores the entries after the requested one. Returns early with a part of a long backlog, so that replicas
 /// can purge it.
@@ -44,7 +44,7 @@ pub(super) fn upload(
         }
         let Some(segment) = builder.take() else { break };
         history.put_segment(&segment)?;
-        stored.bytes += segment.content.len() as u64;
+        stored.bytes += segment.content.content_length() as u64;
         if began.elapsed() >= UPLOAD_WAIT / 2 {
             break;
         }

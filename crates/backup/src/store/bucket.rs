@@ -121,8 +121,8 @@ impl Files for Bucket {
     }
 
     /// Uses one request: in Azure, committing a multipart upload discards the parts of a concurrent one.
-    fn put(&self, name: &str, content: &[u8]) -> Result<()> {
-        self.put_whole(&self.path(name)?, &content.to_vec().into())
+    fn put(&self, name: &str, content: &PutPayload) -> Result<()> {
+        self.put_whole(&self.path(name)?, content)
     }
 
     fn len(&self, name: &str) -> Result<Option<u64>> {

@@ -4,6 +4,7 @@ use super::error::StoreError;
 use super::mount::MountPin;
 use super::{Files, NewFile, StoredFile};
 use anyhow::{Result, ensure};
+use object_store::PutPayload;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -74,9 +75,9 @@ impl Files for Directory {
         Ok(Box::new(Draft { directory: self, file, path: folder.join(file_name), unsynced_bytes: 0 }))
     }
 
-    fn put(&self, name: &str, content: &[u8]) -> Result<()> {
+    fn put(&self, name: &str, content: &PutPayload) -> Result<()> {
         let mut file = self.create(name)?;
-        for chunk in content.chunks(SYNC_BYTES) {
+        for chunk in content.iter().flat_map(|block| block.chunks(SYNC_BYTES)) {
             file.write(chunk)?;
         }
         file.finish()

@@ -19,6 +19,7 @@ use bucket::Bucket;
 use directory::Directory;
 use error::StoreError;
 use mount::MountPin;
+use object_store::PutPayload;
 use std::fmt;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -42,7 +43,7 @@ pub struct StoredFile {
 /// The operations that both kinds of store have.
 trait Files: Send + Sync {
     fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>>;
-    fn put(&self, name: &str, content: &[u8]) -> Result<()>;
+    fn put(&self, name: &str, content: &PutPayload) -> Result<()>;
     /// `None` when there is no such file.
     fn len(&self, name: &str) -> Result<Option<u64>>;
     fn read(&self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>>;
@@ -149,6 +150,11 @@ impl Store {
     /// # Errors
     /// Those of the file system or the service.
     pub fn put(&self, name: &str, content: &[u8]) -> Result<()> {
+        self.put_blocks(name, &content.to_vec().into())
+    }
+
+    /// Like [`Store::put`], without copying the content.
+    pub(crate) fn put_blocks(&self, name: &str, content: &PutPayload) -> Result<()> {
         self.files.put(name, content).with_context(|| format!("writing {}", self.location(name)))
     }
 
