@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::{Cluster, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use serde_json::Value as Json;
 
 use super::backup::{backup, library, prepare, refusal, restore, start, whole};
@@ -216,6 +216,40 @@ async fn seeds_restore_the_latest_successor_after_each_loss_of_all_volumes() -> 
         lose_volumes(&mut cluster)?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_get_loading_until_the_server_has_a_cluster() -> Result<()> {
+    let mut cluster = prepare(Shape { servers: 2, leader_ports: true, ..Shape::default() })?;
+    configure_seeds(&cluster, &[1, 2])?;
+    let setting = format!("restore-from = {:?}", cluster.dir().join("backups"));
+    cluster.configure(2, &[&setting, "failover-hold-ms = 100"])?;
+    cluster.spawn(2)?;
+    let addresses = [cluster.addr(2, 0), cluster.leader_port(2)];
+    let ask = async |address: &str, line: &str| {
+        anyhow::Ok(Connection::open(address).await?.call(&words(line)).await?.to_string())
+    };
+    cluster.wait("the ports are open", async |_| ask(&addresses[0], "PING").await).await?;
+    for address in &addresses {
+        for line in ["GET a", "SET a 1", "DBSIZE", "SCAN 0", "AUTH ann pw"] {
+            let reply = ask(address, line).await?;
+            assert!(reply.contains("LOADING"), "{line} at {address}: {reply}");
+        }
+    }
+    assert!(ask(&addresses[0], "INFO persistence").await?.contains("loading:1"));
+    // A failed liveness check would restart the restore.
+    assert!(ask(&addresses[0], "PING").await?.contains("PONG"));
+
+    cluster.spawn(1)?;
+    let peer = cluster.peer_addr(1);
+    let create = ["cluster", "create", "--servers", &peer];
+    cluster
+        .wait("the other seed has a cluster", async |cluster| succeed(&mut cluster.kvorum(&create)))
+        .await?;
+    let serves = async |_: &mut Cluster| {
+        ask(&addresses[1], "SET a 1").await?.contains("OK").then_some(()).context("rejected")
+    };
+    cluster.wait("the server has joined it", serves).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,8 @@ use std::sync::LazyLock;
 
 pub(crate) use kvorum_endpoint::round::{CLUSTER_DOWN, NOT_SERVED, UNKNOWN};
 
+pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+
 /// The keys are in different slots.
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write on a follower, in standalone mode.

@@ -112,7 +112,7 @@ pub(crate) struct Client {
     wakeup: Notify,
 }
 
-/// A setting of a client. Its connection sets it, and others may read it at any time.
+/// A setting of a client or a server. One task sets it, and others may read it at any time.
 #[derive(Debug, Default)]
 pub(crate) struct Flag(AtomicBool);
 

@@ -176,7 +176,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
 /// The reply to CLUSTER and related commands in standalone mode.
 pub(super) const DISABLED: Error = Error::new("ERR This instance has cluster support disabled");
 
-const LOADING: Error = Error::new("LOADING Redis is loading the dataset in memory");
+const LOADING: Error = Error::new(crate::route::LOADING);
 
 pub(super) fn keyslot(Call { args, out, .. }: Call<'_>) -> Answer {
     out.int(i64::from(slot_of(args[2]).number()));

@@ -296,8 +296,9 @@ fn defrag_stats(facts: &Facts<'_>) -> kvorum_node::DefragStats {
 }
 
 fn persistence(facts: &Facts<'_>) -> String {
-    let is_loading = facts.context.shard().is_some_and(|shard| shard.is_loading());
     let port = facts.context.port;
+    let is_loading =
+        port.server.is_restoring.is_on() || facts.context.shard().is_some_and(|shard| shard.is_loading());
     let durability = facts.context.replica.map(|replica| replica.view().topology.durability);
     let name = durability.map(|durability| durability.to_string()).unwrap_or_default();
     let synced = !matches!(durability, Some(Durability::None));

@@ -54,7 +54,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 || self.shared.draining.load(Ordering::Acquire)
                 || clock::now() >= deadline
             {
-                self.refuse_request(None, &Error::new(route::CLUSTER_DOWN));
+                let is_restoring = self.shared.port.server.is_restoring.is_on();
+                let error = if is_restoring { route::LOADING } else { route::CLUSTER_DOWN };
+                self.refuse_request(None, &Error::new(error));
                 self.finishing = true;
                 return false;
             }

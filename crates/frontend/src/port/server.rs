@@ -6,6 +6,7 @@
 use crate::acl::Catalog;
 use crate::acl::file::AclFile;
 use crate::auth::Users;
+use crate::client::Flag;
 use crate::client::ids::ClientIds;
 use crate::client::proxies::Proxies;
 use crate::client::pubsub::Channels;
@@ -48,6 +49,8 @@ pub(crate) struct ServerContext {
     pub(crate) control: Control,
     /// The commit that the binary was built from.
     pub(crate) commit: String,
+    /// Whether the server has `restore-from`, and no cluster yet.
+    pub(crate) is_restoring: Flag,
 }
 
 /// What the layers below the command handlers need from the command tables.

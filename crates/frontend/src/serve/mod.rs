@@ -98,6 +98,8 @@ impl Frontend {
         }
         if node.server().cluster_id.is_some() {
             server.users.await_cluster();
+        } else {
+            server.is_restoring.set(node.config().restores);
         }
         server.users.set_admin_needs_password(node.config().peer_tls.is_some());
 
@@ -200,6 +202,7 @@ impl Frontend {
                     login::review(users, &client);
                 }
             }
+            server.is_restoring.set(false);
             if were_unknown && let Some(exposure) = users.client_exposure() {
                 warn!("{exposure}");
             }

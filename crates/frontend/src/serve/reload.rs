@@ -6,6 +6,7 @@ use super::COMMANDS;
 use super::offer::offer;
 use crate::acl::file::AclFile;
 use crate::auth::{self, Users};
+use crate::client::Flag;
 use crate::client::pubsub::Channels;
 use crate::limits::allowance::Allowance;
 use crate::port::all_ports::AllPorts;
@@ -70,6 +71,7 @@ impl LiveSettings {
         Arc::new(ServerContext {
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,
+            is_restoring: Flag::default(),
             users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),
             tls: Arc::clone(&self.tls),
             cluster_config: self.cluster_config.subscribe(),

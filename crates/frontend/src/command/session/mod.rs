@@ -15,6 +15,7 @@ use crate::command::{
 };
 use crate::limits::admission::Rules;
 use crate::port::{Port, PortContext};
+use crate::route::LOADING;
 use crate::stats::clock;
 use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
@@ -313,6 +314,9 @@ impl Session {
             Ok(command) => command,
             Err(refusal) => return refusal,
         };
+        if port.server.is_restoring.is_on() && command::needs_cluster(command) {
+            return Action::Refuse { command: Some(command), error: Error::new(LOADING) };
+        }
         if self.client.monitors.is_on() && matches!(command.run, Run::Read(_) | Run::Write(_)) {
             return Action::Refuse { command: Some(command), error: MONITOR_ON_KEYSPACE };
         }
@@ -436,7 +440,8 @@ impl Session {
             port.stats.denials[Reason::Auth as usize].fetch_add(1, Ordering::Relaxed);
             self.penalty +=
                 login::fail(users, (user, command), client.peer.ip(), client.describe(clock::now()));
-            return Err(WRONG_PASSWORD);
+            // The user may be in the backup, and clients do not retry after WRONGPASS.
+            return Err(if port.server.is_restoring.is_on() { USERS_UNKNOWN } else { WRONG_PASSWORD });
         }
         self.authenticated = true;
         Ok(())
