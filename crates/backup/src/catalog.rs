@@ -6,6 +6,7 @@ use crate::archive;
 use crate::manifest::{Manifest, utc};
 use crate::read::Backup;
 use crate::store::Store;
+use crate::store::concurrent::{self, BATCH_REQUESTS};
 use anyhow::Result;
 use std::fmt;
 
@@ -62,8 +63,11 @@ impl<'a> Catalog<'a> {
     /// When the store cannot be listed, or has no backup.
     pub fn read(store: &'a Store) -> Result<Catalog<'a>> {
         let mut catalog = Catalog { store, clusters: Vec::new(), unreadable: Vec::new() };
-        for folder in Backup::folders(store)? {
-            match Backup::open(store, folder.clone()) {
+        let folders = Backup::folders(store)?;
+        let open = |folder: &String| (folder.clone(), Backup::open(store, folder.clone()));
+        for (folder, opened) in folders.chunks(BATCH_REQUESTS).flat_map(|batch| concurrent::map(batch, open))
+        {
+            match opened {
                 Ok(Some(backup)) => catalog.add(backup),
                 Ok(None) => {}
                 Err(error) => catalog.unreadable.push((folder, format!("{error:#}"))),

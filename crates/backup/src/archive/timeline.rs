@@ -10,6 +10,7 @@ use super::record::Mark;
 use super::segment::Span;
 use super::target::Timestamp;
 use crate::store::Store;
+use crate::store::concurrent::{self, BATCH_REQUESTS};
 use anyhow::Result;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,12 +48,8 @@ impl Timeline {
             if matches!(timeline.lines.last(), Some(Line::Range { .. })) {
                 timeline.lines.push(Line::Gap("archiving was restarted".to_owned()));
             }
-            let mut bases = Vec::new();
-            for base_ms in history.bases()? {
-                if !history.is_deleted(base_ms)? {
-                    bases.push(base_ms);
-                }
-            }
+            let bases: Vec<u64> =
+                gather(&history.bases()?, |&at_ms| Ok((!history.is_deleted(at_ms)?).then_some(at_ms)))?;
             let Some(&first_ms) = bases.first() else {
                 timeline
                     .lines
@@ -68,10 +65,9 @@ impl Timeline {
     }
 
     fn add_history(&mut self, history: &History<'_>, bases: &[u64], marks: &[u64]) -> Result<()> {
-        let mut segments = Segments::new();
-        for group in history.groups()? {
-            segments.insert(group, history.segments(group)?);
-        }
+        let segments = Segments::from_iter(gather(&history.groups()?, |&group| {
+            Ok([(group, history.segments(group)?)])
+        })?);
         for (n, &base_ms) in bases.iter().enumerate() {
             let start = marks.partition_point(|at_ms| *at_ms <= base_ms);
             let end = marks.partition_point(|at_ms| bases.get(n + 1).is_none_or(|next_ms| at_ms < next_ms));
@@ -128,6 +124,18 @@ impl Timeline {
     }
 }
 
+/// Concatenates the results of concurrent requests, in the order of `items`.
+fn gather<T: Sync, R: IntoIterator + Send>(
+    items: &[T],
+    request: impl Fn(&T) -> Result<R> + Sync,
+) -> Result<Vec<R::Item>> {
+    let mut all = Vec::new();
+    for outcome in items.chunks(BATCH_REQUESTS).flat_map(|batch| concurrent::map(batch, &request)) {
+        all.extend(outcome?);
+    }
+    Ok(all)
+}
+
 /// The text of an unusable object's error. A failure of the store ends the listing instead.
 fn damage(error: ArchiveError) -> Result<String> {
     match error {
@@ -160,23 +168,28 @@ fn check_segments(
 
 /// Adds the flushes after a history's first base, each with the last time before it on all shards.
 fn add_flushes(history: &History<'_>, base_ms: u64, marks: &[u64], lines: &mut Vec<Line>) -> Result<()> {
-    let mut flushes = Vec::new();
-    for group in history.groups()? {
-        for span in history.segments_with_flushes(group)? {
-            match history.flushes(group, span) {
-                Ok(found) => flushes.extend(found),
-                Err(error) => lines.push(Line::Warning(damage(error)?)),
-            }
+    let segments = gather(&history.groups()?, |&group| {
+        Ok(history.segments_with_flushes(group)?.into_iter().map(move |span| (group, span)))
+    })?;
+    let outcomes = gather(&segments, |&(group, span)| match history.flushes(group, span) {
+        Ok(found) => Ok([Ok(found)]),
+        Err(error) => Ok([Err(damage(error)?)]),
+    })?;
+    let mut flushes: Vec<Flush> = Vec::new();
+    for outcome in outcomes {
+        match outcome {
+            Ok(found) => flushes.extend(found),
+            Err(reason) => lines.push(Line::Warning(reason)),
         }
     }
     let base = history.base(base_ms).ok().map(|base| base.mark);
-    for command in commands(flushes) {
+    lines.extend(gather(&commands(flushes), |command: &Vec<Flush>| {
         let precedes = |mark: &Mark| command.iter().all(|flush| mark.precedes(flush.group, flush.index));
         let before = history.last_mark_where(marks, precedes)?.or_else(|| base.clone().filter(precedes));
-        let Some(before) = before else { continue };
+        let Some(before) = before else { return Ok(None) };
         let before_ms = last_time_before(history, &before, marks, command[0])?;
-        lines.push(Line::Flush { first: command[0], shards: command.len(), before_ms });
-    }
+        Ok(Some(Line::Flush { first: command[0], shards: command.len(), before_ms }))
+    })?);
     Ok(())
 }
 
