@@ -1,6 +1,6 @@
 //! Keeps a restore from leaving out archived writes unnoticed.
 
-use super::history::{History, end_ms, folder};
+use super::history::{History, end_ms, folder, supersedes};
 use super::target::{RecoveryTarget, Timestamp};
 use crate::archiver::Cursor;
 use crate::manifest::Manifest;
@@ -15,7 +15,7 @@ struct LostBase {
 }
 
 /// Compares the archive with the cluster's `newest` backup. Returns a line for the user if `target` takes that
-/// backup although the archive reaches further, or because there is none.
+/// backup although the archive reaches further, or because there is none, or takes an older archive.
 ///
 /// # Errors
 /// When `target` needs the current history, and that has lost its bases.
@@ -36,8 +36,15 @@ pub(crate) fn check_end(
         Some(_) => {
             check_base(store, newest)?;
             let location = store.location(&folder(cluster_id));
-            let line = format!("There is no log archive in {location}, so the backup is the latest state.\n");
-            Ok(History::all(store, cluster_id)?.is_empty().then_some(line))
+            if History::all(store, cluster_id)?.is_empty() {
+                return Ok(Some(format!(
+                    "There is no log archive in {location}, so the backup is the latest state.\n"
+                )));
+            }
+            let is_older =
+                target != Some(RecoveryTarget::Latest) && !supersedes(store, cluster_id, newest.at_ms)?;
+            let at = Timestamp(newest.at_ms);
+            Ok(is_older.then(|| format!("Warning: the backup of {at} is newer than the archive's last mark; --at latest uses it.\n")))
         }
     }
 }
@@ -86,6 +93,10 @@ mod tests {
         store.put(&history.base_name(1000), b"").unwrap();
         store.put(&history.mark_name(2000), b"").unwrap();
         assert!(select(None).unwrap().contains("continues to 1970-01-01T00:00:02.000Z"));
+        for (at_ms, warns) in [(1000, false), (3000, true)] {
+            let newest = Manifest { at_ms, cluster_id: "a".to_owned(), ..manifest(b"") };
+            assert_eq!(check_end(&store, &newest, Some(RecoveryTarget::EndOfLogs)).unwrap().is_some(), warns);
+        }
 
         store.remove_file(&history.base_name(1000)).unwrap();
         assert!(select(latest).unwrap_err().contains(&format!("{} is missing", history.base_name(1000))));
