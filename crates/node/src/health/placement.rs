@@ -44,6 +44,16 @@ impl Placement {
         self.local.identity().server_id == Some(server) || self.space.lock().contains_key(&server)
     }
 
+    /// The shards whose only replica is not loaded yet, as during a recovery. Until then, they seem to be empty.
+    pub(crate) fn unmeasured<'a>(&self, topology: &'a Topology) -> Vec<&'a Shard> {
+        let usage = LazyCell::new(|| self.usage());
+        let is_unmeasured = |shard: &&Shard| match &shard.replicas[..] {
+            [only] => usage.memory.get(&only.server).is_some_and(|(_, sizes)| !sizes.contains_key(&shard.id)),
+            _ => false,
+        };
+        topology.shards.iter().filter(is_unmeasured).collect()
+    }
+
     /// Free space on this server's disk. It is measured only if the log has a reserve.
     pub(crate) fn disk_free_bytes(&self) -> Option<u64> {
         (self.local.config().wal.reserve_bytes > 0).then(|| self.wal.stats().free_bytes)

@@ -173,9 +173,17 @@ impl ServerSteps {
 
     /// Takes the first step that is due and safe.
     async fn take_step(&self, group: &Group, topology: &Topology, me: ServerId) -> Result<(), ControlError> {
+        let unmeasured = self.placement.unmeasured(topology);
         let steps = spread::due(topology, AT_A_TIME, &self.placement.fits());
         self.drained_since.lock().retain(|shard, _| steps.contains(&Step::RemoveShard(*shard)));
         for step in steps {
+            if let Step::Add { shard, server }
+            | Step::Move { shard, server, .. }
+            | Step::Replace { shard, server, .. } = step
+                && unmeasured.iter().any(|it| it.id == shard || it.replica_on(server).is_some())
+            {
+                continue;
+            }
             if !self.is_safe(group, step, me).await || !self.has_current_facts(topology, step, me) {
                 continue;
             }

@@ -192,7 +192,7 @@ async fn a_survivor_with_a_corrupt_log_keeps_the_keys_that_it_has_in_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_survivor_whose_files_lack_planned_entries_does_not_serve() {
+async fn a_survivor_whose_files_lack_planned_entries_neither_serves_nor_gets_replicas() {
     let mut town = Town::five().await;
     town.lose_servers([2, 3]).await;
     let decision = RecoveryDecision {
@@ -203,8 +203,15 @@ async fn a_survivor_whose_files_lack_planned_entries_does_not_serve() {
         term: 100,
         applied: town.shard(1).unwrap().status().last + 1,
     };
+    let other = RecoveryDecision {
+        shard: ShardId(1),
+        old_group: 2,
+        server: ServerId(4),
+        source: RecoverySource::Empty,
+        ..decision
+    };
     town.propose(move |_| MetaCommand::RecoverShards {
-        decisions: vec![decision],
+        decisions: vec![decision, other],
         stopped: [2, 3].map(ServerId).into(),
         finished_moves: BTreeSet::new(),
         id_seed: 1,
@@ -212,8 +219,13 @@ async fn a_survivor_whose_files_lack_planned_entries_does_not_serve() {
     .await;
     let failed = eventually("a failure", || town.node(1).0.replacements.unopened().into_iter().next()).await;
     assert!(failed.why.contains("corrupt"), "{}", failed.why);
+    let has_other = || town.topology().shards[1].replica_on(ServerId(1)).is_some();
+    sleep(Duration::from_secs(10)).await;
+    assert!(!has_other(), "the size of shard 0 is unknown");
+
     town.recover(&[0], RecoverySource::Empty, &[2, 3]).await.unwrap();
     town.leader_of(SHARD).await;
+    eventually("a replica of shard 1", has_other).await;
 }
 
 #[tokio::test(start_paused = true)]
