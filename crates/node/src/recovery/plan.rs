@@ -160,6 +160,7 @@ impl ShardRecoveries {
     }
 
     /// The server with the most free memory, among those that can hold the shard beside those planned before it.
+    /// The shard's old servers come first, because an empty shard grows again.
     fn place(
         &self,
         topology: &Topology,
@@ -196,8 +197,12 @@ impl ShardRecoveries {
         };
         let candidates =
             topology.servers.values().filter(|server| server.up && server.tenure.takes_replicas());
-        let best = candidates.filter_map(|server| Some((free_memory(server.id)?, server.id))).max();
-        best.map(|(_, server)| server)
+        let best = candidates
+            .filter_map(|server| {
+                Some((shard.replica_on(server.id).is_some(), free_memory(server.id)?, server.id))
+            })
+            .max();
+        best.map(|(.., server)| server)
             .ok_or(RecoveryRejection::NoRoom { shard: shard.id, bytes: memory_bytes })
     }
 

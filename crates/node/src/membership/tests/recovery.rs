@@ -223,7 +223,8 @@ async fn a_survivor_whose_files_lack_planned_entries_neither_serves_nor_gets_rep
     sleep(Duration::from_secs(10)).await;
     assert!(!has_other(), "the size of shard 0 is unknown");
 
-    town.recover(&[0], RecoverySource::Empty, &[2, 3]).await.unwrap();
+    let plan = town.recover(&[0], RecoverySource::Empty, &[2, 3]).await.unwrap();
+    assert_eq!(plan.shards[0].decision.server, ServerId(1));
     town.leader_of(SHARD).await;
     eventually("a replica of shard 1", has_other).await;
 }
