@@ -277,3 +277,8 @@ fn a_lack_of_disk_space_is_found_first() -> Result<()> {
 fn resharding_the_target_stops_an_import() -> Result<()> {
     run("safeguards.resharded_target")
 }
+
+#[test]
+fn expirations_do_not_delay_a_cutover() -> Result<()> {
+    run("cutover.expirations")
+}

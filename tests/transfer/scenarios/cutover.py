@@ -74,6 +74,21 @@ def deletions(world: World) -> None:
     cut_over(importer)
 
 
+def expirations(world: World) -> None:
+    """Deletions cost a round trip to the target only if the source's counter is ambiguous."""
+    source, target = Redis(world), Kvorum(world, 1)
+    importer = following(world, source.url, target, "--compare", "none")
+    source.client.eval("for n = 1, 1000 do redis.call('SET', n, 1, 'PX', 3 * n) end", 0)
+    importer.press_enter()
+    importer.finish("cut-over is done")
+    assert target.leaders()[0].info("commandstats")["cmdstat_pexpiretime"]["calls"] == 1
+
+    send(source.client, "FLUSHALL", "DEBUG POPULATE 5000")
+    repeat(world, source, "EVAL", "return redis.call('DEL', redis.call('RANDOMKEY'))", 0)
+    repeat(world, source, "SAVE")
+    world.importer(source.url, target, "--flush", "--once", "--compare", "none").finish(WRITTEN, code=1)
+
+
 def stale_replica(world: World) -> None:
     """A replica is a source only while it has its master's writes."""
     master, target = Redis(world), Kvorum(world, 1)

@@ -133,7 +133,7 @@ impl Cutover<'_> {
     }
 
     fn attempt(&self) -> Result<()> {
-        let Migration { source, progress, deletions, .. } = self.migration;
+        let Migration { source, router, progress, deletions, .. } = self.migration;
         for master in 0..source.masters() {
             self.await_replica(master)?;
         }
@@ -146,7 +146,10 @@ impl Cutover<'_> {
             comparison.correct_ttls()?;
             self.catch_up(Duration::ZERO)?;
         }
-        deletions.start();
+        if !router.selection().is_everything() || !baseline.masters.iter().all(ServerInfo::counts_only_writes)
+        {
+            deletions.start();
+        }
         self.require_quiet(&baseline, QUIET)?;
         let extent = self.extent()?;
         self.require_room()?;
@@ -260,6 +263,11 @@ impl Cutover<'_> {
         let has_observed_write = progress.sum(|gauge| &gauge.writes) != baseline.observed_writes;
         if activity == WriteActivity::Written || has_observed_write || deletions.has_found_write() {
             return Err(SourceError::StillWritten.into());
+        }
+        if activity == WriteActivity::Unknown && !deletions.has_started() {
+            // A save or an expired hash field has made the counter ambiguous.
+            deletions.start();
+            return self.require_quiet(baseline, QUIET);
         }
         Ok(activity)
     }

@@ -58,6 +58,10 @@ impl DeletionAudit {
         *self.state.lock() = State::default();
     }
 
+    pub(super) fn has_started(&self) -> bool {
+        !self.state.lock().leaders.is_empty()
+    }
+
     pub(super) fn has_found_write(&self) -> bool {
         self.state.lock().has_found_write
     }
@@ -92,7 +96,8 @@ impl DeletionAudit {
             self.deadline_ms(connection, &key, field)
         })?;
         if deadline_ms == -1 || deadline_ms > self.source.now_ms() + CLOCK_SLACK_MS {
-            *state = State { has_found_write: true, ..State::default() };
+            state.has_found_write = true;
+            state.lookups_left = 0;
         }
         Ok(())
     }

@@ -103,6 +103,11 @@ impl ServerInfo {
         })
     }
 
+    /// Whether the server has a counter of changes that leaves out expired keys.
+    pub(super) fn counts_only_writes(&self) -> bool {
+        self.number("rdb_changes_since_last_save").is_some() && !self.is_replica() && !self.is_kvorum()
+    }
+
     /// Whether clients have changed data since an earlier report.
     pub(super) fn activity_since(&self, earlier: &ServerInfo) -> WriteActivity {
         let any_changed = |names: &[&str]| names.iter().any(|name| self.text(name) != earlier.text(name));
