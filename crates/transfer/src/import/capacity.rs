@@ -19,7 +19,7 @@ const OWN_BYTES: u64 = 16 << 10;
 const MARGIN_PART: u64 = 20;
 /// Above this part of its limit, a server needs twice the size of a write.
 const LARGE_VALUE_PART: u64 = 16;
-/// A server stores its data, and rejects writes unless the next snapshot fits beside it.
+/// New data is stored in the log and in a snapshot. The next snapshot of the largest shard must fit beside them.
 const DISK_COPIES: u64 = 2;
 const DISK_HINT: &str = "free up space or enlarge the disk; --ignore-memory skips this check";
 const IGNORE_HINT: &str =
@@ -197,7 +197,8 @@ impl Capacity {
             if server.is_disk_full {
                 return Err(CapacityError::DiskFull(address));
             }
-            let needed = DISK_COPIES * server.shards.iter().map(growth).sum::<u64>();
+            let snapshot = server.shards.iter().map(|shard| self.final_bytes(*shard, footprint, merge)).max();
+            let needed = DISK_COPIES * server.shards.iter().map(growth).sum::<u64>() + snapshot.unwrap_or(0);
             if let Some(free) = server.disk_free_bytes.filter(|free| *free < needed) {
                 return Err(CapacityError::Disk { address, needed, free });
             }
