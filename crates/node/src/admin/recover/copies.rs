@@ -7,7 +7,9 @@
 use super::{Cut, DIVERGED, OldDirectory, RecoveredShard};
 use crate::data_dir::set_aside::ASIDE;
 use crate::shard::state::Frozen;
-use kvorum_cluster::{Configure, Loading, ReplicaId, ServerId, Shard, ShardMachine, Topology, Unobserved};
+use kvorum_cluster::{
+    Configure, FEATURE_LEVEL, Loading, ReplicaId, ServerId, Shard, ShardMachine, Topology, Unobserved,
+};
 use kvorum_keyspace::Purpose;
 use kvorum_raft::wal::GroupId;
 use kvorum_raft::{ApplyError, Committed, Fatal, GroupCopy, Image, Machine, Reached, Replayed};
@@ -113,6 +115,7 @@ pub(super) fn choose(
         reached,
         clock_ms: machine.clock_ms(),
         keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
+        memory_bytes: keyspace.used_memory_at(FEATURE_LEVEL),
         absent: had.difference(&here).copied().collect(),
         is_complete,
         loses_writes: !losses.is_empty(),

@@ -125,6 +125,8 @@ pub struct RecoveredShard {
     pub clock_ms: u64,
     /// Number of keys.
     pub keys: u64,
+    /// The memory of those keys, in accounted bytes at the newest level.
+    pub memory_bytes: u64,
     /// Servers that had a replica of which no copy was given.
     pub absent: Vec<ServerId>,
     /// Whether no acknowledged write is missing: the copies of a majority of the voters are here, undamaged and not in doubt, and

@@ -16,6 +16,7 @@ use super::events::utc;
 use super::upgrade;
 use crate::cli::output::{columns, quoted};
 use crate::cli::process::lock;
+use crate::cli::terminal::bytes;
 
 /// Arguments of `kvorum cluster recover`.
 #[derive(Debug, clap::Args)]
@@ -82,9 +83,27 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
          recovery can be deleted"
     );
     let _lock = lock::take_new(&config.dir)?;
-    let made = kvorum_node::recover(&args.data, &cuts, Some(&kvorum::node_config(&config))).await?;
+    let target = kvorum::node_config(&config);
+    let made = kvorum_node::recover(&args.data, &cuts, Some(&target)).await?;
+    let warning = match made.over_limit {
+        Some(_) => upgrade::kept_level(made.over_limit),
+        None => memory_warning(&made.shards, target.data_memory.allocated).unwrap_or_default(),
+    };
     let peer = Address::new(config.peer_host(), config.peer_port());
-    Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer) + &upgrade::kept_level(made.over_limit))
+    Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer) + &warning)
+}
+
+/// One server gets the data of all. That is no error, because its memory can be raised before it starts.
+fn memory_warning(shards: &[RecoveredShard], limit: u64) -> Option<String> {
+    let needed: u64 = shards.iter().map(|shard| shard.memory_bytes).sum();
+    (needed > limit).then(|| {
+        format!(
+            "\nWarning: the data takes {}, but this server's data limit is {}. Before you start it, add memory or \
+             raise `server-memory`. Otherwise it rejects writes, evicts keys or runs out of memory.\n",
+            bytes(needed),
+            bytes(limit)
+        )
+    })
 }
 
 fn now_ms() -> u64 {
@@ -212,6 +231,7 @@ mod tests {
             reached: None,
             clock_ms: 1_000_000,
             keys: 12,
+            memory_bytes: 600,
             absent: vec![ServerId(2), ServerId(3)],
             is_complete: false,
             loses_writes: false,
@@ -275,6 +295,13 @@ No data directory was given for server 2 ([::1]:7200) and server 3 (c:7300).
             assert_eq!(next_step(&found, &args).contains("start them"), has_meta_majority);
             assert_eq!(report(&found, 0).contains("recover-shard"), !has_meta_majority);
         }
+    }
+
+    #[test]
+    fn all_shards_count_towards_the_limit_of_the_first_server() {
+        let shards = [shard(0), shard(1)];
+        assert_eq!(memory_warning(&shards, 1200), None);
+        assert!(memory_warning(&shards, 1199).is_some());
     }
 
     #[test]
