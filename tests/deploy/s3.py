@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Backs a playground up to SeaweedFS on loopback, by command and by schedule, and restores it.
 
-Usage: tests/deploy/s3.py PROGRAM. Needs `weed` and `redis-cli`, and the ports from 25100 to 25999 and 35900 to 35903.
+Usage: tests/deploy/s3.py PROGRAM. Needs `weed` and `redis-cli`, and the ports from 25100 to 25999.
 """
 
 import contextlib
@@ -49,6 +49,13 @@ def listens(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def populate(tag):
+    """The command is idempotent, so it can be repeated after a leader change or a timeout."""
+    said = run("redis-cli", "-c", "-p", "25100", "DEBUG", "POPULATE", "200000", tag, "100")[1].strip()
+    assert said.startswith(("OK", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN")), said
+    return said == "OK"
+
+
 def values(port):
     return [run("redis-cli", "-c", "-p", str(port), "GETRANGE", f"{tag}:199999", "0", "-1")[1] for tag in TAGS]
 
@@ -59,7 +66,9 @@ def main(kvorum, folder):
     (folder / "s3.json").write_text(json.dumps({"identities": identities}))
     weed = "weed server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.port=25900 -volume.port=25901 -filer.port=25902 -s3 -s3.port=25903 -s3.port.iceberg=0"
     weed += f" -master.telemetry=false -master.volumeSizeLimitMB=256 -dir={folder} -s3.config={folder}/s3.json"
-    shell = ["weed", "shell", "-master=127.0.0.1:25900"]
+    # The default gRPC ports are in the ephemeral range, where any outgoing connection can occupy them.
+    weed += " -master.port.grpc=25910 -volume.port.grpc=25911 -filer.port.grpc=25912 -s3.port.grpc=25913"
+    shell = ["weed", "shell", "-master=127.0.0.1:25900.25910"]
 
     def playground(name, port, *flags, **variables):
         words = ["dev", "--data", folder / name, "--base-port", str(port), "--sentinel-port", "0", *flags]
@@ -80,7 +89,7 @@ def main(kvorum, folder):
             first = until("the schedule has made a backup", scheduled)[0]
             # Each shard has more than one part of an upload.
             for tag in TAGS:
-                assert run("redis-cli", "-c", "-p", "25100", "DEBUG", "POPULATE", "200000", tag, "100")[1].strip() == "OK"
+                until(f"the shard of {tag} is filled", lambda tag=tag: populate(tag))
             backup = [kvorum, "backup", "--server", "127.0.0.1:25198", "--to", "s3://backups/manual"]
             code, said = run(*backup)
             assert code == 0 and "keys: 600000," in said, said
