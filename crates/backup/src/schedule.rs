@@ -8,6 +8,7 @@ use crate::retention::{ABANDONED_MS, remove_incomplete, remove_old_with_logs};
 use crate::store::Store;
 use crate::take::{CompletedBackup, Origin, take_with_cut};
 use anyhow::{Context, Result};
+use kvorum_cluster::FEATURE_LEVEL;
 use kvorum_node::Node;
 use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
@@ -25,6 +26,9 @@ const BASE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A former leader gets one interval to finish its backup, but at least this long.
 const MIN_GRACE_MS: u64 = 600_000;
+
+/// Below this data limit, a server has no memory to spare for large upload parts.
+const SMALL_SERVER_BYTES: u64 = 2 << 30;
 
 /// The schedule of a server.
 #[derive(Clone, Debug)]
@@ -151,10 +155,16 @@ impl Schedule {
     ) -> Result<T> {
         let schedule = self.clone();
         let data_dir = node.config().dir.clone();
+        let is_small = node.config().data_memory.at(FEATURE_LEVEL) < SMALL_SERVER_BYTES;
         let (done, outcome) = oneshot::channel();
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             let store = Store::open_pinned(&schedule.to, &data_dir);
-            let _ = done.send(store.and_then(|store| work(&schedule, &store)));
+            let _ = done.send(store.and_then(|mut store| {
+                if is_small {
+                    store.use_small_parts();
+                }
+                work(&schedule, &store)
+            }));
         })?;
         outcome.await.context("the backup thread exited unexpectedly")?
     }

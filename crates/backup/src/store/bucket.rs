@@ -7,13 +7,21 @@ use super::{Files, NewFile, StoredFile, azure, concurrent, s3};
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::TryStreamExt;
 use object_store::path::Path;
-use object_store::{GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{
+    GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, PutPayloadMut,
+};
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
 /// Bytes of a part of an upload. S3 accepts 10,000 parts, and Azure 50,000.
 pub(super) const PART_BYTES: usize = 16 << 20;
+
+/// The smallest part that S3 accepts.
+const SMALL_PART_BYTES: usize = 5 << 20;
+
+/// A part grows by blocks of this size. The reallocations of a single buffer would take three times its memory.
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// The configured client of a service.
 pub(super) struct Client {
@@ -28,12 +36,13 @@ pub(super) struct Bucket {
     client: Arc<Client>,
     pub(super) prefix: Path,
     runtime: Arc<Runtime>,
+    part_bytes: usize,
 }
 
 pub(super) struct Upload {
     bucket: Bucket,
     path: Path,
-    part: Vec<u8>,
+    part: PutPayloadMut,
     /// Begins with the first full part.
     parts: Option<Box<dyn MultipartUpload>>,
 }
@@ -61,7 +70,12 @@ impl Bucket {
             .enable_all()
             .build()
             .context("starting the async runtime")?;
-        Ok(Bucket { client: Arc::new(client), prefix: Path::parse(prefix)?, runtime: Arc::new(runtime) })
+        Ok(Bucket {
+            client: Arc::new(client),
+            prefix: Path::parse(prefix)?,
+            runtime: Arc::new(runtime),
+            part_bytes: PART_BYTES,
+        })
     }
 
     fn path(&self, name: &str) -> Result<Path> {
@@ -95,7 +109,7 @@ impl Bucket {
     }
 
     pub(super) fn upload(&self, path: Path) -> Upload {
-        Upload { bucket: self.clone(), path, part: Vec::new(), parts: None }
+        Upload { bucket: self.clone(), path, part: empty_part(), parts: None }
     }
 
     fn put_whole(&self, path: &Path, content: &PutPayload) -> Result<()> {
@@ -116,6 +130,10 @@ impl Bucket {
 }
 
 impl Files for Bucket {
+    fn use_small_parts(&mut self) {
+        self.part_bytes = SMALL_PART_BYTES;
+    }
+
     fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>> {
         Ok(Box::new(self.upload(self.path(name)?)))
     }
@@ -171,13 +189,24 @@ impl Files for Bucket {
 }
 
 impl Upload {
-    fn send_part(&mut self, part: Vec<u8>) -> Result<()> {
+    fn append(&mut self, bytes: &[u8]) {
+        for block in bytes.chunks(BLOCK_BYTES) {
+            self.part.extend_from_slice(block);
+        }
+    }
+
+    fn take_part(&mut self) -> PutPayload {
+        std::mem::replace(&mut self.part, empty_part()).freeze()
+    }
+
+    fn send_part(&mut self) -> Result<()> {
+        let part = self.take_part();
         let sent = self.bucket.runtime.block_on(async {
             let parts = match &mut self.parts {
                 Some(parts) => parts,
                 none => none.insert(self.bucket.client.objects.put_multipart(&self.path).await?),
             };
-            parts.put_part(part.into()).await
+            parts.put_part(part).await
         });
         sent.map_err(flatten)
     }
@@ -186,23 +215,22 @@ impl Upload {
 impl NewFile for Upload {
     fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         // Some services demand that all parts but the last have one size.
-        while self.part.len() + bytes.len() > PART_BYTES {
-            let mut part = std::mem::take(&mut self.part);
-            let (head, rest) = bytes.split_at(PART_BYTES - part.len());
-            part.extend_from_slice(head);
-            self.send_part(part)?;
+        while self.part.content_length() + bytes.len() > self.bucket.part_bytes {
+            let (head, rest) = bytes.split_at(self.bucket.part_bytes - self.part.content_length());
+            self.append(head);
+            self.send_part()?;
             bytes = rest;
         }
-        self.part.extend_from_slice(bytes);
+        self.append(bytes);
         Ok(())
     }
 
     fn finish(&mut self) -> Result<()> {
-        let last = std::mem::take(&mut self.part);
         if self.parts.is_none() {
-            return self.bucket.put_whole(&self.path, &last.into());
+            let whole = self.take_part();
+            return self.bucket.put_whole(&self.path, &whole);
         }
-        self.send_part(last)?;
+        self.send_part()?;
         if let Some(parts) = &mut self.parts {
             self.bucket.runtime.block_on(parts.complete()).map_err(flatten)?;
         }
@@ -220,6 +248,10 @@ impl Drop for Upload {
     }
 }
 
+fn empty_part() -> PutPayloadMut {
+    PutPayloadMut::new().with_block_size(BLOCK_BYTES)
+}
+
 fn if_found<T>(outcome: object_store::Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -232,4 +264,21 @@ fn flatten(error: object_store::Error) -> anyhow::Error {
     let message = error.to_string();
     let cause = anyhow::Error::new(error).root_cause().to_string();
     if message.contains(&cause) { anyhow!(message) } else { anyhow!("{message}: {cause}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_buffers_one_small_part_in_blocks() {
+        let objects = Box::new(object_store::memory::InMemory::new());
+        let retry = RetryPolicy { timeout: std::time::Duration::ZERO };
+        let mut bucket = Bucket::of(Client { objects, blob_deletion: None, retry }, "prefix").unwrap();
+        bucket.use_small_parts();
+        let mut upload = bucket.upload(Path::from("file"));
+        upload.write(&vec![0; SMALL_PART_BYTES + 2 * BLOCK_BYTES]).unwrap();
+        let buffered: Vec<usize> = upload.take_part().iter().map(|block| block.len()).collect();
+        assert_eq!(buffered, [BLOCK_BYTES; 2]);
+    }
 }

@@ -42,6 +42,7 @@ pub struct StoredFile {
 
 /// The operations that both kinds of store have.
 trait Files: Send + Sync {
+    fn use_small_parts(&mut self) {}
     fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>>;
     fn put(&self, name: &str, content: &PutPayload) -> Result<()>;
     /// `None` when there is no such file.
@@ -100,6 +101,11 @@ impl Store {
     /// The location of a file or a folder, for people.
     pub fn location(&self, name: &str) -> String {
         format!("{}/{name}", self.shown).trim_end_matches('/').to_owned()
+    }
+
+    /// Buffers less of an upload, which limits a file in S3 to 48 GiB.
+    pub(crate) fn use_small_parts(&mut self) {
+        self.files.use_small_parts();
     }
 
     pub(crate) fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>> {
