@@ -109,6 +109,7 @@ def disk(world: World) -> None:
     file = strings(world, 100)
     world.importer(file, target).finish()
     relay = Relay(world, target.leader_port(0))
+    wait("the free space", lambda: target.leaders()[0].info()["disk_free_bytes"])
     unused_field = b"module_fork_last_cow_size:0"
     for origin in (file, back_up(world, target)):
         command = ("import", "--from", origin, "--to", f"127.0.0.1:{relay.port}", "--prefix", "copy:", "--dry-run")

@@ -350,6 +350,7 @@ fn persistence(facts: &Facts<'_>) -> String {
             ("aof_delayed_fsync", &0),
             ("durability", &name),
             ("disk_full", &u8::from(facts.raft_status.disk_full)),
+            ("disk_free_bytes", &facts.context.node.and_then(|node| node.disk_free_bytes()).unwrap_or(0)),
         ],
     )
 }

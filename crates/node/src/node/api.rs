@@ -369,6 +369,11 @@ impl Node {
         self.0.failovers.peers()
     }
 
+    /// Free space on this server's disk, if it is measured.
+    pub fn disk_free_bytes(&self) -> Option<u64> {
+        self.0.placement.disk_free_bytes()
+    }
+
     /// Whether this server's disk is full, so that its data must not grow.
     pub fn is_disk_full(&self) -> bool {
         self.0.resources.is_disk_full()
