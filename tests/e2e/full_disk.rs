@@ -30,6 +30,21 @@ async fn until(cluster: &mut Cluster, command: &[&str], wanted: &str) -> Result<
         .await
 }
 
+/// Replaces each server's snapshot, and waits until the disks have room. No write may then fail early.
+async fn free_space_now(cluster: &mut Cluster) -> Result<()> {
+    cluster.caught_up().await?;
+    cluster
+        .wait("the space of deleted keys is free", async |cluster: &mut Cluster| {
+            for number in cluster.numbers() {
+                let reply = cluster.connect(number, 0).await?.call(&["SAVE"]).await?;
+                ensure!(reply.error().is_none(), "{reply}");
+            }
+            ensure!(!cluster.status()?.to_string().contains("\"disk_full\":true"));
+            Ok(())
+        })
+        .await
+}
+
 async fn restart(cluster: &mut Cluster) -> Result<()> {
     cluster.kill_together(&[1, 2, 3])?;
     for number in 1..=3 {
@@ -68,12 +83,15 @@ async fn filled_by_another_program() -> Result<()> {
 async fn filled_by_their_own_data() -> Result<()> {
     let mut cluster = cluster(160 * MIB).await?;
     let value = "x".repeat(200_000);
-    for round in 0..2 {
+    for round in 0..3 {
         let mut keys = 0;
         // The probe can succeed before the snapshot that frees the space of the deleted keys is finished.
-        while round > 0 && keys <= 100 {
+        while round == 1 && keys <= 100 {
             until(&mut cluster, &["SET", &format!("key:{keys}"), &value], "OK").await?;
             keys += 1;
+        }
+        if round == 2 {
+            free_space_now(&mut cluster).await?;
         }
         let refused = loop {
             let reply = run(&cluster, &["SET", &format!("key:{keys}"), &value]).await;
