@@ -12,8 +12,11 @@ use tokio::time::sleep;
 /// The time between marks on a fast network.
 pub(super) const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// On a slow one, marks hold writes for at most this fraction of the time, until the interval has doubled.
+/// On a slow one, marks hold writes for at most this fraction of the time, up to [`MAX_INTERVAL`].
 const HOLD_RATIO: u32 = 50;
+
+/// Leaves time for a failed mark and the uploads within the archive's lag of 10 seconds.
+const MAX_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -42,7 +45,7 @@ impl<'a> Sampler<'a> {
             };
             self.queue.lock().push(mark, self.bases.take_activity());
             self.marked.notify_one();
-            sleep((HOLD_RATIO * held).clamp(MARK_INTERVAL, 2 * MARK_INTERVAL)).await;
+            sleep((HOLD_RATIO * held).clamp(MARK_INTERVAL, MAX_INTERVAL)).await;
         }
     }
 
