@@ -89,6 +89,7 @@ def refusals(world: World) -> None:
 
     # A command that fails in the target ends the import for good.
     damaged.write_bytes(b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n*3\r\n$5\r\nRPUSH\r\n$4\r\n{a}l\r\n$1\r\nb\r\n")
+    target = Kvorum(world, 1)
     relay = Relay(world, target.leader_port(0))
     relay.before_word = (b"IMPORTGAP", lambda: send(target.leaders()[0], "ACL SETUSER default -rpush"))
     importer = world.kvorum("import", "--from", damaged, "--to", f"127.0.0.1:{relay.port}", "--flush")

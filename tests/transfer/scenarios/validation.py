@@ -93,7 +93,7 @@ def permissions(world: World) -> None:
         for flags in (["--dry-run"], []):
             world.importer(origin, target, "--flush", *as_mover, *flags).finish(text, code=1)
         assert target.keys() == 3
-    world.importer(file, target, "--prefix", "app:", *as_mover).finish("Imported 3 keys")
+    world.importer(file, target, "--prefix", "app:copy:", *as_mover).finish("Imported 3 keys")
 
     send(source.client, f"ACL SETUSER mover on >secret +@all {some_keys}")
     url = f"redis://mover:secret@127.0.0.1:{source.port}"
