@@ -229,7 +229,7 @@ async fn clients_get_loading_until_the_server_has_a_cluster() -> Result<()> {
     let ask = async |address: &str, line: &str| {
         anyhow::Ok(Connection::open(address).await?.call(&words(line)).await?.to_string())
     };
-    cluster.wait("the ports are open", async |_| ask(&addresses[0], "PING").await).await?;
+    cluster.wait("the ports are open", async |_| ask(&addresses[0], "PING").await.map(drop)).await?;
     for address in &addresses {
         for line in ["GET a", "SET a 1", "DBSIZE", "SCAN 0", "AUTH ann pw"] {
             let reply = ask(address, line).await?;
@@ -244,7 +244,7 @@ async fn clients_get_loading_until_the_server_has_a_cluster() -> Result<()> {
     let peer = cluster.peer_addr(1);
     let create = ["cluster", "create", "--servers", &peer];
     cluster
-        .wait("the other seed has a cluster", async |cluster| succeed(&mut cluster.kvorum(&create)))
+        .wait("the other seed has a cluster", async |cluster| succeed(&mut cluster.kvorum(&create)).map(drop))
         .await?;
     let serves = async |_: &mut Cluster| {
         ask(&addresses[1], "SET a 1").await?.contains("OK").then_some(()).context("rejected")
