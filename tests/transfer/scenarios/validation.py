@@ -86,7 +86,6 @@ def permissions(world: World) -> None:
         (commands, "-incr", 'denies INCR (key "b")'),
         (backup, "-restore", "denies RESTORE"),
         (backup, "-rename", "denies RENAME"),
-        (source.url, "-lrange", "LRANGE"),
         (source.url, some_keys, 'denies RESTORE (key "list")'),
     ):
         send(leader, f"ACL SETUSER mover reset on >secret ~* +@all {rules}")
@@ -102,9 +101,13 @@ def permissions(world: World) -> None:
     send(source.client, "ACL SETUSER mover allkeys -get")
     world.importer(url, target, "--flush", "--dry-run").finish("GET", "NOPERM", code=1)
 
+    send(leader, "ACL SETUSER mover allkeys -xrange")
+    world.importer(source.url, target, "--flush", *as_mover, "--dry-run").finish("XRANGE", code=1)
+    world.importer(source.url, target, "--flush", *as_mover, "--once").finish("may fail", "XRANGE", "cut-over is done")
+
 
 def disk(world: World) -> None:
-    """A server that reports too little disk space gets no import."""
+    """Too little disk space is reported before the first write."""
     target = Kvorum(world, 1)
     file = strings(world, 100)
     world.importer(file, target).finish()
@@ -117,6 +120,8 @@ def disk(world: World) -> None:
             relay.replacement = (unused_field, field.ljust(len(unused_field), b"\n"))
             world.kvorum(*command).finish(text, code=1)
         world.kvorum(*command, "--ignore-memory").finish("Dry run succeeded")
+    world.kvorum(*command[:-1]).finish("a disk may fill up")
+    assert target.keys() == 200
 
 
 def memory(world: World) -> None:

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use kvorum_keyspace::{Feature, FeatureLevel};
 
+use super::Args;
 use super::footprint::Footprint;
 use crate::destination::Target;
 use crate::error::Result;
@@ -57,7 +58,7 @@ pub(crate) enum CapacityError {
     Server { address: Address, needed: u64, limit: u64, evicts: bool },
     #[error("the disk of the server at {0} is full; {DISK_HINT}")]
     DiskFull(Address),
-    #[error("the server at {address} needs {} of disk space, but has {}; {DISK_HINT}", size(*needed), size(*free))]
+    #[error("the server at {address} needs about {} of disk space, but has {}; {DISK_HINT}", size(*needed), size(*free))]
     Disk { address: Address, needed: u64, free: u64 },
 }
 
@@ -188,7 +189,12 @@ impl Capacity {
         Ok(fit)
     }
 
-    pub(super) fn check_disks(&self, footprint: &Footprint, merge: Merge) -> Result<(), CapacityError> {
+    pub(super) fn check_disks(
+        &self,
+        footprint: &Footprint,
+        merge: Merge,
+        args: &Args,
+    ) -> Result<(), CapacityError> {
         let growth = |shard: &usize| {
             self.final_bytes(*shard, footprint, merge).saturating_sub(self.shards[*shard].used)
         };
@@ -200,7 +206,8 @@ impl Capacity {
             let snapshot = server.shards.iter().map(|shard| self.final_bytes(*shard, footprint, merge)).max();
             let needed = DISK_COPIES * server.shards.iter().map(growth).sum::<u64>() + snapshot.unwrap_or(0);
             if let Some(free) = server.disk_free_bytes.filter(|free| *free < needed) {
-                return Err(CapacityError::Disk { address, needed, free });
+                // Sizes in memory can be several times those on disk.
+                args.report_risk(Err(CapacityError::Disk { address, needed, free }), "a disk may fill up")?;
             }
         }
         Ok(())

@@ -71,6 +71,17 @@ pub struct Args {
     source_credentials: SourceArgs,
 }
 
+impl Args {
+    /// Reports a check that can fail although the import would succeed: as an error in a dry run, otherwise as a warning.
+    fn report_risk<E: std::fmt::Display>(&self, check: Result<(), E>, risk: &str) -> Result<(), E> {
+        match check {
+            Err(error) if !self.dry_run => warn(format_args!("{risk}: {error}")),
+            check => check?,
+        }
+        Ok(())
+    }
+}
+
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Live migration")]
 struct LiveArgs {
@@ -198,7 +209,7 @@ impl<'a> Plan<'a> {
         findings.permissions.finish(&self.router, findings.libraries > 0)?;
         if !self.args.ignore_memory {
             self.capacity.check(&findings.footprint, self.merge())?;
-            self.capacity.check_disks(&findings.footprint, self.merge())?;
+            self.capacity.check_disks(&findings.footprint, self.merge(), self.args)?;
         }
         if self.args.dry_run {
             say("Dry run succeeded. Nothing was written.");

@@ -278,7 +278,7 @@ impl<'a> BackupImport<'a> {
         let merge = if self.args.flush || self.is_target_empty()? { Merge::Exclusive } else { Merge::Add };
         let footprint = survey.footprint(&self.client.target().slots);
         if !self.args.ignore_memory && survey.expected().written > 0 {
-            capacity.check_disks(&footprint, merge)?;
+            capacity.check_disks(&footprint, merge, self.args)?;
         }
         match capacity.check(&footprint, merge) {
             Err(_) if self.args.ignore_memory || survey.expected().written == 0 => Ok(Fit::Loose),

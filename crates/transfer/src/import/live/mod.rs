@@ -106,7 +106,9 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     });
     let (feed, name) = migration.open(&plan)?;
     if args.live.compare != Some(Compare::None) || matches!(feed, Feed::Scan(_)) {
-        retrying(|| Comparison::new(&migration, &[])?.check_permissions())?;
+        // The source may have no key of a type that cannot be read.
+        let reads = retrying(|| Comparison::new(&migration, &[])?.check_permissions());
+        args.report_risk(reads, "the comparison at the cutover may fail")?;
     }
 
     migration.progress.enter(Phase::Checking);
