@@ -30,7 +30,8 @@ impl EvictionGuard {
     /// Adds the free memory that the largest batch requires.
     pub(super) fn add_headroom(&self, footprint: &mut Footprint) {
         let headroom = COPIES * footprint.total().min(BATCH_BYTES).max(footprint.largest);
-        for shard in 0..self.leaders.lock().len() {
+        let shards = self.leaders.lock().len();
+        for shard in 0..shards {
             footprint.add(shard, headroom);
         }
     }
