@@ -6,6 +6,7 @@ use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 use super::LONG_LEASE;
 use super::cache::{each, figure};
+use super::point_in_time::archived;
 
 const MIB: u64 = 1 << 20;
 
@@ -57,6 +58,32 @@ async fn value_sizes_shift_in_a_full_cgroup() -> Result<()> {
     let mut client = cluster.connect(1, 0).await?;
     fragment(&mut client, 14).await?;
     run(&mut client, 28, "SETRANGE large# 8000 x").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn value_sizes_shift_in_an_archive_that_a_full_cgroup_replays() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let place = dir.path();
+    let settings = vec![format!("backup-to = {place:?}"), "backup-log = true".to_owned()];
+    let shape = Shape { memory: Some(256 * MIB), settings, ..Shape::standalone(1, "quorum-fsync") };
+    let mut cluster = Cluster::start(shape).await?;
+    archived(&cluster, place).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    fragment(&mut client, 14).await?;
+    run(&mut client, 28, &format!("SET large# {}", "x".repeat(8000))).await?;
+    archived(&cluster, place).await?;
+    let keys = client.call(&["DBSIZE"]).await?;
+
+    cluster.kill(1)?;
+    cluster.wipe(1)?;
+    cluster.configure(1, &["standalone = true", &format!("restore-from = {place:?}")])?;
+    cluster.spawn(1)?;
+    let has_keys = async |cluster: &mut Cluster| {
+        let found = cluster.connect(1, 0).await?.call(&["DBSIZE"]).await?;
+        ensure!(found == keys, "{found} instead of {keys}");
+        Ok(())
+    };
+    cluster.wait("the server has restored all keys", has_keys).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

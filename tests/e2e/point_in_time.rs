@@ -60,7 +60,7 @@ fn archive_end_ms(place: &Path) -> Result<u64> {
 }
 
 /// Waits until the archive has a mark after this moment. Writes keep it from slowing down to its idle pace.
-async fn archived(cluster: &Cluster, place: &Path) -> Result<()> {
+pub(super) async fn archived(cluster: &Cluster, place: &Path) -> Result<()> {
     let wanted_ms = now_ms();
     let mut client = cluster.client();
     wait::until("the archive has caught up", async || -> Result<()> {

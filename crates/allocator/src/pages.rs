@@ -25,6 +25,9 @@ const PAGE_MAX_RECLAIM: c_int = 41;
 /// A thread that frees a block takes its page back only while it owns at most this many pages of the size class.
 const OWNED_PAGES: c_long = 4;
 
+/// Blocks move out of pages whose utilization is below this percentage.
+const SPARSE_PERCENT: u32 = 95;
+
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
     safe fn mi_option_set(option: c_int, value: c_long);
@@ -53,6 +56,11 @@ pub fn page_utilization<T: ?Sized>(value: &T) -> Option<u32> {
     let used = unsafe { (&raw const (*page).used).read_volatile() };
     let capacity = unsafe { (&raw const (*page).capacity).read_volatile() };
     (100 * u32::from(used)).checked_div(u32::from(capacity))
+}
+
+/// Whether the page that holds `value` is worth emptying.
+pub fn is_sparse<T: ?Sized>(value: &T) -> bool {
+    page_utilization(value).is_some_and(|percent| percent < SPARSE_PERCENT)
 }
 
 /// Returns empty pages to the system now, except those that other threads own. That can take tens of milliseconds.

@@ -44,7 +44,7 @@ mod tls;
 // For the binary.
 pub use auth::offer::offer_password_in;
 pub use memory::heap::process_heap;
-pub use memory::process::defer_huge_pages;
+pub use memory::process::{avoid_huge_pages_if_small, defer_huge_pages};
 pub use proxy::{Proxy, ProxyError, ProxyStatus};
 pub use serve::offer::withhold_settings_in;
 pub use serve::reload::LiveSettings;

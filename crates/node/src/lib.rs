@@ -45,7 +45,7 @@ pub use data_dir::old_formats::OldData;
 pub use data_dir::running::RunningError;
 pub use data_dir::set_aside::FormerPlace;
 pub use data_dir::staged::StagedRestore;
-pub use defrag::{DefragStats, Heap, HeapUsage};
+pub use defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
 pub use error::{Failure, StartError};
 pub use health::backups::BackupStatus;
 pub use health::budget::{DataLimit, MeasuredMemory};

@@ -7,7 +7,7 @@ use crate::store::concurrent::{self, BATCH_REQUESTS};
 use std::collections::BTreeMap;
 
 /// The most bytes that are downloaded along with a needed segment.
-const READ_AHEAD_BYTES: u64 = 16 << 20;
+const READ_AHEAD_BYTES: u64 = 8 << 20;
 
 pub(super) struct SegmentReader<'a> {
     history: &'a History<'a>,
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_batch_is_limited_by_count_size_and_the_end_of_the_replay() {
         let span = |index| Span { first: index, last: index };
-        for (bytes, end, last) in [(1, 99, 25), (1, 12, 12), (4 << 20, 99, 14), (100 << 20, 99, 10)] {
+        for (bytes, end, last) in [(1, 99, 25), (1, 12, 12), (4 << 20, 99, 12), (100 << 20, 99, 10)] {
             let listed = (0..100).map(|index| (span(index), bytes)).collect();
             assert_eq!(batch(&listed, span(10), end), (10..=last).map(span).collect::<Vec<_>>());
         }

@@ -6,6 +6,7 @@ use super::reader::SegmentReader;
 use super::record::Mark;
 use super::segment::{self, ArchivedEntry};
 use kvorum_cluster::{Entry, Shard, ShardMachine, Unobserved};
+use kvorum_node::ReplayDefragmenter;
 use kvorum_raft::wal::Position;
 
 /// A shard during a replay.
@@ -14,13 +15,15 @@ pub(super) struct ShardReplay<'a> {
     shard: &'a Shard,
     pub(super) machine: ShardMachine,
     segments: SegmentReader<'a>,
+    defragmenter: ReplayDefragmenter,
     last_applied: Option<Position>,
 }
 
 impl<'a> ShardReplay<'a> {
     pub(super) fn new(history: &'a History<'a>, shard: &'a Shard, machine: ShardMachine) -> ShardReplay<'a> {
         let segments = SegmentReader::new(history, shard.group);
-        ShardReplay { history, shard, machine, segments, last_applied: None }
+        let defragmenter = ReplayDefragmenter::default();
+        ShardReplay { history, shard, machine, segments, defragmenter, last_applied: None }
     }
 
     pub(super) fn next_index(&self) -> u64 {
@@ -80,6 +83,7 @@ impl<'a> ShardReplay<'a> {
 
     fn apply(&mut self, name: &str, entry: &ArchivedEntry<'_>) -> Result<(), ArchiveError> {
         let Position { index, term, .. } = entry.position;
+        self.defragmenter.before_entry(&mut self.machine, entry.data);
         let outcome = match entry.data {
             [] => self.machine.advance(index, term),
             data => self.machine.apply(index, term, data, &mut Unobserved),

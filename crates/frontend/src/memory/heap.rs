@@ -5,9 +5,6 @@ use kvorum_node::{Heap, HeapUsage};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Blocks move out of pages whose utilization is below this percentage.
-const SPARSE_PERCENT: u32 = 95;
-
 /// The heap; `None` if the process has another global allocator.
 pub fn process_heap() -> Option<Arc<dyn Heap>> {
     kvorum_allocator::page_utilization(&*Box::new(0_u8)).map(|_| Arc::new(ProcessHeap::default()) as _)
@@ -26,7 +23,7 @@ impl Heap for ProcessHeap {
     }
 
     fn is_sparse(&self, value: &dyn Sync) -> bool {
-        kvorum_allocator::page_utilization(value).is_some_and(|percent| percent < SPARSE_PERCENT)
+        kvorum_allocator::is_sparse(value)
     }
 
     fn release(&self) {

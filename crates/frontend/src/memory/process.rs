@@ -38,6 +38,13 @@ pub fn defer_huge_pages() {
     }
 }
 
+/// Turns huge pages off if the process has little memory, like a restore in the container of a small server.
+pub fn avoid_huge_pages_if_small() {
+    if usable_memory_bytes() < HUGE_PAGES_MEMORY_BYTES {
+        defer_huge_pages();
+    }
+}
+
 /// Turns huge pages on as soon as the data is large, and off while its `limit` is small. Must be called regularly.
 pub(crate) fn look_at_data(limit: Option<u64>, bytes: impl FnOnce() -> u64, is_ready: impl FnOnce() -> bool) {
     let mut state = HUGE_PAGES.lock();

@@ -5,6 +5,9 @@
 //! first, so writes cannot outrun it. No pass changes replicated state.
 
 mod policy;
+mod replay;
+
+pub use replay::ReplayDefragmenter;
 
 use crate::copies::CopyLedger;
 use crate::shard::state::ShardState;

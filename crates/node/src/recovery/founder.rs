@@ -3,6 +3,7 @@
 //! Contract: the sources are only read, so an interrupted attempt can be repeated. One state is in memory at a time.
 
 use super::{fenced, upload};
+use crate::defrag::ReplayDefragmenter;
 use crate::local::LocalServer;
 use crate::membership::members;
 use crate::shard::state::Frozen;
@@ -111,6 +112,7 @@ fn replay(local: &LocalServer, recovery: &ShardRecovery) -> Result<ShardMachine,
 #[derive(Default)]
 struct Replay {
     machine: Mutex<ShardMachine>,
+    defragmenter: Mutex<ReplayDefragmenter>,
     aborted_move: Option<u64>,
     /// The entry that has released the slots of that migration.
     released_at: OnceLock<u64>,
@@ -119,6 +121,7 @@ struct Replay {
 impl Machine for Replay {
     fn apply(&self, Committed { index, term, data, .. }: Committed<'_>) -> Result<(), Fatal> {
         let mut machine = self.machine.lock();
+        self.defragmenter.lock().before_entry(&mut machine, data);
         machine.apply(index, term, data, &mut Unobserved).map_err(|error| Fatal(error.to_string()))?;
         let aborted = machine.last_move().filter(|last| Some(last.id) == self.aborted_move);
         if aborted.is_some_and(|aborted| matches!(aborted.phase, Phase::Released { .. })) {

@@ -6,6 +6,7 @@
 
 use super::{Cut, DIVERGED, OldDirectory, RecoveredShard};
 use crate::data_dir::set_aside::ASIDE;
+use crate::defrag::ReplayDefragmenter;
 use crate::shard::state::Frozen;
 use kvorum_cluster::{
     Configure, FEATURE_LEVEL, Loading, ReplicaId, ServerId, Shard, ShardMachine, Topology, Unobserved,
@@ -205,7 +206,7 @@ fn replay(
 ) -> Result<Loaded, UnusableCopy> {
     let end = cuts.iter().filter(|cut| cut.is_end).map(|cut| cut.index).min().unwrap_or(u64::MAX);
     let skipped = cuts.iter().map(|cut| cut.index).collect();
-    let old = OldShard { machine: Mutex::default(), skipped, left_out: Mutex::default() };
+    let old = OldShard { skipped, ..OldShard::default() };
     let replayed = copy.replay_before(&old, end)?.ok_or(UnusableCopy::Empty)?;
     let machine = old.machine.into_inner();
     let is_other = |is: &Configure| is.shard != shard.id || is.hash_seed != topology.hash_seed;
@@ -217,8 +218,10 @@ fn replay(
 }
 
 /// The state machine into which a copy is replayed.
+#[derive(Default)]
 struct OldShard {
     machine: Mutex<ShardMachine>,
+    defragmenter: Mutex<ReplayDefragmenter>,
     /// Indexes of the entries that are not applied.
     skipped: BTreeSet<u64>,
     left_out: Mutex<Vec<(u16, Vec<u8>)>>,
@@ -227,6 +230,7 @@ struct OldShard {
 impl Machine for OldShard {
     fn apply(&self, Committed { index, term, data, .. }: Committed<'_>) -> Result<(), Fatal> {
         let mut machine = self.machine.lock();
+        self.defragmenter.lock().before_entry(&mut machine, data);
         let applied = match self.skipped.contains(&index) {
             true => machine.advance(index, term),
             false => machine.apply(index, term, data, &mut Unobserved),
