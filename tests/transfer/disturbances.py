@@ -83,6 +83,10 @@ class Relay:
     def requests(self, client: socket.socket, server: socket.socket, state: dict[str, Any]) -> None:
         with suppress(OSError):
             while data := client.recv(1 << 20):
+                # The ACL check names commands without running them.
+                if b"acl_check_cmd" in data:
+                    server.sendall(data)
+                    continue
                 if self.before_word and self.before_word[0] in data:
                     self.before_word[1]()
                 if self.word_to_hold and self.word_to_hold in data and "held" not in state:
