@@ -317,6 +317,18 @@ impl Error {
         self.reply().is_some() && !self.is_transient()
     }
 
+    /// Whether a server has stayed unreachable, or is no longer the same.
+    pub(crate) fn has_lost_server(&self) -> bool {
+        match self {
+            Error::Unfinished(cause) => cause.has_lost_server(),
+            Error::Delivery(cause) => cause.has_lost_server(),
+            error => matches!(
+                error,
+                Error::RetriesExhausted { .. } | Error::Source(SourceError::HistoryChanged(_))
+            ),
+        }
+    }
+
     /// Whether the server would reject any command on this connection.
     pub(crate) fn rejects_connection(&self) -> bool {
         matches!(self.code(), Some(ErrorCode::NoAuth | ErrorCode::TlsRequired | ErrorCode::Other(b"DENIED")))

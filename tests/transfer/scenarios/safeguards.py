@@ -75,20 +75,33 @@ def export_target(world: World) -> None:
     assert cache.client.info()["evicted_keys"] == 0
     export(world, cluster, cache.url, "--match", "key*", "--ignore-memory").finish(EQUAL, "has evicted")
 
+    # These sets are eight times as large in Redis.
+    send(cache.client, "CONFIG RESETSTAT", f"CONFIG SET maxmemory {cache.client.info()['used_memory'] + (6 << 20)}")
+    exporter = export(world, cluster, cache.url, "--match", "set*", "--follow")
+    exporter.expect(IN_STEP)
+    members = [f"u{number}" for number in range(100)]
+    cluster.ask("EVAL", "for n = 1, 1900 do redis.call('SADD', 'set' .. n, unpack(ARGV)) end", 0, *members)
+    exporter.finish("without evicting", code=1)
+    assert cache.client.info()["evicted_keys"] == 0
+
 
 def nearly_full_cache(world: World) -> None:
     """Small values are read in few round trips, and replies with large ones do not make a cache evict keys."""
     cache = Redis(world, *NOTIFYING, "--maxmemory-policy", "allkeys-lru", "--rdbcompression", "no")
     cluster = Kvorum(world, 1)
     fill(cache.client, "large", 200)
+    fields = dict.fromkeys(range(100), "") | {100: "x" * 50_000}
+    for number in range(300):
+        connect(cache.port, db=2).hset(f"hash{number}", mapping=fields)
     send(connect(cache.port, db=1), "DEBUG POPULATE 10000")
     cache.client.config_set("maxmemory", cache.client.info()["used_memory"] + (4 << 20))
-    world.importer(cache.url, cluster, "--method", "scan", "--once").finish("Compared 10,200 keys")
+    world.importer(cache.url, cluster, "--method", "scan", "--once").finish("Compared 10,500 keys")
     assert cache.client.info()["evicted_keys"] == 0
-    assert cache.client.info("commandstats")["cmdstat_scan"]["calls"] < 30
+    assert cache.client.info("commandstats")["cmdstat_scan"]["calls"] < 40
 
     send(cache.client, "ACL SETUSER default -memory")
     world.importer(cache.url, cluster, "--method", "scan", "--db", "1:2", "--dry-run").finish("10,000 keys")
+    world.importer(cache.url, cluster, "--method", "scan", "--flush", "--dry-run").finish("the source has evicted")
 
 
 def resharded_target(world: World) -> None:

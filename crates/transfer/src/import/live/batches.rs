@@ -28,7 +28,8 @@ impl KeySizes {
             return Ok(sizes);
         }
         for key in keys {
-            connection.client.queue(&[&b"MEMORY"[..], b"USAGE", key]);
+            // The default sample of five elements misses a single large one.
+            connection.client.queue(&[&b"MEMORY"[..], b"USAGE", key, b"SAMPLES", b"0"]);
         }
         for size in &mut sizes {
             match connection.client.read_reply().on_server("MEMORY USAGE", &connection.address) {

@@ -23,7 +23,6 @@ mod touched;
 
 use std::sync::Arc;
 
-use super::capacity::Capacity;
 use super::findings::Findings;
 use super::outbound::ExportCheck;
 use super::progress::{Phase, Progress};
@@ -37,14 +36,14 @@ use crate::error::{Error, Result, SourceError};
 use crate::net::access::{Access, Address, Url};
 use crate::net::keyspace::Deadlines;
 use crate::net::retry::retrying;
-use crate::report::{counted, note, say, warn};
+use crate::report::{note, say, warn};
 pub(super) use abandon::abandon;
 use batches::KeySizes;
 use changes::Changes;
 use compare::Comparison;
 use cutover::{Cutover, CutoverRequests};
 use deletions::DeletionAudit;
-use eviction::EvictionGuard;
+use eviction::{EvictionGuard, EvictionWatch};
 use source::Source;
 use spool::Spool;
 use threads::Threads;
@@ -90,6 +89,17 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     let source = Arc::new(Source::discover(seeds, access)?);
     retrying(|| source.check_apart_from(&plan.target))?;
     retrying(|| source.check_complete())?;
+    let evictions = EvictionWatch::start(&source, &plan)?;
+    let outcome = transfer(source, plan, &requests);
+    // Asking an unreachable server again would only delay the error.
+    if !outcome.as_ref().is_err_and(Error::has_lost_server) {
+        evictions.report();
+    }
+    outcome
+}
+
+fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> Result<()> {
+    let args = plan.args;
     let target_deadlines = plan.target.leader(0).run(Deadlines::of)?;
     let migration = Arc::new(Migration {
         target: Arc::clone(&plan.target),
@@ -126,26 +136,11 @@ pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<(
     let claim = plan.inspection.claim(&name, migration.source.masters())?;
 
     migration.progress.enter(Phase::Copying);
-    migration.follow(&feed, claim, args, &requests).map_err(|error| Error::Unfinished(error.into()))?;
+    migration.follow(&feed, claim, args, requests).map_err(|error| Error::Unfinished(error.into()))?;
     if let Feed::Psync(spool, _) = feed {
         spool.discard();
     }
-    if !plan.router.selection().is_everything() {
-        warn_of_evictions(&plan.target, &plan.capacity);
-    }
     Ok(())
-}
-
-/// The comparison does not cover keys outside the selection, which other clients or `--ignore-memory` can displace.
-fn warn_of_evictions(target: &Target, before: &Capacity) {
-    match Capacity::of_leaders(target).map(|now| now.evicted_keys.saturating_sub(before.evicted_keys)) {
-        Ok(0) => {}
-        Ok(keys) => warn(format_args!(
-            "the target has evicted {} meanwhile, possibly outside the selection",
-            counted(keys, "key")
-        )),
-        Err(error) => warn(format_args!("cannot check whether the target has evicted keys: {error}")),
-    }
 }
 
 impl Migration {

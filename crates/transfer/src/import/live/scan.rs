@@ -260,9 +260,13 @@ impl Copier {
         let mut missing = Vec::new();
         for batch in batches::split(&page.keys, &page.sizes) {
             let bytes: u64 = page.sizes[batch.clone()].iter().sum();
-            let guard = migration.eviction_guard.as_ref();
-            let reservation = guard.map(|guard| guard.reserve(&page.keys[batch.start], bytes)).transpose()?;
-            missing.extend(page.read_values(connection, batch, |entry| self.write(entry))?);
+            let mut reservation = migration.eviction_guard.as_ref().map(|guard| guard.reserve(bytes));
+            missing.extend(page.read_values(connection, batch, |entry| {
+                if let Some(reservation) = &mut reservation {
+                    reservation.admit(&entry, || self.replay.sink.settle())?;
+                }
+                self.write(entry)
+            })?);
             if reservation.is_some() {
                 self.replay.sink.settle()?;
             }
