@@ -14,7 +14,8 @@ use crate::import::CapacityError;
 use crate::net::access::{Address, UrlError};
 use crate::report::{counted, quoted};
 
-const FLUSH_HINT: &str = "use --flush to delete all keys in the target and start over";
+const FLUSH_HINT: &str =
+    "use --flush to delete all keys in the target and start over, or keep them with kvorum import --abandon";
 const SKIP_HINT: &str = "use --skip-unsupported to import the rest";
 
 /// Why an import or export failed. The message includes the cause and, where there is one, the remedy.
@@ -83,8 +84,8 @@ pub(crate) enum Error {
     SpoolUnwritable { path: PathBuf, cause: io::Error },
     /// The import failed after its first write.
     #[error(
-        "{0}. The import is unfinished: rerun the command to try to resume it, or add --flush to start over. \
-         To abandon it, run kvorum import --abandon with the same --to"
+        "{0}. The import is unfinished: rerun the command to try to resume it, or add --flush to start over \
+         (not with a selection). To abandon it, run kvorum import --abandon with the same --to"
     )]
     Unfinished(Box<Error>),
 }
@@ -219,6 +220,8 @@ pub(crate) enum TargetError {
          flags; repeat those flags to resume it, or give it up with kvorum import --abandon"
     )]
     OtherSelection,
+    #[error("the unfinished import cannot resume, because the target's slots have migrated; {FLUSH_HINT}")]
+    SlotsChanged,
     #[error("the target has an unfinished import from another source or --spool ({source_id}); {FLUSH_HINT}")]
     OtherImport { source_id: String },
     #[error("the previous import failed and cannot continue ({recorded_reply}); {FLUSH_HINT}")]

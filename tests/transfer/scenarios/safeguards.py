@@ -117,6 +117,16 @@ def resharded_target(world: World) -> None:
     target.shards = 2
     assert target.keys() == 2
 
+    # Each shard's position in the source holds only for its slots. The marker with tag 2 is in slot 5649.
+    following(world, source.url, target, "--flush").kill()
+    send(target.leaders()[0], "CONFIG SET import-mode no")
+    assert target.ask("EXISTS", "kvorum-import:{2}") == 1
+    other = next(shard for shard, leader in enumerate(target.leaders()) if not leader.keys("*{2}"))
+    administer(world, target, "cluster", "move-slots", "--slots", "5000-6000", "--to", str(other))
+    world.importer(source.url, target, "--once").finish("slots have migrated", code=1)
+    world.kvorum("import", "--abandon", "--to", target.address).finish("Abandoned")
+    assert target.keys() == 0
+
 
 def recovered_source(world: World) -> None:
     """After a shard is recovered without its keys, the target has their only copy."""

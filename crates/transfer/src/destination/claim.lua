@@ -1,5 +1,6 @@
 -- Makes an importer the owner of a shard, and returns the position and database of each stream.
--- ARGV: owner, source, the owner that the importer has seen, number of streams, whether to flush.
+-- ARGV: owner, source, the owner that the importer has seen, number of streams, whether to flush;
+-- then further fields of the marker.
 local marker = KEYS[1]
 local owner = redis.call('HGET', marker, 'owner') or ''
 if owner ~= ARGV[1] and owner ~= ARGV[3] then
@@ -8,7 +9,7 @@ end
 if owner ~= ARGV[1] and ARGV[5] == 'flush' then
   redis.call('FLUSHALL')
 end
-redis.call('HSET', marker, 'owner', ARGV[1], 'source', ARGV[2])
+redis.call('HSET', marker, 'owner', ARGV[1], 'source', ARGV[2], unpack(ARGV, 6))
 local places = {}
 for stream = 0, ARGV[4] - 1 do
   if owner ~= ARGV[1] then

@@ -4,6 +4,7 @@
 //! A script changes it together with the data. So a batch that is sent twice runs once, and a late batch of a killed importer does not run.
 //! The script uses keys of any slot of the shard, which a transaction cannot.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Leader, Target, import_mode};
@@ -42,6 +43,26 @@ pub(crate) fn has_marker(connection: &mut Connection, marker: &str) -> Result<bo
     Ok(reply.is_some_and(|reply| reply.integer::<u64>() == Some(1)))
 }
 
+/// Deletes the markers of all shards, wherever slot migrations have taken them. Returns their source, or nothing.
+pub(crate) fn remove_all(target: &Target) -> Result<String> {
+    let mut leaders = target.leaders();
+    let mut source = String::new();
+    let mut names = BTreeSet::new();
+    for (shard, leader) in leaders.iter_mut().enumerate() {
+        let marker = marker_name(&target.slots, shard)?;
+        let fields = leader.run(|connection| connection.call(&["HMGET", &marker, "source", "markers"]))?;
+        if source.is_empty() {
+            source = fields.element(0).text();
+        }
+        names.extend(fields.element(1).text().split(' ').map(str::to_owned).chain([marker]));
+    }
+    // Tag 0 goes last. Every slot map has that marker, so a repetition finds the others.
+    for name in names.iter().rev().filter(|name| is_marker(name.as_bytes())) {
+        leaders[target.slots.shard_of(name.as_bytes())].run(|connection| connection.call(&["DEL", name]))?;
+    }
+    Ok(source)
+}
+
 /// A text that no other importer has.
 pub(crate) fn unique_id() -> String {
     format!("{:032x}", rand::random::<u128>())
@@ -77,6 +98,8 @@ struct Found {
     owner: String,
     source: String,
     failure: String,
+    /// The fingerprint of the slot map for which the positions hold. Empty also in markers of 0.2.0.
+    slots: String,
     /// The keys inside the selection.
     keys: u64,
 }
@@ -87,10 +110,10 @@ impl Inspection {
         for (shard, mut leader) in target.leaders().into_iter().enumerate() {
             let marker = marker_name(&target.slots, shard)?;
             shards.push(leader.run(|connection| {
-                let fields = connection.call(&["HMGET", &marker, "owner", "source", "failure"])?;
-                let [owner, source, failure] = [0, 1, 2].map(|index| fields.element(index).text());
+                let fields = connection.call(&["HMGET", &marker, "owner", "source", "failure", "slots"])?;
+                let [owner, source, failure, slots] = [0, 1, 2, 3].map(|index| fields.element(index).text());
                 let keys = selection.count_on_target(connection)?;
-                Ok(Found { marker: marker.clone(), owner, source, failure, keys })
+                Ok(Found { marker: marker.clone(), owner, source, failure, slots, keys })
             })?);
         }
         Ok(Inspection { target: Arc::clone(target), existing, selection: selection.clone(), shards })
@@ -114,6 +137,9 @@ impl Inspection {
             if found.source != self.selection.qualify(source) {
                 return Err(TargetError::OtherSelection.into());
             }
+            if !found.slots.is_empty() && found.slots != self.target.slots.fingerprint().to_string() {
+                return Err(TargetError::SlotsChanged.into());
+            }
             if !found.failure.is_empty() {
                 return Err(TargetError::FailedImport { recorded_reply: found.failure.clone() }.into());
             }
@@ -136,15 +162,16 @@ impl Inspection {
         let source: &str = &self.selection.qualify(source);
         let (owner, streams) = (unique_id(), streams.to_string());
         let flush = if self.existing == Existing::Flush { "flush" } else { "keep" };
-        let (mut markers, mut places) = (Vec::new(), Vec::new());
+        let markers: Vec<_> = self.shards.iter().map(|found| found.marker.clone()).collect();
+        let layout = ["slots", &self.target.slots.fingerprint().to_string(), "markers", &markers.join(" ")];
+        let mut places = Vec::new();
         for (found, mut leader) in self.shards.into_iter().zip(self.target.leaders()) {
             let command = ["EVAL", CLAIM, "1", &found.marker, &owner, source, &found.owner, &streams, flush];
-            let reply = leader.run(|connection| connection.call(&command))?;
+            let reply = leader.run(|connection| connection.call(&[&command[..], &layout].concat()))?;
             let of_shard = reply.elements().iter().map(|place| {
                 Ok(Place { position: integer(place.element(0))?, db: integer(place.element(1))? })
             });
             places.push(of_shard.collect::<Result<_>>()?);
-            markers.push(found.marker);
         }
         Ok(Arc::new(Claim { target: self.target, owner, source: source.to_owned(), markers, places }))
     }

@@ -70,6 +70,12 @@ pub(super) fn reword(error: Error) -> Error {
         Error::Unfinished(cause) if matches!(*cause, Error::Source(SourceError::HistoryChanged(_))) => {
             ExportError::HistoryChanged
         }
+        Error::Unfinished(cause) if matches!(*cause, Error::Source(SourceError::SlotMigration)) => {
+            ExportError::CannotResume("slot migration detected on the source".to_owned())
+        }
+        Error::Target(TargetError::SlotsChanged) => {
+            ExportError::CannotResume("its slots have migrated".to_owned())
+        }
         Error::Unfinished(cause) => ExportError::Unfinished(reword(*cause).into()),
         Error::Delivery(cause) if cause.code() == Some(ErrorCode::Other(b"IMPORTLOST")) => {
             ExportError::MarkerLost

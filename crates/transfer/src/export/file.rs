@@ -65,8 +65,13 @@ pub(super) fn export(location: &str, args: &Args) -> Result<()> {
 }
 
 fn has_unfinished_import(cluster: &Target) -> Result<bool> {
-    let marker = marker_name(&cluster.slots, 0)?;
-    cluster.leader(0).run(|connection| has_marker(connection, &marker))
+    for (shard, mut leader) in cluster.leaders().into_iter().enumerate() {
+        let marker = marker_name(&cluster.slots, shard)?;
+        if leader.run(|connection| has_marker(connection, &marker))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn download_all(cluster: &Target, output: &Output) -> Result<Vec<File>> {

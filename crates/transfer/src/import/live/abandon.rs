@@ -1,8 +1,7 @@
 //! `kvorum import --abandon`: removes what an unfinished import has left in the target and in the spool.
 
 use super::spool::Spool;
-use crate::destination::marker::marker_name;
-use crate::destination::{Target, import_mode};
+use crate::destination::{Target, import_mode, marker};
 use crate::error::Result;
 use crate::import::Args;
 use crate::net::keyspace;
@@ -12,14 +11,9 @@ use crate::selection::Selection;
 /// Keys are kept, because the source may have lost them. An importer that is still running fails at its next write.
 pub(in crate::import) fn abandon(args: &Args) -> Result<()> {
     let target = Target::discover(&args.to, args.credentials.load()?)?;
-    let mut source_name = String::new();
+    let source_name = marker::remove_all(&target)?;
     let mut keys = 0;
-    for (shard, mut leader) in target.leaders().into_iter().enumerate() {
-        let marker = marker_name(&target.slots, shard)?;
-        if source_name.is_empty() {
-            source_name = leader.run(|connection| connection.call(&["HGET", &marker, "source"]))?.text();
-        }
-        leader.run(|connection| connection.call(&["DEL", &marker]))?;
+    for mut leader in target.leaders() {
         keys += leader.run(keyspace::sizes)?.values().sum::<u64>();
     }
     import_mode::end(&target)?;
