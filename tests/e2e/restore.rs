@@ -237,6 +237,9 @@ async fn clients_get_loading_until_the_server_has_a_cluster() -> Result<()> {
         }
     }
     assert!(ask(&addresses[0], "INFO persistence").await?.contains("loading:1"));
+    let mut export = cluster.kvorum(&["export", "--from", &addresses[1], "--to"]);
+    let said = refusal(export.arg(cluster.dir().join("dump.rdb")));
+    assert!(said.contains("no cluster yet"), "{said}");
     // A failed liveness check would restart the restore.
     assert!(ask(&addresses[0], "PING").await?.contains("PONG"));
 

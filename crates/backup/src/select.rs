@@ -56,7 +56,8 @@ impl BackupSelector {
         }
         if let Some(target) = target {
             let (temporary, into) = temporary_store(&work_dir)?;
-            let replayed = archive::materialize(&store, &cluster_id, target, &into)?;
+            let replayed = archive::materialize(&store, &cluster_id, target, &into)
+                .map_err(|error| error.or_backup(newest.manifest.at_ms, target))?;
             let summary = replayed.manifest.describe(&store.location(&archive::folder(&cluster_id)));
             let reached = replayed.reached.to_string();
             return Ok(SelectedBackup {

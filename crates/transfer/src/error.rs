@@ -70,6 +70,8 @@ pub(crate) enum Error {
          command inside the cluster's network"
     )]
     BehindEndpoint { endpoint: Address, cause: Box<Error> },
+    #[error("{0} has no cluster yet; it may still be loading a backup")]
+    NoCluster(Address),
     #[error("snapshot of shard {shard}: {cause}")]
     InSnapshot { shard: usize, cause: ReadError },
     #[error("giving up after {timeout:?}: {cause}")]

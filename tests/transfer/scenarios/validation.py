@@ -101,7 +101,9 @@ def permissions(world: World) -> None:
     send(source.client, "ACL SETUSER mover allkeys -get")
     world.importer(url, target, "--flush", "--dry-run").finish("GET", "NOPERM", code=1)
 
-    send(leader, "ACL SETUSER mover allkeys -xrange")
+    send(leader, "ACL SETUSER mover allkeys -xinfo")
+    world.importer(source.url, target, "--flush", *as_mover, "--dry-run", "--method", "scan").finish("XINFO", code=1)
+    send(leader, "ACL SETUSER mover -xrange")
     world.importer(source.url, target, "--flush", *as_mover, "--dry-run").finish("XRANGE", code=1)
     world.importer(source.url, target, "--flush", *as_mover, "--once").finish("may fail", "XRANGE", "cut-over is done")
 

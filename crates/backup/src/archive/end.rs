@@ -1,18 +1,12 @@
 //! Keeps a restore from leaving out archived writes unnoticed.
 
+use super::error::{ArchiveError, ReplayError};
 use super::history::{History, end_ms, folder, supersedes};
 use super::target::{RecoveryTarget, Timestamp};
 use crate::archiver::Cursor;
 use crate::manifest::Manifest;
 use crate::store::Store;
 use anyhow::Result;
-
-#[derive(Debug, thiserror::Error)]
-#[error("{object} is missing; the last recoverable time before it is {last}, that of the newest backup")]
-struct LostBase {
-    object: String,
-    last: Timestamp,
-}
 
 /// Compares the archive with the cluster's `newest` backup. Returns a line for the user if `target` takes that
 /// backup although the archive reaches further, or because there is none, or takes an older archive.
@@ -60,7 +54,8 @@ fn check_base(store: &Store, newest: &Manifest) -> Result<()> {
     // A base is named after the time in its backup's folder.
     let time = backup.split('-').next().unwrap_or_default();
     let object = store.location(&history.name(&format!("bases/{time}")));
-    Err(LostBase { object, last: Timestamp(newest.at_ms) }.into())
+    Err(ReplayError::OnlyBackup { error: ArchiveError::Missing(object), last: Timestamp(newest.at_ms) }
+        .into())
 }
 
 #[cfg(test)]
@@ -98,6 +93,11 @@ mod tests {
             assert_eq!(check_end(&store, &newest, Some(RecoveryTarget::EndOfLogs)).unwrap().is_some(), warns);
         }
 
+        let corrupt = select(latest).unwrap_err();
+        assert!(
+            corrupt.contains("is corrupt") && corrupt.contains("is 1970-01-01T00:00:01.000Z"),
+            "{corrupt}"
+        );
         store.remove_file(&history.base_name(1000)).unwrap();
         assert!(select(latest).unwrap_err().contains(&format!("{} is missing", history.base_name(1000))));
         select(None).unwrap();

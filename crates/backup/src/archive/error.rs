@@ -1,6 +1,6 @@
 //! Why an archive cannot be read or replayed.
 
-use super::target::Timestamp;
+use super::target::{RecoveryTarget, Timestamp};
 use kvorum_cluster::{EntryError, VERSION};
 
 /// Why a part of the archive is unusable.
@@ -63,8 +63,23 @@ pub(crate) enum ReplayError {
     NotCovered { wanted: Timestamp, last: Timestamp },
     #[error("{error}; the last recoverable time before it is {last}")]
     Damaged { error: ArchiveError, last: Timestamp },
+    #[error("{error}; the last recoverable time before it is {last}, that of the newest backup")]
+    OnlyBackup { error: ArchiveError, last: Timestamp },
     #[error("{0}; no earlier recoverable time was found")]
     Unrecoverable(ArchiveError),
     #[error(transparent)]
     Store(#[from] anyhow::Error),
+}
+
+impl ReplayError {
+    /// Names the newest backup if the archive has nothing to offer, and the backup precedes `target`.
+    pub(crate) fn or_backup(self, backup_ms: u64, target: RecoveryTarget) -> ReplayError {
+        let is_later = matches!(target, RecoveryTarget::Time(at_ms) if at_ms < backup_ms);
+        match self {
+            ReplayError::Unrecoverable(error) if !is_later && !matches!(error, ArchiveError::Backup(_)) => {
+                ReplayError::OnlyBackup { error, last: Timestamp(backup_ms) }
+            }
+            error => error,
+        }
+    }
 }

@@ -12,6 +12,9 @@ pub(crate) fn bypass(mut connection: Connection, access: &Access) -> Result<Conn
         return Ok(connection);
     }
     let cluster_id = connection.info("server", "kvorum_cluster_id")?;
+    if cluster_id.as_deref() == Some("") {
+        return Err(Error::NoCluster(connection.address));
+    }
     let open = |server: Address| -> Result<Connection> {
         let mut direct = Connection::open(&server, access)?;
         // Behind NAT or a tunnel, an announced address can lead to an unrelated server.

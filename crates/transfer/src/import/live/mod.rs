@@ -115,9 +115,10 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
         source,
     });
     let (feed, name) = migration.open(&plan)?;
-    if args.live.compare != Some(Compare::None) || matches!(feed, Feed::Scan(_)) {
+    let is_scan = matches!(feed, Feed::Scan(_));
+    if args.live.compare != Some(Compare::None) || is_scan {
         // The source may have no key of a type that cannot be read.
-        let reads = retrying(|| Comparison::new(&migration, &[])?.check_permissions());
+        let reads = retrying(|| Comparison::new(&migration, &[])?.check_permissions(is_scan));
         args.report_risk(reads, "the comparison at the cutover may fail")?;
     }
 
