@@ -91,8 +91,9 @@ def nearly_full_cache(world: World) -> None:
     cluster = Kvorum(world, 1)
     fill(cache.client, "large", 200)
     fields = dict.fromkeys(range(100), "") | {100: "x" * 50_000}
+    hashes = connect(cache.port, db=3)
     for number in range(300):
-        connect(cache.port, db=2).hset(f"hash{number}", mapping=fields)
+        hashes.hset(f"hash{number}", mapping=fields)
     send(connect(cache.port, db=1), "DEBUG POPULATE 10000")
     cache.client.config_set("maxmemory", cache.client.info()["used_memory"] + (4 << 20))
     world.importer(cache.url, cluster, "--method", "scan", "--once").finish("Compared 10,500 keys")
