@@ -43,6 +43,7 @@ pub use keyspace::key_sizes::KeySizeHistogram;
 pub use keyspace::table::{AccessClock, Record};
 pub use keyspace::totals::{Tally, Totals};
 pub use keyspace::{BigKey, Garbage, Keys, Keyspace, Settings, Stats};
+pub use kvorum_script::{DebugConsole, quote};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel};
 pub use moves::export::Export;
 pub use moves::pieces::Piece;

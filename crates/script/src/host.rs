@@ -86,6 +86,21 @@ pub trait Watchdog {
     }
 }
 
+/// The user of a [debugged](crate::Script::debug) script. No method blocks for long, so that the [`Watchdog`] stays in control.
+pub trait DebugConsole {
+    /// Shows lines of output. The script is paused until the next command.
+    fn send(&self, lines: Vec<Vec<u8>>);
+
+    /// Waits a few milliseconds for a command and its arguments.
+    fn receive(&self) -> Option<Vec<Vec<u8>>>;
+
+    /// Whether the script should pause, because it has run for long since the last command.
+    fn is_overdue(&self) -> bool;
+
+    /// Takes the last lines of a script that has ended.
+    fn finish(&self, lines: Vec<Vec<u8>>);
+}
+
 /// The database behind a script. Without a [watchdog](Host::watchdog), equal answers give equal calls and an equal end.
 pub trait Host {
     /// Runs a command. `arguments` has at least the name of the command.

@@ -1,16 +1,17 @@
 //! Scripts of EVAL and EVALSHA, and how a call begins and ends.
 
-use crate::compile::{self, Failure, Store};
+use crate::compile::{self, Constants, Failure};
 use crate::header::{self, Flags};
-use crate::host::{Host, Reply};
+use crate::host::{DebugConsole, Host, Reply};
 use crate::library;
 use crate::library::chunks::Chunks;
-use crate::library::redis::{one_line, sha1_hex, to_reply, until_nul};
+use crate::library::redis::{one_line, sha1_hex, to_reply, trim_line_end, until_nul};
 use crate::machine::Machine;
+use crate::machine::debugger::Debugger;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
 use crate::value::text::{TEXT_BYTES, Text};
-use crate::value::{StringId, TableId, Value};
+use crate::value::{TableId, Value};
 use crate::version::RedisVersion;
 
 const KILLED: &[u8] = b"Script killed by user with SCRIPT KILL...";
@@ -77,25 +78,15 @@ impl Program {
         (version, globals): (RedisVersion, Option<TableId>),
         budget: Budget,
     ) -> Result<Program, Failure> {
-        struct Constants {
-            first: usize,
-            texts: Vec<Text>,
-        }
-        impl Store for Constants {
-            fn add(&mut self, text: Text) -> StringId {
-                self.texts.push(text);
-                StringId((self.first + self.texts.len() - 1) as u32)
-            }
-        }
         let image = library::image(version);
         let meter = Meter::new(budget.work, budget.memory);
-        let mut constants = Constants { first: image.texts().len(), texts: Vec::new() };
+        let mut constants = Constants::after(image);
         let function = compile::compile(source, name.as_bytes(), image, globals, &mut constants, &meter)?;
         let native = meter.powers.were_used.get().then(|| {
             let mut meter = Meter::new(budget.work, budget.memory);
             meter.powers.are_native = true;
             // The same strings come in the same order.
-            let mut again = Constants { first: constants.first, texts: Vec::new() };
+            let mut again = Constants::after(image);
             compile::compile(source, name.as_bytes(), image, globals, &mut again, &meter).ok()
         });
         let native = native.flatten();
@@ -109,7 +100,10 @@ impl Program {
 
     /// Memory that it occupies.
     pub(crate) fn bytes(&self) -> usize {
-        self.function.bytes() + self.texts.iter().map(|text| text.bytes().len() + TEXT_BYTES).sum::<usize>()
+        let source = self.function.text.as_ref().map_or(0, |text| text.len());
+        self.function.bytes()
+            + source
+            + self.texts.iter().map(|text| text.bytes().len() + TEXT_BYTES).sum::<usize>()
     }
 
     /// Starts a call with everything new, and ends it. `run` returns the value that becomes the reply. `name` stands in texts of errors.
@@ -258,11 +252,45 @@ impl Script {
 
     /// Runs the script. `keys` and `arguments` are its `KEYS` and `ARGV`.
     pub fn run(&self, keys: &[&[u8]], arguments: &[&[u8]], budget: Budget, host: &mut dyn Host) -> Outcome {
-        self.program.run(&self.sha, budget, host, |machine, function| {
-            machine.keys = machine.texts(keys);
-            machine.argv = machine.texts(arguments);
-            let function = machine.load(function);
-            machine.call_value(function, &[])
-        })
+        self.program
+            .run(&self.sha, budget, host, |machine, function| call(machine, function, keys, arguments))
     }
+
+    /// Like [`run`](Self::run), but pauses at the first line and then obeys the console. `source` is the script's text.
+    pub fn debug(
+        &self,
+        (source, console): (&[u8], &dyn DebugConsole),
+        keys: &[&[u8]],
+        arguments: &[&[u8]],
+        budget: Budget,
+        host: &mut dyn Host,
+    ) -> Outcome {
+        let chunks = Chunks::default();
+        let mut machine = self.program.machine(&chunks, budget, host);
+        let function = self.program.function(&machine);
+        let lines = trim_line_end(source).split(|&byte| byte == b'\n');
+        let bytes = source.len() + 2 * lines.clone().count() * size_of::<&[u8]>();
+        if let Err(fault) = machine.heap.meter.afford(bytes) {
+            return end(&mut machine, Err(fault), &self.sha);
+        }
+        machine.heap.meter.hold(bytes);
+        let debugger = Debugger::new(console, function.source, lines.collect());
+        machine.debugger = Some(&debugger);
+        let result = call(&mut machine, function, keys, arguments);
+        let outcome = end(&mut machine, result, &self.sha);
+        debugger.finish();
+        outcome
+    }
+}
+
+fn call<'s>(
+    machine: &mut Machine<'s, '_>,
+    function: &'s Function,
+    keys: &[&[u8]],
+    arguments: &[&[u8]],
+) -> Result<Value, Fault> {
+    machine.keys = machine.texts(keys);
+    machine.argv = machine.texts(arguments);
+    let function = machine.load(function);
+    machine.call_value(function, &[])
 }

@@ -2,7 +2,7 @@
 //!
 //! Contract: such a script may end for reasons that differ between servers, such as time. It then has changed nothing.
 
-use kvorum_script::{Demand, Watchdog};
+use kvorum_script::{DebugConsole, Demand, Watchdog};
 use std::{cell::Cell, fmt, rc::Rc};
 
 /// Why a script was ended from outside.
@@ -56,6 +56,11 @@ pub trait Surroundings {
 
     /// Whether the data may lack acknowledged writes.
     fn is_stale(&self) -> bool;
+
+    /// The user who debugs the script. Its writes will be discarded.
+    fn console(&self) -> Option<&dyn DebugConsole> {
+        None
+    }
 
     /// A function starts with this command, or has ended.
     fn runs_function(&self, _command: Option<&[&[u8]]>) {}

@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 19;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 55] = [
+const NAMES: [&str; 56] = [
     "write",
     "readonly",
     "denyoom",
@@ -64,6 +64,7 @@ const NAMES: [&str; 55] = [
     "names_script",
     "callable",
     "was_noscript",
+    "debugs_scripts",
 ];
 
 impl Flags {
@@ -170,6 +171,8 @@ impl Flags {
     pub const CALLABLE: Flags = Flags::of("callable");
     /// Not allowed in scripts below feature level 3.
     pub const WAS_NOSCRIPT: Flags = Flags::of("was_noscript");
+    /// SCRIPT DEBUG, which the connection answers outside transactions.
+    pub const DEBUGS_SCRIPTS: Flags = Flags::of("debugs_scripts");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

@@ -102,7 +102,8 @@ pub(crate) fn parse_sha(text: &[u8]) -> Option<Sha> {
     hex::FromHex::from_hex(text).ok()
 }
 
-fn compile(version: RedisVersion, source: &[u8]) -> Result<Script, Error> {
+/// Compiles a script without caching it.
+pub(crate) fn compile(version: RedisVersion, source: &[u8]) -> Result<Script, Error> {
     guarded(|| Script::compile_for(version, source, COMPILE)).map_err(|error| match error {
         CompileError::Invalid(text) => Error::owned(text),
         CompileError::OutOfBudget => Error::new("ERR Error compiling script: it is too large"),

@@ -66,8 +66,16 @@ impl Machine<'_, '_> {
         Value::Table(table)
     }
 
-    fn fail_reply(&mut self, message: &str) -> Fault {
-        let error = self.error_table(format!("ERR {message}").as_bytes(), false);
+    /// An error of this library itself.
+    fn usage_error(&mut self, message: &str) -> Value {
+        if let Some(debugger) = self.debugger {
+            debugger.log_error(&[message.as_bytes()]);
+        }
+        self.error_table(format!("ERR {message}").as_bytes(), false)
+    }
+
+    pub(crate) fn fail_reply(&mut self, message: &str) -> Fault {
+        let error = self.usage_error(message);
         self.throw(error)
     }
 }
@@ -89,16 +97,17 @@ fn pcall(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
 /// Runs a command. An error reply is a table.
 fn run_command(machine: &mut Machine, arguments: Values) -> Result<Result<Value, Value>, Fault> {
     if arguments.count == 0 {
-        let message = b"ERR Please specify at least one argument for this redis lib call";
-        return Ok(Err(machine.error_table(message, false)));
+        return Ok(Err(machine.usage_error("Please specify at least one argument for this redis lib call")));
     }
     let Some(Answer { reply, work }) =
         machine.with_texts(arguments, |host, protocol, texts| host.call(texts, protocol))
     else {
-        let message = b"ERR Lua redis lib command arguments must be strings or integers";
-        return Ok(Err(machine.error_table(message, false)));
+        return Ok(Err(machine.usage_error("Lua redis lib command arguments must be strings or integers")));
     };
     machine.heap.meter.pay(usize::try_from(work).unwrap_or(usize::MAX >> 2))?;
+    if let Some(debugger) = machine.debugger {
+        debugger.log_call(machine, arguments, &reply);
+    }
     let is_error = matches!(reply, Reply::Error(_));
     let protocol = machine.protocol;
     let value = from_reply(machine, reply, protocol)?;
@@ -299,7 +308,7 @@ pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
     text.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
-fn trim_line_end(mut text: &[u8]) -> &[u8] {
+pub(crate) fn trim_line_end(mut text: &[u8]) -> &[u8] {
     while let [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
     }
@@ -318,11 +327,14 @@ pub(crate) fn one_line(mut text: Vec<u8>) -> Vec<u8> {
 
 fn error_reply(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let (1, Value::String(text)) = (arguments.count, machine.argument(arguments, 0)) else {
-        let error = machine.error_table(b"ERR wrong number or type of arguments", false);
+        let error = machine.usage_error("wrong number or type of arguments");
         return machine.give(arguments, error);
     };
     let text = machine.heap.bytes(text);
     let text = text.strip_prefix(b"-").unwrap_or(text);
+    if let Some(debugger) = machine.debugger {
+        debugger.log_error(&[b"-", text]);
+    }
     let has_8_6 = machine.heap.image.version.has_8_6();
     let text = if has_8_6 { trim_line_end(until_nul(text)) } else { text };
     let (code, mut description) = match text.iter().position(|&byte| byte == b' ') {
@@ -339,7 +351,7 @@ fn error_reply(machine: &mut Machine, arguments: Values) -> Result<usize, Fault>
 
 fn status_reply(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let (1, text @ Value::String(_)) = (arguments.count, machine.argument(arguments, 0)) else {
-        let error = machine.error_table(b"ERR wrong number or type of arguments", false);
+        let error = machine.usage_error("wrong number or type of arguments");
         return machine.give(arguments, error);
     };
     let status = single_field(machine, machine.heap.image.names.ok, text);
@@ -424,12 +436,17 @@ fn replicate_commands(machine: &mut Machine, arguments: Values) -> Result<usize,
     machine.give(arguments, Value::Bool(true))
 }
 
-/// There is no debugger.
 fn breakpoint(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
-    machine.give(arguments, Value::Bool(false))
+    if let Some(debugger) = machine.debugger {
+        debugger.request_break();
+    }
+    machine.give(arguments, Value::Bool(machine.debugger.is_some()))
 }
 
-fn debug(_: &mut Machine, _: Values) -> Result<usize, Fault> {
+fn debug(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
+    if let Some(debugger) = machine.debugger {
+        debugger.log_values(machine, machine.arguments(arguments))?;
+    }
     Ok(0)
 }
 

@@ -31,6 +31,12 @@ impl<'s> Machine<'s, '_> {
 
     /// Runs the last frame until the function that entered last returns. Its results start at the place of the function; returns how many.
     pub(super) fn execute(&mut self) -> Result<usize, Fault> {
+        if self.debugger.is_some() { self.interpret::<true>() } else { self.interpret::<false>() }
+    }
+
+    // Inlined, both copies would share one stack frame.
+    #[inline(never)]
+    fn interpret<const IS_DEBUGGED: bool>(&mut self) -> Result<usize, Fault> {
         'frame: loop {
             let Frame { function, closure, base, mut pc, .. } = *self.frame();
             let base = base as usize;
@@ -39,6 +45,8 @@ impl<'s> Machine<'s, '_> {
             let constants = &*function.constants;
             // Instructions since here are not paid yet. Jumps forward move it, so that the difference stays a count.
             let mut paid = pc;
+            // For the debugger: the last instruction that this frame has run.
+            let mut previous = (pc as usize).checked_sub(1);
             let mut r = window(&mut self.stack, base);
 
             // Runs a method of the machine. It may call functions, which may move the stack.
@@ -61,7 +69,7 @@ impl<'s> Machine<'s, '_> {
                         (pc, paid) = (to, to);
                         if self.heap.meter.needs_attention() {
                             slowly!(self.attend());
-                            if self.heap.meter.becomes_long() {
+                            if self.heap.meter.becomes_long() && !IS_DEBUGGED {
                                 return self.execute_aside();
                             }
                         }
@@ -80,6 +88,13 @@ impl<'s> Machine<'s, '_> {
             loop {
                 let op = code[pc as usize];
                 pc += 1;
+                if IS_DEBUGGED {
+                    let at = pc as usize - 1;
+                    let line = function.lines[at];
+                    if previous.replace(at).is_none_or(|last| at <= last || function.lines[last] != line) {
+                        slowly!(self.enter_line(function.source, line as usize));
+                    }
+                }
                 match op {
                     Op::Move { a, b } => r[usize::from(a)] = r[usize::from(b)],
                     Op::Constant { a, k } => r[usize::from(a)] = constants[k as usize],

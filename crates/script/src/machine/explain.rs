@@ -1,6 +1,6 @@
 //! Errors: their places and texts, with the names of the variables that are to blame.
 
-use super::{Machine, Running};
+use super::{Frame, Machine, Running};
 use crate::compile::short_name;
 use crate::machine::meter::Fault;
 use crate::machine::op::{Function, Op};
@@ -79,7 +79,8 @@ impl<'s> Machine<'s, '_> {
     /// A library function got a wrong argument. `index` counts from one.
     #[cold]
     pub(crate) fn fail_argument(&mut self, mut index: usize, message: impl AsRef<[u8]>) -> Fault {
-        let call = if self.running == Running::Library { self.called_name() } else { None };
+        let caller = self.frames.last().filter(|_| self.running == Running::Library);
+        let call = caller.and_then(|frame| self.name_called_by(frame));
         let (is_method, name) = match &call {
             Some((sort, name)) => (*sort == "method", name.as_str()),
             None => (false, "?"),
@@ -146,9 +147,8 @@ impl<'s> Machine<'s, '_> {
         self.register_name(frame.function, (frame.pc as usize).checked_sub(1)?, register)
     }
 
-    /// The name by which the current instruction calls a function.
-    fn called_name(&self) -> Option<(&'static str, String)> {
-        let frame = self.frames.last()?;
+    /// The name by which the current instruction of a frame calls a function.
+    pub(super) fn name_called_by(&self, frame: &Frame) -> Option<(&'static str, String)> {
         let pc = (frame.pc as usize).checked_sub(1)?;
         match frame.function.code[pc] {
             Op::Call { a, .. } | Op::TailCall { a, .. } | Op::ForEach { a, .. } => {

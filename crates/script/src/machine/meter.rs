@@ -95,7 +95,7 @@ impl Meter {
 
     /// Fails when no work is left, or the watchdog ends the script.
     #[cold]
-    fn watch(&self) -> Result<(), Fault> {
+    pub(super) fn watch(&self) -> Result<(), Fault> {
         match self.watchdog.as_ref().map(|watchdog| watchdog.demand(LONG_WORK.unsigned_abs())) {
             Some(Demand::Stop) => Err(Fault::Stopped),
             Some(Demand::Die) => Err(Fault::Killed),

@@ -4,6 +4,7 @@
 //! - `operate`: what operators do when their operands are not the usual ones, metamethods included;
 //! - `explain`: texts of errors, with places and names of variables;
 //! - `collect`: the garbage collector;
+//! - `debugger`: breakpoints and stepping;
 //! - `coroutine`: functions that pause.
 //!
 //! All values of a call lie on one stack. A Lua function sees a window of 256 registers of it, so that an instruction's operands need no
@@ -11,6 +12,7 @@
 
 mod collect;
 pub(crate) mod coroutine;
+pub(crate) mod debugger;
 mod execute;
 mod explain;
 pub(crate) mod image;
@@ -124,6 +126,8 @@ pub(crate) struct Machine<'s, 'h> {
     pub(crate) json: JsonSettings,
     /// The settings of the copies that `cjson.new` has made.
     pub(crate) json_copies: Vec<JsonSettings>,
+    pub(crate) debugger: Option<&'s debugger::Debugger<'s>>,
+    pub(crate) collector: collect::CollectorSettings,
 }
 
 impl<'s, 'h> Machine<'s, 'h> {
@@ -158,6 +162,8 @@ impl<'s, 'h> Machine<'s, 'h> {
             random: None,
             json: JsonSettings::default(),
             json_copies: Vec::new(),
+            debugger: None,
+            collector: collect::CollectorSettings::default(),
         }
     }
 
@@ -406,6 +412,10 @@ impl<'s, 'h> Machine<'s, 'h> {
     #[inline]
     pub(crate) fn argument(&self, arguments: Values, index: usize) -> Value {
         if index < arguments.count { self.stack[arguments.at + index] } else { Value::Nil }
+    }
+
+    pub(crate) fn replace_argument(&mut self, arguments: Values, index: usize, value: Value) {
+        self.stack[arguments.at + index] = value;
     }
 
     pub(crate) fn arguments(&self, arguments: Values) -> &[Value] {

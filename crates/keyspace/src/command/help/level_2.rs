@@ -3,8 +3,10 @@
 //! A transaction can put HELP into a log entry, so these texts are frozen. The summaries in the command table
 //! are free to change.
 
+use crate::{Feature, FeatureLevel};
+
 /// The frozen description of a subcommand, if it has one.
-pub(super) fn description(name: &str) -> Option<&'static str> {
+pub(super) fn description(name: &str, level: u16) -> Option<&'static str> {
     Some(match name {
         "function|delete" => "Removes a library",
         "function|dump" => "All libraries as bytes",
@@ -18,6 +20,7 @@ pub(super) fn description(name: &str) -> Option<&'static str> {
         "object|freq" => "How often a key is used",
         "object|idletime" => "Seconds since a key was last used",
         "object|refcount" => "Number of references to a value",
+        "script|debug" if level.supports(Feature::Redis86) => "Debugs the next EVAL on a copy of the data",
         "script|debug" => "There is no debugger: only NO is accepted",
         "script|exists" => "Which scripts are known",
         "script|flush" => "Forgets all scripts",

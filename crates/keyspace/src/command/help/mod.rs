@@ -4,24 +4,28 @@ pub(crate) mod level_1;
 mod level_2;
 
 use super::{Command, data};
-use crate::{Args, Feature, FeatureLevel, Reader, Sink};
+use crate::{Args, FEATURE_LEVEL, Feature, FeatureLevel, Reader, Sink};
 
 /// Writes a heading, and two lines for each subcommand: its usage, and what it does.
 pub fn write(container: &Command, out: &mut dyn Sink) {
+    write_at(FEATURE_LEVEL, container, out);
+}
+
+fn write_at(level: u16, container: &Command, out: &mut dyn Sink) {
     let mut rows: Vec<&Command> = container.subcommands.iter().collect();
     rows.sort_by_key(|row| row.name);
     out.array(1 + 2 * rows.len());
     out.simple(&format!("{} has these subcommands:", container.name.to_ascii_uppercase()));
     for row in rows {
         out.simple(format!("{} {}", row.subname().to_ascii_uppercase(), row.usage).trim_end());
-        out.simple(&format!("    {}.", level_2::description(row.name).unwrap_or(row.summary)));
+        out.simple(&format!("    {}.", level_2::description(row.name, level).unwrap_or(row.summary)));
     }
 }
 
 /// Answers HELP of a container of commands on data.
 pub(crate) fn of_data(reader: &Reader<'_>, args: Args<'_>, at_level_1: &[&str], out: &mut dyn Sink) {
     match data().lookup(args[0]).filter(|_| reader.keyspace().rules.level.supports(Feature::GeneratedHelp)) {
-        Some(container) => write(container, out),
+        Some(container) => write_at(reader.keyspace().rules.level, container, out),
         None => {
             out.array(at_level_1.len());
             at_level_1.iter().for_each(|line| out.simple(line));

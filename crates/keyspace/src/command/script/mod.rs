@@ -20,7 +20,7 @@ use crate::access::context::ScriptReplication;
 use crate::command::help;
 use crate::{
     Args, Error, Halt, Keyspace, Outcome, Reader, Sink, Surroundings, Writer,
-    keyspace::scripts::{Sha, parse_sha, sha_of},
+    keyspace::scripts::{Sha, compile, parse_sha, sha_of},
 };
 use host::Data;
 use kvorum_script::{Budget, End, Flags as Permissions, Host, Script};
@@ -78,11 +78,10 @@ pub(super) static COMMANDS: &[Command] = &[
                 .tips(ALL_NODES)
                 .usage("script")
                 .about("scripting", "2.6.0", "Caches a script"),
-            subcommand("script|debug", 3, Run::Read(debug)).usage("<YES | SYNC | NO>").about(
-                "scripting",
-                "3.2.0",
-                "Accepts only NO: script debugging is unsupported",
-            ),
+            subcommand("script|debug", 3, Run::Read(debug))
+                .flags("debugs_scripts")
+                .usage("<YES | SYNC | NO>")
+                .about("scripting", "3.2.0", "Debugs the next EVAL on a copy of the data; SYNC is rejected"),
             subcommand("script|kill", 2, Run::Read(kill))
                 .flags("allow_busy kills_script audited")
                 .tips("request_policy:all_shards response_policy:one_succeeded")
@@ -116,6 +115,17 @@ fn compiled(data: &Data<'_, '_>, sha: &Sha, source: &[u8]) -> Result<Arc<Script>
 
 fn eval(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (keys, others) = split(args, Error::NOT_AN_INTEGER)?;
+    if let Some(console) = data.context().supervisor.and_then(|supervisor| supervisor.surroundings.console())
+    {
+        // The copy of the data shares the cache, which a debugged script must not enter.
+        let script = compile(data.keyspace().scripts.version(), args[1])?;
+        if let Data::Writes(writer) = &mut data {
+            writer.savepoint();
+        }
+        let debug =
+            |budget, host: &mut dyn Host| script.debug((args[1], console), keys, others, budget, host);
+        return run(data, Call { permissions: script.flags(), keys, script: &debug }, out);
+    }
     let sha = sha_of(args[1]);
     let script = compiled(&data, &sha, args[1])?;
     let is_new = data.keyspace().scripts.is_new(&sha, false);
@@ -288,12 +298,16 @@ fn check_mode(args: Args<'_>, error: &'static str) -> Outcome {
     }
 }
 
-fn debug(_: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+/// SCRIPT DEBUG in a transaction.
+fn debug(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     if args[2].eq_ignore_ascii_case(b"no") {
         out.ok();
         return Ok(());
     }
     Err(Error::new(match args[2].to_ascii_lowercase().as_slice() {
+        b"yes" | b"sync" if Data::Reads(reader).is_redis_8_6() => {
+            "ERR SCRIPT DEBUG must be called outside a pipeline"
+        }
         b"yes" | b"sync" => "ERR There is no debugger for scripts",
         _ => "ERR Use SCRIPT DEBUG YES/SYNC/NO",
     }))

@@ -27,6 +27,9 @@ const NO_MEMORY_LEFT: Error = Error::new(
 const COPY_TOO_LARGE: Error = Error::new(
     "OOM The script was stopped and has changed nothing: the old versions of changed keys need more memory than server-memory leaves",
 );
+const NOT_ON_COPY: Error = Error::new(
+    "ERR This command is not allowed from a debugged script, because it would run on the real server",
+);
 const FAULT: Error =
     Error::new("ERR The script was stopped and has changed nothing: it met a fault of the server");
 
@@ -213,6 +216,10 @@ impl Supervised<'_, '_, '_> {
             (b"ping" | b"echo" | b"select" | b"time" | b"publish" | b"spublish", _) => return Err(ARITY),
             _ => {
                 let command = command.ok_or(UNKNOWN)?;
+                let may_change_server = command.flags.has(Flags::ADMIN) || command.flags.has(Flags::WRITE);
+                if may_change_server && self.supervisor.surroundings.console().is_some() {
+                    return Err(NOT_ON_COPY);
+                }
                 // The server takes the shard's lock for INFO and similar commands.
                 if self.supervisor.surroundings.holds_lock() && !command.flags.has(Flags::PUBSUB) {
                     self.supervisor.halt(self.supervisor.surroundings.lock_conflict());
