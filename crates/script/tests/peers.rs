@@ -5,12 +5,15 @@
 #[path = "support/programs.rs"]
 mod programs;
 
-use kvorum_script::{Answer, Budget, CompileError, End, Host, Level, Library, Protocol, Reply, Script};
+use kvorum_script::{
+    Answer, Budget, CompileError, Demand, End, Host, Level, Library, Protocol, Reply, Script, Watchdog,
+};
 use kvorum_testkit::{
     client::{blocking::Plain, reply::Reply as Wire},
     redis::oracle,
 };
 use programs::Programs;
+use std::rc::Rc;
 
 const BUDGET: Budget = Budget { work: 5_000_000, memory: 64 << 20 };
 
@@ -62,6 +65,19 @@ impl Host for Remote {
     }
 
     fn log(&mut self, _: Level, _: &[u8]) {}
+
+    fn watchdog(&self) -> Option<Rc<dyn Watchdog>> {
+        Some(Rc::new(Unlimited))
+    }
+}
+
+/// A server runs every script of Redis 8.6 under a watchdog, which also selects the platform's powers.
+struct Unlimited;
+
+impl Watchdog for Unlimited {
+    fn demand(&self, _: u64) -> Demand {
+        Demand::Continue
+    }
 }
 
 fn from_wire(reply: Wire) -> Reply {
@@ -153,13 +169,8 @@ impl Comparison {
             .redis
             .call(&arguments)
             .unwrap_or_else(|error| panic!("Redis with this script: {error}\n{source}"));
-        (without_signs(&ours) != without_signs(&theirs)).then_some((ours, theirs))
+        (ours != theirs).then_some((ours, theirs))
     }
-}
-
-/// The reply as text. The sign of NaN depends on the processor.
-fn without_signs(reply: &Wire) -> String {
-    format!("{reply:?}").replace("45, 110, 97, 110", "110, 97, 110")
 }
 
 fn report(source: &str, (ours, theirs): &(Wire, Wire)) -> String {
@@ -269,4 +280,26 @@ fn damaged_scripts_compile_like_in_redis() {
         }
     }
     assert!(found == 0, "{found} of {count} scripts differ:\n{differences}");
+}
+
+/// `KVORUM_PROGRAMS` is the number of random programs, `KVORUM_SEED` the first seed.
+#[test]
+fn functions_are_dumped_like_in_redis() {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let (first, count) = (number("KVORUM_SEED", 1), number("KVORUM_PROGRAMS", 200));
+    let mut comparison = Comparison::start();
+    let listed = include_str!("data/scripts.txt").lines().map(str::to_owned);
+    let random = (first..first + count).map(|seed| Programs::new(seed).program());
+    // Operands can name only 256 constants.
+    let constants: Vec<String> = (1000..1254).map(|number| number.to_string()).collect();
+    let constants = constants.join(",");
+    for code in listed.chain(random) {
+        for code in [code.replace(' ', "\n"), format!("local _ = {{{constants}}} {code}"), code] {
+            let source =
+                format!("local f = loadstring([====[{code}]====], '=f') return f and string.dump(f)");
+            if let Some(difference) = comparison.difference(&source) {
+                panic!("{}", report(&source, &difference));
+            }
+        }
+    }
 }

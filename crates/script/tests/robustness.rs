@@ -9,7 +9,7 @@ mod programs;
 mod property;
 mod support;
 
-use kvorum_script::{Budget, End, Reply, Script};
+use kvorum_script::{Budget, End, Library, RedisVersion, Reply, Script};
 use support::Plain;
 
 const BUDGET: Budget = Budget { work: 200_000, memory: 4 << 20 };
@@ -103,5 +103,48 @@ fn a_script_learns_nothing_of_earlier_calls() {
     );
     for _ in 0..3 {
         assert_eq!(script.run(&[], &[], budget, &mut Plain::default()), first);
+    }
+}
+
+#[test]
+fn only_memory_limits_the_depth_of_a_pattern() {
+    on_small_stack(|| {
+        let source = b"return select(2, string.find(string.rep('a', 1e5), string.rep('a?', 1e5)))";
+        let script = Script::compile(source, BUDGET).unwrap();
+        let run =
+            |memory| script.run(&[], &[], Budget { work: 5_000_000, memory }, &mut Plain::default()).end;
+        assert_eq!(run(8 << 20), End::Reply(Reply::Integer(100_000)));
+        assert_eq!(run(2 << 20), End::OutOfMemory);
+    });
+}
+
+#[test]
+fn weak_tables_and_dumps_do_not_accumulate_memory() {
+    let budget = Budget { work: 50_000_000, memory: 256 << 10 };
+    let source = b"local w = setmetatable({}, {__mode = 'k'}) for i = 1, 5000 do w[{string.dump(function() end)}] = i end";
+    let script = Script::compile(source, budget).unwrap();
+    assert_eq!(script.run(&[], &[], budget, &mut Plain::default()).end, End::Reply(Reply::Null));
+}
+
+#[test]
+fn registered_functions_survive_a_collection_during_the_load() {
+    let budget = Budget { work: 1_000_000, memory: 256 << 10 };
+    let source = b"#!lua name=l\nredis.register_function('f', function() return 1 end) for i = 1, 10000 do local t = {} end";
+    for version in [RedisVersion::V7_4, RedisVersion::V8_6] {
+        let library = Library::load(version, source, budget, &mut Plain::default()).unwrap();
+        let outcome = library.call("f", &[], &[], budget, &mut Plain::default()).unwrap();
+        assert_eq!(outcome.end, End::Reply(Reply::Integer(1)));
+    }
+}
+
+#[test]
+fn older_versions_keep_their_limits() {
+    let source = b"local w = setmetatable({}, {__mode = 'v'}) w[1] = {} collectgarbage() assert(w[1])
+        assert(not pcall(string.dump, function() end))
+        assert(string.find('', string.rep('a*', 199)) and not pcall(string.find, '', string.rep('a*', 200)))
+        assert(tostring(tonumber('nan')) == '-nan')";
+    for version in [RedisVersion::V7_0, RedisVersion::V7_4] {
+        let script = Script::compile_for(version, source, BUDGET).unwrap();
+        assert_eq!(script.run(&[], &[], BUDGET, &mut Plain::default()).end, End::Reply(Reply::Null));
     }
 }

@@ -2,9 +2,13 @@
 //!
 //! An expression stays a description as long as possible, so that its value goes into the right register at once. A jump whose target is not
 //! known yet is part of a list: its target field holds the next jump of the list.
+//!
+//! With a [`Listing`], registers and constants are allocated exactly as in Lua 5.1. Such code is only encoded, and never runs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use super::bytecode::{LEFT_CONSTANT, Listing, NO_REGISTER, Note, RIGHT_CONSTANT};
 use crate::machine::meter::Meter;
 use crate::machine::op::{Arithmetic, Capture, Count, Function, Local, Op};
 use crate::value::{StringId, Value};
@@ -12,8 +16,6 @@ use crate::value::{StringId, Value};
 /// The end of a list of jumps.
 pub(super) const NONE: u32 = u32::MAX;
 const MAX_REGISTERS: usize = 250;
-/// The destination of a test whose operand is not the value of the expression. No function uses this register.
-const NO_REGISTER: u8 = 255;
 
 /// An expression whose value is not yet in a register.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +30,8 @@ pub(super) struct Expression {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Constant(Value),
+    /// A constant operand, by its place in the list. Only with a [`Listing`].
+    Listed(u8),
     /// A local variable.
     Local(u8),
     /// A temporary value in a register.
@@ -137,10 +141,14 @@ pub(super) struct Code<'m> {
     /// Whether the variable `arg` after the parameters occurs.
     uses_arg: bool,
     pub(super) is_captured: bool,
+    /// The last instruction that may be the target of a jump.
+    label: u32,
+    /// Present if the code becomes a binary chunk.
+    pub(super) listing: Option<Listing>,
 }
 
 impl<'m> Code<'m> {
-    pub(super) fn new(meter: &'m Meter, first_line: u32) -> Code<'m> {
+    pub(super) fn new(meter: &'m Meter, first_line: u32, is_listed: bool) -> Code<'m> {
         Code {
             meter,
             first_line,
@@ -162,10 +170,12 @@ impl<'m> Code<'m> {
             uses_varargs: false,
             uses_arg: false,
             is_captured: false,
+            label: NONE,
+            listing: is_listed.then(Listing::default),
         }
     }
 
-    pub(super) fn finish(self, source: StringId) -> Function {
+    pub(super) fn finish(self, source: StringId, text: Option<Arc<[u8]>>, ordinal: usize) -> Function {
         let function = Function {
             code: self.ops.into(),
             lines: self.lines.into(),
@@ -180,6 +190,8 @@ impl<'m> Code<'m> {
             is_captured: self.is_captured,
             registers: self.registers as u8,
             source,
+            text,
+            ordinal,
         };
         self.meter.take(function.bytes() - function.functions.iter().map(Function::bytes).sum::<usize>());
         function
@@ -192,10 +204,35 @@ impl<'m> Code<'m> {
         self.ops.len() as u32
     }
 
+    /// The place of the next instruction, as a target of jumps.
+    pub(super) fn label(&mut self) -> u32 {
+        self.label = self.here();
+        self.label
+    }
+
     pub(super) fn emit(&mut self, op: Op) -> u32 {
+        if let Some(listing) = &mut self.listing {
+            self.meter.take(size_of::<Note>());
+            listing.notes.push(Note { line: self.line, ..std::mem::take(&mut listing.next) });
+        }
         self.ops.push(op);
         self.lines.push(self.line);
         self.here() - 1
+    }
+
+    /// Sets registers to nil. Lua omits that at the start of a function, and merges adjacent ranges.
+    pub(super) fn emit_nil(&mut self, first: u8, count: u8) {
+        if self.listing.is_some() && self.label != self.here() {
+            match self.ops.last_mut() {
+                None if usize::from(first) >= self.variables.len() => return,
+                Some(Op::Nil { a, count: merged }) if (*a..=*a + *merged).contains(&first) => {
+                    *merged = (*merged).max(first + count - *a);
+                    return;
+                }
+                _ => {}
+            }
+        }
+        self.emit(Op::Nil { a: first, count });
     }
 
     pub(super) fn op(&mut self, at: u32) -> &mut Op {
@@ -229,6 +266,13 @@ impl<'m> Code<'m> {
             self.constants.push(value);
         }
         place
+    }
+
+    /// The parser has read a string or a name that becomes a constant. Lua lists it at once.
+    pub(super) fn mention(&mut self, text: StringId) {
+        if self.listing.is_some() {
+            self.constant(Value::String(text));
+        }
     }
 
     // Registers
@@ -269,6 +313,14 @@ impl<'m> Code<'m> {
         self.locals.push(Local { name, from, to: from });
     }
 
+    /// Lets the last variable exist only from the next instruction on.
+    pub(super) fn restart_variable(&mut self) {
+        let here = self.here();
+        if let Some(local) = self.locals.last_mut() {
+            local.from = here;
+        }
+    }
+
     pub(super) fn end_variables(&mut self, from: usize) {
         let here = self.here();
         for place in self.variables.drain(from..) {
@@ -291,18 +343,7 @@ impl<'m> Code<'m> {
     // Jumps
 
     fn jump_target(&mut self, at: u32) -> &mut u32 {
-        match self.op(at) {
-            Op::Jump { to }
-            | Op::Test { to, .. }
-            | Op::Equal { to, .. }
-            | Op::Less { to, .. }
-            | Op::LessEqual { to, .. }
-            | Op::EqualConstant { to, .. }
-            | Op::ForPrepare { to, .. }
-            | Op::ForLoop { to, .. }
-            | Op::ForEach { to, .. } => to,
-            other => unreachable!("{other:?} does not jump"),
-        }
+        self.op(at).target().unwrap_or_else(|| unreachable!("the instruction jumps"))
     }
 
     pub(super) fn jump(&mut self) -> u32 {
@@ -342,13 +383,16 @@ impl<'m> Code<'m> {
     }
 
     pub(super) fn patch_here(&mut self, list: u32) {
-        let here = self.here();
+        let here = self.label();
         self.patch(list, here);
     }
 
     /// Patches jumps that bring a value along into `register`, and the others to code that makes the value.
     fn patch_values(&mut self, mut list: u32, register: u8, with_value: u32, without: u32) {
         while list != NONE {
+            if let Some(listing) = &mut self.listing {
+                listing.notes[list as usize].ends_expression = true;
+            }
             let to = match self.op(list) {
                 Op::Test { a, .. } if *a != NO_REGISTER => {
                     *a = register;
@@ -407,7 +451,11 @@ impl<'m> Code<'m> {
                 expression.kind = Kind::Pending(at);
                 return;
             }
-            Kind::Constant(_) | Kind::Register(_) | Kind::Comparison(_) | Kind::Pending(_) => return,
+            Kind::Constant(_)
+            | Kind::Listed(_)
+            | Kind::Register(_)
+            | Kind::Comparison(_)
+            | Kind::Pending(_) => return,
         };
         expression.kind = Kind::Pending(self.emit(pending));
     }
@@ -437,9 +485,7 @@ impl<'m> Code<'m> {
     fn load_value(&mut self, expression: &mut Expression, register: u8) {
         self.discharge(expression);
         match expression.kind {
-            Kind::Constant(Value::Nil) => {
-                self.emit(Op::Nil { a: register, count: 1 });
-            }
+            Kind::Constant(Value::Nil) => self.emit_nil(register, 1),
             Kind::Constant(Value::Bool(value)) => {
                 self.emit(Op::Bool { a: register, value, skip: false });
             }
@@ -472,7 +518,7 @@ impl<'m> Code<'m> {
                 make_true = self.emit(Op::Bool { a: register, value: true, skip: false });
                 self.patch_here(over);
             }
-            let here = self.here();
+            let here = self.label();
             self.patch_values(expression.when_false, register, here, make_false);
             self.patch_values(expression.when_true, register, here, make_true);
         }
@@ -504,10 +550,47 @@ impl<'m> Code<'m> {
 
     /// Leaves constants as they are, so that an instruction can contain them.
     fn load_operand(&mut self, expression: &mut Expression) -> Result<(), &'static str> {
-        if expression.has_jumps() || !matches!(expression.kind, Kind::Constant(_)) {
-            self.load_any(expression)?;
+        match expression.kind {
+            Kind::Listed(_) => return Ok(()),
+            Kind::Constant(value) if !expression.has_jumps() => {
+                if self.listing.is_none() {
+                    return Ok(());
+                }
+                // Lua does not search a list that is too long for an operand, except for strings.
+                if (matches!(value, Value::String(_)) || u8::try_from(self.constants.len()).is_ok())
+                    && let Ok(k) = u8::try_from(self.constant(value))
+                {
+                    expression.kind = Kind::Listed(k);
+                    return Ok(());
+                }
+            }
+            _ => {}
         }
-        Ok(())
+        self.load_any(expression).map(drop)
+    }
+
+    /// The operands of the next instruction, the left one first. They are registers, unless a [`Listing`] notes constants.
+    fn operands<const N: usize>(
+        &mut self,
+        expressions: [&mut Expression; N],
+    ) -> Result<[u8; N], &'static str> {
+        let mut operands = [0; N];
+        let mut constants = [0; 2];
+        for (side, expression) in expressions.into_iter().enumerate().rev() {
+            if self.listing.is_some() {
+                self.load_operand(expression)?;
+            }
+            operands[side] = if let Kind::Listed(k) = expression.kind {
+                constants[side] = k;
+                [LEFT_CONSTANT, RIGHT_CONSTANT][side]
+            } else {
+                self.load_any(expression)?
+            };
+        }
+        if let Some(listing) = &mut self.listing {
+            listing.next.constants = constants;
+        }
+        Ok(operands)
     }
 
     /// Stores a value in a variable.
@@ -523,12 +606,16 @@ impl<'m> Code<'m> {
                 return Ok(());
             }
             Kind::Upvalue(upvalue) => Op::SetUpvalue { a: self.load_any(value)?, upvalue },
-            Kind::Global(_) => {
-                self.load_any(value)?;
+            Kind::Global(name) => {
+                let register = self.load_any(value)?;
+                let k = self.listing.is_some().then(|| self.constant(Value::String(name)));
+                if let (Some(listing), Some(k)) = (&mut self.listing, k) {
+                    listing.next.global = (register, k);
+                }
                 Op::SetGlobal
             }
-            Kind::Index { table, key } => Op::SetIndex { a: table, b: key, c: self.load_any(value)? },
-            Kind::Field { table, k } => Op::SetField { a: table, c: self.load_any(value)?, k },
+            Kind::Index { table, key } => Op::SetIndex { a: table, b: key, c: self.operands([value])?[0] },
+            Kind::Field { table, k } => Op::SetField { a: table, c: self.operands([value])?[0], k },
             _ => unreachable!("the parser checks that it is a variable"),
         };
         self.emit(op);
@@ -539,7 +626,13 @@ impl<'m> Code<'m> {
     /// `table[key]`
     pub(super) fn index(&mut self, table: &mut Expression, mut key: Expression) -> Result<(), &'static str> {
         let Kind::Register(register) = table.kind else { unreachable!("the table is in a register") };
-        if let Kind::Constant(value @ Value::String(_)) = key.kind
+        if self.listing.is_some() {
+            self.load_operand(&mut key)?;
+            if let Kind::Listed(k) = key.kind {
+                table.kind = Kind::Field { table: register, k: k.into() };
+                return Ok(());
+            }
+        } else if let Kind::Constant(value @ Value::String(_)) = key.kind
             && !key.has_jumps()
             && let Ok(k) = u16::try_from(self.constant(value))
         {
@@ -553,12 +646,19 @@ impl<'m> Code<'m> {
 
     /// `object:name`: the function and the object come into the next two registers.
     pub(super) fn method(&mut self, object: &mut Expression, name: StringId) -> Result<(), &'static str> {
+        self.mention(name);
         let from = self.load_any(object)?;
         self.release(from);
         let a = self.free as u8;
         let k = self.constant(Value::String(name));
         self.reserve(2)?;
         match u16::try_from(k) {
+            _ if self.listing.is_some() => {
+                // Here `k` is an operand.
+                let [key] = self.operands([&mut Expression::constant(Value::String(name))])?;
+                self.emit(Op::Method { a, b: from, k: key.into() });
+                self.release(key);
+            }
             Ok(k) => {
                 self.emit(Op::Method { a, b: from, k });
             }
@@ -586,6 +686,10 @@ impl<'m> Code<'m> {
             Kind::Pending(at) if at + 1 == self.here() && matches!(self.op(at), Op::Not { .. }) => {
                 let Op::Not { b, .. } = *self.op(at) else { unreachable!("the guard checks it") };
                 *self.op(at) = Op::Test { when: wanted, a: NO_REGISTER, b, to: NONE };
+                if let Some(listing) = &mut self.listing {
+                    listing.notes[at as usize].line = self.line;
+                    self.set_line(self.line);
+                }
                 at
             }
             _ => {
@@ -627,6 +731,9 @@ impl<'m> Code<'m> {
 
     /// Goes on if the condition is true. Returns the jumps for the other case.
     pub(super) fn condition(&mut self, mut expression: Expression) -> Result<u32, &'static str> {
+        if self.listing.is_some() && matches!(expression.kind, Kind::Constant(Value::Nil)) {
+            expression.kind = Kind::Constant(Value::Bool(false));
+        }
         self.branch(&mut expression, true)?;
         Ok(expression.when_false)
     }
@@ -751,7 +858,7 @@ impl<'m> Code<'m> {
     }
 
     /// Resolves jumps, and leaves a pending instruction pending.
-    fn load_or_leave_pending(&mut self, expression: &mut Expression) -> Result<(), &'static str> {
+    pub(super) fn load_or_leave_pending(&mut self, expression: &mut Expression) -> Result<(), &'static str> {
         if expression.has_jumps() {
             self.load_any(expression)?;
         } else {
@@ -776,16 +883,17 @@ impl<'m> Code<'m> {
             }
         }
         let constant = match right.number() {
-            Some(number) => u16::try_from(self.constant(Value::Number(number))).ok(),
-            None => None,
+            Some(number) if self.listing.is_none() => {
+                u16::try_from(self.constant(Value::Number(number))).ok()
+            }
+            _ => None,
         };
         let emitted = if let Some(k) = constant {
             let b = self.load_any(left)?;
             self.release_expression(left);
             self.emit(Op::ArithmeticConstant { op, a: 0, b, k })
         } else {
-            let c = self.load_any(&mut right)?;
-            let b = self.load_any(left)?;
+            let [b, c] = self.operands([left, &mut right])?;
             self.release_both(b, c);
             self.emit(Op::Arithmetic { op, a: 0, b, c })
         };
@@ -814,8 +922,7 @@ impl<'m> Code<'m> {
             self.release_expression(left);
             self.emit(Op::EqualConstant { when, a, k, to: NONE })
         } else {
-            let b = self.load_any(&mut right)?;
-            let a = self.load_any(left)?;
+            let [a, b] = self.operands([left, &mut right])?;
             self.release_both(a, b);
             self.emit(Op::Equal { when, a, b, to: NONE })
         };
@@ -831,8 +938,7 @@ impl<'m> Code<'m> {
         or_equal: bool,
         line: u32,
     ) -> Result<(), &'static str> {
-        let b = self.load_any(&mut right)?;
-        let a = self.load_any(left)?;
+        let [a, b] = self.operands([left, &mut right])?;
         self.emit_comparison(left, a, b, or_equal, line);
         Ok(())
     }
@@ -845,8 +951,7 @@ impl<'m> Code<'m> {
         or_equal: bool,
         line: u32,
     ) -> Result<(), &'static str> {
-        let b = self.load_any(&mut right)?;
-        let a = self.load_any(left)?;
+        let [a, b] = self.operands([left, &mut right])?;
         self.emit_comparison(left, b, a, or_equal, line);
         Ok(())
     }

@@ -2,8 +2,10 @@
 //!
 //! - `lexer`: tokens;
 //! - `parser`: the grammar;
-//! - `code`: expressions, registers and jumps of one function.
+//! - `code`: expressions, registers and jumps of one function;
+//! - `bytecode`: the binary chunks of `string.dump`.
 
+mod bytecode;
 mod code;
 mod lexer;
 mod parser;
@@ -13,7 +15,7 @@ use std::collections::BTreeMap;
 use crate::machine::image::Image;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
-use crate::value::text::Text;
+use crate::value::text::{TEXT_BYTES, Text, Texts};
 use crate::value::{StringId, TableId};
 
 /// The reason why a source was not compiled.
@@ -34,6 +36,25 @@ impl From<Fault> for Failure {
 /// Where the constant strings of a compiled source are kept.
 pub(crate) trait Store {
     fn add(&mut self, text: Text) -> StringId;
+}
+
+/// Constant strings whose numbers follow those of an image.
+pub(crate) struct Constants {
+    first: usize,
+    pub(crate) texts: Vec<Text>,
+}
+
+impl Constants {
+    pub(crate) fn after(image: &Image) -> Constants {
+        Constants { first: image.texts().len(), texts: Vec::new() }
+    }
+}
+
+impl Store for Constants {
+    fn add(&mut self, text: Text) -> StringId {
+        self.texts.push(text);
+        StringId((self.first + self.texts.len() - 1) as u32)
+    }
 }
 
 /// The strings of a source, each once.
@@ -69,7 +90,38 @@ pub(crate) fn compile(
     meter: &Meter,
 ) -> Result<Function, Failure> {
     let mut pool = Pool { image, globals, store, known: BTreeMap::new() };
-    parser::parse(source, name, &mut pool, meter)
+    parser::parse(source, name, &mut pool, meter, None)
+}
+
+/// A function as a binary chunk of Lua 5.1; `None` if the format cannot hold it. `name` is that of its source.
+///
+/// The machine's instructions use other registers and constants than Lua's, so the source is compiled again by Lua's rules.
+pub(crate) fn dump(
+    function: &Function,
+    name: &[u8],
+    image: &Image,
+    meter: &Meter,
+) -> Result<Option<Vec<u8>>, Fault> {
+    let Some(source) = &function.text else { return Ok(None) };
+    meter.pay((source.len() + name.len()) / 4)?;
+    let used_before = meter.memory_used();
+    let mut constants = Constants::after(image);
+    let mut pool = Pool { image, globals: None, store: &mut constants, known: BTreeMap::new() };
+    let mut listings = Vec::new();
+    let chunk = match parser::parse(source, name, &mut pool, meter, Some(&mut listings)) {
+        Ok(main) => {
+            meter.take(constants.texts.iter().map(|text| text.bytes().len() + TEXT_BYTES).sum());
+            let mut wanted = &main;
+            while let Some(inner) = wanted.functions.iter().find(|inner| inner.ordinal >= function.ordinal) {
+                wanted = inner;
+            }
+            bytecode::encode(wanted, &listings, &Texts::new(image.texts(), &constants.texts), meter)?
+        }
+        Err(Failure::Syntax(_)) => None,
+        Err(Failure::Stopped(fault)) => return Err(fault),
+    };
+    meter.release(meter.memory_used().saturating_sub(used_before) as usize);
+    Ok(chunk)
 }
 
 /// The name of a source in texts of errors, at most 79 bytes long: `=name` and `@name` are names, others are the source itself.

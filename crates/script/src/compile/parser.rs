@@ -1,5 +1,8 @@
 //! The grammar of Lua 5.1.
 
+use std::sync::Arc;
+
+use super::bytecode::{FLUSH, Listing};
 use super::code::{Binary, Block, Code, Expression, Kind, NONE, Unary};
 use super::lexer::{Lexer, Token, Word};
 use super::{Failure, Pool, short_name};
@@ -11,8 +14,6 @@ use crate::value::{StringId, TableId, Value};
 const MAX_DEPTH: usize = 197;
 const MAX_VARIABLES: usize = 200;
 const MAX_UPVALUES: usize = 60;
-/// Values that a table constructor collects before it stores them.
-const FLUSH: usize = 50;
 
 type Result<T = ()> = std::result::Result<T, Failure>;
 
@@ -29,9 +30,23 @@ struct Parser<'a, 'p> {
     functions: Vec<Code<'a>>,
     depth: usize,
     source: StringId,
+    text: Option<Arc<[u8]>>,
+    /// Number of functions that have ended.
+    finished: usize,
+    /// Their listings, if the code becomes a binary chunk.
+    listings: Option<&'a mut Vec<Listing>>,
+    /// Whether instructions get the same lines as in Lua 5.1, also in expressions that span lines.
+    has_exact_lines: bool,
 }
 
-pub(super) fn parse(source: &[u8], name: &[u8], pool: &mut Pool, meter: &Meter) -> Result<Function> {
+pub(super) fn parse(
+    source: &[u8],
+    name: &[u8],
+    pool: &mut Pool,
+    meter: &Meter,
+    listings: Option<&mut Vec<Listing>>,
+) -> Result<Function> {
+    let has_8_6 = pool.image.version.has_8_6();
     let id = pool.intern(name);
     let mut parser = Parser {
         lexer: Lexer::new(source, short_name(name)),
@@ -40,9 +55,13 @@ pub(super) fn parse(source: &[u8], name: &[u8], pool: &mut Pool, meter: &Meter) 
         token: Token::End,
         line: 1,
         ahead: None,
-        functions: vec![Code::new(meter, 0)],
+        functions: vec![Code::new(meter, 0, listings.is_some())],
         depth: 0,
         source: id,
+        text: (has_8_6 && listings.is_none()).then(|| source.into()),
+        finished: 0,
+        listings,
+        has_exact_lines: has_8_6,
     };
     parser.code().has_varargs = true;
     parser.code().uses_varargs = true;
@@ -64,7 +83,7 @@ impl<'a> Parser<'a, '_> {
     // Tokens
 
     fn advance(&mut self) -> Result {
-        let passed = self.line;
+        let passed = if self.has_exact_lines { self.lexer.line } else { self.line };
         self.code().line = passed;
         (self.token, self.line) = match self.ahead.take() {
             Some(ahead) => ahead,
@@ -163,10 +182,20 @@ impl<'a> Parser<'a, '_> {
     fn close_function(&mut self) -> Result<Function> {
         self.code().emit(Op::Return { a: 0, count: Count::exactly(0) });
         self.close_block();
-        let source = self.source;
-        let Some(code) = self.functions.pop() else { unreachable!("a function is being compiled") };
+        let Some(mut code) = self.functions.pop() else { unreachable!("a function is being compiled") };
         self.meter.check()?;
-        Ok(code.finish(source))
+        let Code { first_line, line, uses_varargs, .. } = code;
+        if self.has_exact_lines
+            && let Some(outer) = self.functions.last_mut()
+        {
+            outer.line = line;
+        }
+        if let (Some(listings), Some(listing)) = (&mut self.listings, code.listing.take()) {
+            let last_line = if self.functions.is_empty() { 0 } else { line };
+            listings.push(Listing { first_line, last_line, uses_varargs, ..listing });
+        }
+        self.finished += 1;
+        Ok(code.finish(self.source, self.text.clone(), self.finished - 1))
     }
 
     fn open_block(&mut self, is_loop: bool) {
@@ -183,9 +212,7 @@ impl<'a> Parser<'a, '_> {
             code.emit(Op::Close { a: block.variables as u8 });
         }
         code.free = code.variables.len();
-        if let Some(breaks) = block.breaks {
-            code.patch_here(breaks);
-        }
+        code.patch_here(block.breaks.unwrap_or(NONE));
     }
 
     fn declare(&mut self, names: &[StringId]) -> Result {
@@ -203,7 +230,10 @@ impl<'a> Parser<'a, '_> {
         let found = (0..=innermost)
             .rev()
             .find_map(|level| self.functions[level].find_variable(name).map(|register| (level, register)));
-        let Some((level, register)) = found else { return Ok(Expression::new(Kind::Global(name))) };
+        let Some((level, register)) = found else {
+            self.code().mention(name);
+            return Ok(Expression::new(Kind::Global(name)));
+        };
         self.functions[level].use_variable(register);
         if level == innermost {
             return Ok(Expression::new(Kind::Local(register)));
@@ -358,7 +388,7 @@ impl<'a> Parser<'a, '_> {
 
     fn while_statement(&mut self, line: u32) -> Result {
         self.advance()?;
-        let start = self.code().here();
+        let start = self.code().label();
         let done = self.condition(Word::Do)?;
         self.open_block(true);
         self.inner_block()?;
@@ -371,7 +401,7 @@ impl<'a> Parser<'a, '_> {
 
     fn repeat_statement(&mut self, line: u32) -> Result {
         self.advance()?;
-        let start = self.code().here();
+        let start = self.code().label();
         self.open_block(true);
         self.open_block(false);
         self.block()?;
@@ -381,7 +411,12 @@ impl<'a> Parser<'a, '_> {
         let again = self.code().condition(condition);
         let again = self.place(again)?;
         let captures = self.code().blocks.last().is_some_and(|block| block.is_captured);
-        if captures {
+        if captures && self.listings.is_some() {
+            self.break_statement()?;
+            self.code().patch_here(again);
+            self.close_block();
+            self.code().jump_to(start);
+        } else if captures {
             // Both ways out of the block close its variables.
             let over = {
                 let code = self.code();
@@ -478,7 +513,7 @@ impl<'a> Parser<'a, '_> {
         self.declare(&hidden)?;
         self.expect_word(Word::Do)?;
         let entry = self.code().jump();
-        let start = self.code().here();
+        let start = self.code().label();
         self.loop_body(&names)?;
         let code = self.code();
         code.patch_here(entry);
@@ -492,7 +527,11 @@ impl<'a> Parser<'a, '_> {
         self.declare(names)?;
         let reserved = self.code().reserve(names.len());
         self.place(reserved)?;
-        self.block()?;
+        if self.listings.is_some() {
+            self.inner_block()?;
+        } else {
+            self.block()?;
+        }
         self.close_block();
         Ok(())
     }
@@ -532,6 +571,9 @@ impl<'a> Parser<'a, '_> {
         let line = self.line;
         let mut body = self.body(false, line)?;
         self.code().load_into(&mut body, register);
+        if self.listings.is_some() {
+            self.code().restart_variable();
+        }
         Ok(())
     }
 
@@ -713,7 +755,7 @@ impl<'a> Parser<'a, '_> {
             let a = code.free as u8;
             let result = code.reserve(missing as usize);
             if result.is_ok() {
-                code.emit(Op::Nil { a, count: missing as u8 });
+                code.emit_nil(a, missing as u8);
             }
             self.place(result)?;
         }
@@ -746,6 +788,7 @@ impl<'a> Parser<'a, '_> {
             let line = self.line;
             self.advance()?;
             let mut operand = self.subexpression(UNARY_POWER)?;
+            let line = self.operation_line(line);
             let result = self.code().unary(operator, &mut operand, line);
             self.place(result)?;
             operand
@@ -760,6 +803,7 @@ impl<'a> Parser<'a, '_> {
             let result = self.code().left(operator, &mut left);
             self.place(result)?;
             let right = self.subexpression(to_right)?;
+            let line = self.operation_line(line);
             let result = self.code().binary(operator, &mut left, right, line);
             self.place(result)?;
         }
@@ -767,10 +811,18 @@ impl<'a> Parser<'a, '_> {
         Ok(left)
     }
 
+    /// The line of an operation whose last operand was just read.
+    fn operation_line(&mut self, operator_line: u32) -> u32 {
+        if self.has_exact_lines { self.code().line } else { operator_line }
+    }
+
     fn simple(&mut self) -> Result<Expression> {
         let expression = match self.token {
             Token::Number(number) => Expression::constant(Value::Number(number)),
-            Token::Text(text) => Expression::constant(Value::String(text)),
+            Token::Text(text) => {
+                self.code().mention(text);
+                Expression::constant(Value::String(text))
+            }
             Token::Word(Word::Nil) => Expression::constant(Value::Nil),
             Token::Word(Word::True) => Expression::constant(Value::Bool(true)),
             Token::Word(Word::False) => Expression::constant(Value::Bool(false)),
@@ -786,7 +838,7 @@ impl<'a> Parser<'a, '_> {
             Token::Word(Word::Function) => {
                 let line = self.line;
                 self.advance()?;
-                return self.body(false, line);
+                return self.body(false, if self.listings.is_some() { self.line } else { line });
             }
             _ => return self.suffixed(),
         };
@@ -832,9 +884,7 @@ impl<'a> Parser<'a, '_> {
                 Token::Byte(b'[') => {
                     self.in_register(&mut expression)?;
                     self.advance()?;
-                    let mut key = self.expression()?;
-                    self.code().discharge(&mut key);
-                    self.expect_byte(b']')?;
+                    let key = self.key()?;
                     let result = self.code().index(&mut expression, key);
                     self.place(result)?;
                 }
@@ -853,6 +903,18 @@ impl<'a> Parser<'a, '_> {
                 _ => return Ok(expression),
             }
         }
+    }
+
+    /// An index and its closing bracket.
+    fn key(&mut self) -> Result<Expression> {
+        let mut key = self.expression()?;
+        self.code().discharge(&mut key);
+        if self.listings.is_some() {
+            let result = self.code().load_or_leave_pending(&mut key);
+            self.place(result)?;
+        }
+        self.expect_byte(b']')?;
+        Ok(key)
     }
 
     fn in_register(&mut self, expression: &mut Expression) -> Result {
@@ -995,10 +1057,7 @@ impl<'a> Parser<'a, '_> {
     fn record(&mut self, table: u8) -> Result {
         let free = self.code().free;
         let key = if self.accept_byte(b'[')? {
-            let mut key = self.expression()?;
-            self.code().discharge(&mut key);
-            self.expect_byte(b']')?;
-            key
+            self.key()?
         } else {
             Expression::constant(Value::String(self.expect_name()?))
         };
@@ -1015,7 +1074,7 @@ impl<'a> Parser<'a, '_> {
     /// The parameters and the body of a function.
     fn body(&mut self, is_method: bool, line: u32) -> Result<Expression> {
         let meter = self.meter;
-        self.functions.push(Code::new(meter, line));
+        self.functions.push(Code::new(meter, line, self.listings.is_some()));
         self.code().line = self.line;
         self.open_block(false);
         self.expect_byte(b'(')?;

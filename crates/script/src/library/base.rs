@@ -61,7 +61,7 @@ fn fail_at(machine: &mut Machine, level: usize, message: Value) -> Fault {
     machine.throw(text)
 }
 
-/// The collector runs after this function, when no library function holds values.
+/// Before Redis 8.6, the collector runs after this function, and has no settings.
 fn collectgarbage(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let option = match machine.argument(arguments, 0) {
         Value::Nil => b"collect".to_vec(),
@@ -70,14 +70,26 @@ fn collectgarbage(machine: &mut Machine, arguments: Values) -> Result<usize, Fau
             machine.heap.bytes(option).to_vec()
         }
     };
+    let has_8_6 = machine.heap.image.version.has_8_6();
+    let size = if has_8_6 { machine.optional_integer(arguments, 1, 0)? as i32 } else { 0 };
+    let exchange = |setting: &mut i32| Value::Number(std::mem::replace(setting, size).into());
     let result = match option.as_slice() {
+        b"collect" if has_8_6 => {
+            machine.collect_on_request();
+            Value::Number(0.0)
+        }
         b"collect" => {
             machine.heap.meter.demand_collection();
             Value::Number(0.0)
         }
         b"count" => Value::Number(machine.heap.meter.memory_used() as f64 / 1024.0),
-        b"step" => Value::Bool(false),
-        b"stop" | b"restart" => Value::Number(0.0),
+        b"step" => Value::Bool(has_8_6 && machine.collect_step(size as u32)),
+        b"stop" | b"restart" => {
+            machine.collector.is_stopped = option == b"stop";
+            Value::Number(0.0)
+        }
+        b"setpause" if has_8_6 => exchange(&mut machine.collector.pause),
+        b"setstepmul" if has_8_6 => exchange(&mut machine.collector.step_multiplier),
         b"setpause" | b"setstepmul" => Value::Number(200.0),
         other => {
             let option = String::from_utf8_lossy(other);
@@ -384,6 +396,7 @@ fn compile_chunk(
     let compiled = compile::compile(source, name, heap.image, None, &mut constants, &heap.meter);
     match compiled {
         Ok(function) => {
+            machine.heap.meter.take(function.text.as_ref().map_or(0, |text| text.len()));
             let function = machine.chunks.add(function);
             let function = machine.load(function);
             machine.give(arguments, function)

@@ -319,7 +319,7 @@ fn write_number(machine: &mut Machine, number: f64, out: &mut Vec<u8>) -> Result
         }
     }
     machine.heap.meter.spend(number::write_work(number));
-    number::write_digits(out, number, machine.json.precision);
+    number::write_digits(out, number::shown(number, machine.heap.image.version), machine.json.precision);
     Ok(())
 }
 

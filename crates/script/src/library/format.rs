@@ -2,7 +2,7 @@
 
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::value::number::{Style, whole_digits};
+use crate::value::number::{Style, shown, whole_digits};
 
 pub(super) fn format(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let template = machine.check_string(arguments, 0)?;
@@ -44,7 +44,7 @@ pub(super) fn format(machine: &mut Machine, arguments: Values) -> Result<usize, 
             }
             b'e' | b'E' | b'f' | b'g' | b'G' => {
                 let number = machine.check_number(arguments, argument)?;
-                style.write_float(&mut out, conversion, number);
+                style.write_float(&mut out, conversion, shown(number, machine.heap.image.version));
                 // Every digit before and after the point is calculated.
                 let digits = whole_digits(number) + style.precision.unwrap_or(6);
                 machine.heap.meter.pay(60 + 8 * digits)?;

@@ -8,8 +8,8 @@ use crate::value::Value;
 
 pub(crate) const FIELDS: Fields = &[
     ("abs", Field::Function(|m, a| calculate(m, a, f64::abs))),
-    ("acos", Field::Function(|m, a| calculate(m, a, libm::acos))),
-    ("asin", Field::Function(|m, a| calculate(m, a, libm::asin))),
+    ("acos", Field::Function(|m, a| calculate_in_domain(m, a, libm::acos))),
+    ("asin", Field::Function(|m, a| calculate_in_domain(m, a, libm::asin))),
     ("atan", Field::Function(|m, a| calculate(m, a, libm::atan))),
     ("atan2", Field::Function(|m, a| combine(m, a, libm::atan2))),
     ("ceil", Field::Function(|m, a| calculate(m, a, f64::ceil))),
@@ -22,8 +22,8 @@ pub(crate) const FIELDS: Fields = &[
     ("frexp", Field::Function(frexp)),
     ("huge", Field::Number(f64::INFINITY)),
     ("ldexp", Field::Function(ldexp)),
-    ("log", Field::Function(|m, a| calculate(m, a, libm::log))),
-    ("log10", Field::Function(|m, a| calculate(m, a, libm::log10))),
+    ("log", Field::Function(|m, a| calculate_in_domain(m, a, libm::log))),
+    ("log10", Field::Function(|m, a| calculate_in_domain(m, a, libm::log10))),
     ("max", Field::Function(|m, a| choose(m, a, |x, best| x > best))),
     ("min", Field::Function(|m, a| choose(m, a, |x, best| x < best))),
     ("mod", Field::Function(|m, a| combine(m, a, libm::fmod))),
@@ -45,6 +45,18 @@ const RADIANS_A_DEGREE: f64 = std::f64::consts::PI / 180.0;
 fn calculate(machine: &mut Machine, arguments: Values, function: fn(f64) -> f64) -> Result<usize, Fault> {
     let number = machine.check_number(arguments, 0)?;
     machine.give(arguments, Value::Number(function(number)))
+}
+
+/// For functions that return a NaN without a minus outside their domain in Redis.
+fn calculate_in_domain(
+    machine: &mut Machine,
+    arguments: Values,
+    function: fn(f64) -> f64,
+) -> Result<usize, Fault> {
+    let number = machine.check_number(arguments, 0)?;
+    let result = function(number);
+    let is_outside = result.is_nan() && !number.is_nan() && machine.heap.image.version.has_8_6();
+    machine.give(arguments, Value::Number(if is_outside { result.abs() } else { result }))
 }
 
 fn combine(machine: &mut Machine, arguments: Values, function: fn(f64, f64) -> f64) -> Result<usize, Fault> {

@@ -1,18 +1,20 @@
 //! Patterns of Lua 5.1: `find`, `match`, `gmatch` and `gsub`.
 //!
-//! The search goes back and tries again, so it can take exponential time; every step is paid. Nesting is bounded, because a search that
-//! goes back calls itself.
+//! The search goes back and tries again, so it can take exponential time; every step is paid. The places to which it
+//! can go back are on a stack of [`Choice`]s: at most one for each item of the pattern, within the memory budget.
 
 use std::ops::Range;
 
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::{Machine, Values};
-use crate::value::heap::Callable;
+use crate::value::heap::{Callable, Heap};
 use crate::value::{FunctionId, StringId, Value};
 
 const MAX_CAPTURES: usize = 32;
-/// Repetitions and captures that a search can go back to.
-const MAX_DEPTH: usize = 200;
+/// Before Redis 8.6, a search fails when it has this many choices.
+const FROZEN_MAX_CHOICES: usize = 200;
+/// Choices that need no allocation.
+const INLINE_CHOICES: usize = 8;
 
 /// The reason why a search ended without a result.
 enum Failure {
@@ -53,20 +55,50 @@ struct Found {
     captures: Vec<(usize, Length)>,
 }
 
+/// What a search does when the rest of the pattern does not match. `at` is a place in the text, `next` one in the pattern.
+#[derive(Clone, Copy, Default)]
+enum Choice {
+    /// Removes the last capture.
+    #[default]
+    Opened,
+    /// Opens this capture again.
+    Closed(usize),
+    /// `?`: goes on without the item.
+    Optional { at: usize, next: usize },
+    /// `*` and `+`: gives back a byte, down to `least`.
+    Greedy { least: usize, at: usize, next: usize },
+    /// `-`: takes another byte that fits the item.
+    Lazy { item: usize, at: usize, next: usize },
+}
+
 struct Matcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
     meter: &'a Meter,
     captures: [(usize, Length); MAX_CAPTURES],
     count: usize,
+    /// Number of choices. The oldest are in `inline`, the others in `spilled`.
     depth: usize,
+    inline: [Choice; INLINE_CHOICES],
+    spilled: Vec<Choice>,
+    has_8_6: bool,
 }
 
 impl<'a> Matcher<'a> {
-    fn new(text: &'a [u8], pattern: &'a [u8], meter: &'a Meter) -> Matcher<'a> {
+    fn new(text: &'a [u8], pattern: &'a [u8], heap: &'a Heap) -> Matcher<'a> {
         // A pattern is a C string.
         let pattern = pattern.split(|&b| b == 0).next().unwrap_or_default();
-        Matcher { text, pattern, meter, captures: Default::default(), count: 0, depth: 0 }
+        Matcher {
+            text,
+            pattern,
+            meter: &heap.meter,
+            captures: Default::default(),
+            count: 0,
+            depth: 0,
+            inline: Default::default(),
+            spilled: Vec::new(),
+            has_8_6: heap.image.version.has_8_6(),
+        }
     }
 
     /// Finds the first match that begins at `from` or later; only at `from` if the pattern has an anchor.
@@ -88,29 +120,96 @@ impl<'a> Matcher<'a> {
         self.count = 0;
         self.depth = 0;
         self.meter.pay(1)?;
-        let end = self.advance(start, pattern)?;
-        Ok(end.map(|end| Found { whole: start..end, captures: self.captures[..self.count].to_vec() }))
+        let mut attempt = Some((start, pattern));
+        while let Some((at, pattern)) = attempt {
+            if let Some(end) = self.advance(at, pattern)? {
+                return Ok(Some(Found { whole: start..end, captures: self.captures[..self.count].to_vec() }));
+            }
+            attempt = self.go_back();
+        }
+        Ok(None)
+    }
+
+    #[inline]
+    fn remember(&mut self, choice: Choice) -> Result<(), Failure> {
+        match self.inline.get_mut(self.depth) {
+            Some(place) => *place = choice,
+            None => self.spill(choice)?,
+        }
+        self.depth += 1;
+        Ok(())
+    }
+
+    #[cold]
+    fn spill(&mut self, choice: Choice) -> Result<(), Failure> {
+        self.spilled.truncate(self.depth - INLINE_CHOICES);
+        if !self.has_8_6 && self.depth + 1 >= FROZEN_MAX_CHOICES {
+            return fail("pattern too complex");
+        }
+        if self.has_8_6 && self.spilled.len() == self.spilled.capacity() {
+            let bytes = 2 * size_of_val(self.spilled.as_slice());
+            self.meter.afford(bytes)?;
+            self.meter.pay(bytes / 16)?;
+        }
+        self.spilled.push(choice);
+        Ok(())
+    }
+
+    #[inline]
+    fn last_choice(&mut self) -> &mut Choice {
+        let last = self.depth - 1;
+        self.inline.get_mut(last).unwrap_or_else(|| &mut self.spilled[last - INLINE_CHOICES])
+    }
+
+    /// Takes the newest alternative. Returns its places in the text and the pattern.
+    #[inline]
+    fn go_back(&mut self) -> Option<(usize, usize)> {
+        while self.depth > 0 {
+            let choice = *self.last_choice();
+            match choice {
+                Choice::Opened => self.count -= 1,
+                Choice::Closed(capture) => self.captures[capture].1 = Length::Open,
+                Choice::Optional { at, next } => {
+                    self.depth -= 1;
+                    return Some((at, next));
+                }
+                Choice::Greedy { least, at, next } if at > least => {
+                    *self.last_choice() = Choice::Greedy { least, at: at - 1, next };
+                    return Some((at - 1, next));
+                }
+                Choice::Lazy { item, at, next } if self.fits(at, item, next - 1) => {
+                    *self.last_choice() = Choice::Lazy { item, at: at + 1, next };
+                    return Some((at + 1, next));
+                }
+                Choice::Greedy { .. } | Choice::Lazy { .. } => {}
+            }
+            self.depth -= 1;
+        }
+        None
     }
 
     fn byte(&self, at: usize) -> u8 {
         self.pattern.get(at).copied().unwrap_or(0)
     }
 
-    /// Matches the rest of the pattern. Returns the end of the match.
+    /// Matches the rest of the pattern without going back. Returns the end of the match.
+    #[inline]
     fn advance(&mut self, mut at: usize, mut pattern: usize) -> Result<Option<usize>, Failure> {
-        if self.depth >= MAX_DEPTH {
-            return fail("pattern too complex");
-        }
-        self.depth += 1;
         let end = loop {
             self.meter.pay(1)?;
             let Some(&item) = self.pattern.get(pattern) else { break Some(at) };
             match item {
-                b'(' if self.byte(pattern + 1) == b')' => {
-                    break self.open_capture(at, pattern + 2, Length::Position)?;
+                b'(' => {
+                    let is_position = self.byte(pattern + 1) == b')';
+                    self.open_capture(at, if is_position { Length::Position } else { Length::Open })?;
+                    pattern += 1 + usize::from(is_position);
+                    continue;
                 }
-                b'(' => break self.open_capture(at, pattern + 1, Length::Open)?,
-                b')' => break self.close_capture(at, pattern + 1)?,
+                b')' => {
+                    self.close_capture(at)?;
+                    pattern += 1;
+                    continue;
+                }
                 b'$' if pattern + 1 == self.pattern.len() => {
                     break (at == self.text.len()).then_some(at);
                 }
@@ -146,21 +245,23 @@ impl<'a> Matcher<'a> {
             }
             let end = self.class_end(pattern)?;
             let fits = self.fits(at, pattern, end);
-            match self.byte(end) {
-                b'?' => {
-                    if fits && let Some(found) = self.advance(at + 1, end + 1)? {
-                        break Some(found);
-                    }
-                    pattern = end + 1;
+            let next = end + 1;
+            (at, pattern) = match self.byte(end) {
+                b'?' if fits => {
+                    self.remember(Choice::Optional { at, next })?;
+                    (at + 1, next)
                 }
-                b'*' => break self.repeat(at, pattern, end)?,
-                b'+' => break if fits { self.repeat(at + 1, pattern, end)? } else { None },
-                b'-' => break self.repeat_least(at, pattern, end)?,
-                _ if fits => (at, pattern) = (at + 1, end),
+                b'?' => (at, next),
+                b'*' => (self.repeat(at, pattern, end)?, next),
+                b'+' if fits => (self.repeat(at + 1, pattern, end)?, next),
+                b'-' => {
+                    self.remember(Choice::Lazy { item: pattern, at, next })?;
+                    (at, next)
+                }
+                _ if fits => (at + 1, end),
                 _ => break None,
-            }
+            };
         };
-        self.depth -= 1;
         Ok(end)
     }
 
@@ -226,59 +327,31 @@ impl<'a> Matcher<'a> {
         is_negated
     }
 
-    /// As many as possible, then fewer.
-    fn repeat(&mut self, at: usize, item: usize, end: usize) -> Result<Option<usize>, Failure> {
-        let mut count = 0;
-        while self.fits(at + count, item, end) {
-            count += 1;
-        }
-        self.meter.pay(count)?;
-        loop {
-            if let Some(found) = self.advance(at + count, end + 1)? {
-                return Ok(Some(found));
-            }
-            if count == 0 {
-                return Ok(None);
-            }
-            count -= 1;
-        }
-    }
-
-    /// As few as possible, then more.
-    fn repeat_least(&mut self, mut at: usize, item: usize, end: usize) -> Result<Option<usize>, Failure> {
-        loop {
-            if let Some(found) = self.advance(at, end + 1)? {
-                return Ok(Some(found));
-            }
-            if !self.fits(at, item, end) {
-                return Ok(None);
-            }
+    /// Takes as many bytes as possible. Returns their end.
+    fn repeat(&mut self, least: usize, item: usize, end: usize) -> Result<usize, Failure> {
+        let mut at = least;
+        while self.fits(at, item, end) {
             at += 1;
         }
+        self.meter.pay(at - least)?;
+        self.remember(Choice::Greedy { least, at, next: end + 1 })?;
+        Ok(at)
     }
 
-    fn open_capture(&mut self, at: usize, pattern: usize, length: Length) -> Result<Option<usize>, Failure> {
+    fn open_capture(&mut self, at: usize, length: Length) -> Result<(), Failure> {
         if self.count >= MAX_CAPTURES {
             return fail("too many captures");
         }
         self.captures[self.count] = (at, length);
         self.count += 1;
-        let found = self.advance(at, pattern)?;
-        if found.is_none() {
-            self.count -= 1;
-        }
-        Ok(found)
+        self.remember(Choice::Opened)
     }
 
-    fn close_capture(&mut self, at: usize, pattern: usize) -> Result<Option<usize>, Failure> {
+    fn close_capture(&mut self, at: usize) -> Result<(), Failure> {
         let open = self.captures[..self.count].iter().rposition(|(_, length)| matches!(length, Length::Open));
         let Some(open) = open else { return fail("invalid pattern capture") };
         self.captures[open].1 = Length::Bytes(at - self.captures[open].0);
-        let found = self.advance(at, pattern)?;
-        if found.is_none() {
-            self.captures[open].1 = Length::Open;
-        }
-        Ok(found)
+        self.remember(Choice::Closed(open))
     }
 
     /// `%1`: the same text as a capture.
@@ -387,7 +460,7 @@ fn search(machine: &mut Machine, arguments: Values, is_find: bool) -> Result<usi
             None => machine.give(arguments, Value::Nil),
         };
     }
-    let found = match Matcher::new(bytes, pattern, &machine.heap.meter).find(from) {
+    let found = match Matcher::new(bytes, pattern, &machine.heap).find(from) {
         Ok(Some(found)) => found,
         Ok(None) => return machine.give(arguments, Value::Nil),
         Err(failure) => return Err(throw(machine, failure)),
@@ -437,7 +510,7 @@ fn next_match(machine: &mut Machine, id: FunctionId, arguments: Values) -> Resul
         unreachable!("the function belongs to gmatch")
     };
     let (bytes, pattern_bytes) = (machine.heap.bytes(text), machine.heap.bytes(pattern));
-    let mut matcher = Matcher::new(bytes, pattern_bytes, &machine.heap.meter);
+    let mut matcher = Matcher::new(bytes, pattern_bytes, &machine.heap);
     for start in from..=bytes.len() {
         // An anchor is an ordinary character here.
         let found = match matcher.find_at(start, 0) {
@@ -463,6 +536,11 @@ pub(super) fn gsub(machine: &mut Machine, arguments: Values) -> Result<usize, Fa
         value @ (Value::String(_) | Value::Table(_) | Value::Function(_) | Value::Native(_)) => value,
         _ => return Err(machine.fail_argument(3, "string/function/table expected")),
     };
+    if machine.marks_all_roots() {
+        // A callback may run the collector, and a string made of a number is not on the stack yet.
+        machine.replace_argument(arguments, 0, Value::String(text));
+        machine.replace_argument(arguments, 1, Value::String(pattern));
+    }
     let is_anchored = machine.heap.bytes(pattern).first() == Some(&b'^');
     machine.heap.meter.afford(length)?;
     let mut result = Vec::with_capacity(length);
@@ -501,7 +579,7 @@ fn find_from(
     from: usize,
 ) -> Result<Option<Found>, Fault> {
     let (text, pattern) = (machine.heap.bytes(text), machine.heap.bytes(pattern));
-    let found = Matcher::new(text, pattern, &machine.heap.meter).find(from);
+    let found = Matcher::new(text, pattern, &machine.heap).find(from);
     found.map_err(|failure| throw(machine, failure))
 }
 

@@ -1,10 +1,12 @@
 //! The library `string`, without patterns and `format`.
 
 use super::{format, pattern};
+use crate::compile;
 use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
 use crate::value::Value;
+use crate::value::heap::Callable;
 
 pub(crate) const FIELDS: Fields = &[
     ("byte", Field::Function(byte)),
@@ -60,8 +62,18 @@ fn char(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     machine.give_text(arguments, text)
 }
 
-/// There is no compiled form that a script could load again.
-fn dump(machine: &mut Machine, _: Values) -> Result<usize, Fault> {
+fn dump(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
+    let value = machine.argument(arguments, 0);
+    let heap = &machine.heap;
+    if heap.image.version.has_8_6() && !matches!(value, Value::Function(_) | Value::Native(_)) {
+        return Err(machine.fail_type(arguments, 0, "function"));
+    }
+    if let Value::Function(id) = value
+        && let Callable::Closure { function, .. } = heap.functions.get(id.0)
+        && let Some(chunk) = compile::dump(function, heap.bytes(function.source), heap.image, &heap.meter)?
+    {
+        return machine.give_text(arguments, chunk);
+    }
     Err(machine.fail("unable to dump given function"))
 }
 

@@ -1,16 +1,48 @@
 //! The garbage collector: marks everything that the script can still reach, and frees the rest.
 //!
 //! It runs between two instructions, when the counted memory says so, and therefore at the same place on every replica. A library function
-//! that calls others may not hold a value that is not on the stack ([`Machine::hold`]). Weak tables are like all others, and there are no
-//! finalizers.
+//! that calls others may not hold a value that is not on the stack ([`Machine::hold`]). There are no finalizers, and before
+//! Redis 8.6 no weak tables.
+
+use std::collections::BTreeMap;
 
 use super::coroutine::{Contents, Thread};
 use super::{Machine, Running};
 use crate::machine::meter::Fault;
-use crate::value::Value;
 use crate::value::heap::{CALLABLE_BYTES, Callable, FREED_UPVALUE_BYTES, Slots, Upvalue};
 use crate::value::table::Table;
 use crate::value::text::{TEXT_BYTES, Text};
+use crate::value::{TableId, Value};
+use crate::version::RedisVersion;
+
+/// About the memory of an idle interpreter in Redis, which a cycle of steps also has to pass.
+const LIBRARY_BYTES: u64 = 32 << 10;
+/// Memory that the smallest step passes.
+const STEP_BYTES: u64 = 3 << 10;
+
+/// What a call has told `collectgarbage`.
+pub(crate) struct CollectorSettings {
+    /// While it is stopped, weak tables keep their contents. Other garbage is still freed.
+    pub(crate) is_stopped: bool,
+    /// These two are only reported back.
+    pub(crate) pause: i32,
+    pub(crate) step_multiplier: i32,
+    /// Memory that the steps of this cycle have passed.
+    stepped_bytes: u64,
+}
+
+impl Default for CollectorSettings {
+    fn default() -> CollectorSettings {
+        CollectorSettings { is_stopped: false, pause: 200, step_multiplier: 200, stepped_bytes: 0 }
+    }
+}
+
+/// The references of a table that do not keep an object alive.
+#[derive(Clone, Copy, Default)]
+struct Weakness {
+    keys: bool,
+    values: bool,
+}
 
 /// For each place whether its object is in use. A free place counts as used, so that it is not freed again.
 struct Marks {
@@ -21,6 +53,10 @@ struct Marks {
     threads: Vec<bool>,
     /// Objects that are marked, and whose contents are not.
     pending: Vec<Value>,
+    weak_tables: Vec<TableId>,
+    /// By metatable and by `__mode` string, so that neither is searched once for each table.
+    metatables: BTreeMap<u32, Weakness>,
+    modes: BTreeMap<u32, Weakness>,
     work: usize,
 }
 
@@ -37,17 +73,47 @@ impl Machine<'_, '_> {
     #[cold]
     pub(super) fn attend(&mut self) -> Result<(), Fault> {
         if self.heap.meter.wants_collection() {
+            debug_assert!(
+                self.running == Running::Lua,
+                "a running library function holds values that are not marked"
+            );
             self.collect();
         }
         self.heap.check()
     }
 
-    pub(super) fn collect(&mut self) {
+    /// Collects at once, for `collectgarbage`. The caller's registers after the arguments are stale, and keep nothing alive.
+    pub(crate) fn collect_on_request(&mut self) {
+        let end = self.registers_end();
+        self.stack[self.free..end].fill(Value::Nil);
+        self.collector.is_stopped = false;
+        self.collect();
+    }
+
+    /// Counts a step of `collectgarbage`. Returns whether it completes a cycle; only that one collects.
+    pub(crate) fn collect_step(&mut self, size: u32) -> bool {
+        self.collector.is_stopped = false;
+        self.collector.stepped_bytes += (u64::from(size) + 1) * STEP_BYTES;
+        let completes = self.collector.stepped_bytes >= LIBRARY_BYTES + self.heap.meter.memory_used();
+        if completes {
+            self.collect_on_request();
+        }
+        completes
+    }
+
+    /// Whether registered functions and converted arguments are roots. The frozen costs of level 1 do not include them.
+    pub(crate) fn marks_all_roots(&self) -> bool {
+        self.heap.image.version > RedisVersion::V7_0
+    }
+
+    fn registers_end(&self) -> usize {
+        let frame = self.frames.last().map_or(0, |f| f.base as usize + usize::from(f.function.registers));
+        self.free.max(frame).min(self.stack.len())
+    }
+
+    fn collect(&mut self) {
         self.heap.was_collected = true;
-        debug_assert!(
-            self.running == Running::Lua,
-            "a running library function holds values that are not marked"
-        );
+        self.collector.stepped_bytes = 0;
         let mut marks = Marks {
             strings: marks(self.heap.texts.own.len(), &self.heap.texts.free),
             tables: marks(self.heap.tables.items.len(), &self.heap.tables.free),
@@ -55,13 +121,20 @@ impl Machine<'_, '_> {
             upvalues: marks(self.heap.upvalues.items.len(), &self.heap.upvalues.free),
             threads: marks(self.threads.items.len(), &self.threads.free),
             pending: Vec::new(),
+            weak_tables: Vec::new(),
+            metatables: BTreeMap::new(),
+            modes: BTreeMap::new(),
             work: 0,
         };
-        let frame = self.frames.last().map_or(0, |f| f.base as usize + usize::from(f.function.registers));
-        let end = self.free.max(frame).min(self.stack.len());
+        let end = self.registers_end();
         let held = [self.keys, self.argv, self.error];
         for &value in self.stack[..end].iter().chain(&held) {
             self.mark(value, &mut marks);
+        }
+        if self.marks_all_roots() {
+            for function in self.registered.iter().flatten() {
+                self.mark(function.callback, &mut marks);
+            }
         }
         for &id in &self.heap.constants {
             self.mark(Value::String(id), &mut marks);
@@ -115,8 +188,13 @@ impl Machine<'_, '_> {
                 if let Some(meta) = table.meta {
                     self.mark(Value::Table(meta), marks);
                 }
-                for value in table.contents() {
-                    self.mark(value, marks);
+                let weak = table.meta.map(|meta| self.weakness(meta, marks)).unwrap_or_default();
+                if weak.keys || weak.values {
+                    self.mark_weak_contents(id, weak, marks);
+                } else {
+                    for value in table.contents() {
+                        self.mark(value, marks);
+                    }
                 }
             }
             Value::Function(id) => match self.heap.functions.get(id.0) {
@@ -137,7 +215,9 @@ impl Machine<'_, '_> {
                 Contents::Function(function) => self.mark(function, marks),
                 Contents::Waiting(paused) => {
                     marks.work += paused.values.len();
-                    for &value in &paused.values {
+                    let values =
+                        if self.heap.image.version.has_8_6() { paused.live_values() } else { &paused.values };
+                    for &value in values {
                         self.mark(value, marks);
                     }
                     for frame in &paused.frames {
@@ -153,6 +233,36 @@ impl Machine<'_, '_> {
         }
     }
 
+    fn weakness(&self, meta: TableId, marks: &mut Marks) -> Weakness {
+        let Some(field) = self.heap.image.mode.filter(|_| !self.collector.is_stopped) else {
+            return Weakness::default();
+        };
+        *marks.metatables.entry(meta.0).or_insert_with(|| {
+            let Value::String(mode) = self.heap.get(meta, Value::String(field)) else {
+                return Weakness::default();
+            };
+            *marks.modes.entry(mode.0).or_insert_with(|| {
+                let mode = self.heap.bytes(mode).split(|&b| b == 0).next().unwrap_or_default();
+                marks.work += mode.len() / 8;
+                Weakness { keys: mode.contains(&b'k'), values: mode.contains(&b'v') }
+            })
+        })
+    }
+
+    /// As in Lua 5.1, strings are never weak, and the value of a weak key is marked even if the key is not.
+    fn mark_weak_contents(&self, id: TableId, weak: Weakness, marks: &mut Marks) {
+        let table = self.heap.table(id);
+        marks.weak_tables.push(id);
+        marks.work += table.bytes() / 32;
+        for (key, value) in table.pairs() {
+            for (value, is_weak) in [(key, weak.keys), (value, weak.values)] {
+                if !is_weak || matches!(value, Value::String(_)) {
+                    self.mark(value, marks);
+                }
+            }
+        }
+    }
+
     fn mark_upvalue(&self, upvalue: u32, marks: &mut Marks) {
         // An open one is on the stack.
         if !std::mem::replace(&mut marks.upvalues[upvalue as usize], true)
@@ -165,12 +275,19 @@ impl Machine<'_, '_> {
     fn sweep(&mut self, marks: &Marks) {
         let heap = &mut self.heap;
         let (first_string, first_table) = (heap.texts.first(), heap.first_table());
+        let has_8_6 = heap.image.version.has_8_6();
         let is_dead = |value| match value {
             Value::String(id) => id.0.checked_sub(first_string).is_some_and(|at| !marks.strings[at as usize]),
             Value::Table(id) => id.0.checked_sub(first_table).is_some_and(|at| !marks.tables[at as usize]),
             Value::Function(id) => !marks.functions[id.0 as usize],
+            Value::Thread(id) => has_8_6 && !marks.threads[id.0 as usize],
             _ => false,
         };
+        for &id in &marks.weak_tables {
+            if let Some(table) = heap.table_mut(id) {
+                table.remove_dead(is_dead);
+            }
+        }
         for (place, &is_used) in marks.strings.iter().enumerate() {
             if !is_used {
                 let text = std::mem::replace(&mut heap.texts.own[place], Text::new([]));

@@ -34,9 +34,25 @@ pub(super) struct Paused<'s> {
 }
 
 impl Paused<'_> {
+    /// Its values without the stale registers from the call of `yield` on.
+    pub(super) fn live_values(&self) -> &[Value] {
+        &self.values[..waiting_call(&self.frames).0]
+    }
+
     fn bytes(&self) -> usize {
         self.values.len() * size_of::<Value>() + self.frames.len() * size_of::<Frame>()
     }
+}
+
+/// The place and the number of the results of the call in which a coroutine waits.
+fn waiting_call(frames: &[Frame]) -> (usize, Count) {
+    let Some(frame) = frames.last() else { unreachable!("a coroutine that waits has a frame") };
+    let (a, results) = match frame.function.code[frame.pc as usize - 1] {
+        Op::Call { a, results, .. } => (a, results),
+        Op::TailCall { a, .. } => (a, Count::OPEN),
+        _ => unreachable!("a coroutine waits in a call"),
+    };
+    (frame.base as usize + usize::from(a), results)
 }
 
 /// The part of a coroutine that the collector looks at.
@@ -196,13 +212,7 @@ impl<'s> Machine<'s, '_> {
             frame.to += at as u32;
             self.frames.push(frame);
         }
-        let Some(&frame) = self.frames.last() else { unreachable!("a coroutine that waits has a frame") };
-        let (a, results) = match frame.function.code[frame.pc as usize - 1] {
-            Op::Call { a, results, .. } => (a, results),
-            Op::TailCall { a, .. } => (a, Count::OPEN),
-            _ => unreachable!("a coroutine waits in a call"),
-        };
-        let to = frame.base as usize + usize::from(a);
+        let (to, results) = waiting_call(&self.frames);
         self.stack[to..][..arguments.len()].copy_from_slice(&arguments);
         self.deliver(to, arguments.len(), results);
         self.running = Running::Lua;

@@ -99,6 +99,8 @@ pub(crate) struct Image {
     pub(crate) string_meta: TableId,
     pub(crate) version: RedisVersion,
     pub(crate) json_array: Option<JsonArrayMarker>,
+    /// `__mode`, if this version has weak tables.
+    pub(crate) mode: Option<StringId>,
 }
 
 /// Marks the tables that `cjson` encodes as arrays, even if they are empty.
@@ -167,6 +169,7 @@ impl Image {
             let metatable = builder.table(vec![(FIELD, Value::Bool(true))]);
             JsonArrayMarker { field: builder.string(FIELD), metatable }
         });
+        let mode = libraries.version.has_8_6().then(|| builder.string("__mode"));
         Image {
             texts: builder.texts,
             strings: builder.strings,
@@ -180,6 +183,7 @@ impl Image {
             string_meta,
             version: libraries.version,
             json_array,
+            mode,
         }
     }
 

@@ -1,5 +1,7 @@
 //! The instructions of compiled functions. Operands named `a`, `b`, `c` are registers; `k` is a constant; `to` is an instruction.
 
+use std::sync::Arc;
+
 use crate::machine::powers::Powers;
 use crate::value::{StringId, Value};
 
@@ -186,6 +188,24 @@ pub(crate) enum Op {
     },
 }
 
+impl Op {
+    /// Where it jumps, if it can.
+    pub(crate) fn target(&mut self) -> Option<&mut u32> {
+        match self {
+            Op::Jump { to }
+            | Op::Test { to, .. }
+            | Op::Equal { to, .. }
+            | Op::Less { to, .. }
+            | Op::LessEqual { to, .. }
+            | Op::EqualConstant { to, .. }
+            | Op::ForPrepare { to, .. }
+            | Op::ForLoop { to, .. }
+            | Op::ForEach { to, .. } => Some(to),
+            _ => None,
+        }
+    }
+}
+
 /// A number of values, or as many as there are: up to the top of the stack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Count(u8);
@@ -279,12 +299,19 @@ pub(crate) struct Function {
     pub(crate) registers: u8,
     /// The name of the source for texts of errors, such as `user_script`.
     pub(crate) source: StringId,
+    /// The code of the whole source, for `string.dump`; `None` before Redis 8.6.
+    pub(crate) text: Option<Arc<[u8]>>,
+    /// How many functions of that source end before this one.
+    pub(crate) ordinal: usize,
 }
+
+/// The accounted size of a [`Function`] itself. Frozen, because the costs of level 1 depend on it.
+const FUNCTION_BYTES: usize = 128;
 
 impl Function {
     /// Memory that it occupies, inner functions included.
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Function>()
+        FUNCTION_BYTES
             + self.code.len() * (size_of::<Op>() + 4)
             + self.constants.len() * size_of::<Value>()
             + self.captures.len() * 8

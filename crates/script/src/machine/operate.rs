@@ -226,7 +226,7 @@ impl Machine<'_, '_> {
             Value::String(text) => out.extend_from_slice(self.heap.bytes(text)),
             Value::Number(number) => {
                 self.heap.meter.spend(number::write_work(number));
-                number::write(out, number);
+                number::write(out, number::shown(number, self.heap.image.version));
             }
             _ => {}
         }

@@ -137,7 +137,7 @@ pub(crate) fn write_exact(out: &mut Vec<u8>, number: f64, version: RedisVersion,
     const LARGEST_INTEGER: u64 = 1 << 62;
     let integer = number as i64;
     if !version.has_8_6() || number.is_nan() {
-        write_digits(out, number, 17);
+        write_digits(out, shown(number, version), 17);
     } else if integer as f64 == number && integer.unsigned_abs() <= LARGEST_INTEGER {
         write_integer(out, integer);
     } else {
@@ -326,10 +326,15 @@ impl Style {
     }
 }
 
-/// The sign of a NaN depends on the processor, so it is ignored. `0/0` has a minus on x86, and it is the usual way to get one.
+/// A number as a version writes it. The sign of a NaN depends on the CPU, so older versions always show a minus.
+pub(crate) fn shown(number: f64, version: RedisVersion) -> f64 {
+    if number.is_nan() && !version.has_8_6() { number.copysign(-1.0) } else { number }
+}
+
 fn write_infinite(out: &mut Vec<u8>, number: f64) {
     out.extend_from_slice(match number {
-        _ if number.is_nan() => b"-nan",
+        _ if number.is_nan() && number.is_sign_negative() => b"-nan",
+        _ if number.is_nan() => b"nan",
         _ if number > 0.0 => b"inf",
         _ => b"-inf",
     });

@@ -349,6 +349,20 @@ impl Table {
         self.array.iter().copied().chain(entries.flat_map(|entry| [entry.key, entry.value]))
     }
 
+    /// Removes the pairs of a weak table whose key or value the collector is about to free.
+    pub(crate) fn remove_dead(&mut self, is_dead: impl Fn(Value) -> bool) {
+        for value in &mut self.array {
+            if is_dead(*value) {
+                *value = Value::Nil;
+            }
+        }
+        for entry in &mut self.entries {
+            if is_dead(entry.key) || is_dead(entry.value) {
+                entry.value = Value::Nil;
+            }
+        }
+    }
+
     /// Forgets the keys of removed entries that the collector is about to free. The places stay, for a traversal that goes on.
     pub(crate) fn forget_removed(&mut self, is_dead: impl Fn(Value) -> bool) {
         for entry in &mut self.entries {
