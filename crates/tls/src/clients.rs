@@ -1,5 +1,6 @@
 //! The two ends of a client's connection.
 
+use crate::cipher_list;
 use crate::expiry::{CertificateStatus, Expiries};
 use crate::files::TlsError;
 use crate::handshake::{self, OF_CLIENTS};
@@ -42,25 +43,27 @@ pub struct AcceptorConfig {
     pub protocols: String,
     /// OpenSSL's names of cipher suites, separated by colons. A version of TLS of which none is named keeps all of its suites.
     pub suites: String,
+    /// An OpenSSL cipher list that names further suites.
+    pub cipher_list: String,
     /// Whether the server's order of the suites counts, not the client's.
     pub prefers_own_order: bool,
     /// Number of sessions that clients can resume.
     pub sessions: usize,
 }
 
-/// OpenSSL's names of the suites.
+/// OpenSSL's names of the suites. Those of TLS 1.2 are in its default order.
 const SUITES: [(&str, rustls::CipherSuite); 9] = {
     use rustls::CipherSuite::*;
     [
         ("TLS_AES_128_GCM_SHA256", TLS13_AES_128_GCM_SHA256),
         ("TLS_AES_256_GCM_SHA384", TLS13_AES_256_GCM_SHA384),
         ("TLS_CHACHA20_POLY1305_SHA256", TLS13_CHACHA20_POLY1305_SHA256),
-        ("ECDHE-ECDSA-AES128-GCM-SHA256", TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
         ("ECDHE-ECDSA-AES256-GCM-SHA384", TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
-        ("ECDHE-ECDSA-CHACHA20-POLY1305", TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
-        ("ECDHE-RSA-AES128-GCM-SHA256", TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
         ("ECDHE-RSA-AES256-GCM-SHA384", TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
+        ("ECDHE-ECDSA-CHACHA20-POLY1305", TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
         ("ECDHE-RSA-CHACHA20-POLY1305", TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
+        ("ECDHE-ECDSA-AES128-GCM-SHA256", TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
+        ("ECDHE-RSA-AES128-GCM-SHA256", TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
     ]
 };
 
@@ -73,16 +76,12 @@ impl AcceptorConfig {
     fn provider(&self) -> Result<rustls::crypto::CryptoProvider, TlsError> {
         let mut provider = crate::provider();
         let all = std::mem::take(&mut provider.cipher_suites);
-        for name in self.suites.split(':').filter(|name| !name.is_empty()) {
+        let names = SUITES.map(|(name, _)| name);
+        let listed = cipher_list::select(&self.cipher_list, &names)?;
+        for name in self.suites.split(':').filter(|name| !name.is_empty()).chain(listed) {
             let known = SUITES.iter().find(|(known, _)| *known == name);
             let suite = known.and_then(|(_, id)| all.iter().find(|suite| suite.suite() == *id));
-            let unknown = || {
-                format!(
-                    "unsupported cipher suite {name:?}: expected one of {}",
-                    SUITES.map(|(name, _)| name).join(":")
-                )
-            };
-            provider.cipher_suites.push(*suite.ok_or_else(|| TlsError(unknown()))?);
+            provider.cipher_suites.push(*suite.ok_or_else(|| cipher_list::unsupported(name, &names))?);
         }
         let named = provider.cipher_suites.clone();
         provider

@@ -6,6 +6,7 @@
 //! Left out: whether a port requires TLS, and when files are read again. The caller decides that.
 
 mod authority;
+mod cipher_list;
 mod clients;
 mod expiry;
 mod files;

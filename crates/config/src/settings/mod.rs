@@ -408,7 +408,7 @@ settings! {
         tls_auth_clients: AuthClients = AuthClients::Auto;
         /// Allowed versions, space-separated: `TLSv1.2`, `TLSv1.3`; empty allows both [default: ]
         tls_protocols: String = String::new();
-        /// TLS 1.2 cipher suites, as colon-separated full OpenSSL names; empty allows all supported suites
+        /// TLS 1.2 cipher suites, as an OpenSSL cipher list; empty allows all supported suites
         /// [default: ]
         tls_ciphers: String = String::new();
         /// TLS 1.3 cipher suites, colon-separated; empty allows all supported suites [default: ]

@@ -72,7 +72,8 @@ impl Settings {
             authorities,
             proof,
             protocols: self.tls_protocols.get(),
-            suites: format!("{}:{}", self.tls_ciphersuites.get(), self.tls_ciphers.get()),
+            suites: self.tls_ciphersuites.get(),
+            cipher_list: self.tls_ciphers.get(),
             prefers_own_order: self.tls_prefer_server_ciphers.get(),
             sessions: if self.tls_session_caching.get() {
                 self.tls_session_cache_size.get() as usize
