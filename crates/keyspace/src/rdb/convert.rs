@@ -2,7 +2,7 @@
 
 use super::input::Input;
 use super::module;
-use super::{DumpFormat, HASH_DEADLINES_REDIS, SeriesHead, dump, restore, series};
+use super::{DumpFormat, HASH_DEADLINES_LISTPACK, HASH_DEADLINES_REDIS, SeriesHead, dump, restore, series};
 use crate::FEATURE_LEVEL;
 use crate::value::{MAX_STRING_BYTES, Rules, ValueRef};
 
@@ -12,7 +12,7 @@ fn newest_rules(hash_seed: [u8; 16]) -> Rules {
 
 /// A hash with field TTLs in the format of Valkey 9, or a series in the native one. Level 2 reads both. `None` for any other payload.
 pub fn fallback_payload(payload: &[u8], hash_seed: [u8; 16]) -> Option<Vec<u8>> {
-    if !matches!(*payload.first()?, HASH_DEADLINES_REDIS | module::KIND) {
+    if !matches!(*payload.first()?, HASH_DEADLINES_REDIS | HASH_DEADLINES_LISTPACK | module::KIND) {
         return None;
     }
     let rules = newest_rules(hash_seed);

@@ -155,7 +155,7 @@ pub(crate) fn dump(
     let version = match kind {
         stream::IDEMPOTENT => stream::IDEMPOTENT_VERSION,
         HASH_DEADLINES => VERSION_DEADLINES,
-        HASH_DEADLINES_REDIS => VERSION_FIELD_DEADLINES,
+        HASH_DEADLINES_REDIS | HASH_DEADLINES_LISTPACK => VERSION_FIELD_DEADLINES,
         _ => VERSION,
     };
     signed(body, version)
@@ -204,7 +204,9 @@ fn kind_of(value: ValueRef<'_>, form: Encoding, format: DumpFormat<'_>) -> u8 {
         ValueRef::String(_) => STRING,
         ValueRef::Hash(_) if form == Encoding::SmallHash => HASH_LISTPACK,
         ValueRef::Hash(fields) if format.is_native() && fields.with_deadlines().is_some() => HASH_DEADLINES,
-        ValueRef::Hash(fields) if earliest_deadline(fields).is_some() => HASH_DEADLINES_REDIS,
+        ValueRef::Hash(fields) if earliest_deadline(fields).is_some() => {
+            if form == Encoding::SmallExpiringHash { HASH_DEADLINES_LISTPACK } else { HASH_DEADLINES_REDIS }
+        }
         ValueRef::Hash(_) => HASH,
         ValueRef::List(_) => LIST_LISTPACKS,
         ValueRef::Set(_) if form == Encoding::IntegerSet => SET_INTEGERS,
@@ -247,6 +249,9 @@ fn encode_into(
         }
         ValueRef::Hash(fields) if let Some(earliest) = earliest_deadline(fields) => {
             out.extend_from_slice(&earliest.to_le_bytes());
+            if form == Encoding::SmallExpiringHash {
+                return write(&expiring_listpack(fields), out);
+            }
             write_len(fields.len(), out);
             for (name, field) in fields.with_deadlines().into_iter().flatten() {
                 RdbLength::write(
@@ -312,6 +317,19 @@ fn encode_into(
             stream::encode(value, out, drain);
         }
     }
+}
+
+/// Each field with its value and its expiration time, or 0.
+fn expiring_listpack(fields: Fields<'_>) -> Vec<u8> {
+    let mut packed = listpack::encode(std::iter::empty());
+    listpack::append(&mut packed, |end| {
+        for (name, field) in fields.with_deadlines().into_iter().flatten() {
+            end.text(name);
+            end.text(field.value);
+            end.number(field.deadline_ms.unwrap_or(0).min(MAX_FIELD_DEADLINE).cast_signed());
+        }
+    });
+    packed
 }
 
 fn earliest_deadline(fields: Fields<'_>) -> Option<u64> {
@@ -492,6 +510,12 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
                     _ => i64::try_from(first.checked_add(distance - 1)?).ok()?,
                 };
                 fields.push((name, value, read_deadline(deadline, -1)?));
+            }
+            if kind == HASH_DEADLINES_REDIS && fields.len() <= rules.limits.hash_entries {
+                // Redis sets the TTLs one by one, which reverses fields that expire together.
+                fields.sort_by_key(|(.., deadline)| deadline.is_none());
+                let expiring = fields.partition_point(|(.., deadline)| deadline.is_some());
+                fields[..expiring].reverse();
             }
             hash::build_expiring(fields, rules)
         }

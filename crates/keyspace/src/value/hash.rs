@@ -135,16 +135,16 @@ impl<'a> Fields<'a> {
     /// Visits fields from a cursor on, and returns the next cursor. A small hash is visited in one step.
     pub(crate) fn scan(self, step: ScanStep, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
         match self.0 {
-            Kind::Small(_) => {
-                self.iter().for_each(|(field, value)| visit(field, value));
-                0
-            }
             Kind::Leaf(leaf) => leaf.scan(step, |name, packed| visit(name, Field::unpack(packed).value)),
-            Kind::Large(hash, at) => hash.scan(step, |name, field| {
+            Kind::Large(hash, at) if !hash.is_ordered() => hash.scan(step, |name, field| {
                 if field.lives(at) {
                     visit(name, field.value);
                 }
             }),
+            Kind::Small(_) | Kind::Large(..) => {
+                self.iter().for_each(|(field, value)| visit(field, value));
+                0
+            }
         }
     }
 }
@@ -160,28 +160,33 @@ pub(crate) enum Life {
     Same,
 }
 
-/// The form of a hash that had the form `before`, and has just got these fields and values.
+/// The form of a hash.
 #[inline]
-pub(crate) fn form(before: Option<Encoding>, data: &Data, pairs: &[&[u8]], rules: &Rules) -> Encoding {
+pub(crate) fn form(data: &Data) -> Encoding {
     match data {
         Data::Flat(_) => Encoding::SmallHash,
-        _ if before == Some(Encoding::Hash) => Encoding::Hash,
-        Data::Large(hash) => expiring_form(hash.len().max(pairs.len() / 2), pairs.iter().copied(), rules),
+        Data::Large(Large::Hash(hash)) if hash.is_ordered() => Encoding::SmallExpiringHash,
+        Data::Large(_) => Encoding::Hash,
     }
 }
 
-/// The form of a hash of `len` fields that may have TTLs, if none of its fields and values is longer than these texts.
-fn expiring_form<'a>(len: usize, mut texts: impl Iterator<Item = &'a [u8]>, rules: &Rules) -> Encoding {
-    let is_small = rules.follows_8_6()
+/// Whether `len` fields with these names and values fit a `listpackex`.
+fn fits_expiring<'a>(len: usize, mut texts: impl Iterator<Item = &'a [u8]>, rules: &Rules) -> bool {
+    rules.follows_8_6()
         && len <= rules.limits.hash_entries
-        && texts.all(|text| text.len() <= rules.limits.hash_value);
-    if is_small { Encoding::SmallExpiringHash } else { Encoding::Hash }
+        && texts.all(|text| text.len() <= rules.limits.hash_value)
 }
 
 /// Converts a small hash to one whose fields may have TTLs.
 pub(crate) fn make_expiring(data: &mut Data, rules: &Rules) -> Encoding {
-    large(data, rules);
-    Encoding::SmallExpiringHash
+    if let Data::Flat(run) = data {
+        let mut hash = LargeHash::ordered(rules.seed);
+        for (name, value) in Fields(Kind::Small(run)).iter() {
+            hash.append(name, Field { value, deadline_ms: None });
+        }
+        *data = Data::Large(Large::Hash(hash));
+    }
+    form(data)
 }
 
 /// Sets fields to the values that follow them in `pairs`. Returns the number of new fields. As in Redis, a large hash stays large when it
@@ -207,16 +212,24 @@ pub(crate) fn set(data: &mut Data, pairs: &[&[u8]], (life, at): (Life, Moment<'_
             }
         }
     }
+    if matches!(life, Life::Until(_)) && rules.follows_8_6() {
+        make_expiring(data, rules);
+    }
     let hash = large(data, rules);
+    if hash.is_ordered() && !fits_expiring(rest.len(), pairs.iter().copied(), rules) {
+        hash.forget_order();
+    }
     for pair in rest {
-        let deadline_ms = match life {
-            Life::Until(deadline) => Some(deadline),
-            Life::Same if hash.expiring() > 0 => {
-                hash.get(pair[0]).filter(|field| field.lives(at)).and_then(|field| field.deadline_ms)
-            }
-            Life::Same | Life::Endless => None,
+        let field = |deadline_ms| Field { value: pair[1], deadline_ms };
+        let was_there = match life {
+            Life::Until(deadline) => hash.put(pair[0], field(Some(deadline)), at),
+            Life::Endless => hash.put(pair[0], field(None), at),
+            Life::Same => hash.put_value(pair[0], pair[1], at),
         };
-        added += usize::from(!hash.put(pair[0], Field { value: pair[1], deadline_ms }, at));
+        added += usize::from(!was_there);
+    }
+    if hash.len() > rules.limits.hash_entries {
+        hash.forget_order();
     }
     added
 }
@@ -282,9 +295,10 @@ pub(crate) fn remove(data: &mut Data, fields: &[&[u8]], at: Moment<'_>) -> usize
     }
 }
 
-/// Builds a hash from its fields with their deadlines. Fails if there is no field, or if two are equal.
+/// Builds a hash from its fields with their deadlines. In a small one, fields that expire together keep their order. Fails if there is no
+/// field, or if two are equal.
 pub(crate) fn build_expiring<T: AsRef<[u8]>>(
-    fields: Vec<(T, T, Option<u64>)>,
+    mut fields: Vec<(T, T, Option<u64>)>,
     rules: &Rules,
 ) -> Option<(Encoding, Data)> {
     let len = fields.len();
@@ -292,9 +306,16 @@ pub(crate) fn build_expiring<T: AsRef<[u8]>>(
         return build(len, fields.into_iter().flat_map(|(name, value, _)| [name, value]), rules);
     }
     let texts = fields.iter().flat_map(|(name, value, _)| [name.as_ref(), value.as_ref()]);
-    let form = expiring_form(len, texts, rules);
+    if fits_expiring(len, texts, rules) {
+        fields.sort_by_key(|(.., deadline)| deadline.unwrap_or(u64::MAX));
+        let mut hash = LargeHash::ordered(rules.seed);
+        let are_distinct = fields.into_iter().all(|(name, value, deadline_ms)| {
+            hash.append(name.as_ref(), Field { value: value.as_ref(), deadline_ms })
+        });
+        return are_distinct.then_some((Encoding::SmallExpiringHash, Data::Large(Large::Hash(hash))));
+    }
     let hash = LargeHash::of(rules.seed, len, fields.into_iter());
-    (hash.len() == len).then_some((form, Data::Large(Large::Hash(hash))))
+    (hash.len() == len).then_some((Encoding::Hash, Data::Large(Large::Hash(hash))))
 }
 
 /// Builds a hash of the smallest form from fields and values in turn. Fails unless there are `len` different fields, and at least one.
@@ -311,8 +332,7 @@ pub(crate) fn build(
         let pairs: Vec<&[u8]> = texts.iter().map(AsRef::as_ref).collect();
         set(&mut data, &pairs, (Life::Endless, Moment::default()), rules);
     }
-    let form = if let Data::Flat(_) = data { Encoding::SmallHash } else { Encoding::Hash };
-    (len > 0 && Fields::of(data.content()).len() == len).then_some((form, data))
+    (len > 0 && Fields::of(data.content()).len() == len).then_some((form(&data), data))
 }
 
 #[cfg(test)]

@@ -3,9 +3,12 @@
 //! The value of a field stands behind its deadline: `[bytes of the deadline: 0 for none, else as many as needed][deadline, little-endian][value]`.
 //! An index has the fields by deadline. A field whose deadline has passed stays until it is overwritten or
 //! [removed](LargeHash::remove_due); readers skip it.
+//!
+//! A `listpackex` hash also has a [`FieldOrder`]. Any other one iterates in the order of its map.
 
 use super::{
     ScanStep,
+    field_order::FieldOrder,
     map::{Builder, Element, LeafMap, Map},
     tree::{At, Edit, Tree},
 };
@@ -47,6 +50,7 @@ pub(crate) struct LargeHash {
     fields: Map,
     /// `None` while no field has a deadline.
     index: Option<Box<Index>>,
+    order: Option<Box<FieldOrder>>,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -95,7 +99,7 @@ fn state_of(packed: Option<&[u8]>, at: Moment<'_>) -> (bool, Option<u64>) {
 
 impl LargeHash {
     pub(crate) fn new(seed: [u8; 16]) -> LargeHash {
-        LargeHash { fields: Map::new(seed), index: None }
+        LargeHash { fields: Map::new(seed), index: None, order: None }
     }
 
     /// A hash of about `len` fields: names, values and deadlines. Of those with equal names, the first one counts.
@@ -118,17 +122,45 @@ impl LargeHash {
         }
         let bytes = due.iter().map(|(_, name)| name.len()).sum();
         let index = (!due.is_empty()).then(|| Box::new(Index { due: due.into_iter().collect(), bytes }));
-        LargeHash { fields, index }
+        LargeHash { fields, index, order: None }
+    }
+
+    /// An empty `listpackex` hash.
+    pub(super) fn ordered(seed: [u8; 16]) -> LargeHash {
+        LargeHash { order: Some(Box::default()), ..LargeHash::new(seed) }
+    }
+
+    pub(super) fn is_ordered(&self) -> bool {
+        self.order.is_some()
+    }
+
+    /// Converts a `listpackex` hash to a `hashtable`.
+    pub(super) fn forget_order(&mut self) {
+        self.order = None;
+    }
+
+    /// Whether the hash has neither TTLs nor an order.
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        self.index.is_none() && self.order.is_none()
+    }
+
+    /// Frees spare capacity.
+    #[inline]
+    pub(super) fn fit(&mut self) {
+        if let Some(order) = &mut self.order {
+            order.fit();
+        }
     }
 
     /// Takes the fields out, if they can be stored as one leaf.
     #[inline]
     pub(super) fn take_leaf(&mut self) -> Option<LeafMap> {
-        if self.index.is_some() { None } else { LeafMap::take(&mut self.fields) }
+        if self.is_plain() { LeafMap::take(&mut self.fields) } else { None }
     }
 
     pub(super) fn of_leaf(leaf: LeafMap, seed: [u8; 16]) -> LargeHash {
-        LargeHash { fields: leaf.into_map(seed), index: None }
+        LargeHash { fields: leaf.into_map(seed), index: None, order: None }
     }
 
     fn due(&self) -> &Tree<8> {
@@ -142,7 +174,9 @@ impl LargeHash {
         let len = self.expiring();
         let of_index =
             |index: &Index| INDEX_BYTES + Tree::<8>::allocated(len, index.bytes + len * DEADLINE_BYTES);
-        self.fields.allocated() + self.index.as_deref().map_or(0, of_index)
+        self.fields.allocated()
+            + self.index.as_deref().map_or(0, of_index)
+            + self.order.as_deref().map_or(0, FieldOrder::allocated)
     }
 
     pub(crate) fn names(&self) -> &Map {
@@ -198,7 +232,17 @@ impl LargeHash {
 
     /// All fields.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], Field<'_>)> {
-        self.fields.iter().map(|(name, packed)| (name, Field::unpack(packed)))
+        self.packed().map(|(name, packed)| (name, Field::unpack(packed)))
+    }
+
+    /// All fields as they are stored.
+    fn packed(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut ordered = self.order.as_deref().map(FieldOrder::iter);
+        let mut unordered = self.fields.iter();
+        std::iter::from_fn(move || match &mut ordered {
+            Some(names) => names.next().and_then(|name| Some((name, self.fields.get(name)?))),
+            None => unordered.next(),
+        })
     }
 
     /// Finds fields by their rank among those whose deadline has not passed.
@@ -212,6 +256,11 @@ impl LargeHash {
         gaps.sort_unstable();
         gaps.iter_mut().enumerate().for_each(|(earlier, rank)| *rank -= earlier);
         move |rank| {
+            if let Some(order) = &self.order {
+                // Expired fields are the first ones.
+                let name = order.iter().nth(gaps.len() + rank)?;
+                return Some((name, self.get(name)?));
+            }
             let (name, packed) = self.fields.at(rank + gaps.partition_point(|before| *before <= rank))?;
             Some((name, Field::unpack(packed)))
         }
@@ -230,13 +279,37 @@ impl LargeHash {
             self.forget_deadline(name, deadline_ms);
             self.record_deadline(name, field);
         }
+        if let Some(order) = &mut self.order
+            && (!was_there || deadline_ms.is_some() || field.deadline_ms.is_some())
+        {
+            let rank = field
+                .deadline_ms
+                .zip(self.index.as_ref())
+                .map(|(deadline, index)| index.due.rank(deadline, &[]));
+            order.remove(name);
+            order.insert(name, rank);
+        }
         was_there
+    }
+
+    /// Like [`put`](Self::put), but an existing field keeps its TTL and its position.
+    pub(super) fn put_value(&mut self, name: &[u8], value: &[u8], at: Moment<'_>) -> bool {
+        let old = self.index.as_ref().and_then(|_| self.get(name)).filter(|field| field.lives(at));
+        match old.map(|field| field.deadline_ms) {
+            Some(deadline_ms) => {
+                self.fields.replace(name, |to| Field { value, deadline_ms }.pack(to), |_| true)
+            }
+            None => self.put(name, Field { value, deadline_ms: None }, at),
+        }
     }
 
     /// Removes a field. Returns whether it was there at this time.
     pub(crate) fn remove(&mut self, name: &[u8], at: Moment<'_>) -> bool {
         let (was_there, deadline_ms) = self.fields.take(name, |old| state_of(old, at));
         self.forget_deadline(name, deadline_ms);
+        if let Some(order) = self.order.as_mut().filter(|_| was_there || deadline_ms.is_some()) {
+            order.remove(name);
+        }
         was_there
     }
 
@@ -268,7 +341,7 @@ impl LargeHash {
 
     /// Calls `visit` with each name, and with its value and deadline as they are stored.
     pub(crate) fn visit(&self, visit: &mut dyn FnMut(&[u8])) {
-        self.fields.iter().for_each(|(name, packed)| {
+        self.packed().for_each(|(name, packed)| {
             visit(name);
             visit(packed);
         });
@@ -278,15 +351,29 @@ impl LargeHash {
     pub(crate) fn push(&mut self, name: &[u8], packed: &[u8]) -> bool {
         let (field, mut again) = (Field::unpack(packed), Element::new());
         field.pack(&mut again);
+        if self.is_ordered() {
+            return *again == *packed && self.append(name, field);
+        }
         let is_added = *again == *packed && self.fields.push(name, packed);
         if is_added {
             self.record_deadline(name, field);
         }
         is_added
     }
+
+    /// Adds the last field of a `listpackex` hash. Returns false if it exists, or expires before another one.
+    pub(super) fn append(&mut self, name: &[u8], field: Field<'_>) -> bool {
+        let is_last = |deadline: u64| self.due().rank(deadline.saturating_add(1), &[]) == self.len();
+        let fits = field.deadline_ms.is_none_or(is_last) && self.get(name).is_none();
+        let Some(order) = self.order.as_mut().filter(|_| fits) else { return false };
+        order.insert(name, None);
+        self.fields.replace(name, |to| field.pack(to), |_| ());
+        self.record_deadline(name, field);
+        true
+    }
 }
 
-defragment_fields!(LargeHash: fields, index);
+defragment_fields!(LargeHash: fields, index, order);
 defragment_fields!(Index: due);
 
 #[cfg(test)]
@@ -295,12 +382,23 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
     use std::collections::BTreeMap;
 
+    #[test]
+    fn an_ordered_hash_rejects_repeated_and_misplaced_fields() {
+        let mut hash = LargeHash::ordered([1; 16]);
+        let fields =
+            [(b"a", Some(5)), (b"b", Some(4)), (b"b", Some(5)), (b"a", None), (b"c", None), (b"d", Some(9))];
+        let added = fields.map(|(name, deadline_ms)| hash.append(name, Field { value: b"", deadline_ms }));
+        assert_eq!(added, [true, false, true, false, true, false]);
+    }
+
     proptest! {
         #[test]
         fn fields_expire_in_their_order(
             steps in vec((0..30u8, prop::option::of(1..60u64), 0..6u8), 1..300),
+            is_ordered: bool,
         ) {
-            let (mut hash, mut model) = (LargeHash::new([1; 16]), BTreeMap::new());
+            let empty = if is_ordered { LargeHash::ordered } else { LargeHash::new };
+            let (mut hash, mut model) = (empty([1; 16]), BTreeMap::new());
             let mut now_ms = 0;
             for (name, deadline_ms, step) in steps {
                 match step {
@@ -321,13 +419,14 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(hash.len(), model.len());
+                prop_assert_eq!(hash.iter().count(), model.len());
                 let at = Moment::of_entry(now_ms);
                 prop_assert!((0..).map_while(hash.by_rank(at)).eq(hash.iter().filter(|(_, field)| field.lives(at))));
                 prop_assert_eq!(hash.next_deadline(), model.values().copied().flatten().min());
                 prop_assert_eq!(hash.passed(Moment::of_entry(now_ms)), model.values().flatten().filter(|due| **due <= now_ms).count());
                 prop_assert!(model.iter().all(|(name, due)| hash.get(name).is_some_and(|field| field.deadline_ms == *due)));
             }
-            let mut copy = LargeHash::new([1; 16]);
+            let mut copy = empty([1; 16]);
             let mut texts = Vec::new();
             hash.visit(&mut |text| texts.push(text.to_vec()));
             prop_assert!(texts.chunks(2).all(|pair| copy.push(&pair[0], &pair[1])));

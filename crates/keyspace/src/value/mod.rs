@@ -3,6 +3,7 @@
 pub(crate) mod allocation;
 pub(crate) mod bits;
 pub(crate) mod double;
+mod field_order;
 mod flat;
 pub(crate) mod geo;
 mod grisu;
@@ -307,6 +308,7 @@ impl Data {
     fn fit(&mut self) {
         match self {
             Data::Flat(bytes) => fit(bytes),
+            Data::Large(Large::Hash(hash)) => hash.fit(),
             Data::Large(Large::Stream(stream)) => stream.fit(),
             Data::Large(Large::Series(series)) => fit(&mut series.rules),
             Data::Large(_) => {}
@@ -388,7 +390,7 @@ impl<'a> Content<'a> {
         match self {
             Content::Flat(bytes) => FLAT_BYTES + block(bytes.len()),
             Content::LeafHash(leaf) => plain_hash_allocated(leaf.len(), leaf.bytes()),
-            Content::Large(Large::Hash(hash)) if hash.expiring() == 0 => {
+            Content::Large(Large::Hash(hash)) if hash.is_plain() => {
                 plain_hash_allocated(hash.len(), hash.bytes())
             }
             Content::Large(large) => large.allocated(),
@@ -547,7 +549,8 @@ pub enum Encoding {
     Series = 13,
     /// A short list: a `listpack`. It is stored like a [`List`](Self::List).
     SmallList = 14,
-    /// A hash that has always had few and short fields, and may have field TTLs: a `listpackex`. It is stored like a [`Hash`](Self::Hash).
+    /// A hash that has always had few and short fields, and may have field TTLs: a `listpackex`. It is stored like a [`Hash`](Self::Hash),
+    /// with the order of its fields.
     SmallExpiringHash = 15,
 }
 

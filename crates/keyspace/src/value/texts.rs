@@ -50,13 +50,10 @@ pub(crate) struct Builder {
 impl Builder {
     /// The form must be that of a collection.
     pub(crate) fn new(form: Encoding, rules: &Rules) -> Builder {
-        let form = match form {
-            Encoding::SmallList => Encoding::List,
-            Encoding::SmallExpiringHash => Encoding::Hash,
-            other => other,
-        };
+        let form = if form == Encoding::SmallList { Encoding::List } else { form };
         let data = match form {
             Encoding::Hash => Data::Large(Large::Hash(LargeHash::new(rules.seed))),
+            Encoding::SmallExpiringHash => Data::Large(Large::Hash(LargeHash::ordered(rules.seed))),
             Encoding::Set => Data::Large(Large::Set(Map::new(rules.seed))),
             Encoding::SortedSet => sorted_set::large(rules),
             _ => Data::default(),
@@ -88,7 +85,9 @@ impl Builder {
                 [first.as_slice(), text].into_iter().for_each(|text| flat::push(run, text));
                 is_new
             }
-            (Encoding::Hash, Data::Large(Large::Hash(hash))) => hash.push(&first, text),
+            (Encoding::Hash | Encoding::SmallExpiringHash, Data::Large(Large::Hash(hash))) => {
+                hash.push(&first, text)
+            }
             (Encoding::SmallSet, Data::Flat(run)) => {
                 let is_new = flat::texts(run).all(|other| other != text);
                 flat::push(run, text);

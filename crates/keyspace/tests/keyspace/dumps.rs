@@ -197,11 +197,13 @@ fn corrupt_series_of_the_module_are_rejected_or_harmless() {
 
 #[test]
 fn field_ttls_have_the_format_of_redis_and_fall_back_to_that_of_valkey() {
-    let [valkey, redis] = [2, 3].map(|level| {
-        let mut bare = Bare::at_level(level);
-        bare.line("HSETEX k PXAT 1800000000000 FIELDS 1 a b");
-        bare.run(&[b"DUMP", b"k"]).bytes().unwrap().to_vec()
-    });
-    assert_eq!([valkey[0], redis[0]], [22, 24]);
-    assert_eq!(fallback_payload(&redis, [1; 16]), Some(valkey));
+    for (len, kind) in [(1, 25), (65, 24)] {
+        let [valkey, redis] = [2, 3].map(|level| {
+            let mut bare = Bare::at_level(level);
+            bare.line(&format!("HSETEX k PXAT 1800000000000 FIELDS 1 a {}", "b".repeat(len)));
+            bare.run(&[b"DUMP", b"k"]).bytes().unwrap().to_vec()
+        });
+        assert_eq!([valkey[0], redis[0]], [22, kind]);
+        assert_eq!(fallback_payload(&redis, [1; 16]), Some(valkey));
+    }
 }

@@ -33,6 +33,17 @@ const HASHES: &[&str] = &[
     "HEXPIREAT key 1|4000000000 |NX|GT FIELDS 2 member member",
 ];
 
+const EXPIRING_HASHES: &[&str] = &[
+    "HSET key member,member*",
+    "HSET|HSETNX|HDEL key member member",
+    "HINCRBY key member index",
+    "HEXPIREAT key 1|time|time |NX|XX|GT|LT FIELDS 3 member member member",
+    "HPERSIST key FIELDS 3 member member member",
+    "HGETEX key PERSIST|EXAT,time FIELDS 3 member member member",
+    "HSETEX key |KEEPTTL|EXAT,time|EXAT,time FIELDS 2 member member member member",
+    "HGETALL|HKEYS|HVALS|OBJECT,ENCODING key",
+];
+
 const LISTS: &[&str] = &[
     "LPUSH|RPUSH|LPUSHX|RPUSHX key member*",
     "LPUSH|RPUSH key member*",
@@ -139,6 +150,7 @@ impl Generator {
             "member" => format!("{}{number}", "m".repeat(self.padding)).into(),
             "index" | "count" => (self.amount().cast_signed() * self.pick(&[1, 1, -1])).to_string().into(),
             "score" => (number as f64 / self.pick(&[1.0, 1.0, 3.0]) - 4.0).to_string().into(),
+            "time" => (4_000_000_000 + number % 3).to_string().into(),
             "bound" => format!("{}{number}", self.pick(&["", "("])).into(),
             word => word.into(),
         }
@@ -171,7 +183,7 @@ impl Both {
             b"SPOP" | b"SRANDMEMBER" | b"HRANDFIELD" | b"ZRANDMEMBER" if !texts(&ours).is_empty() => {
                 self.follow_choice(args, &texts(&ours))
             }
-            b"HGETALL" | b"HKEYS" | b"HVALS" | b"SMEMBERS" | b"SUNION" | b"SINTER" | b"SDIFF" => {
+            _ if self.is_unordered(args) => {
                 let theirs = self.redis.run(args).sorted();
                 self.expect_equal(args, &ours.clone().sorted(), &theirs);
             }
@@ -184,6 +196,15 @@ impl Both {
             }
         }
         ours
+    }
+
+    fn is_unordered(&mut self, args: &[&[u8]]) -> bool {
+        match args[0] {
+            b"HGETALL" | b"HKEYS" | b"HVALS" => {
+                self.bare.run(&[b"OBJECT", b"ENCODING", args[1]]).bytes() == Some(b"hashtable")
+            }
+            name => matches!(name, b"SMEMBERS" | b"SUNION" | b"SINTER" | b"SDIFF"),
+        }
     }
 
     /// Checks that Redis could have chosen these elements, too. After SPOP, removes them there.
@@ -259,6 +280,7 @@ impl Both {
         for payload in [&ours, &theirs] {
             self.compare(&[b"RESTORE", b"restored", b"0", payload, b"REPLACE"]);
             self.compare_encoding(b"restored");
+            self.compare(&[b"HKEYS", b"restored"]);
         }
         self.compare(&[b"DEL", b"restored"]);
     }
@@ -285,6 +307,11 @@ fn compare_family(lines: &[&str]) {
 #[test]
 fn hashes_work_as_in_redis() {
     compare_family(HASHES);
+}
+
+#[test]
+fn field_ttls_work_as_in_redis() {
+    compare_family(EXPIRING_HASHES);
 }
 
 #[test]

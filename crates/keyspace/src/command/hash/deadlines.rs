@@ -13,7 +13,7 @@ use crate::{
         hash::{self, Life},
     },
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Replies about one field.
 const NO_FIELD: i64 = -2;
@@ -21,6 +21,9 @@ const NO_DEADLINE: i64 = -1;
 const REFUSED: i64 = 0;
 const DONE: i64 = 1;
 const REMOVED: i64 = 2;
+
+/// Fields whose TTL changes, each with the position of the last argument that changes it.
+type Changed<'a> = BTreeMap<&'a [u8], usize>;
 
 /// The arguments of a write. Redis reports a wrong type before their errors, except in HSETEX.
 fn parse<'a>(writer: &Writer<'_>, args: Args<'a>, syntax: Syntax) -> Result<Arguments<'a>, Error> {
@@ -41,25 +44,24 @@ fn allow_ttls(writer: &mut Writer<'_>, key: Key<'_>) {
 }
 
 /// Gives fields that are there another deadline. One that has passed removes them.
-fn retime(
-    writer: &mut Writer<'_>,
-    key: Key<'_>,
-    fields: &BTreeSet<&[u8]>,
-    deadline_ms: Option<u64>,
-) -> Outcome {
-    let fields: Vec<&[u8]> = fields.iter().copied().collect();
+fn retime(writer: &mut Writer<'_>, key: Key<'_>, changed: &Changed<'_>, deadline_ms: Option<u64>) -> Outcome {
+    let mut fields: Vec<&[u8]> = changed.keys().copied().collect();
     if fields.is_empty() {
         return Ok(());
     }
     if deadline_ms.is_some_and(|deadline| deadline <= writer.expiry_ms()) {
         return remove(writer, key, &fields).map(|_| ());
     }
+    if writer.rules().follows_8_6() {
+        // The order of the changes decides that of a small hash.
+        fields.sort_by_cached_key(|name| changed[name]);
+    }
     let number = deadline_ms.unwrap_or(0).to_le_bytes();
     let detail: Vec<&[u8]> = [&number[..]].into_iter().chain(fields.iter().copied()).collect();
     let event = if deadline_ms.is_some() { "hexpire" } else { "hpersist" };
-    writer.named(event).try_change(key, "hexpire", &detail, |form, data, rules| {
+    writer.named(event).try_change(key, "hexpire", &detail, |_, data, rules| {
         hash::set_deadline(data, &fields, deadline_ms, rules);
-        Ok(Some(hash::form(form, data, &[], rules)))
+        Ok(Some(hash::form(data)))
     })?;
     Ok(())
 }
@@ -78,18 +80,19 @@ fn expire(
     let hash = of_record(writer.get(key))?;
     let done = if deadline_ms <= expiry_ms { REMOVED } else { DONE };
     // A field may stand twice. The second time it has the new deadline, or is gone.
-    let mut changed: BTreeSet<&[u8]> = BTreeSet::new();
+    let mut changed = Changed::new();
     let replies: Vec<i64> = names
         .iter()
-        .map(|name| match hash.deadline_of(name) {
-            Some(_) if changed.contains(name) && done == REMOVED => NO_FIELD,
+        .enumerate()
+        .map(|(position, name)| match hash.deadline_of(name) {
+            Some(_) if changed.contains_key(name) && done == REMOVED => NO_FIELD,
             None => NO_FIELD,
             Some(old) => {
-                let old = if changed.contains(name) { Some(deadline_ms) } else { old };
+                let old = if changed.contains_key(name) { Some(deadline_ms) } else { old };
                 if !conditions.allow(old, deadline_ms.cast_signed()) {
                     return REFUSED;
                 }
-                changed.insert(name);
+                changed.insert(name, position);
                 done
             }
         })
@@ -161,13 +164,13 @@ pub(super) fn hpersist(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Si
     let names = parse(writer, args, Syntax::Change)?.fields;
     let key = writer.key(args[1]);
     let hash = of_record(writer.get(key))?;
-    let mut changed: BTreeSet<&[u8]> = BTreeSet::new();
+    let mut changed = Changed::new();
     out.array(names.len());
-    for name in names {
+    for (position, name) in names.iter().enumerate() {
         out.int(match hash.deadline_of(name) {
             None => NO_FIELD,
-            Some(Some(_)) if !changed.contains(name) => {
-                changed.insert(name);
+            Some(Some(_)) if !changed.contains_key(name) => {
+                changed.insert(name, position);
                 DONE
             }
             Some(_) => NO_DEADLINE,
@@ -211,7 +214,12 @@ pub(super) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
         (old, false) => old.is_some() && deadline_ms.is_some(),
         (None, true) => false,
     };
-    let changed: BTreeSet<&[u8]> = names.iter().filter(is_changed).copied().collect();
+    let mut changed = Changed::new();
+    for (position, name) in names.iter().filter(is_changed).enumerate() {
+        if !(options.is_fixed && changed.contains_key(name)) {
+            changed.insert(name, position);
+        }
+    }
     retime(writer, key, &changed, deadline_ms)
 }
 

@@ -13,7 +13,7 @@ use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
     value::{
-        Data, Encoding, Fields, LongDouble, Moment, ScanStep, ValueRef,
+        Data, Encoding, Fields, LongDouble, Moment, ValueRef,
         hash::{self, Life},
     },
 };
@@ -148,7 +148,7 @@ fn set(
     writer.try_change(key, event, detail, |form, data, rules| {
         check_type(form, data)?;
         added = hash::set(data, pairs, (life, at), rules);
-        Ok(Some(hash::form(form, data, pairs, rules)))
+        Ok(Some(hash::form(data)))
     })?;
     Ok(added)
 }
@@ -269,7 +269,7 @@ fn hincrby(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
             Some(value) if value.len() == text.len() => value.copy_from_slice(text),
             _ => _ = hash::set(data, &[args[2], text], (Life::Same, at), rules),
         }
-        Ok(Some(hash::form(form, data, &[args[2], text], rules)))
+        Ok(Some(hash::form(data)))
     })?;
     out.int(new);
     Ok(())
@@ -321,9 +321,8 @@ fn hrandfield(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
 }
 
 fn hscan<'a>(reader: &'a Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let hash = |record: Record<'a>| Ok((record.value.hash()?, record.form == Encoding::SmallExpiringHash));
-    scan_elements((reader, args, Scanned::Fields), hash, out, |(hash, is_one_page), step, options, found| {
-        let step = if is_one_page { ScanStep { from: 0, count: usize::MAX, ..step } } else { step };
+    let hash = |record: Record<'a>| record.value.hash();
+    scan_elements((reader, args, Scanned::Fields), hash, out, |hash, step, options, found| {
         hash.scan(step, |field, value| {
             if options.matches(field) {
                 found.push(field);
