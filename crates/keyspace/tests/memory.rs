@@ -319,7 +319,10 @@ fn what_a_command_refuses_takes_no_memory() {
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ),
         (&[b"RESTORE", b"n", b"0", promise], "ERR Bad data format"),
-        (&[b"LCS", b"a", b"b"], "ERR Insufficient memory, failed allocating transient memory for LCS"),
+        (
+            &[b"LCS", b"a", b"b"],
+            "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
+        ),
         (&[b"INCRBYFLOAT", b"n", b"1e999999999"], "ERR value is not a valid float"),
     ] {
         let (peak, reply) = peak_while(|| bare.run(args));

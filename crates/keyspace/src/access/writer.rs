@@ -337,6 +337,21 @@ impl<'a> Writer<'a> {
         self.store(key, NewValue::Bytes(text), Encoding::Whole, deadline_ms);
     }
 
+    /// Stores a string with a TTL, and sends these notifications. If the time has passed, the key then expires.
+    pub(crate) fn put_expiring(
+        &mut self,
+        key: Key<'_>,
+        text: &[u8],
+        deadline_ms: u64,
+        [first, second]: [&'static str; 2],
+    ) {
+        self.named(first).replace(key, (NewValue::Bytes(text), Encoding::Whole), None, Some(deadline_ms));
+        self.notify(second, key.bytes);
+        if deadline_ms <= self.expiry_ms() {
+            self.expire(key);
+        }
+    }
+
     /// Like [`put`](Self::put), for a value of any form. A big one is not copied.
     pub(crate) fn put_as(&mut self, key: Key<'_>, form: Encoding, mut data: Data, deadline_ms: Option<u64>) {
         self.store(key, NewValue::of(&mut data), form, deadline_ms);
@@ -390,8 +405,20 @@ impl<'a> Writer<'a> {
             // Nothing is restored, so the only event is the removal.
             self.event.take_if(|_| dump.is_some());
             self.remove(key);
-            return;
+        } else {
+            self.replace(key, (value, form), dump, deadline_ms);
         }
+    }
+
+    /// Stores a value, even if it has expired.
+    #[inline]
+    fn replace(
+        &mut self,
+        key: Key<'_>,
+        (value, form): (NewValue<'_>, Encoding),
+        dump: Option<&[u8]>,
+        deadline_ms: Option<u64>,
+    ) {
         self.count_frequency(key);
         let replaced = self.replaced_type(self.db, key);
         let new_type = replaced.map(|_| ValueRef::of(form, value.content()).type_name());
@@ -542,12 +569,17 @@ impl<'a> Writer<'a> {
         self.keyspace.checksum.note(self.db, sequence, &Change { detail, ..Change::of(event, key.bytes) });
     }
 
-    /// Converts an existing value to the encoding that `convert` returns. WATCH, tracking and notifications do not notice it.
+    /// Converts an existing value to the encoding that `convert` returns, if that is another one. WATCH, tracking and notifications do not notice it.
     pub(crate) fn reencode(&mut self, key: Key<'_>, convert: impl FnOnce(&mut Data, &Rules) -> Encoding) {
         let Some(unchanged) = self.look(key).map(|record| record.sequence) else { return };
         self.save(key, Mutation::Edit);
         let at = (unchanged, self.now_ms);
-        let after = self.keyspace.edit(self.db, key, at, |_, data, rules| Some(convert(data, rules)));
+        let after = self.keyspace.edit(self.db, key, at, |before, data, rules| {
+            Some(convert(data, rules)).filter(|form| Some(*form) != before)
+        });
+        if after.is_none() {
+            return;
+        }
         let sequence = self.advance();
         self.keyspace.checksum.note(
             self.db,

@@ -96,10 +96,13 @@ fn setbit(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
         }
         None => (0, false, false),
     };
-    if !is_kept {
+    let is_same = old == bit && at / 8 < len;
+    if !is_kept && is_same && writer.rules().follows_8_6() {
+        writer.reencode(key, |_, _| Encoding::Edited);
+    } else if !is_kept {
         writer.keyspace().admit_extension(len, at / 8 + 1)?;
         writer.will_patch(key, std::iter::once(at / 8..at / 8 + 1));
-        writer.quietly(old == bit && at / 8 < len, |writer| {
+        writer.quietly(is_same, |writer| {
             writer.change(key, "setbit", &args[2..], |data, _| {
                 let string = data.flat_mut();
                 extend_to(string, at / 8 + 1);
@@ -400,6 +403,7 @@ fn bitfield_access(args: Args<'_>) -> &'static str {
 fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let operations = Operations::parse(args)?;
     let key = writer.key(args[1]);
+    let follows_8_6 = writer.rules().follows_8_6();
     let record = writer.get(key);
     let string = record.map_or(Ok(&b""[..]), |record| record.value.string())?;
     let end = operations.end_byte();
@@ -411,6 +415,11 @@ fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
         return Ok(());
     }
     let (len, is_same) = (string.len(), string.len() >= end && operations.0.iter().all(is_kept));
+    if is_same && follows_8_6 {
+        operations.replies(string, out);
+        writer.reencode(key, |_, _| Encoding::Edited);
+        return Ok(());
+    }
     writer.keyspace().admit_extension(len, end)?;
     out.array(operations.0.len());
     writer.will_patch(key, operations.0.iter().map(|one| one.field.at / 8..one.field.end_byte()));

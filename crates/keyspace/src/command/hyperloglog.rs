@@ -57,7 +57,11 @@ fn to_be_changed<'a>(writer: &'a mut Writer<'_>, key: Key<'_>) -> Result<Option<
     let record = writer.get(key);
     of_record(record)?;
     if record.is_some_and(|record| record.encoding() != "raw") {
-        writer.change(key, "unshare", &[], |_, _| Encoding::Edited);
+        if writer.rules().follows_8_6() {
+            writer.reencode(key, |_, _| Encoding::Edited);
+        } else {
+            writer.change(key, "unshare", &[], |_, _| Encoding::Edited);
+        }
     }
     of_record(writer.get(key))
 }
@@ -136,6 +140,15 @@ fn pfmerge(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
 }
 
 fn pfdebug(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    if args[1].eq_ignore_ascii_case(b"simd") && writer.rules().follows_8_6() {
+        // There is only one implementation, so the switch has no effect.
+        out.simple(match args[2].to_ascii_lowercase().as_slice() {
+            b"on" => "enabled",
+            b"off" => "disabled",
+            _ => return Err(Error::new("ERR Argument must be ON or OFF")),
+        });
+        return Ok(());
+    }
     let key = writer.key(args[2]);
     let bytes = to_be_changed(writer, key)?.ok_or(Error::new("ERR The specified key does not exist"))?;
     let (subcommand, is_dense) = (args[1].to_ascii_lowercase(), hyperloglog::is_dense(bytes));

@@ -320,15 +320,27 @@ fn lindex(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 
 fn lset(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
-    writer.try_change(key, "lset", &args[2..], |form, data, rules| {
+    let is_set = writer.try_change(key, "lset", &args[2..], |form, data, rules| {
         let len = of_data(form, data)?.ok_or(Error::NO_SUCH_KEY)?.len();
-        let index = position(number::integer(args[2])?, len).ok_or(Error::new("ERR index out of range"))?;
+        let Some(index) = position(number::integer(args[2])?, len) else { return Ok(None) };
         let form = Some(list_encoding::grown(form, data, &args[3..], rules));
         list::replace(data, index, args[3]);
         Ok(Some(list_encoding::shrunk(form, data, rules)))
     })?;
+    if !is_set {
+        make_room(writer, key, args[3]);
+        return Err(Error::new("ERR index out of range"));
+    }
     out.ok();
     Ok(())
+}
+
+/// Converts a listpack that has no room for an element. Redis does so before it finds that the element has no place.
+fn make_room(writer: &mut Writer<'_>, key: Key<'_>, element: &[u8]) {
+    let form = writer.reader().peek(key.bytes).map(|record| record.form);
+    if form == Some(Encoding::SmallList) {
+        writer.reencode(key, |data, rules| list_encoding::grown(form, data, &[element], rules));
+    }
 }
 
 /// Number of elements in the range of LRANGE or LTRIM.
@@ -392,6 +404,7 @@ fn linsert(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     };
     let len = elements.len();
     let Some(pivot) = elements.find(args[3], false, usize::MAX).next() else {
+        make_room(writer, key, args[4]);
         out.int(-1);
         return Ok(());
     };

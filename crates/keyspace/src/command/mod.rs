@@ -18,6 +18,7 @@ mod list;
 mod listing;
 pub mod message;
 mod number;
+mod partial_sort;
 mod random;
 pub mod routed;
 mod script;

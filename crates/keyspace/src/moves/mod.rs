@@ -13,8 +13,9 @@ pub(crate) mod redo;
 pub(crate) mod staging;
 
 use crate::{
-    Clients, Keyspace, Slot, Totals,
+    Clients, Command, Keyspace, Slot, Totals,
     keyspace::{checksum::Change, totals::Tally},
+    value::Rules,
 };
 
 /// The kinds of records. Each begins with one text, the head, whose first byte is its kind.
@@ -24,6 +25,11 @@ const REMOVAL: u8 = 3;
 const EXPIRED_FIELDS: u8 = 4;
 const SCRIPTS: u8 = 5;
 const TOTALS: u8 = 6;
+
+/// Whether a command is in the stream even if it has failed. LSET may convert its list first, and fails alike on both shards.
+fn is_redone_after_failure(command: &Command, rules: &Rules) -> bool {
+    command.name == "lset" && rules.follows_8_6()
+}
 
 impl Keyspace {
     /// The counts over some slots, in all databases.

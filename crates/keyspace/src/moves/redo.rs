@@ -6,6 +6,7 @@
 use super::{
     COMMAND, EXPIRED_FIELDS, REMOVAL, SCRIPTS, TOTALS,
     export::Export,
+    is_redone_after_failure,
     pieces::{Piece, Pieces},
 };
 use crate::{
@@ -177,7 +178,7 @@ impl Keyspace {
         ran: Ran<'_>,
     ) {
         // It may have failed for the budget, which the target does not know. Then it has at most removed keys that had expired.
-        if !has_worked {
+        if !has_worked && !is_redone_after_failure(command, &self.rules) {
             return command.for_each_key(args, &mut |bytes| {
                 if !self.has_record(ran.db, bytes) {
                     self.record_removal(ran.db, Key { bytes, at: self.locate(bytes) });

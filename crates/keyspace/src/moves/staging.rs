@@ -4,7 +4,7 @@
 //! time for its own bytes, however large the value that it belongs to. Any bytes give keys or an error.
 
 use super::{
-    COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE,
+    COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE, is_redone_after_failure,
     libraries::IncomingLibraries,
 };
 use crate::defrag::defragment_fields;
@@ -353,8 +353,9 @@ impl Staging {
         let context = Context { owns: Some(&|_| true), ..context };
         let writer = self.keyspace.writer(db, now_ms, seed?).within(context);
         let mut writer = if serving.is_some() { writer.serving(key) } else { writer };
-        // It has worked on the source.
-        context.run(is_long, || run(&mut writer, &args, &mut NullSink)).ok()
+        let outcome = context.run(is_long, || run(&mut writer, &args, &mut NullSink));
+        // Any other command has worked on the source.
+        (outcome.is_ok() || is_redone_after_failure(command, writer.rules())).then_some(())
     }
 }
 

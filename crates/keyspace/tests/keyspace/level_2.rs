@@ -13,7 +13,7 @@ const DATA: [&str; 7] = [
 ];
 
 /// A command, and a part of its reply before and after the upgrade.
-const CHANGES: [[&str; 3]; 16] = [
+const CHANGES: [[&str; 3]; 18] = [
     ["ZSCORE z a", "19.989999999999998", "19.99"],
     ["ZSCAN z 0", "19.989999999999998", "19.99"],
     ["GEOPOS g a", "38.11555639549629859", "38.1155563954963"],
@@ -29,6 +29,8 @@ const CHANGES: [[&str; 3]; 16] = [
     ["SET n 7 IFEQ 7 XX", "syntax error", "OK"],
     ["DELEX s IFEQ a", "WRONGTYPE", "string type"],
     ["MSETEX 2 k v", "syntax error", "key-value pairs"],
+    ["PFDEBUG SIMD ON", "does not exist", "enabled"],
+    ["PFDEBUG SIMD x", "does not exist", "must be ON or OFF"],
     ["SSCAN s 0 NOVALUES", "syntax error", "only be used in HSCAN"],
 ];
 

@@ -126,6 +126,28 @@ fn doubles_have_the_digits_of_redis() {
     }
 }
 
+#[test]
+fn partial_sorts_break_ties_as_redis_does() {
+    let mut redis = Redis::start();
+    let mut bare = Bare::new();
+    let mut random = random::Random::new(number("KVORUM_SEED", 1));
+    for member in 0..300 {
+        let weight = random.below(3 + member / 10);
+        let count = 1 + random.below(member + 1);
+        let order = if random.chance(50) { "ASC" } else { "DESC" };
+        for line in [
+            format!("GEOADD places {weight} 10 {member}"),
+            format!("GEOSEARCH places FROMLONLAT 1.3 10 BYRADIUS 5000 km COUNT {count} {order}"),
+            format!("RPUSH list {member}"),
+            format!("SET weight:{member} {weight}"),
+            format!("SORT list BY weight:* ALPHA LIMIT {} {count} {order}", random.below(3)),
+        ] {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            assert_eq!(bare.run(&args).render(), redis.run(&args).render(), "{line}");
+        }
+    }
+}
+
 /// `KVORUM_COMMANDS` is the number of commands, `KVORUM_SEED` the seed.
 #[test]
 fn random_commands_answer_as_redis_does() {
@@ -154,7 +176,7 @@ fn random_commands_answer_as_redis_does() {
         };
         if matches!(words[0].as_slice(), b"DBSIZE" | b"DEBUG" | b"MEMORY") || n % every == 0 {
             // Redis keeps a key that was set with a past deadline until a command looks at it; this keyspace
-            // never stores it.
+            // expires it at once.
             let mut look = vec![&b"EXISTS"[..]];
             look.extend(KEYS);
             assert_eq!(bare.run(&look), redis.run(&look));

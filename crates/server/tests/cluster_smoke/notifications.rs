@@ -132,6 +132,11 @@ async fn commands_send_the_events_of_redis() -> Result<()> {
         ("XACKDEL k g IDS 1 2", "xdel"),
         ("SET k 1 EX 5000", "set expire"),
         ("MSETEX 1 k 2 KEEPTTL", "set"),
+        ("SET k 1 PXAT 1", "set expire expired"),
+        ("MSETEX 1 k 1 PXAT 1", "expire set expired"),
+        ("EVAL redis.call('SET','k',1,'PXAT',1) 0", "set expire expired"),
+        ("XREAD STREAMS k 0", "keymiss keymiss"),
+        ("XREAD BLOCK 1 STREAMS k 0", "keymiss keymiss"),
     ] {
         call(&mut writer, command).await?;
         call(&mut writer, "PUBLISH __keyspace@0__:k end").await?;

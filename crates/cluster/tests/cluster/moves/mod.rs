@@ -664,3 +664,21 @@ fn idempotent_ids_migrate_and_expire_on_the_way() {
     assert_eq!([add(&mut target, "copied"), add(&mut target, "redone")], [copied, redone]);
     assert_ne!(add(&mut target, "expired"), expired);
 }
+
+#[test]
+fn field_order_and_conversions_reach_the_target() {
+    let (mut source, mut target) = pair();
+    source.run(&[
+        "HSET {b}h a 1 b 2 c 3 d 4 e 5",
+        "HEXPIRE {b}h 100 FIELDS 2 d b",
+        "RPUSH {b}l a",
+        "ZADD {b}z 1 1",
+    ]);
+    let mut attempt = Attempt::open(1, &mut source, &mut target);
+    attempt.catch_up(&mut source, &mut target);
+    let failing = format!("LSET {{b}}l 5 {}", "x".repeat(9000));
+    source.run(&["HEXPIRE {b}h 100 FIELDS 1 c", &failing, "SORT {b}z STORE {b}s", "SET {b}n 2 PXAT 1"]);
+    let before = source.copy();
+    attempt.finish(&mut source, &mut target);
+    assert_same(&target.machine, &before, &moving(), "after the migration");
+}

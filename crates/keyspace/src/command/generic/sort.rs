@@ -4,11 +4,12 @@ use super::{COMMANDS, number};
 use crate::value::allocation::HELD_MEMBER_BYTES;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
-    command::{Command, work::SHORT},
+    command::{Command, partial_sort::sort_first, work::SHORT},
     error::until_zero,
     slot::{hash_tag, slot_of},
     value::{
-        Encoding, Member, Rules, ValueRef, big_endian, double, list, list_encoding, sorted_set::ordered,
+        Encoding, Member, Rules, ValueRef, big_endian, double, list, list_encoding,
+        sorted_set::{self, ordered},
     },
 };
 use std::ops::Range;
@@ -182,11 +183,13 @@ fn sorted<'a>(
             by.map(|by| all.iter().map(|element| by.value(reader, element)).collect());
         let weight = |n: usize| weights.as_ref().map_or(Some(&*all[n]), |weights| weights[n].as_deref());
         let order = if options.is_alphabetical || options.keeps_order {
-            arrange(abbreviated((0..all.len()).map(weight)), weight, wanted, options.is_descending)
+            let is_limited = wanted.start > 0 || wanted.end < all.len();
+            let is_stable = !(weights.is_some() && is_limited && reader.keyspace().rules.follows_8_6());
+            arrange(abbreviated((0..all.len()).map(weight)), weight, wanted, options, is_stable)
         } else {
             let parse = |text| parse(text, &reader.keyspace().rules);
             let numbers = (0..all.len()).map(|n| Ok((ordered(weight(n).map_or(Ok(0.0), parse)?), n)));
-            arrange(numbers.collect::<Result<_, Error>>()?, |n| &*all[n], wanted, options.is_descending)
+            arrange(numbers.collect::<Result<_, Error>>()?, |n| &*all[n], wanted, options, true)
         };
         order.into_iter().map(|(_, n)| all[n].clone()).collect()
     };
@@ -230,22 +233,29 @@ fn abbreviated<'a>(texts: impl Iterator<Item = Option<&'a [u8]>> + Clone) -> Vec
     texts.map(|text| text.map_or(0, |text| big_endian(&text[shared..]))).zip(0..).collect()
 }
 
-/// Sorts indexes by their numbers, then by `tie`, and keeps the `wanted` ranks. Equal ones stay in their order.
+/// Sorts indexes by their numbers, then by `tie`, and keeps the `wanted` ranks. With `is_stable`, equal ones stay in their order.
 fn arrange<T: Ord>(
     mut items: Vec<(u64, usize)>,
     tie: impl Fn(usize) -> T,
     wanted: Range<usize>,
-    is_descending: bool,
+    options: &Options<'_>,
+    is_stable: bool,
 ) -> Vec<(u64, usize)> {
     let compare = |a: &(u64, usize), b: &(u64, usize)| {
         let order = a.0.cmp(&b.0).then_with(|| tie(a.1).cmp(&tie(b.1)));
-        if is_descending { order.reverse() } else { order }.then(a.1.cmp(&b.1))
+        if options.is_descending { order.reverse() } else { order }
     };
-    if wanted.end < items.len() {
-        items.select_nth_unstable_by(wanted.end, compare);
-        items.truncate(wanted.end);
+    let end = wanted.end.min(items.len());
+    if is_stable {
+        let compare = |a: &(u64, usize), b: &(u64, usize)| compare(a, b).then(a.1.cmp(&b.1));
+        if end < items.len() {
+            items.select_nth_unstable_by(end, compare);
+        }
+        items[..end].sort_unstable_by(compare);
+    } else {
+        sort_first(&mut items, end, compare);
     }
-    items.sort_unstable_by(compare);
+    items.truncate(end);
     items.drain(..wanted.start.min(items.len()));
     items
 }
@@ -279,6 +289,12 @@ pub(super) fn sort(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
         writer.admit_collection(destination, Encoding::List, texts().map(<[u8]>::len))?;
         (found.len(), list::build(texts()))
     };
+    // Redis sorts only skiplists. Without STORE, the command is a read, which cannot convert its source.
+    if writer.rules().follows_8_6()
+        && writer.reader().peek(args[1]).is_some_and(|record| record.form == Encoding::SmallSortedSet)
+    {
+        writer.reencode(writer.key(args[1]), sorted_set::make_large);
+    }
     let key = writer.key(destination);
     let form = list_encoding::built(&mut data, writer.rules());
     writer.named("sortstore").put_result(key, form, data);

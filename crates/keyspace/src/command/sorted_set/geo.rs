@@ -7,7 +7,9 @@ use crate::{
     command::{
         Command, KeySpec, Work, key,
         key_spec::{Begin, Find},
-        number, read, write,
+        number,
+        partial_sort::sort_first,
+        read, write,
     },
     value::{
         Rules, Scored, double,
@@ -433,19 +435,25 @@ impl<'a> Search<'a> {
                 if self.count == 0 || self.count > capacity / 2 {
                     return Err(Error::OVER_SERVER_MEMORY);
                 }
-                self.keep_best(&mut found);
+                self.keep_best(&mut found, &reader.keyspace().rules);
             }
             found.push(one);
         }
-        self.keep_best(&mut found);
+        self.keep_best(&mut found, &reader.keyspace().rules);
         Ok(found)
     }
 
     /// Applies the order and COUNT.
-    fn keep_best(&self, found: &mut Vec<Found<'_>>) {
+    fn keep_best(&self, found: &mut Vec<Found<'_>>, rules: &Rules) {
+        let compare = |a: &Found<'_>, b: &Found<'_>| match self.order {
+            Some(Order::Descending) => b.distance.total_cmp(&a.distance),
+            _ => a.distance.total_cmp(&b.distance),
+        };
         match self.order {
-            Some(Order::Ascending) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
-            Some(Order::Descending) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
+            Some(_) if rules.follows_8_6() && (1..found.len()).contains(&self.count) => {
+                sort_first(found, self.count, compare)
+            }
+            Some(_) => found.sort_by(compare),
             None => {}
         }
         if self.count > 0 {

@@ -170,8 +170,12 @@ fn read(
 ) -> Result<bool, Error> {
     let request = Request::parse(args, false, reader.keyspace().rules.level)?;
     let mut found = Vec::new();
+    let mut missing = ArgVec::new();
     for (key, id) in request.keys.iter().zip(request.ids).filter(|(key, _)| wants(key)) {
         let stream = of_record(reader.get(key))?;
+        if stream.is_none() && reader.keyspace().rules.follows_8_6() {
+            missing.push(key);
+        }
         let after = match until_zero(id) {
             b"$" => stream.map_or(Id::MIN, |stream| stream.entries.last),
             b"+" if reader.keyspace().rules.level.supports(Feature::ReadLastEntry) => {
@@ -190,6 +194,10 @@ fn read(
         {
             found.push((key, entries, from));
         }
+    }
+    // Redis looks the keys up again once the IDs are valid, which repeats each `keymiss`.
+    for key in missing {
+        reader.look(key);
     }
     if found.is_empty() {
         return Ok(false);

@@ -204,6 +204,8 @@ fn set(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     if store {
         if options.keep_ttl {
             writer.named("set").put(key, args[2], kept);
+        } else if let Some(deadline) = deadline.filter(|_| writer.rules().follows_8_6()) {
+            writer.put_expiring(key, args[2], deadline, ["set", "expire"]);
         } else {
             writer.put(key, args[2], deadline);
         }
@@ -501,10 +503,9 @@ fn msetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
             if options.keep_ttl {
                 let kept = writer.get(key).and_then(|record| record.deadline_ms);
                 writer.named("set").put(key, pair[1], kept);
-            } else if deadline > Some(writer.expiry_ms()) && writer.rules().follows_8_6() {
+            } else if let Some(deadline) = deadline.filter(|_| writer.rules().follows_8_6()) {
                 // The two notifications have the opposite order of SET's.
-                writer.named("expire").put(key, pair[1], deadline);
-                writer.notify("set", pair[0]);
+                writer.put_expiring(key, pair[1], deadline, ["expire", "set"]);
             } else {
                 writer.put(key, pair[1], deadline);
             }

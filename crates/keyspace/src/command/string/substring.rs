@@ -82,8 +82,12 @@ pub(super) fn lcs(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Ou
     let options = LcsOptions::parse(&args[3..])?;
     // It keeps two rows of numbers.
     reader.keyspace().admit_scratch(b.len(), 2 * size_of::<u32>())?;
-    let common = Lcs::of(a, b, !options.len)
-        .ok_or(Error::new("ERR Insufficient memory, failed allocating transient memory for LCS"))?;
+    let too_long = if reader.keyspace().rules.follows_8_6() {
+        "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
+    } else {
+        "ERR Insufficient memory, failed allocating transient memory for LCS"
+    };
+    let common = Lcs::of(a, b, !options.len).ok_or(Error::new(too_long))?;
     if options.idx {
         let matches: Vec<&Match> =
             common.matches.iter().filter(|found| found.len() >= options.least).collect();
