@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::info_fields;
-use kvorum_testkit::os::process::thread_cpu_times;
+use kvorum_testkit::os::process::ThreadTimes;
 use kvorum_testkit::repetitions;
 use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
@@ -114,13 +114,20 @@ async fn a_shard_lives_on_one_thread() -> Result<()> {
     for _ in 0..8 {
         connections.push(Connection::open(&leader).await?);
     }
+    // After a blocking call, a runtime continues on a new thread of the same name, and the old one exits.
+    let mut servers = Vec::new();
+    for number in cluster.numbers() {
+        servers.push((number, ThreadTimes::start(cluster.pid(number).context("it runs")?)?));
+    }
     for _ in 0..40 {
         for connection in &mut connections {
             connection.pipeline(&commands).await?;
+            for (_, times) in &mut servers {
+                times.sample()?;
+            }
         }
     }
-    for number in cluster.numbers() {
-        let mut times = thread_cpu_times(cluster.pid(number).context("it runs")?)?;
+    for (number, ThreadTimes { by_name: mut times, .. }) in servers {
         times.retain(|name, _| name.starts_with("kvorum-shard-"));
         ensure!(times.len() == 4, "server {number}: {times:?}");
         let all: Duration = times.values().sum();
@@ -196,6 +203,8 @@ async fn a_transaction_notices_changes_across_a_leader_transfer() -> Result<()> 
         let mut client = Connection::open(&first).await?;
         assert_eq!(client.call(&["SET", "watched", "1"]).await?, Value::ok());
         assert_eq!(client.call(&["WATCH", "watched", "absent"]).await?, Value::ok());
+        // A former leader closes idle connections. With an incomplete request, this one is not idle.
+        client.send_raw(b"MULTI").await?;
         cluster.handover(0)?;
         cluster.ready().await?;
         let second = cluster.leader(0).await?;
@@ -204,7 +213,7 @@ async fn a_transaction_notices_changes_across_a_leader_transfer() -> Result<()> 
             let mut other = Connection::open(&second).await?;
             assert_eq!(other.call(&["SET", "watched", "2"]).await?, Value::ok());
         }
-        assert_eq!(client.call(&["MULTI"]).await?, Value::ok());
+        assert_eq!(client.ask_within(wait::TIMEOUT, b"\r\n").await?, Value::ok());
         assert_eq!(client.call(&["INCR", "runs"]).await?, Value::Status("QUEUED".into()));
         let expected = if changes { Value::Null } else { Value::Array(vec![Value::Integer(1)]) };
         assert_eq!(client.call(&["EXEC"]).await?, expected, "changed: {changes}");

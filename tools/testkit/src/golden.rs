@@ -26,6 +26,7 @@
 //! @member                      the reply is one of the expected lines
 //! @x86                         compares the reply with Redis only on x86-64, whose `long double` Kvorum has
 //! @differs <id>                does not compare the reply with Redis; docs/compatibility.md has the reason with this name
+//! @cached                      through an endpoint or proxy, which may reply from a cache, repeats until the reply fits
 //! @except proxy: <reason>      accepts any reply through a proxy; `endpoint` also covers the servers' endpoints
 //! ```
 //!
@@ -58,6 +59,8 @@ pub struct Script {
     text: String,
     steps: Vec<Step>,
     resp2_only: bool,
+    /// It is played through an endpoint or a proxy.
+    is_indirect: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -83,6 +86,7 @@ struct Exchange {
     rule: Rule,
     differs: bool,
     except: Option<Via>,
+    is_cached: bool,
 }
 
 /// How a reply is compared with the expected text.
@@ -161,10 +165,16 @@ impl Script {
     pub fn parse(name: &str, text: &str) -> Result<Script> {
         ensure!(text.starts_with("# "), "{name} does not open with a comment on its purpose");
         let reasons = reasons()?;
-        let mut script =
-            Script { name: name.to_owned(), text: text.to_owned(), steps: Vec::new(), resp2_only: false };
+        let mut script = Script {
+            name: name.to_owned(),
+            text: text.to_owned(),
+            steps: Vec::new(),
+            resp2_only: false,
+            is_indirect: false,
+        };
         let (mut raw, mut replies, mut rule, mut differs) = (false, true, Rule::Equal, false);
         let mut except = None;
+        let mut is_cached = false;
         let mut lines = text.lines().enumerate().peekable();
         while let Some((line, content)) = lines.next() {
             let at = || format!("{name}:{}: {content}", line + 1);
@@ -180,6 +190,7 @@ impl Script {
                     ("blocked", _) => script.steps.push(Step::Blocked(rest.to_owned())),
                     ("resp2", "") => script.resp2_only = true,
                     ("send", "") => replies = false,
+                    ("cached", "") => is_cached = true,
                     ("raw", "") => raw = true,
                     ("unordered", "") => rule = Rule::Unordered,
                     ("like", "") => rule = Rule::Like,
@@ -218,6 +229,7 @@ impl Script {
                     rule: std::mem::replace(&mut rule, Rule::Equal),
                     differs: std::mem::take(&mut differs),
                     except: except.take(),
+                    is_cached: std::mem::take(&mut is_cached),
                 }));
             } else {
                 ensure!(content.is_empty() || content.starts_with('#'), at());
@@ -268,7 +280,7 @@ impl Script {
 
     /// The script without the expectations that `@except` lifts for an endpoint or a proxy.
     fn through(&self, via: Via) -> Script {
-        let mut script = self.clone();
+        let mut script = Script { is_indirect: true, ..self.clone() };
         for step in &mut script.steps {
             if let Step::Exchange(exchange) = step
                 && exchange.except.is_some_and(|except| except == via || except == Via::Endpoint)
@@ -308,7 +320,7 @@ impl Script {
                 Step::Silent(connection) => {
                     subject.silent(connection).with_context(|| format!("@silent {connection}"))
                 }
-                Step::Exchange(exchange) => exchange.play(subject).map(|reply| {
+                Step::Exchange(exchange) => self.exchange(exchange, subject).map(|reply| {
                     let Some(reply) = reply else { return };
                     let (reply, text) = match exchange.rule {
                         // The map is sorted again after flattening, because the flat form has another order.
@@ -343,6 +355,18 @@ impl Script {
         }
         played.updated = self.with(&replies);
         played
+    }
+
+    fn exchange(&self, exchange: &Exchange, subject: &mut impl Subject) -> Result<Option<Reply>> {
+        if !self.is_indirect || !exchange.is_cached {
+            return exchange.play(subject);
+        }
+        wait::blocking("the cache is refreshed", || -> Result<_> {
+            let reply = exchange.play(subject)?;
+            let text = reply.as_ref().map(Reply::render).unwrap_or_default();
+            ensure!(exchange.rule.holds(&exchange.expected, &text), "{text}");
+            Ok(reply)
+        })
     }
 
     /// The text of the script with these replies, which are given by the line of their command.

@@ -35,22 +35,45 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
     cpu::time_of(pid).with_context(|| format!("the CPU time of process {pid}"))
 }
 
-/// Processor time of each thread of a process that runs, by name. Threads of the same name are added up.
-///
-/// # Errors
-/// When there is no such process, or the system is not Linux.
-pub fn thread_cpu_times(pid: u32) -> Result<BTreeMap<String, Duration>> {
-    let mut took = BTreeMap::new();
-    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        let path = thread?.path();
-        let name = std::fs::read_to_string(path.join("comm"));
-        let time = times(&path.join("stat").display().to_string(), 14);
-        // A thread may exit at any time.
-        if path.exists() {
-            *took.entry(name?.trim_end().to_owned()).or_default() += time?;
-        }
+/// The CPU time that the threads of a process use while they are sampled, including threads that have exited since.
+#[derive(Debug)]
+pub struct ThreadTimes {
+    pid: u32,
+    /// The last sample, by the thread's directory in `/proc`.
+    last: BTreeMap<std::path::PathBuf, Duration>,
+    /// The time since the start. Threads of the same name are added up.
+    pub by_name: BTreeMap<String, Duration>,
+}
+
+impl ThreadTimes {
+    /// Starts counting.
+    ///
+    /// # Errors
+    /// When there is no such process, or the system is not Linux.
+    pub fn start(pid: u32) -> Result<ThreadTimes> {
+        let mut times = ThreadTimes { pid, last: BTreeMap::new(), by_name: BTreeMap::new() };
+        times.sample()?;
+        times.by_name.clear();
+        Ok(times)
     }
-    Ok(took)
+
+    /// Adds the time since the last sample.
+    ///
+    /// # Errors
+    /// When the process has ended.
+    pub fn sample(&mut self) -> Result<()> {
+        for thread in std::fs::read_dir(format!("/proc/{}/task", self.pid))? {
+            let path = thread?.path();
+            // A thread may exit at any time.
+            if let Ok(name) = std::fs::read_to_string(path.join("comm"))
+                && let Ok(time) = times(&path.join("stat").display().to_string(), 14)
+            {
+                let before = self.last.insert(path, time).unwrap_or_default();
+                *self.by_name.entry(name.trim_end().to_owned()).or_default() += time.saturating_sub(before);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The sum of two fields, numbered from 1 as in proc(5).
