@@ -90,6 +90,8 @@ pub trait Sink {
     fn is_resp3(&self) -> bool {
         false
     }
+    /// Changes the protocol of the following replies.
+    fn set_resp3(&mut self, _: bool) {}
     /// The server's row for a command that a script calls and that is not about data.
     fn server_command(&self, _: Args<'_>) -> Option<&'static Command> {
         None

@@ -358,6 +358,10 @@ fn line_at(bytes: &[u8], at: usize) -> &[u8] {
 }
 
 impl Sink for RespSink {
+    fn set_resp3(&mut self, is_resp3: bool) {
+        self.protocol = if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    }
+
     fn is_resp3(&self) -> bool {
         self.protocol == Protocol::Resp3
     }

@@ -14,7 +14,10 @@ use super::{call, sharded, standalone, start};
 
 /// Sends inline commands separated by `;`, closes the sending half, and returns all reply lines.
 async fn converse(addr: &str, requests: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(addr).await?;
+    converse_on(TcpStream::connect(addr).await?, requests).await
+}
+
+async fn converse_on(mut stream: TcpStream, requests: &str) -> Result<String> {
     stream.write_all((requests.replace(';', "\r\n") + "\r\n").as_bytes()).await?;
     stream.shutdown().await?;
     let mut replies = Vec::new();
@@ -233,6 +236,40 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     cluster.inflict(&Fault::Cut(vec![(former, next), (next, former)]))?;
     expect_error(&mut client, "GET n", "CLUSTERDOWN").await?;
     await_failed_health_check(&cluster, former).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_changes_its_connection_only_if_it_runs() -> Result<()> {
+    const EXCHANGES: [(&str, &str); 7] = [
+        ("WATCH k;SET k v;MULTI;HELLO 3;SELECT 1;SUBSCRIBE a;EXEC;MGET k none", "+QUEUED *-1 *2 $1 v $-1"),
+        ("MULTI;GET none;HELLO 3;GET none;SET k v;EXEC", "*4 $-1 %7 … *0 _ +OK"),
+        ("SUBSCRIBE a;WATCH k;SET k v;MULTI;UNSUBSCRIBE;EXEC;PUBSUB NUMSUB a", "+QUEUED _ *2 $1 a :1"),
+        ("WATCH k;MULTI;UNSUBSCRIBE a b;DEL k;EXEC;PUBSUB NUMSUB a", "*2 >3 … a :0 >3 … b :0 :1 *2 $1 a :0"),
+        ("MULTI;GET none;HELLO 2;GET none;EXEC", "*3 _ *14 … *0 $-1"),
+        ("MULTI;EVAL return 0;HELLO 3;EVAL return 0;SET k v;EXEC", "*4 $-1 %7 … *0 _ +OK"),
+        ("MULTI;BGSAVE SCHEDULE;DEL k;EXEC", "*2 +Background saving scheduled :1"),
+    ];
+    let cluster = standalone(&[]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let next = cluster.follower_of(0).await?;
+    let mut forwarded = TcpStream::connect(cluster.leader(0).await?).await?;
+    // With an incomplete request, the client is not idle.
+    forwarded.write_all(b"PING\r\n ").await?;
+    forwarded.read_u8().await?;
+    cluster.transfer(0, next).await?;
+
+    let requests = EXCHANGES.map(|(requests, _)| requests).join(";");
+    let mut conversations = vec![converse_on(forwarded, &requests).await?];
+    for addr in [cluster.leader(0).await?, cluster.leader_port(next), proxy.addr()] {
+        conversations.push(converse(&addr, &requests).await?);
+    }
+    for (index, replies) in conversations.iter().enumerate() {
+        let mut rest = replies.as_str();
+        for expected in EXCHANGES.iter().flat_map(|(_, expected)| expected.split(" … ")) {
+            rest = rest.split_once(expected).with_context(|| format!("{index}: no {expected} in {rest}"))?.1;
+        }
+    }
+    Ok(())
 }
 
 async fn pipelined_watches_need_no_round_trip(cluster: &Cluster, leader: u16, follower: u16) -> Result<()> {

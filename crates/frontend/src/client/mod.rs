@@ -51,6 +51,8 @@ pub(crate) struct Client {
     pub(crate) port: u16,
     /// Whether that port is an endpoint.
     pub(crate) is_endpoint: bool,
+    /// It has not been checked against the cluster's `default` user yet.
+    pub(crate) awaits_admission: Flag,
     /// It is a connection from a proxy.
     pub(crate) is_internal: Flag,
     /// The ID of the proxy's client whose command it runs; 0 for none.
@@ -216,6 +218,7 @@ impl Clients {
             local,
             port: self.port,
             is_endpoint: self.is_endpoint,
+            awaits_admission: Flag::default(),
             is_internal: Flag::default(),
             acts_for: AtomicU64::new(0),
             has_unannounced: Flag::default(),
@@ -364,6 +367,10 @@ impl Client {
         let result = look(&mut names[kind as usize]);
         self.subscriptions[kind as usize].store(names[kind as usize].len(), Ordering::Relaxed);
         result
+    }
+
+    pub(crate) fn is_subscribed(&self, kind: Kind, name: &[u8]) -> bool {
+        self.names.lock()[kind as usize].contains(name)
     }
 
     /// A copy of the names of its subscriptions of a kind on a data port.

@@ -14,7 +14,7 @@ pub(super) static COMMANDS: &[Command] = &[
     Command::new("client", -2, Run::Container)
         .about("connection", "2.4.0", "Inspects and controls client connections")
         .subcommands(&[
-            serve("client|tracking", -3, &in_order(tracking))
+            serve("client|tracking", -3, &in_order(tracking).stateful())
                 .flags("noscript loading stale")
                 .usage("<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] \
                         [OPTOUT] [NOLOOP]")
@@ -33,7 +33,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 .flags("noscript loading stale")
                 .usage("<YES | NO>")
                 .about("connection", "6.0.0", "Sets whether the next command's keys are tracked"),
-            serve("client|reply", 3, &at_once(reply))
+            serve("client|reply", 3, &at_once(reply).stateful())
                 .flags("noscript loading stale")
                 .usage("<ON | OFF | SKIP>")
                 .about("connection", "3.2.0", "Turns replies on or off"),
@@ -46,7 +46,7 @@ pub(super) static COMMANDS: &[Command] = &[
             serve("client|help", 2, &at_once(help))
                 .flags("loading stale")
                 .about("connection", "5.0.0", "Describes the subcommands"),
-            serve("client|no-evict", 3, &at_once(no_evict))
+            serve("client|no-evict", 3, &at_once(no_evict).stateful())
                 .flags("admin noscript loading stale inspects")
                 .usage("<ON | OFF>")
                 .about("connection", "7.0.0", "Exempts the connection from client eviction"),
@@ -57,7 +57,7 @@ pub(super) static COMMANDS: &[Command] = &[
                         | [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] | [USER username] | [ADDR \
                         ip:port] | [LADDR ip:port] | [SKIPME <YES | NO>] | [MAXAGE seconds]> ...]>")
                 .about("connection", "2.4.0", "Closes connections"),
-            serve("client|setname", 3, &at_once(setname))
+            serve("client|setname", 3, &at_once(setname).stateful())
                 .flags("noscript loading stale").tips("request_policy:all_nodes response_policy:all_succeeded")
                 .usage("connection-name")
                 .about("connection", "2.6.9", "Names the connection"),
@@ -77,12 +77,12 @@ pub(super) static COMMANDS: &[Command] = &[
             serve("client|getredir", 2, &at_once(getredir))
                 .flags("noscript loading stale")
                 .about("connection", "6.0.0", "Returns the client ID that receives invalidations"),
-            serve("client|setinfo", 4, &at_once(setinfo))
+            serve("client|setinfo", 4, &at_once(setinfo).stateful())
                 .flags("noscript loading stale")
                 .tips("request_policy:all_nodes response_policy:all_succeeded")
                 .usage("<LIB-NAME libname | LIB-VER libver>")
                 .about("connection", "7.2.0", "Records the client library's name or version"),
-            serve("client|no-touch", 3, &at_once(no_touch))
+            serve("client|no-touch", 3, &at_once(no_touch).stateful())
                 .flags("noscript loading stale")
                 .usage("<ON | OFF>")
                 .about("connection", "7.2.0", "Stops the connection from updating LRU and LFU data"),
@@ -231,6 +231,7 @@ fn tracking(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             _ => return Err(Error::SYNTAX),
         }
     }
+    session.interrupt_tracking();
     if !on_or_off(args[2])? {
         context.port.tracking.stop(&session.client);
         session.caching = Caching::Unset;

@@ -20,17 +20,17 @@ pub(super) static COMMANDS: &[Command] = &[
         "1.0.0",
         "Replies with the given message",
     ),
-    serve("hello", -1, &in_order(hello).in_proxy(ProxyRole::Hello))
+    serve("hello", -1, &in_order(hello).stateful().in_proxy(ProxyRole::Hello))
         .secret(super::secrets::of_hello)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[protover [AUTH username password] [SETNAME clientname]]")
         .about("connection", "6.0.0", "Selects the protocol version, and can authenticate"),
-    serve("auth", -2, &in_order(auth).in_proxy(ProxyRole::Auth))
+    serve("auth", -2, &in_order(auth).stateful().in_proxy(ProxyRole::Auth))
         .secret(|_, n| n > 0)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
         .about("connection", "1.0.0", "Authenticates with a password"),
-    serve("select", 2, &at_once(select).needing_databases())
+    serve("select", 2, &at_once(select).stateful().needing_databases())
         .flags("loading stale fast")
         .usage("index")
         .about("connection", "1.0.0", "Selects the database of the connection"),
@@ -41,14 +41,14 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("reset", 1, &in_order(reset).in_proxy(ProxyRole::Reset))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "6.2.0", "Resets the state of the connection"),
-    serve("monitor", 1, &at_once(monitor).in_proxy(ProxyRole::Monitor).on_server())
+    serve("monitor", 1, &at_once(monitor).stateful().in_proxy(ProxyRole::Monitor).on_server())
         .flags("admin noscript loading stale")
         .about("server", "1.0.0", "Shows all commands as they arrive"),
-    serve("readonly", 1, &at_once(readonly).in_cluster().as_one_node(topology::accept))
+    serve("readonly", 1, &at_once(readonly).stateful().in_cluster().as_one_node(topology::accept))
         .flags("loading stale fast")
         .categories("connection")
         .about("cluster", "3.0.0", "Lets this connection read from a replica"),
-    serve("readwrite", 1, &at_once(readwrite).in_cluster().as_one_node(topology::accept))
+    serve("readwrite", 1, &at_once(readwrite).stateful().in_cluster().as_one_node(topology::accept))
         .flags("loading stale fast")
         .categories("connection")
         .about("cluster", "3.0.0", "Turns replica reads off for this connection"),
@@ -253,7 +253,12 @@ impl Session {
             self.set_name(name, port)?;
         }
         // Messages that wait have the form of the old protocol.
-        out.append_raw(&self.client.outbox.take());
+        if !self.is_in_exec {
+            out.append_raw(&self.client.outbox.take());
+        }
+        if protocol != self.client.protocol() {
+            self.interrupt_tracking();
+        }
         self.client.set_protocol(protocol);
         out.set_protocol(protocol);
         let zone = &port.settings.start.zone;

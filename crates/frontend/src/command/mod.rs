@@ -50,7 +50,8 @@ pub(crate) use proxied::{ProxyRole, proxy_role};
 pub(crate) use pubsub::not_for_subscribers;
 pub(crate) use secrets::of_sentinel_set;
 pub(crate) use sync::Export;
-pub(crate) use transaction::{NOT_INSIDE_MULTI, Prepared, refused_in_multi};
+pub(crate) use tracking::restore_tracking;
+pub(crate) use transaction::{NOT_INSIDE_MULTI, Prepared};
 
 use crate::auth::Author;
 use crate::command::session::Session;
@@ -99,6 +100,10 @@ struct Service {
     needs_databases: bool,
     scope: endpoint::Scope,
     proxy_role: Option<ProxyRole>,
+    /// In a transaction, its effect depends on the outcome.
+    needs_checkpoint: bool,
+    /// Replaces `run` in a transaction, on every kind of port.
+    schedule: Option<fn(Call<'_>) -> Answer>,
 }
 
 /// When a command runs, if earlier requests of its connection are not answered yet. Its reply always stands behind theirs.
@@ -121,6 +126,8 @@ const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> S
         needs_databases: false,
         scope: endpoint::Scope::Process,
         proxy_role: None,
+        needs_checkpoint: false,
+        schedule: None,
     }
 }
 
@@ -150,6 +157,16 @@ impl Service {
     /// Its reply depends on the cluster's number of databases.
     const fn needing_databases(self) -> Service {
         Service { needs_databases: true, ..self }
+    }
+
+    /// It changes the session, which an aborted transaction has to undo.
+    const fn stateful(self) -> Service {
+        Service { needs_checkpoint: true, ..self }
+    }
+
+    /// In a transaction, `schedule` replies, and the command runs after the commit.
+    const fn scheduled_by(self, schedule: fn(Call<'_>) -> Answer) -> Service {
+        Service { schedule: Some(schedule), ..self.stateful() }
     }
 
     /// Clients route by its reply.

@@ -4,7 +4,7 @@
 use super::endpoint::leaders;
 use super::{Answer, Call, DONE, DeferredReply, in_order, reply, serve};
 use crate::port::PortContext;
-use kvorum_keyspace::{Command, Error, Sink};
+use kvorum_keyspace::{Args, Command, Error, Sink};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tracing::warn;
@@ -18,16 +18,24 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("save", 1, &in_order(save).at_endpoint(leaders::all))
         .flags("admin noscript no_async_loading no_multi callable")
         .about("server", "1.0.0", "Writes a snapshot"),
-    serve("bgsave", -1, &in_order(bgsave).at_endpoint(leaders::all))
+    serve("bgsave", -1, &in_order(bgsave).scheduled_by(schedule_bgsave).at_endpoint(leaders::all))
         .flags("admin noscript no_async_loading callable")
         .usage("[SCHEDULE]")
         .about("server", "1.0.0", "Writes a snapshot in the background"),
-    serve("bgrewriteaof", 1, &in_order(bgrewriteaof).at_endpoint(leaders::all))
-        .flags("admin noscript no_async_loading callable")
-        .about("server", "1.0.0", "Compacts the log in the background"),
+    serve(
+        "bgrewriteaof",
+        1,
+        &in_order(bgrewriteaof)
+            .scheduled_by(|call| schedule(call, REWRITE_SCHEDULED))
+            .at_endpoint(leaders::all),
+    )
+    .flags("admin noscript no_async_loading callable")
+    .about("server", "1.0.0", "Compacts the log in the background"),
 ];
 
 const IN_PROGRESS: Error = Error::new("ERR Background save already in progress");
+const SAVE_SCHEDULED: &str = "Background saving scheduled";
+const REWRITE_SCHEDULED: &str = "Background append only file rewriting scheduled";
 
 /// LASTSAVE: when the last snapshot was finished.
 fn lastsave(Call { context, out, .. }: Call<'_>) -> Answer {
@@ -102,13 +110,9 @@ pub(super) fn reload(call: Call<'_>) -> Answer {
 }
 
 fn bgsave(Call { args, context, out, .. }: Call<'_>) -> Answer {
-    let scheduled = match &args[1..] {
-        [] => false,
-        [option] if option.eq_ignore_ascii_case(b"schedule") => true,
-        _ => return Err(Error::SYNTAX),
-    };
+    let scheduled = has_schedule_option(args)?;
     if scheduled && !context.port.saves.begin_or_schedule() {
-        out.simple("Background saving scheduled");
+        out.simple(SAVE_SCHEDULED);
         return DONE;
     }
     if !scheduled && !context.port.saves.begin() {
@@ -119,10 +123,34 @@ fn bgsave(Call { args, context, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
+fn has_schedule_option(args: Args<'_>) -> Result<bool, Error> {
+    match &args[1..] {
+        [] => Ok(false),
+        [option] if option.eq_ignore_ascii_case(b"schedule") => Ok(true),
+        _ => Err(Error::SYNTAX),
+    }
+}
+
+fn schedule_bgsave(call: Call<'_>) -> Answer {
+    if !has_schedule_option(call.args)? && call.context.port.saves.running().is_some() {
+        return Err(IN_PROGRESS);
+    }
+    schedule(call, SAVE_SCHEDULED)
+}
+
+/// Starts the save after the transaction, so that the snapshot has its writes.
+fn schedule(Call { session, command, out, .. }: Call<'_>, status: &str) -> Answer {
+    if let Some(checkpoint) = &mut session.checkpoint {
+        checkpoint.save = Some(command);
+    }
+    out.simple(status);
+    DONE
+}
+
 /// BGREWRITEAOF: writes a snapshot, so that the log before it can be removed.
 fn bgrewriteaof(Call { context, out, .. }: Call<'_>) -> Answer {
     if !context.port.saves.begin_or_schedule() {
-        out.simple("Background append only file rewriting scheduled");
+        out.simple(REWRITE_SCHEDULED);
         return DONE;
     }
     snapshot(context);

@@ -38,8 +38,6 @@ pub(crate) fn proxy_role(command: &Command) -> Option<ProxyRole> {
 /// The part of a session that concerns proxies.
 #[derive(Debug, Default)]
 pub(crate) struct ProxyState {
-    /// In a proxy: the connection was checked against the cluster's `default` user.
-    pub(crate) is_admitted: bool,
     /// In a proxy: the client has published since its last command that involved a server.
     pub(crate) has_published: bool,
     /// In a proxy: where the current command runs.
@@ -167,6 +165,10 @@ impl Session {
             ProxyRole::Subscription(Kind::Sharded)
                 if self.multi.is_some() && command.flags.has(Flags::SUBSCRIBES) =>
             {
+                return None;
+            }
+            // The subscription ends only once the transaction has run.
+            ProxyRole::Subscription(_) if self.is_tentative() && !command.flags.has(Flags::SUBSCRIBES) => {
                 return None;
             }
             ProxyRole::Subscription(kind) => kind,

@@ -1,8 +1,8 @@
 //! SUBSCRIBE, PUBLISH and their relatives.
 
+use super::session::Session;
 use super::{Answer, Call, DONE, ProxyRole, at_once, in_order, observing, serve};
 use crate::addressing::Addressing;
-use crate::client::Client;
 use crate::client::pubsub::Kind;
 use crate::port::PortContext;
 use crate::route;
@@ -12,7 +12,6 @@ use kvorum_keyspace::command::{KeySpec, key, keys};
 use kvorum_keyspace::{Args, Command, Error, Flags, Run, Sink, slot_of};
 use kvorum_node::Publication;
 use kvorum_resp::RespSink;
-use std::sync::Arc;
 
 const CHANNEL: &[KeySpec] = &[key(1, "not_key")];
 const CHANNELS: &[KeySpec] = &[keys(1, -1, 1, "not_key")];
@@ -30,7 +29,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "subscribe",
         -2,
-        &in_order(subscribe).in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
+        &in_order(subscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
     )
     .flags("for_subscribers subscription subscribes")
     .usage("channel [channel ...]")
@@ -38,7 +37,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "psubscribe",
         -2,
-        &in_order(psubscribe).in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
+        &in_order(psubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
     )
     .flags("for_subscribers subscription subscribes patterns")
     .usage("pattern [pattern ...]")
@@ -55,7 +54,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "unsubscribe",
         -1,
-        &in_order(unsubscribe).in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
+        &in_order(unsubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
     )
     .flags("for_subscribers subscription")
     .usage("[channel [channel ...]]")
@@ -63,7 +62,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "punsubscribe",
         -1,
-        &in_order(punsubscribe).in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
+        &in_order(punsubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
     )
     .flags("for_subscribers subscription")
     .usage("[pattern [pattern ...]]")
@@ -71,7 +70,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "sunsubscribe",
         -1,
-        &in_order(sunsubscribe).in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
+        &in_order(sunsubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
     )
     .flags("for_subscribers subscription")
     .keys(CHANNELS)
@@ -164,13 +163,13 @@ fn check_shard(context: PortContext<'_>, addressing: Addressing, channels: Args<
 }
 
 /// Writes the news about a subscription.
-fn confirm(word: &str, name: Option<&[u8]>, kind: Kind, client: &Client, out: &mut RespSink) {
+fn confirm(word: &str, name: Option<&[u8]>, kind: Kind, session: &Session, out: &mut RespSink) {
     out.push(3);
     out.bulk(word.as_bytes());
     out.bulk_or_null(name);
     out.count(match kind {
-        Kind::Sharded => client.subscriptions(Kind::Sharded),
-        _ => client.subscriptions(Kind::Channel) + client.subscriptions(Kind::Pattern),
+        Kind::Sharded => session.subscriptions(Kind::Sharded),
+        _ => session.subscriptions(Kind::Channel) + session.subscriptions(Kind::Pattern),
     });
 }
 
@@ -183,8 +182,8 @@ fn enter(call: Call<'_>, kind: Kind) -> Answer {
         return Err(Error::new("ERR the subscriptions of a connection are limited to 256 MiB"));
     }
     for name in &args[1..] {
-        context.port.server.channels.subscribe(kind, name, &session.client);
-        confirm(command.name, Some(name), kind, &session.client, out);
+        session.subscribe(kind, name, context.port);
+        confirm(command.name, Some(name), kind, session, out);
     }
     DONE
 }
@@ -207,25 +206,24 @@ fn ssubscribe(call: Call<'_>) -> Answer {
 
 fn leave(call: Call<'_>, kind: Kind) -> Answer {
     let Call { session, command, args, context, out } = call;
-    let client: &Arc<Client> = &session.client;
-    let all: Vec<Vec<u8>>;
+    let all;
     let names: Vec<&[u8]> = match &args[1..] {
         [] => {
-            all = client.subscribed(kind, |names| names.iter().cloned().collect());
+            all = session.subscription_names(kind);
             all.iter().map(Vec::as_slice).collect()
         }
         names => names.to_vec(),
     };
     for name in &names {
-        context.port.server.channels.unsubscribe(kind, name, client);
+        session.unsubscribe(kind, name, context.port);
         // No message comes behind the confirmation, or inside the reply of EXEC.
         if !session.is_in_exec {
-            out.append_raw(&client.outbox.take());
+            out.append_raw(&session.client.outbox.take());
         }
-        confirm(command.name, Some(name), kind, client, out);
+        confirm(command.name, Some(name), kind, session, out);
     }
     if names.is_empty() {
-        confirm(command.name, None, kind, client, out);
+        confirm(command.name, None, kind, session, out);
     }
     DONE
 }

@@ -1,7 +1,7 @@
 //! Turns CLIENT TRACKING on. At an endpoint, that involves the shards' leaders, and the server of a REDIRECT target.
 
 use super::{Answer, DONE, DeferredReply, reply};
-use crate::client::tracking::{Receiver, Wishes};
+use crate::client::tracking::{Receiver, Wishes, invalidate_all};
 use crate::client::{Client, ids};
 use crate::port::{Port, PortContext, presence};
 use futures::future::{BoxFuture, OptionFuture};
@@ -79,6 +79,20 @@ pub(super) fn start(
         OptionFuture::from(subscribed).await;
         Ok(())
     })
+}
+
+/// Goes back to the options from before an aborted transaction. The client may have missed changes of any key.
+pub(crate) async fn restore_tracking(
+    context: PortContext<'_>,
+    client: &Arc<Client>,
+    wishes: Option<Wishes>,
+) -> Outcome {
+    context.port.tracking.stop(client);
+    let Some(wishes) = wishes else { return Ok(()) };
+    let router = context.port.is_endpoint().then(|| context.router(client)).flatten();
+    OptionFuture::from(enable(context.port, client, wishes, router.as_ref())?).await;
+    invalidate_all(client);
+    Ok(())
 }
 
 /// Returns the subscription that the reply has to wait for, if there is one.

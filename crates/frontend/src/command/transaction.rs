@@ -2,16 +2,17 @@
 //!
 //! The commands after MULTI wait in the session. EXEC makes one command of those about data. The others run at once, before it, and their
 //! replies take their places. A change of the cluster takes time, so EXEC waits for it, and refuses it beside commands on data.
-//! EXEC also waits for the replies that the endpoint gets from other servers.
+//! EXEC also waits for the replies that the endpoint gets from other servers. The session's checkpoint undoes the changes
+//! to the connection if the transaction does not run.
 
 use super::{Answer, Call, DONE, DeferredReply, Next, at_once, audit, lookup, reply, serve};
 use crate::acl::Context;
-use crate::client::watches::Watches;
-use crate::command::session::{Multi, Session};
+use crate::command::session::Multi;
 use crate::port::upstream::RunContext;
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{PortStats, Tally, clock, count_error};
 use futures::FutureExt;
+use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{ArgVec, Command, Error, Flags, Run, Sink};
 use kvorum_resp::{Protocol, RespSink};
@@ -40,20 +41,14 @@ const ABORTED: Error = Error::new("EXECABORT Transaction discarded because of pr
 /// The reply to a command that cannot answer at once.
 pub(crate) const NOT_INSIDE_MULTI: Error = Error::new("ERR Command not allowed inside a transaction");
 
-/// Subscriptions change before the log decides whether the transaction runs, and could not be undone.
-const AFTER_WATCH: Error =
-    Error::new("ERR Subscriptions cannot be changed in a transaction with watched keys");
 const TOO_LARGE: &[u8] = b"OOM the reply exceeds the output buffer limit; the transaction was interrupted";
 const BESIDE_DATA: Error = Error::new(
     "ERR Users and cluster-wide settings cannot be changed in a transaction that uses keys or channels",
 );
 
-/// Why a command cannot wait for EXEC.
-pub(crate) fn refused_in_multi(command: &Command, watches: &Watches) -> Option<Error> {
-    if command.flags.has(Flags::WATCHES) {
-        return Some(WATCH_INSIDE);
-    }
-    (command.flags.has(Flags::SUBSCRIPTION) && !watches.is_empty()).then_some(AFTER_WATCH)
+/// Whether the shard runs this command of a transaction.
+pub(super) fn uses_data(command: &Command) -> bool {
+    matches!(command.run, Run::Read(_) | Run::Write(_)) || command.flags.has(Flags::PUBLISHES)
 }
 
 fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
@@ -78,10 +73,8 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     let mut reply_bytes = 0;
     let mut transaction = Transaction::default();
     watched.iter().for_each(|watched| transaction.watch(watched));
-    let uses_data = |command: &Command| {
-        matches!(command.run, Run::Read(_) | Run::Write(_)) || command.flags.has(Flags::PUBLISHES)
-    };
-    let needs_data = !watched.is_empty() || multi.commands.iter().any(|(command, _)| uses_data(command));
+    let needs_data = !watched.is_empty() || multi.uses_data();
+    let mut protocol = session.client.protocol();
     // The endpoint keeps these replies to itself.
     session.replies_are_logged =
         !context.port.is_endpoint() && multi.commands.iter().any(|(command, _)| command.is_write());
@@ -106,7 +99,8 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
             parts.push(Part::Data { db: session.client.db() });
             continue;
         }
-        let mut sink = Box::new(RespSink::new(session.client.protocol()));
+        let protocol_before = session.client.protocol();
+        let mut sink = Box::new(RespSink::new(protocol_before));
         let pending = match permitted {
             Ok(()) => serve_queued(
                 Call { session, command, args: &args, context, out: &mut sink },
@@ -124,17 +118,26 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         if !out.admits(reply_bytes) {
             return DONE;
         }
+        if sink.protocol() != protocol_before {
+            if context.level().supports(Feature::Redis86) {
+                parts.push(Part::Hello(sink));
+                continue;
+            }
+            // The shard uses one protocol throughout. The null of an aborted transaction needs the old one.
+            if watched.is_empty() {
+                protocol = sink.protocol();
+            }
+        }
         parts.push(Part::Reply(sink, pending));
     }
     tally.flush(&context.port.stats);
-    if !session.client.is_subscriber()
-        && multi.commands.iter().any(|(command, _)| command.flags.has(Flags::SUBSCRIPTION))
-    {
-        drain_messages(session, out);
-    }
-    let mut prepared = Prepared { transaction, multi, parts, stats: Arc::clone(&context.port.stats) };
+    let mut prepared =
+        Prepared { protocol, transaction, multi, parts, stats: Arc::clone(&context.port.stats) };
     if needs_data {
         return Ok(Next::Run(Box::new(prepared)));
+    }
+    if let Some(checkpoint) = &mut session.checkpoint {
+        checkpoint.has_run = true;
     }
     if !prepared.is_pending() {
         prepared.write_replies(out);
@@ -149,23 +152,18 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     DeferredReply { confirms_author: false, is_remote: true, ..DeferredReply::of_change(replies) }.answer()
 }
 
-/// Takes the messages that arrived before a transaction ended the last subscription.
-fn drain_messages(session: &Session, out: &mut RespSink) {
-    let client = &session.client;
-    if client.protocol() == Protocol::Resp2 && !client.monitors.is_on() {
-        // The client would read them as replies.
-        drop(client.outbox.take());
-    } else if !session.is_muted() {
-        out.append_raw(&client.outbox.take());
-    }
-}
-
 /// Runs and counts a queued command that is not about data. Returns its reply if EXEC has to wait for it.
 fn serve_queued(call: Call<'_>, needs_data: bool, tally: &mut Tally) -> Option<Box<DeferredReply>> {
     let Call { session, command, args, context, out } = call;
     let since = clock::now();
-    let pending = settle(super::run(Call { session, command, args, context, out }), needs_data, out);
-    if pending.as_ref().is_none_or(|later| !later.is_counted_by_leader) {
+    let schedule = super::service(command).and_then(|service| service.schedule);
+    let run = schedule.unwrap_or(super::run);
+    let pending = settle(run(Call { session, command, args, context, out }), needs_data, out);
+    let is_counted_by_leader = match &pending {
+        Some(later) => later.is_counted_by_leader,
+        None => schedule.is_some() && context.port.is_endpoint() && out.errors().next().is_none(),
+    };
+    if !is_counted_by_leader {
         let elapsed = clock::since(since);
         tally.call(command, 1, elapsed);
         if context.port.settings.slow_after().is_some_and(|after| elapsed >= after) {
@@ -209,6 +207,8 @@ pub(super) fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Opti
 
 /// A transaction whose commands without keys have started.
 pub(crate) struct Prepared {
+    /// The protocol in which the shard begins its reply.
+    pub(crate) protocol: Protocol,
     /// Has only the watched keys so far.
     transaction: Transaction,
     multi: Multi,
@@ -222,6 +222,8 @@ enum Part {
         db: u16,
     },
     Message,
+    /// The reply of a HELLO that changes the protocol.
+    Hello(Box<RespSink>),
     /// The reply, and the future that will write it if it is not there yet.
     Reply(Box<RespSink>, Option<Box<DeferredReply>>),
 }
@@ -256,6 +258,7 @@ impl Prepared {
             match part {
                 Part::Data { db } => transaction.push(command, db, &args),
                 Part::Message => transaction.publish(args[1], args[2], command.flags.has(Flags::SHARDED)),
+                Part::Hello(sink) => transaction.push_hello(sink.bytes(), sink.is_resp3()),
                 Part::Reply(sink, _) => transaction.push_reply(sink.bytes()),
             }
         }
@@ -266,7 +269,7 @@ impl Prepared {
     fn write_replies(&self, out: &mut RespSink) {
         out.array(self.parts.len());
         for part in &self.parts {
-            if let Part::Reply(sink, _) = part {
+            if let Part::Reply(sink, _) | Part::Hello(sink) = part {
                 out.encoded(sink.bytes());
             }
         }

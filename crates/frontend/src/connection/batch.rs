@@ -1,6 +1,5 @@
 //! Collects keyspace commands into batches, dispatches them, and counts them when their replies are there.
 
-use super::transaction::has_extra_replies;
 use super::*;
 
 /// Most commands in one batch. It bounds latency and memory; how long the shard's lock is held has a limit of its own.
@@ -165,9 +164,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         });
         open.batch.push(command, options.db, args);
         open.commands.push(command);
-        if open.batch.size_bytes() > BATCH_BYTES || command.transaction && has_extra_replies(args) {
+        if open.batch.size_bytes() > BATCH_BYTES {
             // Dispatched at once, so that the bytes in flight are known before the next request is handled.
-            // Behind extra replies, those of the session would be merged at the wrong place.
             self.close_batch().await;
         }
     }
@@ -491,7 +489,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let bytes = out.bytes().len() - mark;
         self.record_reply_bytes(bytes / total);
-        if options.muted {
+        let is_suppressed = commands.len() > 0 && self.session.record_outcome(&out.bytes()[mark..]);
+        if options.muted || is_suppressed {
             out.mute_since(mark);
         }
     }

@@ -18,9 +18,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return false;
         }
         let command = || lookup(args[0])?.resolve(args).ok();
-        let is_early = self.view.is_none()
-            && self.shared.node().is_some()
-            && (self.shared.port.server.users.are_unknown() || command().is_some_and(needs_cluster));
+        let is_early =
+            self.view.is_none() && self.shared.node().is_some() && command().is_some_and(needs_cluster);
         is_early || self.fails_health_check() && command().and_then(proxy_role) == Some(ProxyRole::Ping)
     }
 
@@ -40,15 +39,20 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && !self.view.as_deref().map_or(self.session.checks_slots, reaches_leader)
     }
 
-    /// Waits up to the hold time until the request can run, and returns whether it can. If not, it rejects the
-    /// request and ends the connection, so that no later command runs without its SELECT.
-    pub(super) async fn await_cluster(&mut self, args: Args<'_>) -> bool {
+    /// Rejects a request and ends the connection, so that no later command runs without its SELECT or MULTI.
+    pub(super) fn refuse_and_close(&mut self, error: &Error) {
+        self.refuse_request(None, error);
+        self.finishing = true;
+    }
+
+    /// Waits for a condition, at most for the hold time.
+    pub(super) async fn await_cluster(&mut self, is_ready: impl Fn(&Self) -> bool) -> Result<(), Error> {
         let deadline = clock::now() + self.shared.port.settings.failover_hold();
         loop {
             self.replica = self.shared.replica();
             self.refresh_view();
-            if !self.lacks_cluster_for(args) {
-                return true;
+            if is_ready(self) {
+                return Ok(());
             }
             if self.client.is_killed()
                 || self.shared.draining.load(Ordering::Acquire)
@@ -56,9 +60,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             {
                 let is_restoring = self.shared.port.server.is_restoring.is_on();
                 let error = if is_restoring { route::LOADING } else { route::CLUSTER_DOWN };
-                self.refuse_request(None, &Error::new(error));
-                self.finishing = true;
-                return false;
+                return Err(Error::new(error));
             }
             tokio::time::sleep(HOLD_INTERVAL).await;
         }
@@ -117,9 +119,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if prepared.is_pending() && !Box::pin(prepared.await_replies(&mut self.out)).await {
             return;
         }
+        // With CLIENT REPLY in the transaction, the outcome decides whether the client gets the reply.
+        let muted =
+            self.session.is_muted() && self.session.checkpoint.as_ref().is_none_or(|before| before.muted);
+        let options = BatchOptions { protocol: prepared.protocol, muted, ..self.options() };
         let transaction = prepared.into_transaction();
         let (command, args) = transaction.command();
-        let options = self.options();
         if !self.shared.port.is_endpoint() {
             return self.run_command(command, &args, options).await;
         }

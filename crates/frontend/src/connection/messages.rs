@@ -13,6 +13,9 @@ use super::*;
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Takes the client's messages. Must be called between taking replies and writing them.
     pub(super) fn take_outbox(&mut self) {
+        if self.session.checkpoint.is_some() {
+            return;
+        }
         // Messages precede requests that were not handled yet: one of them may end the subscription.
         let mut handled = self.pipeline.handled_deferred();
         let is_settled = !self.pipeline.has_dispatched() && handled == 0;

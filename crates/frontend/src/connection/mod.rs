@@ -18,9 +18,11 @@
 //!
 //! Command semantics, routing and the client's settings belong to the keyspace, the port and the session.
 
+mod admission;
 mod arrivals;
 mod batch;
 mod blocking;
+mod checkpoint;
 mod endpoint;
 pub(crate) mod endpoint_listener;
 mod export;
@@ -178,6 +180,9 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
 impl<R: Backend, S: Socket> Connection<R, S> {
     fn new(shared: &Arc<PortState<R>>, stream: S, client: &Arc<Client>) -> Connection<R, S> {
         let now = clock::now();
+        if listener::is_early(&shared.port) {
+            client.awaits_admission.set(true);
+        }
         let mut connection = Connection {
             session: Session::new(Arc::clone(client), &shared.port),
             replica: shared.replica(),
@@ -324,6 +329,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if progress {
             // They are written at once, before the next turn, together with the messages that they caused.
             self.take_done();
+            if self.is_transaction_decided() {
+                return Ok(Poll::Ready(()));
+            }
             self.take_outbox();
         }
         if let Some(retry) = &mut self.retry
@@ -380,7 +388,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 break;
             }
             self.arrived = self.arrivals.of(self.unread).max(self.room_since).unwrap_or(self.arrived);
-            if self.awaits_admission() && self.unread > 0 && !Box::pin(self.admit_upstream()).await {
+            if self.client.awaits_admission.is_on()
+                && self.unread > 0
+                && !Box::pin(self.complete_admission()).await
+            {
                 break;
             }
             // Computed for each request, because the one before may have authenticated the client.
@@ -418,6 +429,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.decoder = decoder;
         // Batches that completed at once may have made room for more.
         self.advance();
+        if self.is_transaction_decided() {
+            Box::pin(self.conclude_transaction()).await;
+        }
         self.take_outbox();
         !self.wants_bytes && self.may_handle_request() || self.may_take_up_deferred()
     }
@@ -477,6 +491,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     fn may_handle_request(&self) -> bool {
         !self.finishing
             && !self.out.is_cut()
+            && self.session.checkpoint.is_none()
             && self.pipeline.accepts_requests()
             && self.may_submit_more_bytes()
             && self.may_take_replies()

@@ -2,10 +2,8 @@
 
 use super::*;
 use crate::acl;
-use crate::auth::login;
 use crate::command::{ProxyRole, proxy_role};
 use crate::port::upstream::{ListenChange, RunContext};
-use kvorum_keyspace::Error;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether the request has to pass [`consult_upstream`](Self::consult_upstream) before the session sees it.
@@ -22,35 +20,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         };
         self.client.if_restricted(check).flatten().is_some()
             && !self.session.lacks_password(&self.shared.port)
-    }
-
-    /// Whether the client has to pass [`admit_upstream`](Self::admit_upstream).
-    #[inline]
-    pub(super) fn awaits_admission(&self) -> bool {
-        self.shared.port.upstream().is_some() && !self.session.proxy.is_admitted
-    }
-
-    /// Waits for the cluster before the first request is decoded, because its size limits depend on whether a
-    /// password is required. Returns false if the client was refused.
-    pub(super) async fn admit_upstream(&mut self) -> bool {
-        let port = Arc::clone(&self.shared.port);
-        let Some(upstream) = port.upstream() else { return true };
-        // Protected mode cannot be applied on accept while it is unknown whether there is a password.
-        let admitted = upstream.discovered().await.and_then(|()| {
-            let is_refused = listener::is_protected(&port) && !self.client.is_local();
-            if is_refused { Err(Error::new(listener::DENIED)) } else { Ok(()) }
-        });
-        if let Err(error) = admitted {
-            // Otherwise the commands behind a failed MULTI or SELECT could run without it.
-            self.finishing = true;
-            self.refuse_request(None, &error);
-            return false;
-        }
-        self.session.proxy.is_admitted = true;
-        self.follow_cluster();
-        self.session.authenticated =
-            self.session.authenticated || login::begin(&port.server.users, &self.client);
-        true
     }
 
     /// Confirms a denial with the user's current rules.
@@ -83,12 +52,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) async fn prepare_upstream(&mut self, command: &'static Command, args: Args<'_>) -> bool {
         let port = Arc::clone(&self.shared.port);
         let Some(upstream) = port.upstream() else { return true };
-        // The client's own messages travel on another connection, and this command must not overtake them.
-        if let Some(published) = self.last_message.take() {
-            _ = published.await;
-        }
+        self.flush_publications().await;
         if std::mem::take(&mut self.session.proxy.has_published) && self.client.is_subscriber() {
-            _ = upstream.listen(&self.client, ListenChange::Flush).await;
+            self.listen_upstream(ListenChange::Flush).await;
             self.take_outbox();
         }
         let outcome = self.session.prepare(upstream, &port, command, args).await;
@@ -100,6 +66,20 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.take_outbox();
         }
         outcome.inspect_err(|error| self.refuse_request(Some(command), error)).is_ok()
+    }
+
+    /// The client's own messages travel on another connection, and its next command must not overtake them.
+    pub(super) async fn flush_publications(&mut self) {
+        if let Some(published) = self.last_message.take() {
+            _ = published.await;
+        }
+    }
+
+    /// In a proxy, applies a change that a lost connection to the server makes unnecessary.
+    pub(super) async fn listen_upstream(&mut self, change: ListenChange) {
+        if let Some(upstream) = self.shared.port.upstream() {
+            _ = upstream.listen(&self.client, change).await;
+        }
     }
 
     /// Whether this proxy's monitors get the command from the server that runs it.

@@ -14,8 +14,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         {
             return self.hold_request(args, until).await;
         }
-        if self.lacks_cluster_for(args) && !Box::pin(self.await_cluster(args)).await {
-            return;
+        if self.lacks_cluster_for(args)
+            && let Err(error) = Box::pin(self.await_cluster(|this| !this.lacks_cluster_for(args))).await
+        {
+            return self.refuse_and_close(&error);
         }
         if self.must_consult_upstream(args) {
             Box::pin(self.consult_upstream(args)).await;
@@ -120,6 +122,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         // The command may change which messages the client gets, or their form. A proxy uses PING to flush them.
         if timing == Timing::InOrder || self.client.is_internal.is_on() && self.pipeline.is_empty() {
             self.take_outbox();
+        }
+        if self.session.needs_checkpoint(command) {
+            Box::pin(self.set_checkpoint()).await;
         }
         if is_proxy
             && self.session.needs_upstream(command)

@@ -315,7 +315,8 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
         self.replies += 1;
         self.bytes += encoded.len();
         self.count(command, encoded, ran);
-        if self.order.answer() {
+        let is_suppressed = self.connection.session.record_outcome(encoded);
+        if self.order.answer() && !is_suppressed {
             match self.order.awaited.back_mut() {
                 Some(last) => last.following.extend_from_slice(encoded),
                 None => self.connection.out.append_raw(encoded),

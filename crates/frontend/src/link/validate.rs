@@ -155,8 +155,8 @@ impl Validator<'_> {
                     writes |= command.is_write();
                     grows |= command.is_write() && command.flags.has(Flags::DENYOOM);
                 }
-                Part::Encoded(reply) if is_one_reply(reply) => {}
-                Part::Encoded(_) => return Err(BAD_TRANSACTION.into()),
+                Part::Encoded(reply) | Part::Hello(reply, _) if is_one_reply(reply) => {}
+                Part::Encoded(_) | Part::Hello(..) => return Err(BAD_TRANSACTION.into()),
                 Part::Message(message, sharded) => {
                     let name: &[u8] = if sharded { b"spublish" } else { b"publish" };
                     let top = command::lookup(name).ok_or(BAD_TRANSACTION)?;

@@ -148,7 +148,7 @@ fn show_transaction(db: u16, args: Args<'_>, show: &mut dyn FnMut(u16, Args<'_>)
             Part::Data(_, db, args) => show(db, &args),
             Part::Message(args, false) => show(db, &[b"PUBLISH", args[0], args[1]]),
             Part::Message(args, true) => show(db, &[b"SPUBLISH", args[0], args[1]]),
-            Part::Encoded(_) => {}
+            Part::Encoded(_) | Part::Hello(..) => {}
         }
     }
     show(db, &[b"EXEC"]);

@@ -412,6 +412,10 @@ impl Sink for BatchOutcome {
         self.sink.is_resp3()
     }
 
+    fn set_resp3(&mut self, is_resp3: bool) {
+        self.sink.set_resp3(is_resp3);
+    }
+
     fn server_command(&self, args: Args<'_>) -> Option<&'static Command> {
         let command = self.commands?.acl.lookup(args[0])?;
         command.resolve(args).ok().or(command.opaque.then_some(command))
@@ -576,16 +580,23 @@ impl ReplySink for BatchOutcome {
 
     #[inline]
     fn slow_after(&self) -> Option<Duration> {
-        if self.measured_until.is_some() { Some(Duration::ZERO) } else { self.slow_after }
+        self.slow_after
     }
 
     fn slow(&mut self, command: &'static Command, args: Args<'_>, took: Duration) {
+        self.note_if_slow(command, args, took);
+    }
+
+    fn measures_costs(&self) -> bool {
+        self.measured_until.is_some()
+    }
+
+    fn record_cost(&mut self, command: &'static Command, args: Args<'_>, took: Duration) {
         if let Some(reply_bytes) = self.take_reply_bytes()
             && let Some(port) = self.port().filter(|_| command.is_read() || command.is_write())
         {
             let metrics = port.settings.cluster_slot_stats_enabled.get();
             port.costs.record(metrics, command, args, CommandCost::of(args, took, reply_bytes));
         }
-        self.note_if_slow(command, args, took);
     }
 }

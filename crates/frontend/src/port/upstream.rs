@@ -67,6 +67,8 @@ pub(crate) enum ListenChange {
     Monitor,
     /// Changes nothing, and only waits for earlier pushes.
     Flush,
+    /// Ends the subscriptions, and the MONITOR, that the client's session does not have.
+    Prune,
     /// Ends all subscriptions and MONITOR.
     Reset,
 }

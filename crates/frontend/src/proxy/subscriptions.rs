@@ -24,7 +24,6 @@ use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Sharded];
 /// The commands for each [`Kind`].
 const SUBSCRIBE: [&str; 3] = ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"];
 const UNSUBSCRIBE: [&str; 3] = ["UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"];
@@ -144,12 +143,21 @@ impl MirrorTask {
             }
             ListenChange::Unsubscribe(kind, names) => self.unsubscribe(kind, names).await,
             ListenChange::Flush => self.call_if_connected("PING", &[]).await,
-            ListenChange::Reset if self.is_monitor => {
+            ListenChange::Prune if self.is_monitor && self.client.monitors.is_on() => {}
+            ListenChange::Prune | ListenChange::Reset if self.is_monitor => {
                 self.is_monitor = false;
                 self.feed = None;
             }
+            ListenChange::Prune => {
+                for kind in Kind::ALL {
+                    let ended = self.client.subscribed(kind, |kept| &self.names[kind as usize] - kept);
+                    if !ended.is_empty() {
+                        self.unsubscribe(kind, Vec::from_iter(ended)).await;
+                    }
+                }
+            }
             ListenChange::Reset => {
-                for kind in KINDS {
+                for kind in Kind::ALL {
                     self.unsubscribe(kind, Vec::new()).await;
                 }
             }

@@ -116,6 +116,14 @@ impl Upstream for ClusterUpstream {
                     }
                     return Ok(());
                 }
+                ListenChange::Prune => {
+                    let mirrors =
+                        [&self.subscribers, &self.monitors].map(|all| all.lock().get(&client.id).cloned());
+                    for mirror in mirrors.into_iter().flatten() {
+                        mirror.apply(ListenChange::Prune).await?;
+                    }
+                    return Ok(());
+                }
                 ListenChange::Monitor => &self.monitors,
                 _ => &self.subscribers,
             };

@@ -48,8 +48,8 @@ pub(crate) struct PortStats {
     index: &'static CommandIndex,
     commands: Vec<CommandCounters>,
     errors: Mutex<ErrorCounts>,
-    /// Like `errors`, but an `EXECABORT` counts as the error that caused it.
-    error_causes: Mutex<ErrorCounts>,
+    /// The cause of each `EXECABORT` in `errors`; `EXECABORT` itself if the reply names none.
+    abort_causes: Mutex<ErrorCounts>,
     cross_slot: Mutex<BTreeMap<&'static str, u64>>,
     pub(crate) unknown_commands: UnknownCommands,
     /// Commands rejected for lack of memory. CONFIG RESETSTAT keeps them, because health depends on them.
@@ -141,7 +141,7 @@ impl PortStats {
             index,
             commands: index.rows.iter().map(|_| CommandCounters::default()).collect(),
             errors: Mutex::default(),
-            error_causes: Mutex::default(),
+            abort_causes: Mutex::default(),
             cross_slot: Mutex::default(),
             unknown_commands: UnknownCommands::default(),
             oom: OomRejections::default(),
@@ -183,7 +183,7 @@ impl PortStats {
             counters.latency.reset();
         }
         self.errors.lock().clear();
-        self.error_causes.lock().clear();
+        self.abort_causes.lock().clear();
         self.cross_slot.lock().clear();
         self.unknown_commands.reset();
         for counter in [
@@ -306,11 +306,19 @@ impl PortStats {
     pub(crate) fn add_errors(&self, error: &[u8], count: u64) {
         self.error_replies.fetch_add(count, Ordering::Relaxed);
         self.errors.lock().add(error, count);
-        self.error_causes.lock().add(without_abort(error), count);
+        if kvorum_keyspace::Error::code_of(error) == b"EXECABORT" {
+            self.abort_causes.lock().add(without_abort(error), count);
+        }
     }
 
+    /// Like [`errors`](Self::errors), but an `EXECABORT` counts as the error that caused it.
     pub(crate) fn error_causes(&self) -> Vec<(String, u64)> {
-        self.error_causes.lock().iter().map(|(code, count)| (code.to_owned(), count)).collect()
+        let mut causes = BTreeMap::from_iter(self.errors());
+        causes.remove("EXECABORT");
+        for (code, count) in self.abort_causes.lock().iter() {
+            *causes.entry(code.to_owned()).or_default() += count;
+        }
+        Vec::from_iter(causes)
     }
 }
 
@@ -469,6 +477,9 @@ mod tests {
         count_error(&stats, b"EXECABORT Transaction discarded because of: MISCONF disk full");
         assert_eq!(stats.errors(), [("EXECABORT".to_owned(), 1)]);
         assert_eq!(stats.error_causes(), [("MISCONF".to_owned(), 1)]);
+        count_error(&stats, b"MISCONF disk full");
+        count_error(&stats, b"EXECABORT Transaction discarded because of previous errors.");
+        assert_eq!(stats.error_causes(), [("EXECABORT".to_owned(), 1), ("MISCONF".to_owned(), 2)]);
     }
 
     #[test]

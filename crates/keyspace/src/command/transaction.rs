@@ -12,7 +12,7 @@
 
 use super::{Command, Flags, Run, message};
 use crate::{
-    ArgVec, Args, BASE_LEVEL, Called, Error, Outcome, Reader, Seen, Sink, Watched, Writer,
+    ArgVec, Args, BASE_LEVEL, Called, Error, Feature, Outcome, Reader, Seen, Sink, Watched, Writer,
     argv::{self, Malformed},
 };
 
@@ -54,6 +54,8 @@ pub struct Transaction {
 const DATA: u8 = 0;
 const ENCODED: u8 = 1;
 const MESSAGE: u8 = 2;
+const TO_RESP2: u8 = 3;
+const TO_RESP3: u8 = 4;
 
 impl Transaction {
     /// The inverse of [`command`](Self::command); `None` for any other command.
@@ -88,6 +90,11 @@ impl Transaction {
     /// Adds a reply that is encoded already; see [`Sink::encoded`].
     pub fn push_reply(&mut self, encoded: &[u8]) {
         self.parts.push([&[ENCODED], encoded].concat());
+    }
+
+    /// Adds the encoded reply of a HELLO, which sets the protocol of the following replies. Needs [`Feature::Redis86`].
+    pub fn push_hello(&mut self, encoded: &[u8], is_resp3: bool) {
+        self.parts.push([&[if is_resp3 { TO_RESP3 } else { TO_RESP2 }], encoded].concat());
     }
 
     /// Adds a message that is published if the transaction runs; `sharded` as for SPUBLISH.
@@ -135,6 +142,8 @@ pub enum Part<'a> {
     Data(&'static Command, u16, ArgVec<'a>),
     /// The reply of a command that the server has run.
     Encoded(&'a [u8]),
+    /// The reply of HELLO, and whether the following replies use RESP3.
+    Hello(&'a [u8], bool),
     /// Channel and message, and whether the channel belongs to a shard.
     Message(ArgVec<'a>, bool),
 }
@@ -144,6 +153,7 @@ pub fn part(packed: &[u8]) -> Result<Part<'_>, Malformed> {
     let (&kind, mut rest) = packed.split_first().ok_or(Malformed)?;
     match kind {
         ENCODED => Ok(Part::Encoded(rest)),
+        TO_RESP2 | TO_RESP3 => Ok(Part::Hello(rest, kind == TO_RESP3)),
         MESSAGE => {
             let (&sharded, mut rest) = rest.split_first().ok_or(Malformed)?;
             let argv = argv::unpack(&mut rest)?;
@@ -179,7 +189,11 @@ fn parts<'a>(args: Args<'a>, databases: u16) -> Result<impl Iterator<Item = Part
 pub fn level(args: Args<'_>) -> Result<u16, Vec<u8>> {
     let level_of = |packed: &&[u8]| {
         let Some((&DATA, mut rest)) = packed.split_first() else {
-            return part(packed).map(|_| 1).map_err(|_| args[0].to_vec());
+            return match part(packed) {
+                Ok(Part::Hello(..)) => Ok(Feature::Redis86.level()),
+                Ok(_) => Ok(BASE_LEVEL),
+                Err(Malformed) => Err(args[0].to_vec()),
+            };
         };
         let argv = argv::take_varint(&mut rest).and_then(|_| argv::unpack(&mut rest));
         let argv = argv.map_err(|_| args[0].to_vec())?;
@@ -285,10 +299,12 @@ fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
         out.null_array();
         return Ok(());
     }
+    let was_resp3 = out.is_resp3();
     out.array(args.len() - 2);
     for part in parts {
         match part {
             Part::Encoded(reply) => out.encoded(reply),
+            Part::Hello(reply, is_resp3) => hello(reply, is_resp3, out),
             Part::Message(argv, sharded) => message::send(reader.keyspace(), &argv, sharded, out),
             Part::Data(command, db, argv) => {
                 call(command, db, &argv, out, |out| {
@@ -300,6 +316,7 @@ fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
             break;
         }
     }
+    out.set_resp3(was_resp3);
     Ok(())
 }
 
@@ -310,10 +327,12 @@ fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         out.null_array();
         return Ok(());
     }
+    let was_resp3 = out.is_resp3();
     out.array(args.len() - 2);
     for part in parts {
         match part {
             Part::Encoded(reply) => out.encoded(reply),
+            Part::Hello(reply, is_resp3) => hello(reply, is_resp3, out),
             Part::Message(argv, sharded) => message::send(writer.keyspace(), &argv, sharded, out),
             Part::Data(command, db, argv) => {
                 call(command, db, &argv, out, |out| {
@@ -325,7 +344,13 @@ fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
             break;
         }
     }
+    out.set_resp3(was_resp3);
     Ok(())
+}
+
+fn hello(reply: &[u8], is_resp3: bool, out: &mut dyn Sink) {
+    out.encoded(reply);
+    out.set_resp3(is_resp3);
 }
 
 /// Runs one command of a transaction, and reports it to the sink.

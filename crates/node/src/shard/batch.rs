@@ -52,6 +52,12 @@ pub trait ReplySink: Sink + Any + Send {
     }
     /// Reports a slow command. `took` is its running time alone, without the log and the majority.
     fn slow(&mut self, _command: &'static Command, _args: Args<'_>, _took: Duration) {}
+    /// Whether every command is timed separately and reported to [`record_cost`](ReplySink::record_cost).
+    fn measures_costs(&self) -> bool {
+        false
+    }
+    /// Reports the running time of the command that has written the last reply.
+    fn record_cost(&mut self, _command: &'static Command, _args: Args<'_>, _took: Duration) {}
 }
 
 /// Discards replies.

@@ -1,4 +1,4 @@
-//! Measures how long commands run, for the slow log. The time for the log, the majority and the network does not count.
+//! Measures how long commands run, for the slow log and for cost statistics. The time for the log, the majority and the network does not count.
 
 use crate::shard::batch::{Batch, ReplySink};
 use kvorum_keyspace::Flags;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// Times the commands of one batch after the other.
 ///
 /// Reading the clock takes a noticeable part of the time of a command. So consecutive fast commands are timed together,
-/// unless the sink wants reports of very short times.
+/// unless the sink measures costs or wants reports of very short times.
 pub(crate) struct Stopwatch {
     since: Option<Instant>,
     exact: bool,
@@ -19,9 +19,18 @@ pub(crate) struct Stopwatch {
 const EXACT_BELOW: Duration = Duration::from_millis(1);
 
 impl Stopwatch {
-    pub(crate) fn start(slow_after: Option<Duration>) -> Stopwatch {
-        let exact = slow_after.is_some_and(|after| after < EXACT_BELOW);
-        Stopwatch { since: slow_after.is_some().then(Instant::now), exact, waiting: 0 }
+    /// Starts timing if the sink wants any reports.
+    pub(crate) fn start(out: &dyn ReplySink) -> Stopwatch {
+        Stopwatch::start_for_all([out])
+    }
+
+    /// The same for the batches of one entry.
+    pub(crate) fn start_for_all<'a>(sinks: impl IntoIterator<Item = &'a dyn ReplySink>) -> Stopwatch {
+        let timed = sinks.into_iter().find(|out| out.slow_after().is_some() || out.measures_costs());
+        let exact = timed.is_some_and(|out| {
+            out.measures_costs() || out.slow_after().is_some_and(|after| after < EXACT_BELOW)
+        });
+        Stopwatch { since: timed.map(|_| Instant::now()), exact, waiting: 0 }
     }
 
     /// The time since the last command does not count for the next one.
@@ -47,16 +56,20 @@ impl Stopwatch {
         let together = std::mem::take(&mut self.waiting);
         let took = (now - since) / u32::try_from(together + 1).unwrap_or(u32::MAX);
         self.since = Some(now);
-        (n - together..=n).for_each(|n| report_if_slow(batch, n, took, out));
-    }
-}
-
-/// Reports a command to the sink if it ran for at least the sink's limit.
-fn report_if_slow(batch: &Batch, n: usize, took: Duration, out: &mut dyn ReplySink) {
-    if out.slow_after().is_some_and(|after| took >= after) {
-        let item = batch.item(n);
-        let argv = item.argv().expect("a batch holds what it packed itself");
-        out.slow(item.command, &argv, took);
+        let measures_costs = self.exact && out.measures_costs();
+        let is_slow = out.slow_after().is_some_and(|after| took >= after);
+        if !measures_costs && !is_slow {
+            return;
+        }
+        for item in (n - together..=n).map(|n| batch.item(n)) {
+            let argv = item.argv().expect("a batch holds what it packed itself");
+            if measures_costs {
+                out.record_cost(item.command, &argv, took);
+            }
+            if is_slow {
+                out.slow(item.command, &argv, took);
+            }
+        }
     }
 }
 
@@ -112,7 +125,7 @@ mod tests {
             batch.push(lookup(name.as_bytes()).unwrap(), 0, &[name.as_bytes(), key.as_bytes()]);
         }
         let mut out = Slow { after, noted: Vec::new() };
-        let mut watch = Stopwatch::start(after);
+        let mut watch = Stopwatch::start(&out);
         for n in 0..4 {
             if n == 1 || n == 3 {
                 watch.since = watch.since.map(|since| since - TIME);

@@ -260,9 +260,7 @@ impl Conversation {
         let is_allowed = |group: &Group| {
             let ends_watch =
                 group.iter().any(|argv| calls_any(argv, NOT_WITH_WATCH) || calls_any(argv, ON_GROUPS));
-            // Kvorum does not queue these after WATCH.
-            let queues_subscription = is(&group[0], "MULTI") && group[1][0].ends_with(b"SUBSCRIBE");
-            !(watches && (ends_watch || queues_subscription))
+            !(watches && ends_watch)
         };
         let mut group = |random: &mut Random| match random.below(10) {
             0 if random.chance(30) => group_of(random, if watches { &["WATCH key"] } else { &["FLUSHALL"] }),

@@ -46,7 +46,7 @@ pub(super) fn pipeline(commands: &mut Commands, random: &mut Random, mut count: 
             let command = if may_block {
                 blocking(commands, random)
             } else {
-                any_command(commands, requests.is_empty(), is_transaction)
+                any_command(commands, requests.is_empty())
             };
             requests.extend(preparation(&command));
             requests.push(if is_scripted { in_script(random, command) } else { command });
@@ -71,15 +71,13 @@ pub(super) fn called_command(argv: &[Vec<u8>]) -> &[Vec<u8>] {
     }
 }
 
-fn any_command(commands: &mut Commands, is_first: bool, is_queued: bool) -> Vec<Vec<u8>> {
+fn any_command(commands: &mut Commands, is_first: bool) -> Vec<Vec<u8>> {
     loop {
         let command = commands.command();
         let has = |word: &str| command.iter().any(|other| other.eq_ignore_ascii_case(word.as_bytes()));
         // Redis sends no reply to a failed login while earlier replies are in its buffer.
         let may_hang = has("AUTH") && !is_first;
-        // Kvorum runs HELLO before the data commands of its transaction, which changes their protocol.
-        let differs = is_queued && is(&command, "HELLO");
-        if !may_hang && !differs {
+        if !may_hang {
             return command;
         }
     }

@@ -170,6 +170,11 @@ const READER_BYTES: usize = 24;
 /// Memory of a key beside its name and its readers: its part of a half-full tree node, and the first node of its set.
 const KEY_BYTES: usize = 208;
 
+/// Tells a client to forget all keys.
+pub(crate) fn invalidate_all(client: &Arc<Client>) {
+    send(client, None, Cause::Other);
+}
+
 /// Checks that a client may have these prefixes.
 pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Error> {
     let (count, bytes) = prefixes.fold((0, 0), |(count, bytes), prefix| (count + 1, bytes + prefix.len()));

@@ -3,17 +3,18 @@
 //! Contract: [`Session::on_request`] decides what to do with a request. If it is a command of this crate, [`Session::serve`] runs it. The
 //! caller keeps its [`Timing`].
 
+mod checkpoint;
 #[cfg(test)]
 mod tests;
 
+use self::checkpoint::Checkpoint;
+use super::transaction::{WATCH_INSIDE, uses_data};
 use crate::acl::{self, Context, Denial, Denied, Reason};
 use crate::addressing::Addressing;
 use crate::auth::login;
 use crate::client::Client;
 use crate::client::watches::Watches;
-use crate::command::{
-    self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers, refused_in_multi,
-};
+use crate::command::{self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers};
 use crate::limits::admission::Rules;
 use crate::port::pause::WriteFilter;
 use crate::port::{Port, PortContext};
@@ -64,6 +65,8 @@ pub(crate) struct Session {
     pub(crate) caching: Caching,
     /// The commands since MULTI.
     pub(crate) multi: Option<Multi>,
+    /// Set from EXEC to its outcome, if the transaction changes the session.
+    pub(crate) checkpoint: Option<Box<Checkpoint>>,
     /// The keys that the next EXEC depends on.
     pub(crate) watches: Watches,
     pub(crate) export: crate::command::Export,
@@ -90,6 +93,12 @@ pub(crate) struct Multi {
     pub(crate) bytes: usize,
     /// One of them was refused, so that EXEC runs none.
     pub(crate) failed: bool,
+}
+
+impl Multi {
+    pub(super) fn uses_data(&self) -> bool {
+        self.commands.iter().any(|(command, _)| uses_data(command))
+    }
 }
 
 /// CLIENT REPLY.
@@ -152,6 +161,7 @@ impl Session {
             muted: false,
             caching: Caching::Unset,
             multi: None,
+            checkpoint: None,
             watches: Watches::default(),
             export: Default::default(),
             transfer: None,
@@ -355,15 +365,16 @@ impl Session {
             return Action::Refuse { command: Some(command), error };
         }
         if self.multi.is_some() && !command.flags.has(Flags::RUNS_IN_MULTI) {
-            return match refused_in_multi(command, &self.watches) {
-                Some(error) => Action::Refuse { command: Some(command), error },
-                None => Action::Queue(command),
-            };
+            if command.flags.has(Flags::WATCHES) {
+                return Action::Refuse { command: Some(command), error: WATCH_INSIDE };
+            }
+            return Action::Queue(command);
         }
         match command.run {
             Run::Read(_) | Run::Write(_) => Action::Run(command),
             Run::Server(_) | Run::Container => {
                 let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order(port)
+                    || self.needs_checkpoint(command)
                     || command::endpoint::base_port::is_forwarded(self, command);
                 Action::Serve {
                     command,
@@ -379,6 +390,14 @@ impl Session {
         let mut served = queued.filter(|(command, _)| !command.flags.has(Flags::PUBLISHES));
         self.is_at_base_port()
             || served.any(|(command, _)| command::timing(command, &[], port) != Timing::AtOnce)
+    }
+
+    /// Whether this is the EXEC of a transaction that changes the session.
+    pub(crate) fn needs_checkpoint(&self, command: &Command) -> bool {
+        let mut queued = self.multi.iter().flat_map(|multi| &multi.commands);
+        command.flags.has(Flags::RUNS_TRANSACTION)
+            && queued
+                .any(|(queued, _)| command::service(queued).is_some_and(|service| service.needs_checkpoint))
     }
 
     /// Whether CLIENT PAUSE WRITE holds a request. For EXEC, the queued commands decide.
@@ -413,7 +432,7 @@ impl Session {
             self.forget_watched();
             return;
         }
-        if let Some(multi) = self.multi.as_mut().filter(|_| *error != super::transaction::WATCH_INSIDE) {
+        if let Some(multi) = self.multi.as_mut().filter(|_| *error != WATCH_INSIDE) {
             multi.failed = true;
             multi.commands = Vec::new();
         }
@@ -486,9 +505,9 @@ impl Session {
         let client = &self.client;
         client.select(0);
         client.set_protocol(Protocol::Resp2);
-        [&client.readonly, &client.no_evict, &client.no_touch, &client.monitors]
-            .into_iter()
-            .for_each(|flag| flag.set(false));
+        for flag in checkpoint::flags(client) {
+            flag.set(false);
+        }
     }
 
     pub(crate) fn set_name(&mut self, name: &[u8], port: &Port) -> Result<(), Error> {

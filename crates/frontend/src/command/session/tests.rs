@@ -969,15 +969,3 @@ fn a_follower_names_its_master_in_config_get() {
     client.replica.as_ref().unwrap().elect(0, 9, 2);
     client.expect("CONFIG GET slaveof", "*2\r\n$7\r\nslaveof\r\n$13\r\n10.0.0.2 7000\r\n");
 }
-
-#[test]
-fn no_message_follows_a_transaction_that_ends_the_last_subscription() {
-    for (protocol, start) in [(2, "*2\r\n"), (3, "<message>*2\r\n")] {
-        let mut conversation = Conversation::standalone();
-        conversation.say(&format!("HELLO {protocol}\nMULTI\nSUBSCRIBE c\nUNSUBSCRIBE c"));
-        assert!(conversation.session.client.outbox.push(b"<message>", usize::MAX));
-        let reply = conversation.say("EXEC");
-        assert!(reply.starts_with(start), "{reply}");
-        assert_eq!(conversation.session.client.outbox.len(), 0);
-    }
-}

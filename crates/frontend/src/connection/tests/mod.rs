@@ -4,6 +4,8 @@
 //! TCP and real time.
 
 mod bulk;
+mod checkpoint;
+mod early;
 mod flow;
 mod guards;
 mod hold;
@@ -15,6 +17,7 @@ mod tracking;
 
 use crate::connection::listener::{check_admission, listen};
 use crate::connection::wire::GOODBYE_TIMEOUT;
+use crate::port::Port;
 use crate::port::state::PortState;
 use crate::testing::{Scripted, Step, port};
 use kvorum_cluster::Mode;
@@ -47,7 +50,11 @@ struct Server {
 
 impl Server {
     async fn start(replica: Option<&Scripted>) -> Server {
-        let shared = Arc::new(PortState::new(port(), None));
+        Server::on(port(), replica).await
+    }
+
+    async fn on(port: Port, replica: Option<&Scripted>) -> Server {
+        let shared = Arc::new(PortState::new(port, None));
         if let Some(replica) = replica {
             shared.set_replica(replica.clone());
         }

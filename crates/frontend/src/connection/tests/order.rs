@@ -243,14 +243,3 @@ async fn later_replies_follow_all_confirmations_of_a_transaction() {
     let [a, b] = ["a", "b"].map(|name| format!("*3\r\n$11\r\nunsubscribe\r\n$1\r\n{name}\r\n:0\r\n"));
     client.expect(&format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n{a}{b}:1\r\n+PONG\r\n:2\r\n")).await;
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_transaction_that_may_not_run_changes_no_subscriptions() {
-    let replica = Scripted::leading(Mode::Standalone);
-    let server = Server::start(Some(&replica)).await;
-    let mut client = server.client().await;
-    client.send("WATCH k\r\nMULTI\r\nSUBSCRIBE a\r\n").await;
-    client
-        .expect("+OK\r\n+OK\r\n-ERR Subscriptions cannot be changed in a transaction with watched keys\r\n")
-        .await;
-}

@@ -161,6 +161,10 @@ impl Sink for Recorder<'_> {
         self.sink.is_resp3()
     }
 
+    fn set_resp3(&mut self, is_resp3: bool) {
+        self.sink.set_resp3(is_resp3);
+    }
+
     fn watched(&mut self, watched: Watched) {
         self.watched.push(watched);
     }

@@ -44,7 +44,7 @@ impl<'a, 'm> Replies<'a, 'm> {
         post: &'a mut Wakeups<'m>,
         trail: Trail<'a>,
     ) -> Replies<'a, 'm> {
-        let watch = Stopwatch::start(submissions.iter().find_map(|submission| submission.out.slow_after()));
+        let watch = Stopwatch::start_for_all(submissions.iter().map(|submission| &*submission.out));
         Replies {
             submissions,
             post,

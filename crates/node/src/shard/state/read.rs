@@ -165,7 +165,7 @@ impl ShardState {
     ) -> Result<(), Waiting> {
         let frozen = self.with(|machine| self.copies.freeze(machine, CopyKind::Read));
         let terms = frozen.machine.terms(now_ms(&frozen.machine));
-        let mut watch = Stopwatch::start(out.slow_after());
+        let mut watch = Stopwatch::start(out);
         out.begins_long_read();
         let outcome = block_in_place(|| {
             let outcome = read_one(&frozen.machine, batch, n, terms, out);
@@ -227,7 +227,7 @@ impl ShardState {
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
-        let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out.slow_after()));
+        let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out));
         let limit = machine.keyspace().limits().supervised_time;
         let supervisor = self.scripts.supervise(batch.command(n), Terms { limit, site, place });
         let runner = |work: &mut dyn FnMut()| block_in_place(work);
@@ -319,7 +319,7 @@ fn read_slice(
     out: &mut dyn ReplySink,
 ) -> Result<(), Pause> {
     let terms = machine.terms(now_ms);
-    let mut watch = Stopwatch::start(out.slow_after());
+    let mut watch = Stopwatch::start(out);
     let mut keys = Keys::new();
     for n in reads.clone() {
         let at = (n - reads.start) % FETCHED;

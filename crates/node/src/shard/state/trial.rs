@@ -141,7 +141,7 @@ impl ShardState {
                 continue;
             }
             let argv = item.argv().expect("a batch holds what it packed itself");
-            let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out.slow_after()));
+            let (mut draft, mut watch) = (out.draft(), Stopwatch::start(&**out));
             let supervisor = self.scripts.supervise(item.command, terms.clone());
             match trial.script((item.command, item.db, &argv), &supervisor, &mut *draft) {
                 Ok(()) => {}
@@ -168,7 +168,7 @@ impl ShardState {
             .filter(|terms| !terms.in_doubt)
             .unwrap_or_else(|| machine.terms(machine.clock_ms()));
         for Submission { batch, out, drafts, .. } in &mut submissions {
-            let (mut watch, mut work) = (Stopwatch::start(out.slow_after()), 0);
+            let (mut watch, mut work) = (Stopwatch::start(&**out), 0);
             for (n, item) in batch.iter().enumerate() {
                 if let Some(draft) = batch.logs(n).then(|| drafts.pop_front()).flatten() {
                     out.append_draft(draft.out);

@@ -1,0 +1,31 @@
+//! Completes the admission of a client that has connected to an endpoint before the cluster's users were known.
+
+use super::*;
+use crate::auth::login;
+use kvorum_keyspace::Error;
+
+impl<R: Backend, S: Socket> Connection<R, S> {
+    /// Waits for the users before the first request is decoded, because its size limits depend on whether a
+    /// password is required. Returns false if the client was refused.
+    pub(super) async fn complete_admission(&mut self) -> bool {
+        let port = Arc::clone(&self.shared.port);
+        let known = match port.upstream() {
+            Some(upstream) => upstream.discovered().await,
+            None => self.await_cluster(|_| !port.server.users.are_unknown()).await,
+        };
+        // Protected mode cannot be applied on accept while it is unknown whether there is a password.
+        let admitted = known.and_then(|()| {
+            let is_refused = listener::is_protected(&port) && !self.client.is_local();
+            if is_refused { Err(Error::new(listener::DENIED)) } else { Ok(()) }
+        });
+        if let Err(error) = admitted {
+            self.refuse_and_close(&error);
+            return false;
+        }
+        self.client.awaits_admission.set(false);
+        self.follow_cluster();
+        self.session.authenticated =
+            self.session.authenticated || login::begin(&port.server.users, &self.client);
+        true
+    }
+}
