@@ -103,13 +103,16 @@ fn words(reply: Option<&Reply>) -> Vec<String> {
 async fn command_info_equals_that_of_redis() {
     let mut faults = Vec::new();
     for (name, ours, theirs) in both("INFO").await {
-        // Name, arity, flags, positions of the keys, categories and tips, and the key specifications without notes.
+        // Name, arity, flags, positions of the keys, categories and tips, and the key specifications. Notes differ in wording.
         let facts = |reply: Reply| {
             let mut facts = array(array(reply).remove(0));
             facts.truncate(9);
             let specs = array(facts.remove(8)).into_iter().map(|spec| {
                 let parts = ["flags", "begin_search", "find_keys"];
-                Reply::Array(parts.iter().filter_map(|part| field(&spec, part).cloned()).collect())
+                let has_notes = Reply::Int(field(&spec, "notes").is_some().into());
+                Reply::Array(
+                    parts.iter().filter_map(|part| field(&spec, part).cloned()).chain([has_notes]).collect(),
+                )
             });
             let specs = specs.collect();
             (Reply::Array(facts).sorted().render(), Reply::Array(specs).sorted().render())
@@ -167,6 +170,35 @@ async fn usage_lines_describe_the_arguments_of_redis() {
         let (ours, theirs) = (facts(ours), facts(theirs));
         if ours != theirs {
             faults.push(format!("{}\nours:  {ours:?}\nRedis: {theirs:?}", name));
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+}
+
+/// The tokens and versions of the arguments that have a version, at any depth.
+fn argument_versions(docs: &Reply) -> Vec<[Option<String>; 3]> {
+    let mut found = Vec::new();
+    for argument in field(docs, "arguments").cloned().map(array).unwrap_or_default() {
+        found.push(["token", "since", "deprecated_since"].map(|name| field(&argument, name)?.text()));
+        found.extend(argument_versions(&argument));
+    }
+    found.retain(|[_, since, deprecated]| since.is_some() || deprecated.is_some());
+    found
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_docs_have_the_fields_and_versions_of_redis() {
+    let mut faults = Vec::new();
+    for (name, ours, theirs) in both("DOCS").await {
+        let [ours, theirs] = [ours, theirs].map(|reply| {
+            let docs = array(reply).pop().unwrap();
+            let history = field(&docs, "history").cloned().map(array).unwrap_or_default();
+            let versions = Vec::from_iter(history.into_iter().map(|change| array(change)[0].text()));
+            let arguments = argument_versions(&docs);
+            (Vec::from_iter(array(docs).iter().step_by(2).filter_map(Reply::text)), versions, arguments)
+        });
+        if ours != theirs {
+            faults.push(format!("{name}\nours:  {ours:?}\nRedis: {theirs:?}"));
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n\n"));

@@ -1,7 +1,7 @@
 //! COMMAND and its subcommands. The replies come from the command table, in the format of Redis 8.6.
 
 use super::{
-    Command, Flags, KeySpec, Table,
+    Command, Flags, KeySpec, Table, details,
     key_spec::{Begin, Find},
     usage::{self, Argument, Kind},
 };
@@ -85,7 +85,9 @@ fn info(row: &Command, out: &mut dyn Sink) {
     out.set(tips.len());
     tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
     out.set(row.keys.len());
-    row.keys.iter().for_each(|spec| key_spec(spec, out));
+    for (index, spec) in row.keys.iter().enumerate() {
+        key_spec(spec, details::key_note(row, index), out);
+    }
     out.set(row.shown_subcommands().len());
     row.shown_subcommands().iter().for_each(|row| info(row, out));
 }
@@ -118,8 +120,11 @@ fn fixed_positions(specs: &[KeySpec]) -> [i64; 3] {
     found.unwrap_or_default()
 }
 
-fn key_spec(spec: &KeySpec, out: &mut dyn Sink) {
-    out.map(3);
+fn key_spec(spec: &KeySpec, note: Option<&str>, out: &mut dyn Sink) {
+    out.map(3 + usize::from(note.is_some()));
+    if let Some(note) = note {
+        field("notes", note, out);
+    }
     out.bulk(b"flags");
     statuses(spec.access.split(' '), out);
     out.bulk(b"begin_search");
@@ -175,7 +180,11 @@ fn docs_of(table: &Table, names: Args<'_>, out: &mut dyn Sink) {
 }
 
 fn docs(row: &Command, out: &mut dyn Sink) {
+    let complexity = details::complexity(row);
+    let history = details::history(row);
     let fields = 3
+        + usize::from(complexity.is_some())
+        + usize::from(!history.is_empty())
         + usize::from(row.internal || row.deprecated.is_some())
         + 2 * usize::from(row.deprecated.is_some())
         + usize::from(!row.usage.is_empty())
@@ -184,6 +193,9 @@ fn docs(row: &Command, out: &mut dyn Sink) {
     field("summary", row.summary, out);
     field("since", row.since, out);
     field("group", row.group, out);
+    if let Some(complexity) = complexity {
+        field("complexity", complexity, out);
+    }
     if row.internal || row.deprecated.is_some() {
         out.bulk(b"doc_flags");
         let flags = [(row.deprecated.is_some(), "deprecated"), (row.internal, "syscmd")];
@@ -193,9 +205,17 @@ fn docs(row: &Command, out: &mut dyn Sink) {
         field("deprecated_since", since, out);
         field("replaced_by", replaced_by, out);
     }
+    if !history.is_empty() {
+        out.bulk(b"history");
+        out.set(history.len());
+        for (version, change) in history {
+            out.array(2);
+            field(version, change, out);
+        }
+    }
     if !row.usage.is_empty() {
         out.bulk(b"arguments");
-        arguments(&usage::arguments(row.usage), &mut (0..row.keys.len()), out);
+        arguments(row, &usage::arguments(row.usage), &mut (0..row.keys.len()), out);
     }
     if !row.shown_subcommands().is_empty() {
         out.bulk(b"subcommands");
@@ -213,7 +233,7 @@ fn field(name: &str, value: &str, out: &mut dyn Sink) {
 }
 
 /// Writes arguments. Each key takes the next key specification while there is one.
-fn arguments(list: &[Argument], specs: &mut std::ops::Range<usize>, out: &mut dyn Sink) {
+fn arguments(row: &Command, list: &[Argument], specs: &mut std::ops::Range<usize>, out: &mut dyn Sink) {
     out.array(list.len());
     for argument in list {
         let flags: Vec<&str> = [
@@ -225,8 +245,10 @@ fn arguments(list: &[Argument], specs: &mut std::ops::Range<usize>, out: &mut dy
         .filter_map(|(set, name)| set.then_some(name))
         .collect();
         let is_key = argument.kind == Kind::Key;
+        let versions = details::argument_versions(row, argument);
         // A group has `arguments`, and anything else `display_text`.
         let fields = 3
+            + versions.len()
             + usize::from(is_key)
             + usize::from(!argument.token.is_empty())
             + usize::from(!flags.is_empty());
@@ -245,13 +267,16 @@ fn arguments(list: &[Argument], specs: &mut std::ops::Range<usize>, out: &mut dy
         if !argument.token.is_empty() {
             field("token", argument.token, out);
         }
+        for (name, version) in versions {
+            field(name, version, out);
+        }
         if !flags.is_empty() {
             out.bulk(b"flags");
             statuses(flags.into_iter(), out);
         }
         if !argument.parts.is_empty() {
             out.bulk(b"arguments");
-            arguments(&argument.parts, specs, out);
+            arguments(row, &argument.parts, specs, out);
         }
     }
 }

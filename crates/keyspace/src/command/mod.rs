@@ -6,6 +6,7 @@
 
 mod bitmap;
 pub mod blocking;
+mod details;
 mod expiry;
 mod flags;
 mod generic;
