@@ -4,7 +4,7 @@ use super::Config;
 use super::name::Setting;
 use crate::units::parse_bytes;
 use crate::values::EventClasses;
-use crate::values::live::{one_of, out_of_range, parse_number};
+use crate::values::live::{not_one_of, one_of, out_of_range, parse_number};
 use clap::{Arg, ArgMatches};
 use kvorum_cluster::{ClusterSetting, SETTINGS, SettingValue, SettingValues, Unit};
 use kvorum_keyspace::SeriesSettings;
@@ -39,10 +39,13 @@ pub fn parse_cluster_value(setting: &ClusterSetting, text: &[u8]) -> Result<Sett
 
 /// New words are appended, because their numbers are stored. The error groups them by prefix, as Redis does.
 fn word_number(options: &[&str], word: &str) -> Result<usize, String> {
+    if let Ok(number) = one_of(options, word) {
+        return Ok(number);
+    }
     let mut grouped = options.to_vec();
     grouped
         .sort_by_key(|it| options.iter().position(|first| first.split('-').next() == it.split('-').next()));
-    one_of(&grouped, word).and_then(|_| one_of(options, word))
+    Err(not_one_of(&grouped))
 }
 
 /// A value as CONFIG GET shows it.

@@ -354,5 +354,9 @@ impl Changeable for OutputLimits {
 /// The place of a word among the options, or Redis's error text.
 pub(crate) fn one_of(options: &[&str], word: &str) -> Result<usize, String> {
     let place = options.iter().position(|option| option.eq_ignore_ascii_case(word));
-    place.ok_or_else(|| format!("argument(s) must be one of the following: {}", options.join(", ")))
+    place.ok_or_else(|| not_one_of(options))
+}
+
+pub(crate) fn not_one_of(options: &[&str]) -> String {
+    format!("argument(s) must be one of the following: {}", options.join(", "))
 }

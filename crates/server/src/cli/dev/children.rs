@@ -11,7 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use kvorum_config::{Config, ServerMemory, Source};
+use kvorum_config::ServerMemory;
 use kvorum_platform::process::{Signal, send_signal};
 use tokio::process::Command;
 use tokio::sync::mpsc;
@@ -155,7 +155,7 @@ fn command(program: &Path, server: &PlannedServer, count: usize, log: File) -> R
         command.env_remove(name);
     }
     // The servers share the machine, so each gets its part of the default.
-    let config = Config::load(Some(&server.config), &|name| std::env::var(name).ok(), Source::default());
+    let config = server.effective_config();
     if config.is_ok_and(|config| config.server_memory == ServerMemory::default()) && count > 1 {
         command.env("KVORUM_SERVER_MEMORY", ServerMemory::share_bytes(count as u64).to_string());
     }

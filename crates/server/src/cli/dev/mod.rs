@@ -23,7 +23,7 @@ use anyhow::{Context, Result, bail};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use kvorum_cluster::{Durability, Mode, VersionOf};
-use kvorum_config::{Config, Source};
+use kvorum_config::Config;
 use kvorum_node::CreateCluster;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -153,14 +153,14 @@ pub(crate) fn run(args: Args) -> Result<()> {
     };
     migrate::refuse_old_playground(&dir, servers.iter().map(PlannedServer::data_dir).collect())?;
     if args.prepare {
-        plan.write(&dir)?;
+        plan.write(&dir, &servers)?;
         tls.iter().try_for_each(TlsFolder::write)?;
         let text = start_commands(&plan, &servers, &dir)?;
         return print(&text);
     }
     // Check the ports first, because a plan that is refused must not be recorded for the next start.
     refuse_busy_ports(&servers)?;
-    plan.write(&dir)?;
+    plan.write(&dir, &servers)?;
     tls.iter().try_for_each(TlsFolder::write)?;
     // Only this thread, because the servers watch the thread that starts them.
     let runtime = super::process::runtime()?;
@@ -182,7 +182,7 @@ fn choose_endpoint_ports(
             server.endpoint_port = Some(port.with_context(why)?);
             continue;
         }
-        let config = Config::load(Some(&server.config), &|name| std::env::var(name).ok(), Source::default());
+        let config = server.effective_config();
         let is_free = |port: &u16| ports::check_free(SocketAddr::new(PlannedServer::HOST, *port)).is_ok();
         server.endpoint_port =
             port.filter(is_free).filter(|_| !config.is_ok_and(|config| config.endpoint_port > 0));
@@ -247,10 +247,7 @@ async fn watch(
     let admin = &match TlsFolder::of(dir, false) {
         Some(tls) => tls.admin()?,
         // The user may have given the servers a secret.
-        None => Admin(
-            Config::load(Some(&servers[0].config), &|name| std::env::var(name).ok(), Source::default())?
-                .peer_tls()?,
-        ),
+        None => Admin(servers[0].effective_config()?.peer_tls()?),
     };
     let exists = Cell::new(plan.cluster_id.is_some());
     let mut up = false;

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_cluster::{Durability, Mode};
@@ -156,19 +157,19 @@ impl Plan {
 
     /// Writes the record and the configuration of each server. Keeps existing files, because the user may have tuned
     /// them. A configuration whose base port does not fit the plan is an error.
-    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
+    pub(crate) fn write(&self, dir: &Path, servers: &[PlannedServer]) -> Result<()> {
         std::fs::create_dir_all(dir).with_context(|| format!("{}", dir.display()))?;
         if !dir.join(RECORD).exists() {
             self.record(dir)?;
         }
-        for server in self.servers_in(dir) {
+        for server in servers {
             let folder = server.dir();
             std::fs::create_dir_all(folder).with_context(|| format!("{}", folder.display()))?;
             if !server.config.exists() {
                 std::fs::write(&server.config, server.template())
                     .with_context(|| format!("{}", server.config.display()))?;
             }
-            let config = Config::load(Some(&server.config), &|_| None, Source::default())?;
+            let config = server.file_config()?;
             ensure!(
                 config.base_port == server.base_port,
                 "{}: base-port: {} conflicts with dev.toml, which assigns server {} port {}",
@@ -202,18 +203,22 @@ impl Plan {
     fn server_in(&self, dir: &Path, number: u16) -> PlannedServer {
         let config = dir.join(format!("server-{number}")).join("kvorum.toml");
         let planned = self.sentinel_port.filter(|port| *port > 0).map(|port| port + number - 1);
-        // The user may have edited the file. `write` creates a missing one, and reports an invalid one.
-        let configured = Config::load(Some(&config), &|_| None, Source::default());
-        PlannedServer {
+        let mut server = PlannedServer {
             number,
             base_port: self.base_port + PORTS_PER_SERVER * (number - 1),
             shards: self.shards,
-            sentinel_port: configured
-                .map_or(planned, |config| config.sentinel_port.0.filter(|port| *port > 0)),
+            sentinel_port: planned,
             endpoint_port: None,
             settings: Vec::new(),
             config,
+            of_file: OnceLock::new(),
+            with_environment: OnceLock::new(),
+        };
+        // The user may have edited the file. `write` creates a missing one, and reports an invalid one.
+        if let Ok(config) = server.file_config() {
+            server.sentinel_port = config.sentinel_port.0.filter(|port| *port > 0);
         }
+        server
     }
 }
 
@@ -233,9 +238,39 @@ pub(crate) struct PlannedServer {
     pub(crate) settings: Vec<String>,
     /// Its configuration file.
     pub(crate) config: PathBuf,
+    of_file: OnceLock<Config>,
+    with_environment: OnceLock<Config>,
 }
 
 impl PlannedServer {
+    /// The settings of its file alone.
+    fn file_config(&self) -> Result<&Config> {
+        self.load_once(&self.of_file, |_| None)
+    }
+
+    /// The settings of its file and of the environment.
+    pub(crate) fn effective_config(&self) -> Result<&Config> {
+        self.load_once(&self.with_environment, |name| std::env::var(name).ok())
+    }
+
+    /// A failure is not cached, because the file may not have been written yet.
+    fn load_once<'a>(
+        &self,
+        cache: &'a OnceLock<Config>,
+        env: fn(&str) -> Option<String>,
+    ) -> Result<&'a Config> {
+        if let Some(config) = cache.get() {
+            return Ok(config);
+        }
+        let config = Config::load(Some(&self.config), &env, Source::default())?;
+        Ok(cache.get_or_init(|| config))
+    }
+
+    /// Like [`data_dir`](Self::data_dir), but sees changes to the file since startup.
+    pub(crate) fn current_data_dir(&self) -> PathBuf {
+        PlannedServer { of_file: OnceLock::new(), ..self.clone() }.data_dir()
+    }
+
     /// The file that the server's log goes to.
     pub(crate) fn log(&self) -> PathBuf {
         self.config.with_file_name("log")
@@ -251,8 +286,7 @@ impl PlannedServer {
 
     /// Its data directory, which the user may have changed in its configuration file.
     pub(crate) fn data_dir(&self) -> PathBuf {
-        let config = Config::load(Some(&self.config), &|_| None, Source::default());
-        config.map_or_else(|_| self.dir().to_owned(), |config| config.dir.components().collect())
+        self.file_config().map_or_else(|_| self.dir().to_owned(), |config| config.dir.components().collect())
     }
 
     /// Address of its peer port, which `kvorum cluster` uses.
@@ -353,7 +387,7 @@ mod tests {
     fn an_edited_sentinel_port_replaces_the_planned_one() {
         let dir = tempfile::tempdir().unwrap();
         let plan = settle(dir.path(), Wishes::default()).unwrap();
-        plan.write(dir.path()).unwrap();
+        plan.write(dir.path(), &plan.servers_in(dir.path())).unwrap();
         for (server, port) in plan.servers_in(dir.path()).iter().zip([5000, 0]) {
             let text = format!("base-port = {}\nsentinel-port = {port}\n", server.base_port);
             std::fs::write(&server.config, text).unwrap();
@@ -405,7 +439,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let five = Wishes { servers: Some(5), base_port: Some(9000), ..Wishes::default() };
         let made = settle(dir.path(), five.clone()).unwrap();
-        made.write(dir.path()).unwrap();
+        made.write(dir.path(), &made.servers_in(dir.path())).unwrap();
         assert_eq!(settle(dir.path(), Wishes::default()).unwrap(), made);
         assert_eq!(settle(dir.path(), five).unwrap(), made);
         for (wishes, start) in [
@@ -430,10 +464,10 @@ mod tests {
     fn the_cluster_is_remembered() {
         let dir = tempfile::tempdir().unwrap();
         let plan = settle(dir.path(), Wishes::default()).unwrap();
-        plan.write(dir.path()).unwrap();
+        plan.write(dir.path(), &plan.servers_in(dir.path())).unwrap();
         assert_eq!(settle(dir.path(), Wishes::default()).unwrap().cluster_id, None);
         plan.record_cluster(dir.path(), "c0ffee".to_owned()).unwrap();
-        plan.write(dir.path()).unwrap();
+        plan.write(dir.path(), &plan.servers_in(dir.path())).unwrap();
         let again = settle(dir.path(), Wishes::default()).unwrap();
         assert_eq!(again, Plan { cluster_id: Some("c0ffee".to_owned()), ..plan });
     }
@@ -442,14 +476,14 @@ mod tests {
     fn a_tuned_configuration_is_kept_and_one_that_no_longer_fits_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let plan = settle(dir.path(), Wishes::default()).unwrap();
-        plan.write(dir.path()).unwrap();
+        plan.write(dir.path(), &plan.servers_in(dir.path())).unwrap();
         let second = dir.path().join("server-2/kvorum.toml");
         let tuned = "base-port = 7200\nmaxclients = 5\n";
         std::fs::write(&second, tuned).unwrap();
-        plan.write(dir.path()).unwrap();
+        plan.write(dir.path(), &plan.servers_in(dir.path())).unwrap();
         assert_eq!(std::fs::read_to_string(&second).unwrap(), tuned);
         std::fs::write(&second, "base-port = 7201\n").unwrap();
-        let error = plan.write(dir.path()).unwrap_err().to_string();
+        let error = plan.write(dir.path(), &plan.servers_in(dir.path())).unwrap_err().to_string();
         assert!(
             error.ends_with("base-port: 7201 conflicts with dev.toml, which assigns server 2 port 7200"),
             "{error}"

@@ -27,7 +27,7 @@ pub(super) struct RestartedServer {
 impl RestartedServer {
     /// Sends SIGTERM to the process that runs `server`, if there is one.
     pub(super) fn terminate(server: &PlannedServer) -> Option<RestartedServer> {
-        let dir = server.data_dir();
+        let dir = server.current_data_dir();
         let Err(LockError::Held { pid: Some(pid), .. }) = lock::stopped(&dir) else { return None };
         // Offline commands lock the directory without replacing a stale `pid` file, but they open no port.
         let peer = SocketAddr::new(PlannedServer::HOST, server.base_port + PEER_PORT_OFFSET);

@@ -72,5 +72,5 @@ pub(super) fn restore(
         Restoration::plan(&backup, &backup.verify()?, &shape, &servers).context("nothing was written")?;
     say(backup::warnings(&restoration));
     backup::write(&restoration, &servers)?;
-    Plan { cluster_id: Some(restoration.topology.cluster_id.clone()), ..plan }.write(dir)
+    Plan { cluster_id: Some(restoration.topology.cluster_id.clone()), ..plan }.write(dir, &planned)
 }
