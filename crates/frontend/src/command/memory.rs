@@ -17,7 +17,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Conta
             .about("server", "4.0.0", "Diagnoses memory problems"),
         serve("memory|malloc-stats", 2, &in_order(malloc_stats))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("server", "4.0.0", "Reports that allocator statistics are unavailable"),
+            .about("server", "4.0.0", "Reports allocator statistics"),
         serve("memory|purge", 2, &in_order(purge).at_endpoint(leaders::all))
             .tips("request_policy:all_shards response_policy:all_succeeded")
             .about("server", "4.0.0", "Returns unused memory to the operating system"),
@@ -113,9 +113,10 @@ fn purge(Call { context, out, .. }: Call<'_>) -> Answer {
     later.before_next().unblocked_with(async { reply(|out| out.ok()) }).answer()
 }
 
-/// MEMORY MALLOC-STATS, with Redis's text for an allocator without statistics.
-fn malloc_stats(Call { out, .. }: Call<'_>) -> Answer {
-    out.bulk(b"Stats not supported for the current allocator");
+/// MEMORY MALLOC-STATS: as in Redis, the format depends on the allocator.
+fn malloc_stats(Call { context, out, .. }: Call<'_>) -> Answer {
+    let Memory { allocated, heap, resident, .. } = Memory::of(context);
+    out.verbatim("txt", format!("Allocated: {allocated}, active: {heap}, resident: {resident}\n").as_bytes());
     DONE
 }
 
