@@ -131,7 +131,7 @@ const ON_CONNECTION: &[&str] = &[
     "RESET",
 ];
 /// These end a WATCH in Kvorum even if they do not change the value of its key.
-const NOT_WITH_WATCH: &[&str] = &["FLUSHALL", "SETBIT", "BITFIELD"];
+const NOT_WITH_WATCH: &[&str] = &["FLUSHALL"];
 /// These change consumer groups, which in Kvorum also ends a WATCH and invalidates the key.
 const ON_GROUPS: &[&str] =
     &["XGROUP", "XACK", "XACKDEL", "XDELEX", "XSETID", "XREADGROUP", "XCLAIM", "XAUTOCLAIM"];
@@ -266,12 +266,8 @@ impl Conversation {
             0 if random.chance(30) => group_of(random, if watches { &["WATCH key"] } else { &["FLUSHALL"] }),
             0..3 => group_of(random, ON_CONNECTION),
             3 => {
-                let mut body: Group =
+                let body: Group =
                     (0..=random.below(3)).flat_map(|_| on_data(random, &mut collections)).collect();
-                if body.iter().any(|argv| runs_lua(argv)) {
-                    // Beside a script, the messages of a transaction follow its notifications.
-                    body.retain(|argv| !argv.iter().any(|word| word == b"hall" || word == b"yard"));
-                }
                 [vec![vec![b"MULTI".to_vec()]], body, vec![vec![b"EXEC".to_vec()]]].concat()
             }
             _ => on_data(random, &mut collections),

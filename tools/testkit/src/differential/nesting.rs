@@ -91,7 +91,7 @@ fn blocking(commands: &mut Commands, random: &mut Random) -> Vec<Vec<u8>> {
 /// The request that makes Redis's reply to a command predictable, if it needs one.
 fn preparation(command: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
     if is(command, "DBSIZE") {
-        // Redis counts a key that was set with a past deadline until a command looks at it; Kvorum never stores it.
+        // Redis counts a key that was set with a past deadline until a command looks at it; Kvorum expires it at once.
         return Some(
             std::iter::once(b"EXISTS".to_vec()).chain(KEYS.iter().map(|key| key.to_vec())).collect(),
         );
