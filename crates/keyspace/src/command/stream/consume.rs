@@ -16,13 +16,12 @@ pub(super) fn xack(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
         return Ok(());
     };
     let ids = args[3..].iter().map(|id| exact_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
-    let mut acknowledged = None;
+    let mut acknowledged = 0;
     if ids.iter().any(|id| group.get(*id).is_some()) {
-        acknowledged = change(writer, args[1], "xack", &args[2..], |stream| {
-            stream.edit_group(args[2], |group, _| ids.iter().filter(|id| group.acknowledge(**id)).count())
-        });
+        acknowledged =
+            change(writer, args[1], "xack", &args[2..], |stream| stream.acknowledge(args[2], &ids));
     }
-    out.count(acknowledged.unwrap_or(0));
+    out.count(acknowledged);
     Ok(())
 }
 
@@ -140,7 +139,7 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
 /// Takes over an entry, if it is pending or must become so. An entry that is not in the stream any more is no longer pending.
 fn claim_one(group: &mut Group, entries: &Entries, claim: &Claim<'_>, id: Id, is_forced: bool) -> bool {
     if entries.get(id).is_none() {
-        group.acknowledge(id);
+        group.forget_deleted(entries, id);
         return false;
     }
     match group.get(id) {
@@ -207,7 +206,7 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
                     from = pending.id.next();
                     attempts -= 1;
                     if entries.get(pending.id).is_none() {
-                        group.acknowledge(pending.id);
+                        group.forget_deleted(entries, pending.id);
                         gone.push(pending.id);
                     } else if claim.take(group, pending) {
                         claimed.push(pending.id);

@@ -99,11 +99,11 @@ pub(super) fn xackdel(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
     }
     let ids = ids.iter().map(|id| exact_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
     let results = delete(writer, "xackdel", args, |stream| {
-        let one = |id| match stream.edit_group(args[2], |group, _| group.acknowledge(id)) {
-            Some(true) if remove(stream, id, policy) == KEPT => KEPT,
+        let one = |id| match stream.acknowledge(args[2], &[id]) {
+            0 => UNKNOWN,
+            _ if remove(stream, id, policy) == KEPT => KEPT,
             // An entry that had been removed before counts, too.
-            Some(true) => REMOVED,
-            _ => UNKNOWN,
+            _ => REMOVED,
         };
         ids.into_iter().map(one).collect()
     });

@@ -167,7 +167,7 @@ fn delconsumer(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     let mut pending = None;
     if group.is_some_and(|group| group.consumer(args[4]).is_some()) {
         pending = change(writer, args[2], "xgroup-delconsumer", &args[3..], |stream| {
-            stream.edit_group(args[3], |group, _| group.remove_consumer(args[4]))
+            stream.remove_consumer(args[3], args[4])
         });
     }
     out.count(pending.unwrap_or(0));

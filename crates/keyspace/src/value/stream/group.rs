@@ -179,7 +179,7 @@ impl Group {
     }
 
     /// Removes a consumer with its pending entries. Returns their number.
-    pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> usize {
+    pub(super) fn remove_consumer(&mut self, name: &[u8]) -> usize {
         let Some(number) = self.consumer(name) else { return 0 };
         self.numbers.remove_mut(name);
         self.names_allocated -= name_block(name);
@@ -272,8 +272,14 @@ impl Group {
         self.owned.edit(At::Key(pending.consumer.into(), &id), Edit::Remove, |_| ());
     }
 
+    /// Removes a pending entry that is no longer in the stream, and so does not concern the trim index.
+    pub(crate) fn forget_deleted(&mut self, entries: &Entries, id: Id) {
+        debug_assert!(entries.get(id).is_none());
+        self.acknowledge(id);
+    }
+
     /// Removes a pending entry. Returns whether there was one.
-    pub(crate) fn acknowledge(&mut self, id: Id) -> bool {
+    pub(super) fn acknowledge(&mut self, id: Id) -> bool {
         let at = At::Key(id.ms, &id.seq.to_be_bytes());
         let old = self.pending.edit(at, Edit::Remove, |old| Pending::unpack((id.ms, old?)));
         let Some(old) = old else { return false };

@@ -12,6 +12,7 @@ mod idempotency;
 mod lag;
 mod references;
 mod texts;
+mod trim_index;
 
 use super::{Content, Data, EncodingLimits, Large};
 use crate::defrag::{DefragStep, Defragment};
@@ -28,6 +29,7 @@ use rpds::RedBlackTreeMapSync;
 use std::ops::ControlFlow;
 use std::{borrow::Cow, sync::LazyLock};
 pub(super) use texts::Builder;
+use trim_index::TrimIndex;
 use triomphe::Arc;
 
 /// A stream.
@@ -40,6 +42,7 @@ pub struct Stream {
     groups_allocated: usize,
     /// `None` while it is [unused](Idempotency::is_unused).
     idempotency: Option<Box<Idempotency>>,
+    trim_index: Option<Box<TrimIndex>>,
 }
 
 /// The entries of a stream.
@@ -295,6 +298,7 @@ impl Stream {
     /// Prepares for the reuse of the IDs above `last`, which no entry has.
     pub(crate) fn release_ids_above(&mut self, last: Id) {
         let Some(from) = last.next().filter(|_| last < self.entries.last) else { return };
+        self.trim_index = None;
         for index in (self.entries.blocks.index(last)..self.entries.blocks.len()).rev() {
             self.entries.blocks.edit(index, |first, block| {
                 block::truncate(first, block, last);
@@ -340,6 +344,7 @@ impl Stream {
         let removed = self.groups.get(name).cloned();
         self.groups.remove_mut(name);
         if let Some(group) = &removed {
+            self.trim_index = None;
             self.groups_size -= GROUP_CHARGE + name.len() + group.size();
             self.groups_allocated -= group.allocated(name);
         }
@@ -356,8 +361,30 @@ impl Stream {
         let has_it = |(name, group): (&Arc<[u8]>, &Arc<Group>)| group.get(id).map(|_| name.clone());
         let names: Vec<Arc<[u8]>> = self.groups.iter().filter_map(has_it).collect();
         for name in names {
-            self.edit_group(&name, |group, _| group.acknowledge(id));
+            self.acknowledge(&name, &[id]);
         }
+    }
+
+    /// Removes pending entries from a group, and returns their number.
+    pub(crate) fn acknowledge(&mut self, group: &[u8], ids: &[Id]) -> usize {
+        if let Some(index) = &mut self.trim_index {
+            for id in ids {
+                index.release(&self.entries.blocks, *id);
+            }
+        }
+        self.edit_group(group, |group, _| ids.iter().filter(|id| group.acknowledge(**id)).count())
+            .unwrap_or(0)
+    }
+
+    /// Removes a consumer with its pending entries, and returns their number. `None` without that group.
+    pub(crate) fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> Option<usize> {
+        let owner = self.groups.get(group)?;
+        if let Some((index, consumer)) = self.trim_index.as_mut().zip(owner.consumer(name)) {
+            for id in owner.owned(consumer, Id::MIN) {
+                index.release(&self.entries.blocks, id);
+            }
+        }
+        self.edit_group(group, |group, _| group.remove_consumer(name))
     }
 
     /// Changes an existing group. `edit` also sees the entries.
@@ -378,7 +405,12 @@ impl Stream {
 
 impl Defragment for Stream {
     fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
-        step.fields(&mut [&mut self.entries.blocks, &mut self.groups, &mut self.idempotency])
+        step.fields(&mut [
+            &mut self.entries.blocks,
+            &mut self.groups,
+            &mut self.idempotency,
+            &mut self.trim_index,
+        ])
     }
 }
 

@@ -124,6 +124,19 @@ pub(super) static JOBS: &[Job] = &[
         ..LATE_SAMPLE
     },
     Job {
+        name: "XADD with exact ACKED trimming",
+        size: 10_000,
+        unit: "pending entries",
+        setup: |size| {
+            let mut lines = vec!["XGROUP CREATE s g 0 MKSTREAM".to_owned()];
+            lines.extend((0..size).map(|n| format!("XADD s * n {n}")));
+            lines.push("XREADGROUP GROUP g stalled STREAMS s >".to_owned());
+            lines
+        },
+        request: |_, n| format!("XADD s ACKED MAXLEN 100 * n {n}"),
+        ..LATE_SAMPLE
+    },
+    Job {
         name: "Script with EXPIRE and APPEND",
         size: 1_000_000,
         unit: "bytes",
