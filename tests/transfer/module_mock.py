@@ -11,6 +11,8 @@ import rdb
 from processes import Kvorum, World, connect
 
 REPLICATION_ID = "1" * 40
+# The beginning of a payload of the module type `kvorum-ts`.
+NATIVE_SERIES = bytes.fromhex("078192fa2bba6fadb0")
 
 
 class ModuleMock:
@@ -63,6 +65,8 @@ class ModuleMock:
                         words = [b"ECHO", self.info(sections)]
                     case [b"HELLO", _]:
                         words = [b"EVAL_RO", b"return {'modules', {{'name', 'timeseries', 'ver', %d}}}" % self.release, b"0"]
+                    case [b"RESTORE", _, _, payload, *_] if payload.startswith(NATIVE_SERIES):
+                        words[3] = b"unreadable"
                     case [b"TS.INFO", key, _]:
                         words = [b"TS.INFO", key]
                 backend.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))

@@ -128,11 +128,16 @@ def by_scan(world: World) -> None:
     world.importer(NEWEST / "dump.rdb", source).finish()
     importer = following(world, f"redis://{source.address}", target)
     add_trimmed(source)
+    send(source.leaders()[0], "TS.CREATE cut RETENTION 5", "TS.CREATE cut:sum", "TS.CREATERULE cut cut:sum AGGREGATION sum 100")
+    send(source.leaders()[0], "TS.MADD cut 1 1 cut 98 2 cut 100 0")
     # Only the comparison can find these.
     send(target.leaders()[0], "TS.DELETERULE {u}:source {u}:avg", "TS.DEL ts:bits 2 2", "TS.ALTER ts:empty LABELS a b")
     cut_over(importer)
     assert_replies(target, NEWEST, "reads", "writes")
     assert close_trimmed(target) == [5050, 50.5]
+    # Kvorum also passes on the expired samples of a closed bucket.
+    send(target.leaders()[0], "TS.ADD cut 99 4")
+    assert target.ask("TS.GET", "cut:sum") == [0, b"7"]
 
     importer = world.importer(ModuleMock(world, source).url, target, "--flush", "--once", "--method", "scan")
     assert importer.finish(EQUAL, '"raw" to "avg" is estimated').count("estimated") == 1

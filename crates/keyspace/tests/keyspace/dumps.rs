@@ -9,6 +9,9 @@ use kvorum_keyspace::fallback_payload;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::repetitions;
 
+/// The type and the module ID of a payload.
+const ID_BYTES: usize = 10;
+
 #[test]
 fn newer_encodings_are_read() {
     let mut bare = Bare::new();
@@ -66,8 +69,6 @@ fn of_module(name: &str) -> Vec<u8> {
 
 #[test]
 fn series_are_written_as_the_module_writes_them() {
-    /// The type, and the module ID with its version.
-    const ID_BYTES: usize = 10;
     let bare = &mut Bare::new();
     for (name, key) in [("8.10-empty", "ts:empty"), ("8.10-bits", "ts:bits")] {
         assert_eq!(restore(bare, key, &of_module(name)), "OK");
@@ -128,14 +129,15 @@ fn only_a_dump_of_level_2_revives_a_rule() {
     }
 }
 
-/// Replaces the series `k` by a copy in the module's format that has both its samples and its rules.
-fn reimport(bare: &mut Bare) {
-    let with_rules = body_of(bare, &[b"TS.INFO", b"k", b"RULES"]);
+/// Replaces the series `k` by a copy that has both its samples and its rules, as this option of TS.INFO returns them.
+pub(crate) fn reimport(bare: &mut Bare, option: &str) {
+    let with_rules = body_of(bare, &[b"TS.INFO", b"k", option.as_bytes()]);
     let dump = body_of(bare, &[b"DUMP", b"k"]);
     assert_eq!(restore(bare, "k", &dump), "OK");
     let without_rules = body_of(bare, &[b"TS.INFO", b"k", b"RULES"]);
-    // They first differ in the number of rules.
-    let chunks_at = 1 + with_rules.iter().zip(&without_rules).take_while(|(a, b)| a == b).count();
+    // After the module ID, they first differ in the number of rules.
+    let common = with_rules.iter().zip(&without_rules).skip(ID_BYTES).take_while(|(a, b)| a == b).count();
+    let chunks_at = ID_BYTES + common + 1;
     let tail_bytes = without_rules.len() - chunks_at;
     let body = [&with_rules[..with_rules.len() - tail_bytes], &dump[chunks_at..]].concat();
     assert_eq!(restore(bare, "k", &body), "OK");
@@ -154,11 +156,14 @@ fn an_imported_rule_recomputes_only_complete_buckets() {
         ("avg", 100, "k 1100 7 k 1990 7 k 2010 1\nTS.ALTER k", 1995, 7),
         ("twa", 1100, "k 500 17 k 1500 1 k 1700 1 k 2050 1\nTS.ALTER k", 1600, 3),
         ("sum", 100, &format!("{FOUR}\nTS.DEL k 1900 1900"), 1950, 4),
+        ("avg", 100, "k 5 7 k 1100 7 k 1990 7 k 2010 1\nTS.ALTER k RETENTION 0", 1995, 7),
+        ("avg", 0, "k 5 7 k 1100 7 k 1990 7 k 2010 1", 1995, 5),
+        ("sum", 100, &format!("{FOUR} k 2000 1\nTS.ALTER k RETENTION 0\nTS.MADD k 5 1 d 0 1"), 1890, 4),
     ] {
         let bare = &mut Bare::new();
         check(bare, &format!("TS.CREATE k RETENTION {retention}\nTS.CREATE d"));
         check(bare, &format!("TS.CREATERULE k d AGGREGATION {aggregator} 1000\nTS.MADD {history}"));
-        reimport(bare);
+        reimport(bare, "RULES");
         bare.reload();
         check(bare, &format!("TS.MADD k {late} 1 k 3500 1\nTS.RANGE d 1000 1000 => 1000 {expected}"));
     }

@@ -15,6 +15,7 @@ mod replicas;
 mod scans;
 mod scripts;
 mod series;
+mod series_losses;
 mod series_rules;
 mod series_settings;
 mod snapshots;

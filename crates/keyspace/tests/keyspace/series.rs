@@ -38,7 +38,7 @@ fn words(reply: &Reply) -> String {
     }
 }
 
-fn items(reply: &Reply) -> &[Reply] {
+pub(crate) fn items(reply: &Reply) -> &[Reply] {
     let Reply::Array(items) = reply else { panic!("{}", reply.render()) };
     items
 }

@@ -5,7 +5,7 @@ use crate::support::{Bare, LEVEL, Reply, number};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::repetitions;
 
-fn upgrade(bare: &mut Bare) {
+pub(crate) fn upgrade(bare: &mut Bare) {
     bare.level = LEVEL;
     bare.keyspace.set_level(LEVEL);
 }
@@ -103,6 +103,33 @@ fn writes_after_the_upgrade_fold_the_hidden_samples_in_steps() {
     assert!((sizes[999] / 2..sizes[999]).contains(&sizes[1000]));
     assert!(sizes[1010..].iter().all(|size| *size < 2 * sizes[15]));
     check(bare, "TS.ADD s 1999 5 ON_DUPLICATE SUM\nTS.RANGE d - + LATEST => 0 2005 2000 5");
+}
+
+#[test]
+fn no_write_after_the_upgrade_drops_a_hidden_sample_before_it_is_folded() {
+    for write in [
+        "TS.ADD s 600 0",
+        "TS.ADD s 595 0 ON_DUPLICATE SUM",
+        "TS.INCRBY s 0 TIMESTAMP 599",
+        "TS.ALTER s RETENTION 5",
+        "TS.ALTER s RETENTION 0",
+        "TS.DEL s 599 599\nTS.ADD s 599 1",
+        "TS.DELETERULE s other",
+        "TS.CREATE new\nTS.CREATERULE s new AGGREGATION max 7",
+        "RENAME s t\nRENAME t s",
+    ] {
+        let bare = &mut Bare::at_level(2);
+        check(bare, "TS.CREATE s RETENTION 10 CHUNK_SIZE 48 UNCOMPRESSED\nTS.CREATE d\nTS.CREATE other");
+        check(bare, "TS.CREATERULE s d AGGREGATION sum 602\nTS.CREATERULE s other AGGREGATION max 70");
+        for time in 0..600 {
+            check(bare, &format!("TS.ADD s {time} 1"));
+        }
+        upgrade(bare);
+        check(bare, &format!("{write}\nTS.GET d LATEST => 0 600"));
+        bare.reload();
+        check(bare, "TS.MADD s 602 0 s 601 1\nTS.GET d => 0 601");
+        check(bare, "TS.ALTER s\nTS.DEL s 601 601\nTS.GET d => 0 600");
+    }
 }
 
 #[test]

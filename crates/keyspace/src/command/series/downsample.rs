@@ -5,7 +5,7 @@ use super::write::change;
 use super::{UNANNOUNCED, dialect_of};
 use crate::command::work;
 use crate::value::series::compaction::{BucketRun, BucketUpdate, Compaction};
-use crate::value::series::{Dialect, Sample, Series, level_2};
+use crate::value::series::{Dialect, Sample, SampleChange, Series, level_2};
 use crate::{Reader, Writer};
 use std::collections::BTreeSet;
 
@@ -39,6 +39,11 @@ impl Downsampling {
             Downsampling::Level2(stale) => stale.remove(source, from, to),
             Downsampling::Running(compaction) => compaction.remove(source, from, to),
         }
+    }
+
+    /// Whether a flush and [`verify_rules`] must precede a sample at this time.
+    pub(super) fn needs_verifying(&self, source: &Series, time: u64) -> bool {
+        matches!(self, Downsampling::Running(compaction) if compaction.needs_verifying(source, time))
     }
 
     /// Whether a command with further samples should flush now.
@@ -87,19 +92,24 @@ impl Downsampling {
     }
 }
 
-/// Prepares the rules of a source for their first change at level 3, or after an import.
-pub(super) fn verify_rules(writer: &mut Writer<'_>, key: &[u8]) {
+/// Keeps upgraded and imported rules from recomputing incomplete buckets. The destinations must be up to date.
+pub(super) fn verify_rules(writer: &mut Writer<'_>, key: &[u8], planned: Option<SampleChange>) {
     let reader = writer.reader();
-    let Ok(source) = existing(&reader, key) else { return };
-    if dialect_of(reader.keyspace()) == Dialect::Level2 || !source.has_unverified_rules() {
+    if dialect_of(reader.keyspace()) == Dialect::Level2 {
         return;
     }
-    let horizons = Vec::from_iter(source.rules.iter().map(|rule| {
+    let Ok(source) = existing(&reader, key) else { return };
+    let changed = Vec::from_iter(source.rules.iter().enumerate().filter_map(|(index, rule)| {
         let destination = counts(&reader, key, rule).then(|| existing(&reader, &rule.destination));
-        source.verified_horizon(rule, destination.and_then(Result::ok))
+        Some((index, source.verified(rule, destination.and_then(Result::ok), planned)?))
     }));
+    if changed.is_empty() {
+        return;
+    }
     let edit = |source: &mut Series| {
-        source.set_horizons(&horizons);
+        for (index, rule) in changed {
+            source.rules[index] = rule;
+        }
         true
     };
     writer.quietly(true, |writer| change(writer, key, UNANNOUNCED, &[], edit).expect("it is a series"));

@@ -129,9 +129,10 @@ pub(super) fn info(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     let series = series(reader, key)?;
     let level = reader.keyspace().rules.level;
     if reader.keyspace().rules.follows_8_6()
-        && matches!(args, [_, _, option] if option.eq_ignore_ascii_case(b"rules"))
+        && let [_, _, option] = args
+        && (option.eq_ignore_ascii_case(b"rules") || option.eq_ignore_ascii_case(b"state"))
     {
-        out.bulk(&crate::rdb::series::dump_rules(key, series));
+        out.bulk(&crate::rdb::series::dump_rules(key, series, option.eq_ignore_ascii_case(b"state")));
         return Ok(());
     }
     let is_debug = has_option(args, b"debug")?;

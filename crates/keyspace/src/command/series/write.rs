@@ -4,7 +4,7 @@ use super::downsample::{Downsampling, order_events, verify_rules};
 use super::options::Options;
 use super::rules::existing;
 use super::{MISSING, dialect_of, number, policy, request, wrong_type};
-use crate::value::series::{Dialect, Duplicate, MAX_TIME, Sample, Series};
+use crate::value::series::{Dialect, Duplicate, MAX_TIME, Sample, SampleChange, Series};
 use crate::value::{Encoding, double};
 use crate::{Args, Error, Outcome, Sink, Writer};
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(super) fn create(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
 pub(super) fn alter(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let dialect = dialect_of(writer.keyspace());
     let options = Options::parse(args, 2, dialect)?;
-    verify_rules(writer, args[1]);
+    verify_rules(writer, args[1], None);
     change(writer, args[1], "ts.alter", &args[2..], |series| {
         series.trim_exactly();
         options.apply(series);
@@ -114,12 +114,11 @@ pub(super) fn madd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
 
 pub(super) fn delete(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (from, to) = request::ends(args[2], args[3])?;
-    let needs_verifying =
-        |series: &Series| series.has_unverified_rules() && series.visible_ends(from, to).is_some();
+    let ends = |series: &Series| series.rules.first().and_then(|_| series.visible_ends(from, to));
     if dialect_of(writer.keyspace()) == Dialect::Module
-        && existing(&writer.reader(), args[1]).is_ok_and(needs_verifying)
+        && let Some((first, last)) = existing(&writer.reader(), args[1]).ok().and_then(ends)
     {
-        verify_rules(writer, args[1]);
+        verify_rules(writer, args[1], Some(SampleChange::Remove(first, last)));
     }
     let mut removed = 0;
     let mut downsampling = Downsampling::new(writer);
@@ -161,6 +160,15 @@ impl Addition<'_> {
 
     /// Returns the timestamp for the reply.
     fn run(&self, writer: &mut Writer<'_>, downsampling: &mut Downsampling) -> Result<u64, Error> {
+        self.attempt(writer, downsampling, false)
+    }
+
+    fn attempt(
+        &self,
+        writer: &mut Writer<'_>,
+        downsampling: &mut Downsampling,
+        is_verified: bool,
+    ) -> Result<u64, Error> {
         let mut time = self.sample.time;
         let mut needs_verifying = false;
         let dialect = dialect_of(writer.keyspace());
@@ -177,7 +185,7 @@ impl Addition<'_> {
                 time = newest.time;
                 return Ok(None);
             }
-            if dialect == Dialect::Module && series.has_unverified_rules() {
+            if !is_verified && downsampling.needs_verifying(series, time) {
                 needs_verifying = true;
                 return Ok(None);
             }
@@ -185,8 +193,9 @@ impl Addition<'_> {
             Ok(Some(Encoding::Series))
         })?;
         if needs_verifying {
-            verify_rules(writer, self.args[0]);
-            return self.run(writer, downsampling);
+            downsampling.flush(writer, self.args[0]);
+            verify_rules(writer, self.args[0], Some(SampleChange::Put(time)));
+            return self.attempt(writer, downsampling, true);
         }
         Ok(time)
     }

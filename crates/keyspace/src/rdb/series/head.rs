@@ -77,7 +77,9 @@ impl SeriesHead {
     /// Reads the fields after `id`. `None` for another type or version, a malformed head, or one beyond Kvorum's limits.
     pub fn read(id: ModuleId, fields: &mut dyn ModuleSource) -> Option<SeriesHead> {
         let version = id.version();
-        if !id.is(ModuleId::SERIES) || !(OLDEST..=WITH_NAN).contains(&version) {
+        if !(id.is(ModuleId::SERIES) || id.is(ModuleId::NATIVE_SERIES))
+            || !(OLDEST..=WITH_NAN).contains(&version)
+        {
             return None;
         }
         Some(SeriesHead {
@@ -99,7 +101,7 @@ impl SeriesHead {
                 (0, 0.0)
             },
             labels: read_labels(fields)?,
-            rules: read_rules(version, fields)?,
+            rules: read_rules(id, fields)?,
         })
     }
 
@@ -107,7 +109,9 @@ impl SeriesHead {
     pub fn write(&self, out: &mut Vec<u8>) {
         let version = self.version.max(self.needed_version());
         let mut out = ModuleWriter(out);
-        out.id(ModuleId::SERIES.with_version(version));
+        let has_states = self.rules.iter().any(|rule| !rule.state.is_empty());
+        let id = if has_states { ModuleId::NATIVE_SERIES } else { ModuleId::SERIES };
+        out.id(id.with_version(version));
         out.text(&self.key);
         let encoding = if self.packing.is_plain { UNCOMPRESSED } else { COMPRESSED };
         out.unsigned(&[self.retention_ms, self.packing.chunk_bytes as u64, encoding, self.newest.time]);
@@ -129,6 +133,9 @@ impl SeriesHead {
         out.unsigned(&[self.rules.len() as u64]);
         for rule in &self.rules {
             rule.write(version, &mut out);
+            if has_states {
+                out.text(&rule.state);
+            }
         }
     }
 
@@ -174,10 +181,13 @@ fn read_labels(fields: &mut dyn ModuleSource) -> Option<Labels> {
     series::labels(texts.as_chunks().0)
 }
 
-fn read_rules(version: u16, fields: &mut dyn ModuleSource) -> Option<Vec<SeriesRule>> {
+fn read_rules(id: ModuleId, fields: &mut dyn ModuleSource) -> Option<Vec<SeriesRule>> {
     let mut rules: Vec<SeriesRule> = Vec::new();
     for _ in 0..fields.at_most(MAX_RULES as u64)? {
-        let rule = SeriesRule::read(version, fields)?;
+        let mut rule = SeriesRule::read(id.version(), fields)?;
+        if id.is(ModuleId::NATIVE_SERIES) {
+            rule.state = fields.text()?;
+        }
         if rules.iter().any(|other| other.destination == rule.destination) {
             return None;
         }

@@ -56,9 +56,16 @@ pub(super) fn encode(
 }
 
 /// A payload with the rules of a series and their open buckets, but without samples.
-pub(crate) fn dump_rules(key: &[u8], series: &Series) -> Vec<u8> {
+/// `with_states` adds what the module's format cannot hold, so that only Kvorum reads it.
+pub(crate) fn dump_rules(key: &[u8], series: &Series, with_states: bool) -> Vec<u8> {
+    let mut head = SeriesHead::with_rules(key, series);
+    if with_states {
+        for (dumped, rule) in head.rules.iter_mut().zip(&series.rules) {
+            dumped.state = series.rule_state(rule);
+        }
+    }
     let mut body = vec![module::KIND];
-    SeriesHead::with_rules(key, series).write(&mut body);
+    head.write(&mut body);
     let mut out = ModuleWriter(&mut body);
     out.unsigned(&[1]);
     chunk::split(std::iter::empty(), series.packing, |chunk| chunk.write(&mut out));
@@ -103,7 +110,7 @@ fn decode_module(head: &SeriesHead, rest: &mut Input<'_>, rules: &Rules) -> Opti
         }
     }
     for rule in &head.rules {
-        rule.resume_in(&mut series);
+        rule.resume_in(&mut series)?;
     }
     series.trim();
     (rest.field()? == ModuleField::End).then_some(series)

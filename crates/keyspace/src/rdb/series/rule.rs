@@ -24,6 +24,8 @@ pub struct SeriesRule {
     pub(super) aggregator: Aggregator,
     pub(super) grid: Grid,
     pub(super) open: Option<OpenBucket>,
+    /// Kvorum's own [state](Series::rule_state), which takes precedence. Empty if it is unknown.
+    pub(super) state: Vec<u8>,
 }
 
 impl SeriesRule {
@@ -36,6 +38,7 @@ impl SeriesRule {
                 .find(|it| it.name().as_bytes().eq_ignore_ascii_case(aggregator))?,
             grid: grid(duration_ms, align_ms)?,
             open: None,
+            state: Vec::new(),
         })
     }
 
@@ -45,12 +48,18 @@ impl SeriesRule {
             aggregator: rule.aggregator,
             grid: rule.grid,
             open: series.open_bucket(rule),
+            state: Vec::new(),
         }
     }
 
-    /// Adds the rule to a series that has all its samples.
-    pub(super) fn resume_in(&self, series: &mut Series) {
-        series.import_rule(Rule::new(self.destination.clone(), self.aggregator, self.grid), self.open);
+    /// Adds the rule to a series that has all its samples. `None` if its state is malformed.
+    pub(super) fn resume_in(&self, series: &mut Series) -> Option<()> {
+        let rule = Rule::new(self.destination.clone(), self.aggregator, self.grid);
+        if !self.state.is_empty() {
+            return series.restore_rule(rule, &self.state);
+        }
+        series.import_rule(rule, self.open);
+        Some(())
     }
 
     /// Whether a module without NaN samples would misread the rule.
@@ -75,7 +84,13 @@ impl SeriesRule {
         let has_samples = version < WITH_NAN || fields.unsigned()? != 0;
         let mut open = OpenBucket { start, count: has_samples.into(), ..OpenBucket::default() };
         read_aggregates(aggregator, fields, &mut open)?;
-        Some(SeriesRule { destination, aggregator, grid, open: (start != NO_BUCKET).then_some(open) })
+        Some(SeriesRule {
+            destination,
+            aggregator,
+            grid,
+            open: (start != NO_BUCKET).then_some(open),
+            state: Vec::new(),
+        })
     }
 
     pub(super) fn write(&self, version: u16, out: &mut ModuleWriter<'_>) {

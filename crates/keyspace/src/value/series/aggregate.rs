@@ -70,6 +70,11 @@ impl Aggregator {
         Aggregator::ALL[self as usize].0
     }
 
+    /// Whether every loss of samples that could affect a later result also changes the present one.
+    pub(super) fn reveals_loss(self) -> bool {
+        matches!(self, Aggregator::Sum | Aggregator::Count | Aggregator::CountAll)
+    }
+
     pub(super) fn counts_nan(self) -> bool {
         matches!(self, Aggregator::CountNan | Aggregator::CountAll)
     }

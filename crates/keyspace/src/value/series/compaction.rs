@@ -1,11 +1,11 @@
 //! Changes the samples of a source together with its rules, and collects the updates of their destinations.
 //!
 //! Contract: the work for one sample is bounded by a few chunks for each rule. Consecutive late samples recompute their bucket once.
-//! The caller verifies the rules first: see [`Series::has_unverified_rules`].
+//! The caller verifies the rules first: see [`Compaction::needs_verifying`].
 
 use super::aggregate::Summary;
 use super::rule::Running;
-use super::{Sample, Series};
+use super::{Sample, SampleChange, Series};
 use std::collections::{BTreeSet, VecDeque};
 
 /// Most chunks that one appended sample removes. A series of level 2 may hold a large bucket beyond its retention.
@@ -55,6 +55,16 @@ impl Compaction {
     /// Whether some updates are computed, so that nothing is gained by deferring them.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
+    }
+
+    /// Whether the rules must be [verified](Series::verified) before a sample is put at this time. Stale buckets have been already.
+    pub(crate) fn needs_verifying(&self, source: &Series, time: u64) -> bool {
+        source.rules.iter().enumerate().any(|(index, rule)| {
+            let is_stale =
+                |time: &u64| self.stale.contains(&BucketRun::single(index, rule.grid.bucket(*time).start));
+            rule.is_unverified()
+                || !source.unverified_times(rule, SampleChange::Put(time)).iter().all(is_stale)
+        })
     }
 
     /// Takes the next update.
@@ -128,7 +138,10 @@ impl Compaction {
                 }
             }
             // An emptied series starts again at an earlier time.
-            None if sample.time < rule.grid.bucket(horizon).start => *rule.state_mut() = Running::default(),
+            None if sample.time < rule.grid.bucket(horizon).start => {
+                let unverified_until = rule.state().unverified_until.max(horizon);
+                *rule.state_mut() = Running { unverified_until, ..Running::default() };
+            }
             None if rule.state().expired.is_empty() => {}
             _ => self.mark(source, index, horizon),
         }

@@ -23,6 +23,7 @@ use super::{Content, Data, Large};
 use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::{Feature, FeatureLevel};
 pub(crate) use chunk::integer;
+pub(crate) use horizon::SampleChange;
 pub(crate) use open_bucket::OpenBucket;
 pub(crate) use rule::Rule;
 pub(crate) use samples::Packing;
@@ -220,7 +221,13 @@ impl Series {
 
     /// Number of samples within the retention.
     pub(crate) fn len(&self) -> usize {
-        self.samples.len() - self.floor().checked_sub(1).map_or(0, |to| self.samples.range(0, to).count())
+        let Some(hidden) = self.floor().checked_sub(1) else { return self.samples.len() };
+        // Level 2 may have left a large bucket beyond the retention.
+        if self.samples.work(0, hidden) > self.samples.work(hidden, MAX_TIME) {
+            self.samples.count_from(hidden + 1, usize::MAX)
+        } else {
+            self.samples.len() - self.samples.count_until(hidden)
+        }
     }
 
     /// Whether a rule has running aggregates, which level 2 cannot store.

@@ -1,7 +1,7 @@
 //! Converts the state of a rule to and from the terms of RedisTimeSeries, which keeps one aggregate for the open bucket.
 
 use super::aggregate::{Aggregator, SUM_SCALE, Summary};
-use super::horizon::is_close;
+use super::horizon::{UNVERIFIED, is_close};
 use super::{MAX_TIME, Rule, Sample, Series};
 
 /// The aggregates over all samples that a rule has seen in its open bucket. An import needs only those of the rule's aggregator.
@@ -49,9 +49,8 @@ impl Series {
 
     /// Resumes a rule that has written to its destination before, from samples that may have expired since.
     pub(crate) fn import_rule(&mut self, mut rule: Rule, state: Option<OpenBucket>) {
-        if self.samples.newest().is_some() {
-            rule.state_mut().is_unverified = true;
-        }
+        rule.is_imported = true;
+        rule.state_mut().unverified_until = UNVERIFIED;
         self.resume_rule(rule, state);
     }
 
@@ -65,8 +64,7 @@ impl Series {
             // Retention may have removed a part of the oldest bucket.
             let is_cut = oldest.start < first.min(self.floor());
             // The destination will tell, unless the aggregator can hide a loss.
-            let is_verifiable = rule.state().is_unverified
-                && matches!(rule.aggregator, Aggregator::Sum | Aggregator::Count | Aggregator::CountAll);
+            let is_verifiable = rule.is_imported && rule.aggregator.reveals_loss();
             rule.state_mut().horizon =
                 if is_cut && !is_verifiable { oldest.end.min(start) } else { oldest.start };
             match state.filter(|state| state.start == start) {

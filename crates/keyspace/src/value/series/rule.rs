@@ -21,6 +21,8 @@ pub(crate) struct Rule {
     pub(crate) grid: Grid,
     /// Earlier samples were there before the rule. They do not count until one of them changes.
     pub(crate) since: u64,
+    /// It comes from the module's format, whose samples may begin anywhere in a bucket.
+    pub(super) is_imported: bool,
     /// `None` until the first write at level 3. So long, the source keeps whole buckets.
     pub(super) running: Option<Box<Running>>,
 }
@@ -36,14 +38,14 @@ pub(super) struct Running {
     pub(super) before: Option<Sample>,
     /// The bucket of the newest sample without that sample, which counters overwrite. `None` if it must be recomputed.
     pub(super) open: Option<Summary>,
-    /// After an import, the horizon may be too early until it is checked against the destination.
-    pub(super) is_unverified: bool,
+    /// Earlier buckets may have lost samples unrecorded, so a change [checks](super::horizon) them against the destination.
+    pub(super) unverified_until: u64,
 }
 
 impl Rule {
     /// A rule that counts all samples.
     pub(crate) fn new(destination: Vec<u8>, aggregator: Aggregator, grid: Grid) -> Rule {
-        Rule { destination, aggregator, grid, since: 0, running: None }
+        Rule { destination, aggregator, grid, since: 0, is_imported: false, running: None }
     }
 
     /// Allocated bytes of its own blocks. The aggregates count before they exist, so that an upgrade can predict the size.

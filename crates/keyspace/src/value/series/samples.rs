@@ -148,6 +148,14 @@ impl Samples {
         count
     }
 
+    /// Counts the samples up to a timestamp. Decodes one chunk at most.
+    pub(super) fn count_until(&self, to: u64) -> usize {
+        let chunks = self.rank(to);
+        let whole = chunks.saturating_sub(1);
+        let earlier: usize = self.chunks().take(whole).map(|(_, bytes)| chunk::len(bytes)).sum();
+        earlier + self.decode(whole..chunks, 0, to).count()
+    }
+
     /// The samples from `from` to `to`, both included.
     pub(crate) fn range(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = Sample> {
         self.decode(self.covering(from, to), from, to)

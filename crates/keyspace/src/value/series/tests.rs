@@ -3,7 +3,7 @@
 use super::aggregate::{Aggregator, Grid};
 use super::compaction::Compaction;
 use super::query::{Query, View};
-use super::{Builder, Dialect, MAX_TIME, Rule, Sample, Series};
+use super::{Builder, Dialect, MAX_TIME, Rule, Sample, Series, level_2};
 use crate::{FEATURE_LEVEL, Keyspace, NullSink, Run, Settings, command::series::TOO_LARGE, lookup};
 use std::cell::Cell;
 
@@ -61,6 +61,26 @@ fn late_samples_latest_and_timestamp_filters_decode_a_few_chunks_of_any_bucket()
             let view = View { series, floor: 0, latest: None, dialect: Dialect::Module };
             assert_eq!(work(|| assert_eq!(query.run(&view, &[], 9).times, [2, 3 * len])), 2);
             assert!(work(|| series.resume_rule(rule(Aggregator::Max, 5), None)) < 20);
+        }
+    }
+}
+
+#[test]
+fn reads_decode_a_few_chunks_of_a_source_that_is_not_written_after_the_upgrade() {
+    for (aggregator, retention_ms, expected) in
+        [(Aggregator::Sum, 10, 3_000.0), (Aggregator::Twa, 2_000, 1.0)]
+    {
+        let rule = rule(aggregator, 10_000);
+        let mut written = Series { retention_ms, rules: vec![rule.clone()], ..source(rule) };
+        for time in 0..3_000 {
+            level_2::Stale::default().put(&mut written, Sample { time, value: 1.0 });
+        }
+        for series in [reloaded(&written), written] {
+            assert_eq!(series.samples.len(), 3_000);
+            assert!(
+                work(|| assert_eq!(series.rules[0].latest(&series.samples).unwrap().value, expected)) < 10
+            );
+            assert!(work(|| assert_eq!(series.len() as u64, retention_ms + 1)) <= 1);
         }
     }
 }

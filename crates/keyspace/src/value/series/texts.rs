@@ -36,13 +36,11 @@ impl Series {
         numbers(head, &[self.ignore.0, self.ignore.1.to_bits(), self.labels.len() as u64]);
         self.labels.iter().flatten().for_each(|text| put_text(head, text));
         put_varint(head, self.rules.len() as u64);
-        for Rule { destination, aggregator, grid, since, running } in &self.rules {
+        for rule @ Rule { destination, aggregator, grid, running, .. } in &self.rules {
             put_text(head, destination);
             let kind = *aggregator as u64 + if running.is_some() { RUNNING } else { 0 };
-            numbers(head, &[kind, grid.duration, grid.align, *since]);
-            if let Some(running) = running {
-                put_running(head, running);
-            }
+            numbers(head, &[kind, grid.duration, grid.align]);
+            put_state(head, rule);
         }
         put_varint(head, self.source.is_some().into());
         self.source.iter().for_each(|source| put_text(head, source));
@@ -52,6 +50,25 @@ impl Series {
             .for_each(|newest| numbers(head, &[newest.time, newest.value.to_bits()]));
         visit(head);
         self.samples.chunks().for_each(|(_, bytes)| visit(bytes));
+    }
+
+    /// The state of a rule, for a copy of the series that has only the samples within the retention.
+    pub(crate) fn rule_state(&self, rule: &Rule) -> Vec<u8> {
+        let mut rule = self.upgraded(rule);
+        if self.samples.first_time().is_some_and(|first| first < self.floor()) {
+            rule.fold(&self.samples, self.floor());
+        }
+        let mut state = Vec::new();
+        put_state(&mut state, &rule);
+        state
+    }
+
+    /// Adds a rule with a [state](Self::rule_state); `None` if that is malformed.
+    pub(crate) fn restore_rule(&mut self, mut rule: Rule, mut state: &[u8]) -> Option<()> {
+        read_state(&mut state, &mut rule, true)?;
+        self.rules.push(rule);
+        self.cache_summaries();
+        state.is_empty().then_some(())
     }
 }
 
@@ -103,16 +120,12 @@ fn read_head(mut head: &[u8]) -> Option<Series> {
     for _ in 0..number(head, MAX_RULES as u64)? {
         let destination = take_text(head)?.to_vec();
         let kind = number(head, 255)?;
-        series.rules.push(Rule {
-            destination,
-            aggregator: Aggregator::ALL.get((kind % RUNNING) as usize)?.1,
-            grid: Grid {
-                duration: number(head, MAX_TIME).filter(|ms| *ms > 0)?,
-                align: number(head, MAX_TIME)?,
-            },
-            since: number(head, MAX_TIME + 1)?,
-            running: if kind >= RUNNING { Some(Box::new(read_running(head)?)) } else { None },
-        });
+        let aggregator = Aggregator::ALL.get((kind % RUNNING) as usize)?.1;
+        let grid =
+            Grid { duration: number(head, MAX_TIME).filter(|ms| *ms > 0)?, align: number(head, MAX_TIME)? };
+        let mut rule = Rule::new(destination, aggregator, grid);
+        read_state(head, &mut rule, kind >= RUNNING)?;
+        series.rules.push(rule);
     }
     if number(head, 1)? == 1 {
         series.source = Some(take_text(head)?.to_vec());
@@ -123,7 +136,9 @@ fn read_head(mut head: &[u8]) -> Option<Series> {
     head.is_empty().then_some(series)
 }
 
-fn put_running(head: &mut Vec<u8>, running: &Running) {
+fn put_state(head: &mut Vec<u8>, rule: &Rule) {
+    put_varint(head, rule.since);
+    let Some(running) = &rule.running else { return };
     put_varint(head, running.horizon);
     put_summary(head, &running.expired);
     put_varint(head, running.before.is_some().into());
@@ -134,7 +149,17 @@ fn put_running(head: &mut Vec<u8>, running: &Running) {
     if let Some(open) = &running.open {
         put_summary(head, open);
     }
-    put_varint(head, running.is_unverified.into());
+    put_varint(head, running.unverified_until);
+    put_varint(head, rule.is_imported.into());
+}
+
+fn read_state(head: &mut &[u8], rule: &mut Rule, is_running: bool) -> Option<()> {
+    rule.since = number(head, MAX_TIME + 1)?;
+    if is_running {
+        *rule.state_mut() = read_running(head)?;
+        rule.is_imported = number(head, 1)? == 1;
+    }
+    Some(())
 }
 
 fn read_running(head: &mut &[u8]) -> Option<Running> {
@@ -143,7 +168,7 @@ fn read_running(head: &mut &[u8]) -> Option<Running> {
         expired: read_summary(head)?,
         before: if number(head, 1)? == 1 { Some(read_sample(head)?) } else { None },
         open: if number(head, 1)? == 1 { Some(read_summary(head)?) } else { None },
-        is_unverified: number(head, 1)? == 1,
+        unverified_until: take_varint(head).ok()?,
     })
 }
 

@@ -114,7 +114,7 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
         progress: Progress::start(source.masters(), Phase::Receiving),
         deletions: DeletionAudit::new(&source, &plan.target, &plan.router, target_deadlines),
         key_sizes: KeySizes::default(),
-        rule_reader: RuleReader::new(retrying(|| source.info(0))?.is_kvorum()),
+        rule_reader: RuleReader::new(retrying(|| source.info(0))?.is_kvorum(), &plan.router),
         eviction_guard: EvictionGuard::of(&plan),
         needs_notifications: !args.live.once || plan.router.redis_version.is_none(),
         skips_unsupported: args.skip_unsupported,

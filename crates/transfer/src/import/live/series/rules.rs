@@ -9,6 +9,7 @@ use kvorum_resp::client::Reply;
 use parking_lot::Mutex;
 
 use super::{field, optional_text, read_reply, sample};
+use crate::destination::route::Router;
 use crate::error::{Result, ServerError};
 use crate::format::input::Input;
 use crate::format::rdb::Entry;
@@ -18,14 +19,16 @@ use crate::report::{quoted, warn};
 use crate::selection::rules::RuleFilter;
 
 pub(in crate::import::live) struct RuleReader {
-    is_kvorum: bool,
+    /// The option of TS.INFO that returns the rules in a format that the target reads. `None` unless the source is a Kvorum.
+    info_option: Option<&'static [u8]>,
     /// The destinations whose estimated buckets have been reported, with their databases.
     reported: Mutex<BTreeSet<(u32, Vec<u8>)>>,
 }
 
 impl RuleReader {
-    pub(in crate::import::live) fn new(is_kvorum: bool) -> RuleReader {
-        RuleReader { is_kvorum, reported: Mutex::default() }
+    pub(in crate::import::live) fn new(is_kvorum: bool, router: &Router) -> RuleReader {
+        let option = if router.redis_version.is_some() { b"RULES" } else { b"STATE" };
+        RuleReader { info_option: is_kvorum.then_some(option), reported: Mutex::default() }
     }
 
     /// Completes series of the connection's database, in at most two round trips.
@@ -44,8 +47,8 @@ impl RuleReader {
                 sources.push(entry);
             }
         }
-        if self.is_kvorum {
-            read_buckets(connection, sources)
+        if let Some(option) = self.info_option {
+            read_buckets(connection, option, sources)
         } else {
             self.recover_buckets(connection, filter, sources)
         }
@@ -121,9 +124,9 @@ fn set_rules(entry: &mut Entry, info: &Reply) -> bool {
 }
 
 /// Asks Kvorum for its running aggregates.
-fn read_buckets(connection: &mut Connection, sources: Vec<&mut Entry>) -> Result<()> {
+fn read_buckets(connection: &mut Connection, option: &[u8], sources: Vec<&mut Entry>) -> Result<()> {
     for entry in &sources {
-        connection.client.queue(&[b"TS.INFO", &entry.key[..], b"RULES"]);
+        connection.client.queue(&[b"TS.INFO", &entry.key[..], option]);
     }
     for entry in sources {
         let Reply::String(payload) = read_reply(connection, "TS.INFO")? else { continue };
