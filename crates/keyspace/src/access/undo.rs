@@ -76,7 +76,7 @@ impl Undo {
         });
         // A change copies a flat string.
         let copied = before.as_ref().map_or(0, |before| match &before.big {
-            Some(Big::Flat(text)) => text.len(),
+            Some(Big::Flat(text, _)) => text.len(),
             _ => 0,
         });
         let key_length = key.bytes.len();

@@ -251,7 +251,7 @@ fn bitop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     };
     let len = result.len();
     let key = writer.key(args[2]);
-    writer.put_result(key, Encoding::Edited, Data::Flat(result));
+    writer.put_result(key, Encoding::Edited, Data::Flat(result.into()));
     out.count(len);
     Ok(())
 }

@@ -94,7 +94,7 @@ fn pfadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
 fn store(writer: &mut Writer<'_>, key: Key<'_>, event: &'static str, detail: &[&[u8]], mut new: Vec<u8>) {
     hyperloglog::outdate_estimate(&mut new);
     writer.change(key, event, detail, |data, _| {
-        *data = Data::Flat(new);
+        *data = Data::Flat(new.into());
         Encoding::Edited
     });
 }
@@ -140,6 +140,15 @@ fn pfmerge(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
 }
 
 fn pfdebug(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    // There is only one implementation, so the switch has no effect.
+    if writer.rules().follows_8_6() && args[1].eq_ignore_ascii_case(b"simd") {
+        out.simple(match args[2].to_ascii_lowercase().as_slice() {
+            b"on" => "enabled",
+            b"off" => "disabled",
+            _ => return Err(Error::new("ERR Argument must be ON or OFF")),
+        });
+        return Ok(());
+    }
     if args[1].eq_ignore_ascii_case(b"simd") && writer.rules().follows_8_6() {
         // There is only one implementation, so the switch has no effect.
         out.simple(match args[2].to_ascii_lowercase().as_slice() {
@@ -166,7 +175,7 @@ fn pfdebug(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
             }
             if !is_dense {
                 writer.change(key, "pfdebug", &args[1..2], |data, _| {
-                    *data = Data::Flat(dense);
+                    *data = Data::Flat(dense.into());
                     Encoding::Edited
                 });
             }

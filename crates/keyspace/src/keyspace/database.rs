@@ -11,6 +11,7 @@ use crate::{
     keyspace::{
         big_keys::BigKeys,
         deadlines::{Counts, Deadlines, SlotDeadlines},
+        key_sizes::{KeySizes, SizeClass},
         labels::{LabelIndex, labels_of, take_change},
         table::{Hash, KeyTimes, NewRecord, Part, Record, Sample, Table, ValueMut},
         tombstones::{Displaced, Tombstones},
@@ -53,6 +54,7 @@ pub(crate) struct Database {
     /// Allocated bytes of the values and flushed keys in it.
     garbage_bytes: u64,
     big_keys: BigKeys,
+    key_sizes: KeySizes,
     identity: u16,
 }
 
@@ -123,6 +125,7 @@ struct Removal {
     old: Tally,
     old_due: Option<u64>,
     old_counts: Counts,
+    class: Option<SizeClass>,
     labels: Option<Labels>,
 }
 
@@ -133,6 +136,7 @@ impl Removal {
             old: Tally::of(key, record),
             old_due: record.next_due(),
             old_counts: counts(record.deadline_ms, record.content),
+            class: SizeClass::of(record.form, record.content),
             labels: labels_of(record.content),
         }
     }
@@ -178,6 +182,7 @@ impl Database {
             garbage: Vec::new(),
             garbage_bytes: 0,
             big_keys: BigKeys::default(),
+            key_sizes: KeySizes::default(),
             identity: 0,
         }
     }
@@ -205,6 +210,7 @@ impl Database {
             garbage: Vec::new(),
             garbage_bytes: 0,
             big_keys: BigKeys::default(),
+            key_sizes: KeySizes::default(),
             identity: self.identity,
         }
     }
@@ -217,6 +223,10 @@ impl Database {
 
     pub(crate) fn tables(&self) -> &Tables {
         &self.tables
+    }
+
+    pub(super) fn key_sizes(&self) -> &KeySizes {
+        &self.key_sizes
     }
 
     /// The earliest deadline and the position of its key.
@@ -253,11 +263,14 @@ impl Database {
         let slot = self.tables.slot_mut(at.slot);
         let (garbage, new_counts) = (&mut self.garbage, counts(deadline_ms, record.value.content()));
         let (mut old_labels, labels) = (None, labels_of(record.value.content()));
+        let class = SizeClass::of(record.form, record.value.content());
+        let mut old_class = None;
         let (old, old_deadline, old_due, old_counts) =
             slot.table.put(&hash, key, at.hash, record, |before| match before {
                 Some(before) => {
                     garbage.extend(remains(&before, &mut self.garbage_bytes));
                     old_labels = labels_of(before.content);
+                    old_class = SizeClass::of(before.form, before.content);
                     (
                         Tally::of(key, &before),
                         before.deadline_ms,
@@ -272,6 +285,7 @@ impl Database {
         self.deadlines.count(at.slot, old_counts, new_counts);
         self.move_due(at, old_due, new_due);
         self.tables.relabel(at, old_labels, labels);
+        self.key_sizes.change(at.slot, old_class, class);
         old_deadline
     }
 
@@ -332,12 +346,18 @@ impl Database {
         let (old_size, old, old_due) = state(content);
         let old_counts = counts(None, content);
         let mut relabelled = None;
+        let mut old_class = None;
+        let mut class = None;
+        let edit = |data: &mut Data| {
+            old_class = SizeClass::of_data(form_before, data);
+            edit(Some(form_before), data).inspect(|form| class = SizeClass::of_data(*form, data))
+        };
         let (form, size, new, new_due, new_counts);
         if matches!(content, Content::Flat(_)) && old_size <= MAX_PACKED {
             // With room, so that most changes need no second allocation.
-            let mut data = Data::Flat(Vec::with_capacity(MAX_PACKED));
+            let mut data = Data::Flat(Vec::with_capacity(MAX_PACKED).into());
             data.flat_mut().extend_from_slice(content.flat());
-            form = edit(Some(form_before), &mut data)?;
+            form = edit(&mut data)?;
             (size, new, new_due) = state(data.content());
             if form.is_collection() && data.is_empty() {
                 return Some((form, size));
@@ -347,7 +367,7 @@ impl Database {
         } else {
             let ValueMut::Big(big) = value else { unreachable!("a packed value is short") };
             form = big.edit(hash.seed(), |data| {
-                let form = edit(Some(form_before), data);
+                let form = edit(data);
                 relabelled = take_change(data);
                 form
             })?;
@@ -372,6 +392,7 @@ impl Database {
             self.resized(key, old.nominal, new.nominal);
         }
         self.deadlines.count(at.slot, old_counts, new_counts);
+        self.key_sizes.change(at.slot, old_class, class);
         if let Some([old, new]) = relabelled {
             self.tables.relabel(at, old, new);
         }
@@ -459,7 +480,8 @@ impl Database {
     /// Takes a key that exists out of its table, the totals and the index of deadlines.
     #[inline]
     fn unlink(&mut self, key: &[u8], at: Locator, sequence: u64, removal: Removal) {
-        let Removal { old, old_due, old_counts, labels } = removal;
+        let Removal { old, old_due, old_counts, class, labels } = removal;
+        self.key_sizes.change(at.slot, class, None);
         self.tables.relabel(at, labels, None);
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
@@ -513,6 +535,7 @@ impl Database {
         let slots: Vec<Slot> =
             other.tables.slots().filter(|slot| other.tables.count_in_slot(*slot) > 0).collect();
         self.tables.put_labels(other.tables.take_labels(&slots));
+        other.key_sizes.move_slots(&slots, &mut self.key_sizes);
         for slot in slots {
             let SlotTable { table, totals, labelled, .. } = std::mem::take(other.tables.slot_mut(slot));
             let own = self.tables.slot_mut(slot);
@@ -530,6 +553,7 @@ impl Database {
     pub(crate) fn clear_slots(&mut self, slots: &[Slot], sequence: u64) {
         let labels = self.tables.take_labels(slots);
         self.garbage.extend(labels.into_iter().map(|(_, index)| Remains::Labels(index)));
+        self.key_sizes.move_slots(slots, &mut KeySizes::default());
         for &slot in slots {
             let empty = SlotTable { deleted: sequence, ..SlotTable::default() };
             let totals = self.tables.totals_of(slot);
@@ -547,6 +571,7 @@ impl Database {
         let mut taken = Database::new(self.tables.hash);
         taken.tables.tombstones.clone_from(&self.tables.tombstones);
         taken.tables.put_labels(self.tables.take_labels(slots));
+        self.key_sizes.move_slots(slots, &mut taken.key_sizes);
         for &slot in slots {
             self.move_slot(slot, &mut taken);
             self.tables.slot_mut(slot).deleted = sequence;
@@ -563,13 +588,14 @@ impl Database {
             taken.tables.slots().filter(|slot| taken.tables.count_in_slot(*slot) > 0).collect();
         drop(self.take_slots(&slots, 0));
         self.tables.put_labels(taken.tables.take_labels(&slots));
+        taken.key_sizes.move_slots(&slots, &mut self.key_sizes);
         for slot in slots {
             taken.move_slot(slot, self);
         }
         self.tables.tombstones = taken.tables.tombstones;
     }
 
-    /// Moves a slot to a database that has no keys in it. Its labels have moved already.
+    /// Moves a slot to a database that has no keys in it. Its labels and key sizes have moved already.
     fn move_slot(&mut self, slot: Slot, to: &mut Database) {
         let totals = self.tables.totals_of(slot);
         self.account(slot, totals, Tally::default());
@@ -658,6 +684,7 @@ impl Loader {
             counts(deadline_ms, record.value.content()),
         );
         self.database.tables.relabel(at, None, labels_of(record.value.content()));
+        self.database.key_sizes.change(at.slot, None, SizeClass::of(record.form, record.value.content()));
         let hash = self.database.tables.hash;
         let slot = self.database.tables.slot_mut(at.slot);
         slot.table.put(&hash, key, at.hash, record, |_| ());
@@ -939,7 +966,7 @@ impl Tables {
     }
 }
 
-defragment_fields!(Database: tables, deadlines);
+defragment_fields!(Database: tables, deadlines, key_sizes);
 defragment_fields!(Tables: pages);
 defragment_fields!(Page: slots, labels);
 defragment_fields!(SlotTable: table);

@@ -1,72 +1,171 @@
-//! Histograms of the lengths of values, for INFO keysizes. They are computed on request, so writes pay nothing.
+//! Histograms of the lengths of values, for INFO keysizes. They follow from the keys and are not stored.
+//!
+//! A write updates them only when it moves a key to another class. Keys are also counted per slot, so that a slot leaves or arrives
+//! without work for each of its keys.
 
-use crate::access::random::SplitMix64;
-use crate::value::ValueRef;
-use crate::{Keyspace, Record};
+use crate::Slot;
+use crate::defrag::{DefragStep, Defragment, defragment_fields};
+use crate::value::{Content, Data, Encoding, Members, flat};
 use std::collections::BTreeMap;
-
-/// A shard with more keys is sampled.
-const EXAMINED_KEYS: usize = 4096;
-/// Adjacent keys in one sample.
-const RUN: usize = 16;
-
-const NAMES: [&str; 5] = ["strings_sizes", "lists_items", "sets_items", "zsets_items", "hashes_items"];
+use std::ops::ControlFlow;
 
 /// The lengths of the values of one type in one database.
 #[derive(Debug)]
 pub struct KeySizeHistogram {
     /// The number of the database.
     pub db: u16,
-    /// The type and its unit, as INFO names them.
+    /// One of [`NAMES`](Self::NAMES).
     pub name: &'static str,
     /// The number of keys by their length, rounded down to a power of two.
     pub keys: BTreeMap<usize, usize>,
 }
 
-impl Keyspace {
-    /// The histograms that have keys. Those of a large shard are estimates.
-    pub fn key_sizes(&self) -> Vec<KeySizeHistogram> {
-        let databases = (0..self.databases()).filter(|db| self.len(*db) > 0);
-        let total: usize = databases.clone().map(|db| self.len(db)).sum();
-        databases
-            .flat_map(|db| self.key_sizes_in(db, RUN.max(EXAMINED_KEYS * self.len(db) / total)))
-            .collect()
+impl KeySizeHistogram {
+    /// The types with their units, in the order of INFO.
+    pub const NAMES: [&str; TYPES] =
+        ["strings_sizes", "lists_items", "sets_items", "zsets_items", "hashes_items"];
+}
+
+const TYPES: usize = 5;
+const PAGE_SLOTS: usize = 256;
+
+/// The type of a value and the number of bits of its length. Streams and time series have no class.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SizeClass(usize);
+
+impl SizeClass {
+    #[inline]
+    pub(super) fn of(form: Encoding, content: Content<'_>) -> Option<SizeClass> {
+        let length = match content {
+            Content::Flat(bytes) if !form.is_collection() => bytes.len(),
+            Content::Flat(bytes) => match texts_per_element(form) {
+                Some(texts) => flat::texts(bytes).count() / texts,
+                None => Members::of(form, content).len(),
+            },
+            Content::Large(large) => large.len(),
+            Content::LeafHash(leaf) => leaf.len(),
+        };
+        SizeClass::new(form, length)
     }
 
-    fn key_sizes_in(&self, db: u16, budget: usize) -> impl Iterator<Item = KeySizeHistogram> {
-        let tables = self.tables(db);
-        let mut histograms = NAMES.map(|name| KeySizeHistogram { db, name, keys: BTreeMap::new() });
-        let mut examined = 0;
-        let mut count = |record: Record<'_>| {
-            examined += 1;
-            let [strings, lists, sets, sorted_sets, hashes] = &mut histograms;
-            let (histogram, length) = match record.value {
-                ValueRef::String(bytes) => (strings, bytes.len()),
-                ValueRef::List(elements) => (lists, elements.len()),
-                ValueRef::Set(members) => (sets, members.len()),
-                ValueRef::SortedSet(members) => (sorted_sets, members.len()),
-                ValueRef::Hash(fields) => (hashes, fields.len()),
-                ValueRef::Stream(_) | ValueRef::Series(_) => return,
-            };
-            *histogram.keys.entry(length.checked_ilog2().map_or(0, |bits| 1 << bits)).or_default() += 1;
+    /// Like [`of`](Self::of), but uses the cached length of a small collection.
+    #[inline]
+    pub(super) fn of_data(form: Encoding, data: &mut Data) -> Option<SizeClass> {
+        match (data, texts_per_element(form)) {
+            (Data::Flat(run), Some(texts)) => SizeClass::new(form, run.count() / texts),
+            (data, _) => SizeClass::of(form, data.content()),
+        }
+    }
+
+    #[inline]
+    fn new(form: Encoding, length: usize) -> Option<SizeClass> {
+        let name = match form {
+            Encoding::Whole | Encoding::Edited | Encoding::Text | Encoding::Copied => 0,
+            Encoding::SmallList | Encoding::List => 1,
+            Encoding::IntegerSet | Encoding::SmallSet | Encoding::Set => 2,
+            Encoding::SmallSortedSet | Encoding::SortedSet => 3,
+            Encoding::SmallHash | Encoding::SmallExpiringHash | Encoding::Hash => 4,
+            Encoding::Stream | Encoding::Series => return None,
         };
-        if tables.len() <= budget {
-            for slot in tables.slots().filter(|slot| tables.count_in_slot(*slot) > 0) {
-                tables.visit_slot(slot, 0, &mut |_, _, record| {
-                    count(record);
-                    true
-                });
-            }
-        } else {
-            // The fixed seed keeps the estimates of unchanged data stable.
-            let mut random = SplitMix64::new(0);
-            for _ in 0..budget / RUN {
-                tables.sample([random.draw(), random.draw()], RUN, &mut |_, sample| count(sample.record()));
+        Some(SizeClass((usize::BITS - length.leading_zeros()) as usize * TYPES + name))
+    }
+}
+
+/// `None` unless a flat value of this form is a run of texts.
+#[inline]
+fn texts_per_element(form: Encoding) -> Option<usize> {
+    match form {
+        Encoding::SmallList | Encoding::List | Encoding::SmallSet => Some(1),
+        Encoding::SmallHash | Encoding::SmallSortedSet | Encoding::SortedSet => Some(2),
+        _ => None,
+    }
+}
+
+/// The number of a database's keys in each class.
+#[derive(Default, Debug)]
+pub(super) struct KeySizes(Vec<ClassCounts>);
+
+#[derive(Default, Debug)]
+struct ClassCounts {
+    total: usize,
+    /// The counts by slot. A page is empty until one of its slots gets a key of this class.
+    pages: Vec<Vec<u32>>,
+}
+
+impl KeySizes {
+    /// Moves a key to another class.
+    #[inline]
+    pub(super) fn change(&mut self, slot: Slot, old: Option<SizeClass>, new: Option<SizeClass>) {
+        if old == new {
+            return;
+        }
+        // The copy for a trial starts without counts.
+        if let Some(counts) = old.and_then(|class| self.0.get_mut(class.0)) {
+            counts.take(slot, 1);
+        }
+        if let Some(class) = new {
+            extended_to(&mut self.0, class.0).add(slot, 1);
+        }
+    }
+
+    /// Moves the counts of these slots to another database.
+    pub(super) fn move_slots(&mut self, slots: &[Slot], to: &mut KeySizes) {
+        for (class, counts) in self.0.iter_mut().enumerate().filter(|(_, counts)| counts.total > 0) {
+            for &slot in slots {
+                let keys = counts.take(slot, u32::MAX);
+                if keys > 0 {
+                    extended_to(&mut to.0, class).add(slot, keys);
+                }
             }
         }
-        for keys in histograms.iter_mut().flat_map(|histogram| histogram.keys.values_mut()) {
-            *keys = *keys * tables.len() / examined;
+    }
+
+    /// The histograms that have keys.
+    pub(super) fn histograms(&self, db: u16) -> impl Iterator<Item = KeySizeHistogram> {
+        let mut all =
+            KeySizeHistogram::NAMES.map(|name| KeySizeHistogram { db, name, keys: BTreeMap::new() });
+        for (class, counts) in self.0.iter().enumerate().filter(|(_, counts)| counts.total > 0) {
+            all[class % TYPES].keys.insert((1 << (class / TYPES)) / 2, counts.total);
         }
-        histograms.into_iter().filter(|histogram| !histogram.keys.is_empty())
+        all.into_iter().filter(|histogram| !histogram.keys.is_empty())
+    }
+}
+
+impl ClassCounts {
+    fn add(&mut self, slot: Slot, keys: u32) {
+        let page = extended_to(&mut self.pages, slot.index() / PAGE_SLOTS);
+        if page.is_empty() {
+            *page = vec![0; PAGE_SLOTS];
+        }
+        let count = &mut page[slot.index() % PAGE_SLOTS];
+        *count = count.saturating_add(keys);
+        self.total += keys as usize;
+    }
+
+    /// Removes up to `most` keys of a slot, and returns their number.
+    fn take(&mut self, slot: Slot, most: u32) -> u32 {
+        let page = self.pages.get_mut(slot.index() / PAGE_SLOTS);
+        let Some(count) = page.and_then(|page| page.get_mut(slot.index() % PAGE_SLOTS)) else { return 0 };
+        let keys = most.min(*count);
+        *count -= keys;
+        self.total -= keys as usize;
+        keys
+    }
+}
+
+fn extended_to<T: Default>(items: &mut Vec<T>, index: usize) -> &mut T {
+    if index >= items.len() {
+        items.resize_with(index + 1, T::default);
+    }
+    &mut items[index]
+}
+
+defragment_fields!(KeySizes: 0);
+defragment_fields!(ClassCounts: pages);
+
+impl Defragment for Vec<u32> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        step.buffer(self);
+        ControlFlow::Continue(())
     }
 }

@@ -457,6 +457,11 @@ impl Keyspace {
         }
     }
 
+    /// The histograms that have keys. Frozen copies and forks do not keep them.
+    pub fn key_sizes(&self) -> Vec<key_sizes::KeySizeHistogram> {
+        (0..).zip(&self.databases).flat_map(|(db, database)| database.key_sizes().histograms(db)).collect()
+    }
+
     /// The largest keys, the largest first. A key is known from 16 KiB on, once it has been stored, has doubled, or was loaded.
     pub fn big_keys(&self, count: usize) -> Vec<BigKey> {
         let mut found: Vec<BigKey> = Vec::new();

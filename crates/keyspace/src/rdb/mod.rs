@@ -414,7 +414,7 @@ pub(crate) fn restore(dump: &[u8], rules: &Rules, most_bytes: u64) -> Result<(En
 fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
     let [kind] = array(rest)?;
     match kind {
-        STRING => Some((Encoding::Whole, Data::Flat(read(rest)?.into_owned()))),
+        STRING => Some((Encoding::Whole, Data::Flat(read(rest)?.into_owned().into()))),
         LIST => {
             let len = read_count(rest)?;
             of_list(len, read_texts(rest, len), rules)

@@ -330,7 +330,7 @@ fn read_value<R: BufRead>(
             return Ok(Some(Data::default()));
         }
         text(from, buffer)?;
-        return Ok(Some(Data::Flat(std::mem::take(buffer))));
+        return Ok(Some(Data::Flat(std::mem::take(buffer).into())));
     }
     let (mut builder, mut is_possible) = (Builder::new(form, rules), true);
     let mut last = [Vec::new(), Vec::new()];

@@ -72,11 +72,6 @@ pub(crate) fn find_pair<'a>(run: &'a [u8], name: &[u8]) -> Option<(Range<usize>,
     }
 }
 
-/// Removes the [pair](find_pair) with this name. Returns whether there was one.
-pub(crate) fn remove_pair(run: &mut Vec<u8>, name: &[u8]) -> bool {
-    find_pair(run, name).map(|(place, _)| place).map(|place| run.drain(place)).is_some()
-}
-
 /// Whether two texts are equal. Most names differ in their last byte, which saves the call that compares all.
 #[inline]
 pub(crate) fn is_same(a: &[u8], b: &[u8]) -> bool {

@@ -198,15 +198,13 @@ pub(crate) fn set(data: &mut Data, pairs: &[&[u8]], (life, at): (Life, Moment<'_
         && (rest.len() <= rules.limits.hash_entries || !rules.follows_8_6())
         && pairs.iter().all(|text| text.len() <= rules.limits.hash_value)
     {
-        // A pair takes at least two bytes, so a short run need not be counted.
-        let may_outgrow = (run.len() + pairs.len()) / 2 > rules.limits.hash_entries;
-        let len = if may_outgrow { Fields(Kind::Small(run)).len() } else { 0 };
+        let len = run.count() / 2;
         while len + added <= rules.limits.hash_entries {
             let Some(pair) = rest.next() else { return added };
             match flat::find_pair(run, pair[0]) {
-                Some((place, _)) => flat::splice(run, place.start, place.end, pair),
+                Some((place, _)) => flat::splice(run.growing_by(0), place.start, place.end, pair),
                 None => {
-                    pair.iter().for_each(|text| flat::push(run, text));
+                    pair.iter().for_each(|text| flat::push(run.growing_by(1), text));
                     added += 1;
                 }
             }
@@ -239,7 +237,7 @@ pub(crate) fn value_mut<'a>(data: &'a mut Data, name: &[u8], at: Moment<'_>) -> 
     match data {
         Data::Large(Large::Hash(hash)) => hash.value_mut(name, at),
         data => {
-            let run = data.flat_mut();
+            let run = data.flat_value().growing_by(0);
             let value = flat::find_pair(run, name).map(|(pair, value)| pair.end - value.len()..pair.end)?;
             Some(&mut run[value])
         }
@@ -291,7 +289,7 @@ pub(crate) fn remove(data: &mut Data, fields: &[&[u8]], at: Moment<'_>) -> usize
             };
             fields.iter().filter(|name| !has_passed(hash, name) && hash.remove(name, at)).count()
         }
-        data => fields.iter().filter(|name| flat::remove_pair(data.flat_mut(), name)).count(),
+        data => fields.iter().filter(|name| data.flat_value().remove_pair(name)).count(),
     }
 }
 

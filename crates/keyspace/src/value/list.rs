@@ -230,7 +230,7 @@ fn settle(data: &mut Data) {
         Data::Large(Large::List(row)) if row.is_small() => {
             let mut run = Vec::with_capacity(row.bytes());
             row.tree.iter(0).for_each(|(_, text)| flat::push(&mut run, text));
-            *data = Data::Flat(run);
+            *data = Data::Flat(run.into());
         }
         _ => {}
     }
@@ -244,7 +244,7 @@ pub(crate) fn insert(data: &mut Data, index: usize, elements: &[&[u8]], reversed
             Data::Large(Large::List(row)) => row.insert(index, element),
             Data::Flat(run) => {
                 let at = if index == 0 { 0 } else { place(run, index).start };
-                flat::splice(run, at, at, &[element]);
+                flat::splice(run.growing_by(1), at, at, &[element]);
             }
             Data::Large(_) => unreachable!("the caller has checked the type"),
         });
@@ -257,7 +257,7 @@ pub(crate) fn append(data: &mut Data, elements: &[&[u8]]) {
     for element in elements {
         encode(element, |element| match data {
             Data::Large(Large::List(row)) => row.insert(row.len(), element),
-            Data::Flat(run) => flat::push(run, element),
+            Data::Flat(run) => flat::push(run.growing_by(1), element),
             Data::Large(_) => unreachable!("the caller has checked the type"),
         });
         settle(data);
@@ -273,7 +273,7 @@ pub(crate) fn replace(data: &mut Data, index: usize, element: &[u8]) {
         }
         Data::Flat(run) => {
             let place = place(run, index);
-            flat::splice(run, place.start, place.end, &[element]);
+            flat::splice(run.growing_by(0), place.start, place.end, &[element]);
         }
         Data::Large(_) => unreachable!("the caller has checked the type"),
     });
@@ -288,7 +288,7 @@ pub(crate) fn take(data: &mut Data, index: usize, see: impl FnOnce(&[u8])) {
         Data::Flat(run) => {
             let place = place(run, index);
             see(flat::take(&mut &run[place.clone()]).unwrap_or_default());
-            run.drain(place);
+            run.growing_by(-1).drain(place);
         }
         Data::Large(_) => unreachable!("the caller has checked the type"),
     }

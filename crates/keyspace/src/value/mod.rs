@@ -4,7 +4,8 @@ pub(crate) mod allocation;
 pub(crate) mod bits;
 pub(crate) mod double;
 mod field_order;
-mod flat;
+pub(crate) mod flat;
+mod flat_value;
 pub(crate) mod geo;
 mod grisu;
 pub(crate) mod hash;
@@ -27,6 +28,7 @@ use crate::{BASE_LEVEL, Error, Feature, FeatureLevel};
 pub(crate) use allocation::reserve;
 use allocation::{block, fit};
 pub(crate) use flat::is_same;
+use flat_value::FlatValue;
 pub use hash::Fields;
 use large_hash::LargeHash;
 pub(crate) use large_hash::Moment;
@@ -285,13 +287,13 @@ impl Large {
 #[derive(Clone, Debug)]
 pub(crate) enum Data {
     /// A string or a small collection.
-    Flat(Vec<u8>),
+    Flat(FlatValue),
     Large(Large),
 }
 
 impl Default for Data {
     fn default() -> Data {
-        Data::Flat(Vec::new())
+        Data::Flat(FlatValue::default())
     }
 }
 
@@ -307,7 +309,7 @@ impl Data {
     #[inline]
     fn fit(&mut self) {
         match self {
-            Data::Flat(bytes) => fit(bytes),
+            Data::Flat(bytes) => fit(bytes.growing_by(0)),
             Data::Large(Large::Hash(hash)) => hash.fit(),
             Data::Large(Large::Stream(stream)) => stream.fit(),
             Data::Large(Large::Series(series)) => fit(&mut series.rules),
@@ -326,6 +328,10 @@ impl Data {
 
     /// The bytes of a string or of a small collection.
     pub(crate) fn flat_mut(&mut self) -> &mut Vec<u8> {
+        self.flat_value()
+    }
+
+    fn flat_value(&mut self) -> &mut FlatValue {
         match self {
             Data::Flat(bytes) => bytes,
             Data::Large(_) => unreachable!("the caller has checked the type"),
@@ -416,7 +422,8 @@ impl<'a> Content<'a> {
 /// large collection.
 #[derive(Clone, Debug)]
 pub(crate) enum Big {
-    Flat(Arc<Vec<u8>>),
+    /// The parts of a [`FlatValue`]. The count fits beside the tag, so it takes no memory.
+    Flat(Arc<Vec<u8>>, Option<u16>),
     /// Always [`Data::Large`]: in the form in which commands change it, so that a change does not move it.
     Large(Arc<Data>),
     /// A large hash with a few fields, such as a session, in one allocation.
@@ -426,7 +433,7 @@ pub(crate) enum Big {
 impl Big {
     pub(crate) fn content(&self) -> Content<'_> {
         match self {
-            Big::Flat(bytes) => Content::Flat(bytes),
+            Big::Flat(bytes, _) => Content::Flat(bytes),
             Big::LeafHash(leaf) => Content::LeafHash(leaf),
             Big::Large(data) => data.content(),
         }
@@ -435,12 +442,16 @@ impl Big {
     /// Changes the value. `seed` is that of the [`Rules`].
     pub(crate) fn edit<T>(&mut self, seed: [u8; 16], edit: impl FnOnce(&mut Data) -> T) -> T {
         match self {
-            Big::Flat(bytes) => {
-                let mut data = Data::Flat(std::mem::take(Arc::make_mut(bytes)));
+            Big::Flat(bytes, count) => {
+                let mut data =
+                    Data::Flat(FlatValue { bytes: std::mem::take(Arc::make_mut(bytes)), count: *count });
                 let result = edit(&mut data);
                 data.fit();
                 match data {
-                    Data::Flat(changed) => *Arc::make_mut(bytes) = changed,
+                    Data::Flat(changed) => {
+                        *Arc::make_mut(bytes) = changed.bytes;
+                        *count = changed.count;
+                    }
                     large @ Data::Large(_) => *self = Big::from(large),
                 }
                 result
@@ -477,7 +488,7 @@ impl From<Data> for Big {
     fn from(mut data: Data) -> Big {
         data.fit();
         match data {
-            Data::Flat(bytes) => Big::Flat(Arc::new(bytes)),
+            Data::Flat(FlatValue { bytes, count }) => Big::Flat(Arc::new(bytes), count),
             Data::Large(_) => data.take_leaf().map_or_else(|| Big::Large(Arc::new(data)), Big::LeafHash),
         }
     }
@@ -730,7 +741,7 @@ pub(crate) const TYPE_NAMES: &[&str] = &["string", "hash", "list", "set", "zset"
 impl Defragment for Big {
     fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
         match self {
-            Big::Flat(bytes) => bytes.defragment(step),
+            Big::Flat(bytes, _) => bytes.defragment(step),
             Big::Large(data) => data.defragment(step),
             Big::LeafHash(leaf) => leaf.defragment(step),
         }

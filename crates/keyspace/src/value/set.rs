@@ -148,7 +148,7 @@ pub(crate) fn add<'a>(
             }
             let mut texts = Vec::new();
             Members(Kind::Integers(run)).iter().for_each(|member| flat::push(&mut texts, &member));
-            (*data, form) = (Data::Flat(texts), Encoding::SmallSet);
+            (*data, form) = (Data::Flat(texts.into()), Encoding::SmallSet);
         }
         if let (Encoding::SmallSet, Data::Flat(run)) = (form, &mut *data) {
             let (mut len, mut is_there) = (0, false);
@@ -157,7 +157,7 @@ pub(crate) fn add<'a>(
             let is_short = member.len() <= rules.limits.set_value;
             if is_there && added == 0 || len + usize::from(!is_there) <= rules.limits.set_texts && is_short {
                 if !is_there {
-                    flat::push(run, member);
+                    flat::push(run.growing_by(1), member);
                     added += 1;
                 }
                 continue;
@@ -214,7 +214,7 @@ pub(crate) fn remove<'a>(
                 flat::is_same(text, member)
             });
             let start = found.map(|text| end - flat::size(text));
-            start.map(|start| run.drain(start..end)).is_some()
+            start.map(|start| run.growing_by(-1).drain(start..end)).is_some()
         }
         Data::Flat(run) => integer(member).is_some_and(|number| integers::remove(run, number)),
         Data::Large(Large::Set(map)) => map.remove(member),

@@ -307,7 +307,7 @@ impl Ranking {
 /// Gives a member a score, whether it is there or not. Returns the form that the sorted set has now; it had the form `before`.
 pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Encoding, rules: &Rules) -> Encoding {
     if let Data::Flat(run) = data {
-        let was_there = flat::remove_pair(run, member);
+        let was_there = run.remove_pair(member);
         let (mut at, mut len) = (0, 0);
         for entry in small(run) {
             if compare(entry, (member, score)) == Ordering::Less {
@@ -318,7 +318,7 @@ pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Encoding,
         if was_there || len < rules.limits.sorted_set_entries && member.len() <= rules.limits.sorted_set_value
         {
             // As in Redis, a small sorted set has no sign of zero.
-            flat::splice(run, at, at, &[member, pack(score + 0.0).bytes()]);
+            flat::splice(run.growing_by(2), at, at, &[member, pack(score + 0.0).bytes()]);
             return before;
         }
         make_large(data, rules);
@@ -338,7 +338,7 @@ pub(crate) fn make_large(data: &mut Data, rules: &Rules) -> Encoding {
 /// Removes a member. Returns whether it was there.
 pub(crate) fn remove(data: &mut Data, member: &[u8]) -> bool {
     match data {
-        Data::Flat(run) => flat::remove_pair(run, member),
+        Data::Flat(run) => run.remove_pair(member),
         Data::Large(Large::SortedSet(ranking)) => ranking.remove(member),
         Data::Large(_) => false,
     }
@@ -349,7 +349,8 @@ pub(crate) fn remove_ranks(data: &mut Data, ranks: Range<usize>) {
     match data {
         Data::Flat(run) => {
             let start = flat::place(run, 2 * ranks.start).start;
-            run.drain(start..start + flat::place(&run[start..], 2 * ranks.len()).start);
+            let end = start + flat::place(&run[start..], 2 * ranks.len()).start;
+            run.drain(start..end);
         }
         Data::Large(Large::SortedSet(ranking)) => ranking.remove_ranks(ranks),
         Data::Large(_) => {}

@@ -1,7 +1,7 @@
 //! The label index: its results after slots have moved, and the work of queries.
 
 use crate::support::{Bare, texts};
-use kvorum_keyspace::{Context, EncodingLimits, NullSink, Slot, Staging, command, lookup, slot_of};
+use kvorum_keyspace::{NullSink, Slot, command, lookup, slot_of};
 use kvorum_testkit::random::Random;
 use std::collections::BTreeSet;
 
@@ -48,16 +48,8 @@ fn the_index_follows_slot_migrations_in_both_directions() {
         let slots =
             (first..first + [700, 9, 100][round % 3]).step_by(1 + round % 5 / 4).filter_map(Slot::new);
         let slots = Vec::from_iter(slots.filter(|slot| target.keyspace.count_in_slot(0, *slot) == 0));
-        let mut staging = Staging::new(&mut target.keyspace, EncodingLimits::default());
-        let mut stage = |bytes: &[u8]| staging.stage(&mut target.keyspace, false, bytes, Context::default());
-        source
-            .keyspace
-            .export(&slots)
-            .write(&mut |piece| stage(&piece.bytes).map_err(std::io::Error::other))
-            .unwrap();
         let mut frozen = Bare { keyspace: source.keyspace.frozen(), ..Bare::new() };
-        source.keyspace.release(&slots, &mut NullSink);
-        staging.activate(&mut target.keyspace, &slots);
+        source.migrate(&slots, target);
         for bare in [source, target, &mut frozen] {
             assert_indexed(bare);
         }

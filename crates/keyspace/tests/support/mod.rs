@@ -12,7 +12,8 @@ pub mod scripts;
 pub use kvorum_testkit::client::reply::Reply;
 
 use kvorum_keyspace::{
-    Command, Error, Keyspace, Outcome, Run, Settings, Sink, format_double, lookup, unknown_command,
+    Command, Context, Error, Keyspace, NullSink, Outcome, Run, Settings, Sink, Slot, Staging, format_double,
+    lookup, unknown_command,
 };
 
 /// The number in an environment variable.
@@ -135,6 +136,16 @@ impl Bare {
         let loaded = read(kvorum_keyspace::Purpose::Load).unwrap();
         assert_eq!(loaded.used_memory(), self.keyspace.used_memory());
         self.keyspace = loaded;
+    }
+
+    /// Migrates ascending slots to another shard.
+    pub fn migrate(&mut self, slots: &[Slot], target: &mut Bare) {
+        let mut staging = Staging::new(&mut target.keyspace, self.keyspace.limits().clone());
+        let mut stage = |bytes: &[u8]| staging.stage(&mut target.keyspace, false, bytes, Context::default());
+        let export = self.keyspace.export(slots);
+        export.write(&mut |piece| stage(&piece.bytes).map_err(std::io::Error::other)).unwrap();
+        self.keyspace.release(slots, &mut NullSink);
+        staging.activate(&mut target.keyspace, slots);
     }
 
     pub fn run(&mut self, args: &[&[u8]]) -> Reply {

@@ -451,7 +451,12 @@ fn incrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     };
     let new = old.add(float(args[2])?);
     let text = new.decimal().ok_or(Error::new("ERR increment would produce NaN or Infinity"))?;
-    writer.named("incrbyfloat").put_as(key, Encoding::Text, Data::Flat(text.as_bytes().to_vec()), deadline);
+    writer.named("incrbyfloat").put_as(
+        key,
+        Encoding::Text,
+        Data::Flat(text.as_bytes().to_vec().into()),
+        deadline,
+    );
     out.bulk(text.as_bytes());
     Ok(())
 }

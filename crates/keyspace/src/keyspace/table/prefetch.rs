@@ -45,7 +45,7 @@ impl Table {
             cells.iter().filter_map(|(n, segment, cell)| Some((*n, segment.big_value(*cell)?))).collect();
         for (_, big) in &values {
             match big {
-                Big::Flat(bytes) => prefetch(&**bytes),
+                Big::Flat(bytes, _) => prefetch(&**bytes),
                 Big::LeafHash(leaf) => leaf.prefetch(),
                 Big::Large(data) => prefetch(&**data),
             }

@@ -350,10 +350,11 @@ impl Segment {
     fn overwritten(&mut self, cell: usize, bytes: &[u8]) -> Option<Big> {
         let number = (bytes.len() > MAX_INLINE).then(|| self.outside_number(cell))??;
         let value = self.outside[number].as_mut()?.value_mut();
-        let Big::Flat(old) = value.as_mut()? else { return None };
+        let Big::Flat(old, count) = value.as_mut()? else { return None };
         let old =
             Arc::get_mut(old).filter(|old| (bytes.len()..=block(bytes.len())).contains(&old.capacity()))?;
         bytes.clone_into(old);
+        *count = None;
         value.take()
     }
 
@@ -582,7 +583,7 @@ fn tag_of(hash: u64) -> u8 {
 fn place(value: NewValue<'_>) -> (Option<&[u8]>, Option<Big>) {
     match value {
         NewValue::Bytes(bytes) if bytes.len() <= MAX_INLINE => (Some(bytes), None),
-        NewValue::Bytes(bytes) => (None, Some(Big::Flat(Arc::new(bytes.to_vec())))),
+        NewValue::Bytes(bytes) => (None, Some(Big::Flat(Arc::new(bytes.to_vec()), None))),
         NewValue::Big(value) => (None, Some(value)),
     }
 }
