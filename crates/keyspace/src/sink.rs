@@ -65,6 +65,7 @@ pub trait Sink {
     /// The command publishes a message; `sharded` as for SPUBLISH. This is no reply.
     fn publish(&mut self, _channel: &[u8], _message: &[u8], _sharded: bool) {}
     /// The messages that have no place yet follow this many [effects](crate::Keyspace::effects) of their entry.
+    /// A trial passes the change sequence instead.
     fn place_messages(&mut self, _effects: usize) {}
     /// The number of clients on this server that a message to this channel would reach.
     fn receivers(&self, _channel: &[u8], _sharded: bool) -> usize {

@@ -105,6 +105,8 @@ pub trait ApplyObserver: Clients {
 
     /// The command was the [effects](Part::Effects) of a script, and has no reply here. `after` is the shard behind them and the clients that they served.
     fn redone(&mut self, _after: &ShardMachine) {}
+    /// Called before each record of a script's effects, and after the last one.
+    fn between_records(&mut self, _: &ShardMachine) {}
 
     /// The [guard](Part::Guard) of the entry has failed: none of its commands runs, and no other method is called.
     fn skipped(&mut self) {}

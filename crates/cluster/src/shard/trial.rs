@@ -79,6 +79,7 @@ impl ShardMachine {
         let aside = Context { runner: witness.runner(), ..Context::default() };
         aside.run(effects.len() > LONG_BYTES, || {
             records.try_for_each(|record| {
+                witness.between_records(self);
                 let before = self.keyspace.garbage();
                 self.redo_record(record.map_err(|_| EntryError::NoEffects)?, work, witness)?;
                 garbage += usize::from(self.keyspace.garbage() > before);
@@ -89,6 +90,7 @@ impl ShardMachine {
                 Ok::<(), EntryError>(())
             })
         })?;
+        witness.between_records(self);
         self.serve_waiters(seed, witness);
         witness.redone(self);
         Ok(())

@@ -28,7 +28,7 @@ const WAITING_BYTES: usize = 64;
 const SLOW_COMMANDS: usize = 1024;
 /// Most denials of one batch that reach ACL LOG.
 const DENIALS: usize = 128;
-/// Marks the misses of a script until its writes are applied. Like its messages, they follow its changes.
+/// Marks the misses of a script that have no resolved place. They follow its changes.
 const UNPLACED: usize = usize::MAX;
 
 /// The outcome of a batch. It dereferences to the sink of its replies.
@@ -51,6 +51,9 @@ pub(crate) struct BatchOutcome {
     wants_misses: bool,
     /// Misses that are not announced yet.
     misses: Vec<KeyMiss>,
+    /// In a draft: how many places of messages and of misses are [resolved](ReplySink::resolve_places).
+    resolved_places: usize,
+    resolved_misses: usize,
     /// The changes that the port had seen when the batch was dispatched.
     changes_before: ChangeCount,
     /// Whether messages were sent.
@@ -534,6 +537,11 @@ impl ReplySink for BatchOutcome {
         self.sink.append_draft(&draft.sink);
         self.take_reply_bytes();
         self.slow.append(&mut draft.slow);
+        if let places @ [first, ..] = &draft.places[..draft.resolved_places] {
+            self.places.resize(self.publications.len(), *first);
+            self.places.extend(places);
+        }
+        self.misses.extend(draft.misses.drain(..draft.resolved_misses));
         self.publications.append(&mut draft.publications);
         self.misses.extend(draft.misses.drain(..).map(|miss| KeyMiss { effects: UNPLACED, ..miss }));
         self.calls.take_from(&mut draft.calls);
@@ -542,6 +550,21 @@ impl ReplySink for BatchOutcome {
             self.inner_errors.add(code.as_bytes(), count);
         }
         self.monitored.append(&mut draft.monitored);
+    }
+
+    fn resolve_places(&mut self, sequence: u64, effects: usize) {
+        while let Some(place) = self.places.get_mut(self.resolved_places)
+            && *place as u64 <= sequence
+        {
+            *place = effects;
+            self.resolved_places += 1;
+        }
+        while let Some(miss) = self.misses.get_mut(self.resolved_misses)
+            && miss.effects as u64 <= sequence
+        {
+            miss.effects = effects;
+            self.resolved_misses += 1;
+        }
     }
 
     fn send_messages(&mut self, notify: &mut dyn FnMut(usize)) {

@@ -16,7 +16,7 @@ pub struct KeyMiss {
     pub db: u16,
     /// The key.
     pub key: Vec<u8>,
-    /// How many [effects](crate::Keyspace::effects) of the current entry precede the read.
+    /// How many [effects](crate::Keyspace::effects) of the current entry precede the read. In a trial: the change sequence.
     pub effects: usize,
 }
 

@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
     pub fn look(&self, key: &[u8]) -> Option<Record<'_>> {
         let record = self.look_silently(key);
         if let (None, Some(misses)) = (&record, self.context.misses) {
-            misses.record(self.db, key, self.keyspace.effects());
+            misses.record(self.db, key, self.keyspace.event_place());
         }
         record
     }

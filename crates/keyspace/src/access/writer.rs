@@ -308,7 +308,7 @@ impl<'a> Writer<'a> {
     fn look_or_notify(&self, key: Key<'_>) -> Option<Record<'_>> {
         let record = self.look(key);
         if let (None, Some(misses)) = (&record, self.context.misses) {
-            misses.record(self.db, key.bytes, self.keyspace.effects());
+            misses.record(self.db, key.bytes, self.keyspace.event_place());
         }
         record
     }

@@ -29,6 +29,6 @@ fn spublish(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 /// Publishes a message, and replies with the number of its receivers. `argv` has the channel and the message.
 pub(super) fn send(keyspace: &Keyspace, argv: Args<'_>, sharded: bool, out: &mut dyn Sink) {
     out.publish(argv[0], argv[1], sharded);
-    out.place_messages(keyspace.effects());
+    out.place_messages(keyspace.event_place());
     out.count(out.receivers(argv[0], sharded));
 }

@@ -347,6 +347,12 @@ impl Keyspace {
         self.waiters.end_trial();
     }
 
+    /// The place of a message or a miss among the changes: the number of [effects](Self::effects) so far.
+    /// A trial has no effects, and uses the change sequence instead.
+    pub(crate) fn event_place(&self) -> usize {
+        if self.journal.is_some() { self.sequence as usize } else { self.effects() }
+    }
+
     /// Passes the records since the last call to `take`.
     pub fn take_records<T>(&mut self, take: impl FnOnce(&[u8]) -> T) -> T {
         let journal = self.journal.as_mut().expect("a trial has begun");

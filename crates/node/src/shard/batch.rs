@@ -26,6 +26,8 @@ pub trait ReplySink: Sink + Any + Send {
     fn draft(&self) -> Box<dyn ReplySink>;
     /// Takes over the reply in a [draft](ReplySink::draft), and everything else that its command has passed to it.
     fn append_draft(&mut self, draft: Box<dyn ReplySink>);
+    /// For the draft of a trial, while its entry is applied: the messages and misses up to this change sequence follow this many effects.
+    fn resolve_places(&mut self, _sequence: u64, _effects: usize) {}
     /// Everything that the sink holds, for the reply cache of sessions. `None` if a reply is missing.
     fn contents(&self) -> Option<SinkContents<'_>> {
         None

@@ -50,8 +50,8 @@ pub(super) struct Access<'d, 'k> {
     pub(super) seed: u64,
     /// Lines for the server's log.
     lines: Vec<(Level, Vec<u8>)>,
-    /// Messages that the script publishes: channel, message, and whether the channel belongs to a shard.
-    messages: Vec<(Vec<u8>, Vec<u8>, bool)>,
+    /// Messages that the script publishes: channel, message, whether the channel belongs to a shard, and the place among the changes.
+    messages: Vec<(Vec<u8>, Vec<u8>, bool, usize)>,
     message_bytes: u64,
 }
 
@@ -192,7 +192,12 @@ impl<'d, 'k> Access<'d, 'k> {
         self.message_bytes += message_bytes(channel, message);
         let fits = self.message_bytes <= most_bytes;
         if fits {
-            self.messages.push((channel.to_vec(), message.to_vec(), sharded));
+            self.messages.push((
+                channel.to_vec(),
+                message.to_vec(),
+                sharded,
+                self.data.keyspace().event_place(),
+            ));
         }
         fits
     }
@@ -206,8 +211,9 @@ impl<'d, 'k> Access<'d, 'k> {
     /// Passes on what the script has for the server: lines for the log and, if the script ended well, messages.
     pub(super) fn finish(&self, is_done: bool, out: &mut dyn Sink) {
         self.lines.iter().for_each(|(level, text)| out.log(*level, text));
-        for (channel, message, sharded) in self.messages.iter().filter(|_| is_done) {
+        for (channel, message, sharded, place) in self.messages.iter().filter(|_| is_done) {
             out.publish(channel, message, *sharded);
+            out.place_messages(*place);
         }
     }
 }

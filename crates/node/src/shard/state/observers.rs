@@ -214,6 +214,14 @@ impl ApplyObserver for Replies<'_, '_> {
         });
     }
 
+    fn between_records(&mut self, machine: &ShardMachine) {
+        if let Some(draft) =
+            self.submissions.get_mut(self.batch).and_then(|submission| submission.drafts.front_mut())
+        {
+            draft.out.resolve_places(machine.keyspace().changes().0, machine.keyspace().effects());
+        }
+    }
+
     fn redone(&mut self, after: &ShardMachine) {
         // The trial has timed the command.
         self.running = None;
