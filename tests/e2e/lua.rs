@@ -158,7 +158,8 @@ async fn a_busy_function_is_shown_and_aborts_transactions() -> Result<()> {
     for addr in [cluster.addr(1, 0), cluster.leader_port(1)] {
         let mut client = Connection::open(&addr).await?;
         client.call(&words("SET k before")).await?;
-        runaway.send(&words("FCALL f 1 k")).await?;
+        let call = format!("FCALL f 1 k {}{}", "a ".repeat(200), "b".repeat(2000));
+        runaway.send(&words(&call)).await?;
         until_error(&mut client, "GET k", "BUSY ").await?;
         for command in ["GET k", "SET k after"] {
             let replies = client.pipeline(&["MULTI", command, "EXEC"].map(words)).await?;
@@ -174,7 +175,7 @@ async fn a_busy_function_is_shown_and_aborts_transactions() -> Result<()> {
         })
         .await?;
         assert_eq!(running[1], Value::bulk("f"));
-        assert_eq!(running[3], Value::Array(["FCALL", "f", "1", "k"].map(Value::bulk).into()));
+        assert_eq!(running[3], Value::Array(call.split(' ').map(Value::bulk).collect()));
         assert_eq!(client.call(&words("FUNCTION KILL")).await?, Value::ok());
         ensure!(has_error(&runaway.receive().await?, "Script killed by user"));
         assert_eq!(client.call(&words("GET k")).await?, Value::bulk("before"));
