@@ -45,7 +45,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "ssubscribe",
         -2,
-        &in_order(ssubscribe).in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
+        &in_order(ssubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
     )
     .flags("for_subscribers subscription subscribes")
     .keys(CHANNELS)

@@ -130,7 +130,10 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         }
         parts.push(Part::Reply(sink, pending));
     }
-    tally.flush(&context.port.stats);
+    match &mut session.checkpoint {
+        Some(checkpoint) => checkpoint.tally = tally,
+        None => _ = tally.flush(&context.port.stats),
+    }
     let mut prepared =
         Prepared { protocol, transaction, multi, parts, stats: Arc::clone(&context.port.stats) };
     if needs_data {
@@ -170,7 +173,13 @@ fn serve_queued(call: Call<'_>, needs_data: bool, tally: &mut Tally) -> Option<B
             context.port.record_slow(SlowCommand::new(command, args, elapsed), &session.client);
         }
     }
-    count_failure(command, out, &context.port.stats);
+    match (&mut session.checkpoint, out.errors().next()) {
+        (Some(checkpoint), Some((_, error))) => {
+            tally.fail(command, error);
+            checkpoint.errors.push(error.to_vec());
+        }
+        _ => count_failure(command, out, &context.port.stats),
+    }
     pending
 }
 

@@ -28,9 +28,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     pub(super) async fn conclude_transaction(&mut self) {
-        let Some(checkpoint) = self.session.checkpoint.take() else { return };
+        let Some(mut checkpoint) = self.session.checkpoint.take() else { return };
         if checkpoint.has_run {
-            self.session.commit(&checkpoint, &self.shared.port);
+            self.session.commit(&mut checkpoint, &self.shared.port);
             if let Some(command) = checkpoint.save {
                 self.start_save(command).await;
             }

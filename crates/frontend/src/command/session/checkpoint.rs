@@ -10,6 +10,7 @@ use crate::client::pubsub::Kind;
 use crate::client::tracking::Wishes;
 use crate::client::{Client, Flag, Profile};
 use crate::port::Port;
+use crate::stats::{Tally, count_error};
 use kvorum_keyspace::{Command, Outcome};
 use kvorum_resp::Protocol;
 use std::collections::BTreeSet;
@@ -39,6 +40,9 @@ pub(crate) struct Checkpoint {
     ending: Names,
     /// The command that starts a save after a commit.
     pub(crate) save: Option<&'static Command>,
+    /// The calls and the error replies that a commit counts.
+    pub(in crate::command) tally: Tally,
+    pub(in crate::command) errors: Vec<Vec<u8>>,
     /// Whether a shard has to run the transaction.
     may_abort: bool,
     pub(crate) has_run: bool,
@@ -62,6 +66,8 @@ impl Session {
             added: Names::default(),
             ending: Names::default(),
             save: None,
+            tally: Tally::default(),
+            errors: Vec::new(),
             may_abort: !self.watches.is_empty() || self.multi.as_ref().is_some_and(super::Multi::uses_data),
             has_run: false,
         }));
@@ -123,8 +129,12 @@ impl Session {
         self.client.subscriptions(kind).saturating_sub(ending)
     }
 
-    /// Ends the subscriptions that a transaction has given up.
-    pub(crate) fn commit(&self, checkpoint: &Checkpoint, port: &Port) {
+    /// Ends the subscriptions that a transaction has given up, and counts its commands.
+    pub(crate) fn commit(&self, checkpoint: &mut Checkpoint, port: &Port) {
+        checkpoint.tally.flush(&port.stats);
+        for error in &checkpoint.errors {
+            count_error(&port.stats, error);
+        }
         self.end_subscriptions(&checkpoint.ending, port);
     }
 

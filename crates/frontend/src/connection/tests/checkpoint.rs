@@ -75,3 +75,10 @@ async fn no_message_follows_a_transaction_that_ends_the_last_subscription() {
         client.expect_silence().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn errors_count_only_if_their_transaction_runs() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    prepared_client(&server, "WATCH k;SET k v;MULTI;SSUBSCRIBE a;EXEC;WATCH k;MULTI;SSUBSCRIBE a;EXEC").await;
+    assert_eq!(server.shared.port.stats.errors(), [("ERR".to_owned(), 1)]);
+}
