@@ -49,7 +49,7 @@ const SECTIONS: [(&str, bool, Section); 17] = [
     ("latencystats", false, latencystats),
     ("cluster", true, cluster),
     ("keyspace", true, keyspace),
-    ("keysizes", false, keysizes),
+    ("keysizes", true, keysizes),
     ("raft", true, raft),
 ];
 
@@ -660,13 +660,16 @@ fn base_ports(facts: &Facts<'_>) -> String {
     text
 }
 
+/// The suffixes of the bins in `keysizes`: powers of 1024.
+pub(super) const SIZE_UNITS: [&str; 7] = ["", "K", "M", "G", "T", "P", "E"];
+
 fn keysizes(facts: &Facts<'_>) -> String {
     let histograms = facts.context.shard().map(|shard| shard.with_keyspace(|keyspace| keyspace.key_sizes()));
     let mut text = "# Keysizes\r\n".to_owned();
     for KeySizeHistogram { db, name, keys } in histograms.unwrap_or_default() {
         let bins = keys.iter().map(|(&length, count)| {
             let unit = length.max(1).ilog(1024) as usize;
-            format!("{}{}={count}", length >> (10 * unit), ["", "K", "M", "G", "T", "P", "E"][unit])
+            format!("{}{}={count}", length >> (10 * unit), SIZE_UNITS[unit])
         });
         write!(text, "db{db}_distrib_{name}:{}\r\n", bins.collect::<Vec<_>>().join(","))
             .expect("a String takes everything");

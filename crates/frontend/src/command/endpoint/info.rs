@@ -4,13 +4,13 @@
 //! at most [`REFRESH_TIME`], and uses the cached values of a server that is slower.
 
 use super::servers::{Broadcast, PortReplies, READ_TIMEOUT, status};
-use crate::command::info::{self, human};
+use crate::command::info::{self, SIZE_UNITS, human};
 use crate::command::memory::ratio;
 use crate::command::{Answer, Call, DeferredReply, reply};
 use crate::stats::info_cache::{InfoCache, PortId};
 use futures::future::join_all;
 use kvorum_cluster::{Mode, ServerId, View};
-use kvorum_keyspace::Sink;
+use kvorum_keyspace::{KeySizeHistogram, Sink};
 use kvorum_resp::client::Reply;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -175,10 +175,28 @@ fn merge<'a>(
             }
         }
     }
-    if title == "Memory" {
-        derive_memory_fields(&mut fields);
+    match title {
+        "Memory" => derive_memory_fields(&mut fields),
+        "Keysizes" if mode == Mode::Cluster => sort_histograms(&mut fields),
+        _ => {}
     }
     fields
+}
+
+/// Restores the order of types and bins in the one database of a cluster, because each shard may lack some.
+fn sort_histograms(fields: &mut [(&str, String)]) {
+    fields.sort_by_key(|(field, _)| {
+        KeySizeHistogram::NAMES.iter().position(|name| field.strip_prefix("db0_distrib_") == Some(*name))
+    });
+    for (_, histogram) in fields {
+        let mut bins: Vec<&str> = histogram.split(',').collect();
+        bins.sort_by_key(|bin| {
+            let length = bin.split('=').next().unwrap_or_default();
+            let unit = SIZE_UNITS.iter().rposition(|unit| length.ends_with(*unit));
+            (unit, length.trim_end_matches(char::is_alphabetic).parse::<u16>().ok())
+        });
+        *histogram = bins.join(",");
+    }
 }
 
 /// Combines two numbers, statuses, or lists such as `calls=1,usec=2`.
@@ -264,6 +282,16 @@ mod tests {
         let keyspace = combine(Rule::Sum, "keys=5,expires=1,avg_ttl=100", "keys=4,expires=3,avg_ttl=500");
         assert_eq!(keyspace, "keys=9,expires=4,avg_ttl=400");
         assert_eq!(combine(Rule::Sum, "1=2,16=1", "16=3,1K=5"), "1=2,16=4,1K=5");
+    }
+
+    #[test]
+    fn summed_histograms_stay_in_order() {
+        let shards = [
+            (PortId::Shard(ShardId(0)), "db0_distrib_zsets_items:16=1,1M=1"),
+            (PortId::Shard(ShardId(1)), "db0_distrib_sets_items:1=7\ndb0_distrib_zsets_items:2=1,16=2,4K=1"),
+        ];
+        let fields = merge("Keysizes", "", shards.into_iter(), Mode::Cluster);
+        assert!(fields.iter().map(|(_, value)| value).eq(["1=7", "2=1,16=3,4K=1,1M=1"]), "{fields:?}");
     }
 
     #[test]

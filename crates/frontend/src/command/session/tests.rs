@@ -893,12 +893,13 @@ fn sections_of_info_are_chosen_as_in_redis() {
             "Errorstats",
             "Cluster",
             "Keyspace",
+            "Keysizes",
             "Raft"
         ]
     );
     assert_eq!(titles(client.say("INFO default")), default);
     let all = titles(client.say("INFO all"));
-    assert_eq!(all.len(), default.len() + 3, "commandstats, latencystats and keysizes: {all:?}");
+    assert_eq!(all.len(), default.len() + 2, "commandstats and latencystats: {all:?}");
     assert_eq!(titles(client.say("INFO everything")), all);
     assert_eq!(titles(client.say("INFO keyspace CPU nosuch cpu")), ["CPU", "Keyspace"]);
     client.expect("INFO nosuch", "$0\r\n\r\n");
