@@ -82,6 +82,7 @@ pub use recovery::{
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Revoker, Served, Waiter};
 pub use shard::copy::CopyError;
+pub use shard::debug::{DebugCopy, DebugError};
 pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::load::Load;
 pub use shard::memory::Occupancy;

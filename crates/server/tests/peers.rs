@@ -79,6 +79,12 @@ async fn settings_and_memory_stats_include_those_of_redis() {
     .await;
 }
 
+#[test]
+fn the_recorded_debugger_sessions_are_those_of_redis() {
+    let redis = Redis::reference(&[]).unwrap();
+    support::debugger::replay_sessions(redis.port());
+}
+
 fn array(reply: Reply) -> Vec<Reply> {
     match reply {
         Reply::Array(items) => items,

@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::limits::allowance::{Allowance, Charge};
 use crate::stats::clock::wall_time;
 use crate::stats::slowlog::{REDACTED, is_secret};
-use kvorum_keyspace::{Args, Command, Flags};
+use kvorum_keyspace::{Args, Command, Flags, quote};
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::io::Write;
@@ -117,26 +117,6 @@ pub(crate) fn line(source: &dyn Display, db: u16, command: &Command, args: Args<
     }
     line.extend_from_slice(b"\r\n");
     Some(line)
-}
-
-/// Quotes a string and escapes its unprintable bytes, like Redis's `sdscatrepr`.
-fn quote(bytes: &[u8], out: &mut Vec<u8>) {
-    out.push(b'"');
-    for &byte in bytes {
-        match byte {
-            b'\\' | b'"' => out.extend([b'\\', byte]),
-            b'\n' => out.extend(b"\\n"),
-            b'\r' => out.extend(b"\\r"),
-            b'\t' => out.extend(b"\\t"),
-            7 => out.extend(b"\\a"),
-            8 => out.extend(b"\\b"),
-            b' '..=b'~' => out.push(byte),
-            _ => {
-                let _ = write!(out, "\\x{byte:02x}");
-            }
-        }
-    }
-    out.push(b'"');
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ mod proxied;
 mod pubsub;
 mod replication;
 pub(crate) mod script_calls;
+pub(crate) mod script_debug;
 mod search;
 mod secrets;
 mod server;
@@ -255,6 +256,7 @@ pub(crate) fn run(call: Call<'_>) -> Answer {
         }
         Some(service) => run_service(service.run, call),
         None if call.command.flags.has(Flags::SEARCHES) => search::in_all_shards(call),
+        None if call.session.debugging.intercepts(call.command) => script_debug::run(call),
         // DEBUG in a transaction, with an unknown subcommand.
         None => call.command.resolve(call.args).and(Err(Error::SYNTAX)),
     }

@@ -23,6 +23,7 @@ mod arrivals;
 mod batch;
 mod blocking;
 mod checkpoint;
+mod debugger;
 mod endpoint;
 pub(crate) mod endpoint_listener;
 mod export;
@@ -279,6 +280,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     let flushed =
                         self.wire.flush(&mut self.out, &self.shared.port.stats, wire::GOODBYE_TIMEOUT);
                     return Ok(flushed.await?.then_some(to));
+                }
+                if let Some(request) = self.session.debugging.due.take() {
+                    Box::pin(self.debug(*request)).await?;
                 }
                 if self.session.export.is_due {
                     Box::pin(self.export()).await?;

@@ -33,6 +33,8 @@ pub(crate) enum CopyKind {
     Fork,
     /// A long trial on the state itself.
     Journal,
+    /// A debugged script on a fork, while the replica goes on.
+    Debug,
 }
 
 /// One copy.
@@ -60,7 +62,7 @@ impl Account {
     }
 
     fn is_script_beyond(&self, time: Duration) -> bool {
-        self.kind == CopyKind::Script && *self.delayed.lock() > time
+        matches!(self.kind, CopyKind::Script | CopyKind::Debug) && *self.delayed.lock() > time
     }
 }
 
@@ -155,6 +157,10 @@ impl CopyLedger {
         self.has_copies.load(Relaxed)
     }
 
+    pub(super) fn count(&self, kind: CopyKind) -> usize {
+        self.books.lock().accounts.iter().filter(|account| account.kind == kind).count()
+    }
+
     /// The data of a replica has changed its size.
     pub(super) fn resize_data(&self, old: u64, new: u64) {
         if old != new {
@@ -221,12 +227,13 @@ impl CopyLedger {
     /// Whether the script that runs with this copy has to stop.
     pub(super) fn stops(&self, account: &Arc<Account>) -> bool {
         match account.kind {
+            _ if account.is_script_beyond(SCRIPT_GRACE) => true,
             // Other copies may fill the limit already, and a fork cannot wait for them.
-            CopyKind::Fork if self.share(account.meter.bytes()) > 1.0 - LAST_CEILING => {
+            CopyKind::Fork | CopyKind::Debug if self.share(account.meter.bytes()) > 1.0 - LAST_CEILING => {
                 self.load(self.books.lock().accounts.iter()) > FIRST_CEILING
             }
             CopyKind::Journal => self.load([account].into_iter()) > LAST_CEILING,
-            _ => account.is_script_beyond(SCRIPT_GRACE),
+            _ => false,
         }
     }
 

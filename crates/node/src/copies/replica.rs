@@ -79,6 +79,11 @@ impl ReplicaCopies {
         self.ledger.is_pressed()
     }
 
+    /// The number of such copies on the whole server.
+    pub(crate) fn count_on_server(&self, kind: CopyKind) -> usize {
+        self.ledger.count(kind)
+    }
+
     /// Whether a duplicate of a value of this size fits.
     pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
         self.ledger.has_room_for(bytes)
@@ -137,7 +142,7 @@ impl Drop for ReplicaCopies {
 }
 
 fn shares_tables(kind: CopyKind) -> bool {
-    matches!(kind, CopyKind::Read | CopyKind::Script | CopyKind::Fork)
+    matches!(kind, CopyKind::Read | CopyKind::Script | CopyKind::Fork | CopyKind::Debug)
 }
 
 impl CopyLease {
@@ -172,7 +177,7 @@ impl CopyHost for CopyLease {
     }
 
     fn wait_for_room(&self, data_bytes: u64, feed: &dyn Fn() -> bool) {
-        if self.kind() != CopyKind::Fork {
+        if !matches!(self.kind(), CopyKind::Fork | CopyKind::Debug) {
             self.replica.record_data(data_bytes);
         }
         self.replica.wait_while(|| {

@@ -48,9 +48,7 @@ impl Shard {
         W: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     {
         let permit = self.copy_permit()?;
-        if self.confirm_leadership().await.is_err() || !self.is_configured() {
-            self.confirm_follower_data().await.map_err(|_| CopyError::TooStale)?;
-        }
+        self.confirm_data().await?;
         let lease = self.copies().lease(CopyKind::Stream { bytes: self.0.replica.used_bytes() });
         let write = self
             .0
@@ -58,6 +56,14 @@ impl Shard {
             .with_loaded(|machine| prepare(machine, lease.clone()))
             .ok_or(CopyError::TooStale)?;
         Ok(CopyStream::spawn(lease, Some(permit), |sink| sink.buffered(write)))
+    }
+
+    /// Checks that the replica could serve a read now, as the leader or as a follower.
+    pub(super) async fn confirm_data(&self) -> Result<(), CopyError> {
+        if self.confirm_leadership().await.is_err() || !self.is_configured() {
+            self.confirm_follower_data().await.map_err(|_| CopyError::TooStale)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn copies(&self) -> &Arc<ReplicaCopies> {

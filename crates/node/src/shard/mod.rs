@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod blocked;
 pub(crate) mod clock;
 pub(crate) mod copy;
+pub(crate) mod debug;
 pub(crate) mod follower_reads;
 pub(crate) mod large_writes;
 pub(crate) mod load;

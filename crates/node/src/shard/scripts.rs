@@ -10,7 +10,7 @@ use crate::shard::clock::LogClock;
 use crate::shard::proposer::submission::Submission;
 use kvorum_cluster::WORK_PER_US;
 use kvorum_keyspace::command::RunningFunction;
-use kvorum_keyspace::{Command, Flags, Halt, Supervisor, Surroundings, argv};
+use kvorum_keyspace::{Command, DebugConsole, Flags, Halt, Supervisor, Surroundings, argv};
 use kvorum_platform::cpu::thread_time;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
@@ -32,10 +32,6 @@ const UNRESERVED_BYTES: u64 = 512 << 10;
 
 /// Number of scripts of which a replica remembers that they write.
 const WRITERS: usize = 256;
-
-/// FUNCTION STATS shows this many arguments of a running function, and this many bytes of each.
-const SHOWN_ARGUMENTS: usize = 128;
-const SHOWN_ARGUMENT_BYTES: usize = 1024;
 
 const BUSY_SCRIPT: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -145,6 +141,16 @@ impl Scripts {
 
     /// The supervisor of a command that begins now. A long script can be killed until its supervisor is dropped.
     pub(crate) fn supervise(self: &Arc<Self>, command: &Command, terms: Terms) -> Rc<Supervisor> {
+        self.supervise_with(command, terms, None)
+    }
+
+    /// Like [`supervise`](Self::supervise). With a console the script is debugged, and SCRIPT KILL does not see it.
+    pub(super) fn supervise_with(
+        self: &Arc<Self>,
+        command: &Command,
+        terms: Terms,
+        console: Option<Rc<dyn DebugConsole>>,
+    ) -> Rc<Supervisor> {
         let long = matches!(terms.place, Place::Copy(..)).then(|| {
             let is_function = (!command.transaction).then(|| command.flags.has(Flags::CALLS_FUNCTION));
             let script = Arc::new(LongScript {
@@ -152,18 +158,22 @@ impl Scripts {
                 is_killed: AtomicBool::new(false),
                 function: Mutex::default(),
             });
-            self.long.lock().push(Arc::clone(&script));
+            if console.is_none() {
+                self.long.lock().push(Arc::clone(&script));
+            }
             (script, thread_time())
         });
         let began = self.environment.now();
         Supervisor::new(Watch {
             scripts: Arc::clone(self),
             terms,
+            console,
             long,
             began,
             work: Cell::new(0),
             looked: Cell::default(),
             memory: RefCell::default(),
+            shown_bytes: Cell::new(0),
         })
     }
 
@@ -265,6 +275,7 @@ impl Drop for Stall<'_> {
 struct Watch {
     scripts: Arc<Scripts>,
     terms: Terms,
+    console: Option<Rc<dyn DebugConsole>>,
     /// For a long script: its place in the list, and the processor time of its thread at its start.
     long: Option<(Arc<LongScript>, Duration)>,
     began: Duration,
@@ -273,6 +284,8 @@ struct Watch {
     /// The time of the script at the last look at the leadership.
     looked: Cell<Duration>,
     memory: RefCell<Option<Reservation>>,
+    /// The size of the copy of the command for FUNCTION STATS.
+    shown_bytes: Cell<usize>,
 }
 
 impl Surroundings for Watch {
@@ -324,14 +337,20 @@ impl Surroundings for Watch {
         next(last)
     }
 
+    fn console(&self) -> Option<&dyn DebugConsole> {
+        self.console.as_deref()
+    }
+
     fn runs_function(&self, command: Option<&[&[u8]]>) {
         let Some((script, _)) = &self.long else { return };
-        let shorten = |argument: &&[u8]| argument[..argument.len().min(SHOWN_ARGUMENT_BYTES)].to_vec();
-        let shown = command.map(|command| command.iter().take(SHOWN_ARGUMENTS).map(shorten).collect());
+        let sizes = command.into_iter().flatten().map(|argument| argument.len() + size_of::<Vec<u8>>());
+        self.shown_bytes.set(sizes.sum());
+        let shown = command.map(|command| command.iter().map(|argument| argument.to_vec()).collect());
         *script.function.lock() = shown.map(|shown| (self.scripts.now(), shown));
     }
 
     fn reserve(&self, bytes: u64) -> bool {
+        let bytes = bytes.saturating_add(self.shown_bytes.get() as u64);
         let mut memory = self.memory.borrow_mut();
         if bytes <= UNRESERVED_BYTES {
             *memory = None;

@@ -571,9 +571,7 @@ impl<'a> Parser<'a, '_> {
         let line = self.line;
         let mut body = self.body(false, line)?;
         self.code().load_into(&mut body, register);
-        if self.listings.is_some() {
-            self.code().restart_variable();
-        }
+        self.code().restart_variable();
         Ok(())
     }
 

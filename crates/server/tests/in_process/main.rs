@@ -5,6 +5,7 @@
 mod hot_keys;
 mod http;
 mod ports;
+mod script_debug;
 mod sentinel;
 mod series_module;
 mod server_commands;

@@ -1,5 +1,7 @@
 //! A server in this process.
 
+pub(crate) mod debugger;
+
 use kvorum::serve;
 use kvorum_cluster::{Durability, Mode, ShardId};
 use kvorum_config::{Config, HttpPort, SentinelPort};

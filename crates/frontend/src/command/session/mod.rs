@@ -14,6 +14,7 @@ use crate::addressing::Addressing;
 use crate::auth::login;
 use crate::client::Client;
 use crate::client::watches::Watches;
+use crate::command::script_debug::{self, Debugging};
 use crate::command::{self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers};
 use crate::limits::admission::Rules;
 use crate::port::pause::WriteFilter;
@@ -70,6 +71,7 @@ pub(crate) struct Session {
     /// The keys that the next EXEC depends on.
     pub(crate) watches: Watches,
     pub(crate) export: crate::command::Export,
+    pub(crate) debugging: Debugging,
     /// Takes over the socket after [`Next::Close`].
     pub(crate) transfer: Option<Transfer>,
     pub(crate) proxy: super::proxied::ProxyState,
@@ -164,6 +166,7 @@ impl Session {
             checkpoint: None,
             watches: Watches::default(),
             export: Default::default(),
+            debugging: Debugging::default(),
             transfer: None,
             proxy: Default::default(),
             client,
@@ -363,6 +366,14 @@ impl Session {
         }
         if let Err(error) = check_offset(command, args, port.settings.proto_max_bulk_len.get().0) {
             return Action::Refuse { command: Some(command), error };
+        }
+        if self.debugging.intercepts(command) {
+            if self.multi.is_none() {
+                return Action::Serve { command, timing: Timing::InOrder };
+            }
+            if self.debugging.is_requested() {
+                return Action::Refuse { command: Some(command), error: script_debug::IN_TRANSACTION };
+            }
         }
         if self.multi.is_some() && !command.flags.has(Flags::RUNS_IN_MULTI) {
             if command.flags.has(Flags::WATCHES) {

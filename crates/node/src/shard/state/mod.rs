@@ -9,7 +9,7 @@ mod trial;
 
 pub(crate) use apply::{Frozen, Pending, local};
 pub(crate) use read::{INCOMPLETE, NO_ROOM, Waiting};
-pub(crate) use trial::{Draft, Tried};
+pub(crate) use trial::{Draft, Tried, longest_string_bytes};
 
 use crate::copies::ReplicaCopies;
 use crate::data_dir::applying::Applying;

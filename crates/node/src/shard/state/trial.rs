@@ -190,6 +190,6 @@ impl ShardState {
     }
 }
 
-fn longest_string_bytes(machine: &ShardMachine) -> u64 {
+pub(crate) fn longest_string_bytes(machine: &ShardMachine) -> u64 {
     machine.keyspace().big_keys(usize::MAX).iter().find(|key| key.kind == "string").map_or(0, |key| key.bytes)
 }
