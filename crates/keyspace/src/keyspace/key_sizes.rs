@@ -28,6 +28,7 @@ impl KeySizeHistogram {
 
 const TYPES: usize = 5;
 const PAGE_SLOTS: usize = 256;
+const WORD_BITS: usize = u32::BITS as usize;
 
 /// The type of a value and the number of bits of its length. Streams and time series have no class.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,9 +89,12 @@ pub(super) struct KeySizes(Vec<ClassCounts>);
 #[derive(Default, Debug)]
 struct ClassCounts {
     total: usize,
-    /// The counts by slot. A page is empty until one of its slots gets a key of this class.
-    pages: Vec<Vec<u32>>,
+    pages: Vec<PackedCounts>,
 }
+
+/// The counts of [`PAGE_SLOTS`] slots. Each takes 0, 1, 2, 4, 8, 16 or 32 bits: as few as the highest so far has needed.
+#[derive(Default, Debug)]
+struct PackedCounts(Vec<u32>);
 
 impl KeySizes {
     /// Moves a key to another class.
@@ -134,27 +138,62 @@ impl KeySizes {
 impl ClassCounts {
     fn add(&mut self, slot: Slot, keys: u32) {
         let page = extended_to(&mut self.pages, slot.index() / PAGE_SLOTS);
-        if page.is_empty() {
-            *page = vec![0; PAGE_SLOTS];
-        }
-        let count = &mut page[slot.index() % PAGE_SLOTS];
-        *count = count.saturating_add(keys);
+        let index = slot.index() % PAGE_SLOTS;
+        page.set(index, page.get(index).saturating_add(keys));
         self.total += keys as usize;
     }
 
     /// Removes up to `most` keys of a slot, and returns their number.
     fn take(&mut self, slot: Slot, most: u32) -> u32 {
-        let page = self.pages.get_mut(slot.index() / PAGE_SLOTS);
-        let Some(count) = page.and_then(|page| page.get_mut(slot.index() % PAGE_SLOTS)) else { return 0 };
-        let keys = most.min(*count);
-        *count -= keys;
+        let Some(page) = self.pages.get_mut(slot.index() / PAGE_SLOTS) else { return 0 };
+        let index = slot.index() % PAGE_SLOTS;
+        let count = page.get(index);
+        let keys = most.min(count);
+        page.set(index, count - keys);
         self.total -= keys as usize;
         keys
     }
 }
 
+impl PackedCounts {
+    fn bits(&self) -> usize {
+        self.0.len() * WORD_BITS / PAGE_SLOTS
+    }
+
+    fn mask(&self) -> u32 {
+        ((1_u64 << self.bits()) - 1) as u32
+    }
+
+    fn get(&self, index: usize) -> u32 {
+        let at = index * self.bits();
+        self.0.get(at / WORD_BITS).map_or(0, |word| (word >> (at % WORD_BITS)) & self.mask())
+    }
+
+    #[inline]
+    fn set(&mut self, index: usize, count: u32) {
+        if count > self.mask() {
+            self.widen_for(count);
+        }
+        let at = index * self.bits();
+        let changed = self.get(index) ^ count;
+        if changed != 0 {
+            self.0[at / WORD_BITS] ^= changed << (at % WORD_BITS);
+        }
+    }
+
+    #[cold]
+    fn widen_for(&mut self, count: u32) {
+        let bits = (count.ilog2() + 1).next_power_of_two() as usize;
+        let narrow = std::mem::replace(self, PackedCounts(vec![0; PAGE_SLOTS * bits / WORD_BITS]));
+        for index in 0..PAGE_SLOTS {
+            self.set(index, narrow.get(index));
+        }
+    }
+}
+
 fn extended_to<T: Default>(items: &mut Vec<T>, index: usize) -> &mut T {
     if index >= items.len() {
+        items.reserve_exact((index + 1).next_power_of_two() - items.len());
         items.resize_with(index + 1, T::default);
     }
     &mut items[index]
@@ -163,9 +202,29 @@ fn extended_to<T: Default>(items: &mut Vec<T>, index: usize) -> &mut T {
 defragment_fields!(KeySizes: 0);
 defragment_fields!(ClassCounts: pages);
 
-impl Defragment for Vec<u32> {
+impl Defragment for PackedCounts {
     fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
-        step.buffer(self);
+        step.buffer(&mut self.0);
         ControlFlow::Continue(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_take_only_the_bits_that_they_need() {
+        let mut page = PackedCounts::default();
+        let mut model = [0; PAGE_SLOTS];
+        let steps = [(0, 0), (1, 32), (2, 64), (15, 128), (16, 256), (256, 512), (u32::MAX, 1024), (0, 1024)];
+        for (step, (count, bytes)) in steps.into_iter().enumerate() {
+            for index in (0..PAGE_SLOTS).step_by(step + 1) {
+                page.set(index, count);
+                model[index] = count;
+            }
+            assert_eq!(Vec::from_iter((0..PAGE_SLOTS).map(|index| page.get(index))), model);
+            assert_eq!(size_of_val(page.0.as_slice()), bytes);
+        }
     }
 }
