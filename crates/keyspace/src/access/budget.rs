@@ -32,7 +32,7 @@ impl Default for Budget {
 const SMALL_BYTES: usize = 4 << 10;
 
 /// Memory that any command may use while it runs.
-const SCRATCH_BYTES: u64 = 16 << 20;
+pub(crate) const SCRATCH_BYTES: u64 = 16 << 20;
 
 /// Beyond the ceiling, this part of it is for small changes within transactions and scripts.
 const GROWTH_PART: u64 = 64;

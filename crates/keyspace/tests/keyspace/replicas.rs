@@ -168,3 +168,19 @@ fn scripts_of_level_1_keep_the_old_texts_of_help() {
         assert_eq!(heading(2), text("has these subcommands:"));
     }
 }
+
+/// The target of a slot migration repeats the command without the source's budget.
+#[test]
+fn stored_distance_ties_do_not_depend_on_the_budget() {
+    let mut bare = Bare::new();
+    let members = Vec::from_iter((0..120_000).map(|n| format!("{} {n}", 3_479_099_956_230_698_u64 + n % 3)));
+    bare.line(&format!("ZADD a {}", members.join(" ")));
+    let small = Budget { ceiling: 20 << 20, room: 20 << 20, ..Budget::NONE };
+    let [unlimited, limited] = [Budget::NONE, small].map(|budget| {
+        bare.keyspace.set_budget(budget);
+        bare.line("GEOSEARCHSTORE {a}b a FROMMEMBER 2 BYRADIUS 1 km COUNT 5");
+        bare.run(&[b"ZPOPMIN", b"{a}b", b"5"]).render()
+    });
+    assert_eq!(unlimited, limited);
+    assert!(limited.contains("100001"), "{limited}");
+}

@@ -1,6 +1,7 @@
 //! Places: sorted sets whose scores are geohashes.
 
 use super::{Conditions, add, of_record, read_sorted_set};
+use crate::access::budget::SCRATCH_BYTES;
 use crate::value::allocation::charge;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
@@ -428,29 +429,35 @@ impl<'a> Search<'a> {
         });
         let most = if self.any { self.count } else { usize::MAX };
         // The vector is copied when it grows, and sorting needs a buffer.
-        let capacity = reader.keyspace().result_bytes() / (3 * const { charge::<Found<'_>>(48) });
+        let match_bytes = 3 * const { charge::<Found<'_>>(48) };
+        let capacity = reader.keyspace().result_bytes() / match_bytes;
         let mut found = Vec::new();
+        let mut matches = 0;
         for one in in_range.filter_map(inside).take(most) {
+            matches += 1;
             if found.len() == capacity {
                 if self.count == 0 || self.count > capacity / 2 {
                     return Err(Error::OVER_SERVER_MEMORY);
                 }
-                self.keep_best(&mut found, &reader.keyspace().rules);
+                self.keep_best(&mut found, true);
             }
             found.push(one);
         }
-        self.keep_best(&mut found, &reader.keyspace().rules);
+        // Redis's order of ties needs all matches at once. The result must not depend on the budget, which the target of a slot
+        // migration does not know.
+        let always_fits = matches <= SCRATCH_BYTES / match_bytes as u64;
+        self.keep_best(&mut found, !(always_fits && reader.keyspace().rules.follows_8_6()));
         Ok(found)
     }
 
-    /// Applies the order and COUNT.
-    fn keep_best(&self, found: &mut Vec<Found<'_>>, rules: &Rules) {
+    /// Applies the order and COUNT. With `is_stable`, equal distances stay in their order.
+    fn keep_best(&self, found: &mut Vec<Found<'_>>, is_stable: bool) {
         let compare = |a: &Found<'_>, b: &Found<'_>| match self.order {
             Some(Order::Descending) => b.distance.total_cmp(&a.distance),
             _ => a.distance.total_cmp(&b.distance),
         };
         match self.order {
-            Some(_) if rules.follows_8_6() && (1..found.len()).contains(&self.count) => {
+            Some(_) if !is_stable && (1..found.len()).contains(&self.count) => {
                 sort_first(found, self.count, compare)
             }
             Some(_) => found.sort_by(compare),
