@@ -149,15 +149,6 @@ fn pfdebug(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
         });
         return Ok(());
     }
-    if args[1].eq_ignore_ascii_case(b"simd") && writer.rules().follows_8_6() {
-        // There is only one implementation, so the switch has no effect.
-        out.simple(match args[2].to_ascii_lowercase().as_slice() {
-            b"on" => "enabled",
-            b"off" => "disabled",
-            _ => return Err(Error::new("ERR Argument must be ON or OFF")),
-        });
-        return Ok(());
-    }
     let key = writer.key(args[2]);
     let bytes = to_be_changed(writer, key)?.ok_or(Error::new("ERR The specified key does not exist"))?;
     let (subcommand, is_dense) = (args[1].to_ascii_lowercase(), hyperloglog::is_dense(bytes));
