@@ -30,7 +30,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
         .about("connection", "1.0.0", "Authenticates with a password"),
-    serve("select", 2, &at_once(select).stateful().needing_databases())
+    serve("select", 2, &at_once(select).stateful_if(selects_other_database).needing_databases())
         .flags("loading stale fast")
         .usage("index")
         .about("connection", "1.0.0", "Selects the database of the connection"),
@@ -114,6 +114,11 @@ fn select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         }
         _ => Err(Error::new("ERR DB index is out of range")),
     }
+}
+
+/// Some libraries select the current database again in transactions, which must not stall their pipeline.
+fn selects_other_database(session: &Session, args: &[Vec<u8>]) -> bool {
+    integer(&args[1]).ok() != Some(i64::from(session.client.db()))
 }
 
 fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {

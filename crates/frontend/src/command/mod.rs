@@ -101,8 +101,8 @@ struct Service {
     needs_databases: bool,
     scope: endpoint::Scope,
     proxy_role: Option<ProxyRole>,
-    /// In a transaction, its effect depends on the outcome.
-    needs_checkpoint: bool,
+    /// Whether its effect in a transaction depends on the outcome.
+    needs_checkpoint: fn(&Session, &[Vec<u8>]) -> bool,
     /// Replaces `run` in a transaction, on every kind of port.
     schedule: Option<fn(Call<'_>) -> Answer>,
 }
@@ -127,7 +127,7 @@ const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> S
         needs_databases: false,
         scope: endpoint::Scope::Process,
         proxy_role: None,
-        needs_checkpoint: false,
+        needs_checkpoint: |_, _| false,
         schedule: None,
     }
 }
@@ -162,7 +162,12 @@ impl Service {
 
     /// It changes the session, which an aborted transaction has to undo.
     const fn stateful(self) -> Service {
-        Service { needs_checkpoint: true, ..self }
+        self.stateful_if(|_, _| true)
+    }
+
+    /// The same, depending on its arguments and on the session before EXEC.
+    const fn stateful_if(self, needs_checkpoint: fn(&Session, &[Vec<u8>]) -> bool) -> Service {
+        Service { needs_checkpoint, ..self }
     }
 
     /// In a transaction, `schedule` replies, and the command runs after the commit.

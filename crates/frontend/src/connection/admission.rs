@@ -5,6 +5,14 @@ use crate::auth::login;
 use kvorum_keyspace::Error;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
+    /// Whether [`complete_admission`](Self::complete_admission) is due. Other ports do not wait for the users, and
+    /// leave the check to the session.
+    #[inline]
+    pub(super) fn awaits_admission(&self) -> bool {
+        let port = &self.shared.port;
+        self.client.awaits_admission.is_on() && (port.is_endpoint() || port.upstream().is_some())
+    }
+
     /// Waits for the users before the first request is decoded, because its size limits depend on whether a
     /// password is required. Returns false if the client was refused.
     pub(super) async fn complete_admission(&mut self) -> bool {
@@ -15,7 +23,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         };
         // Protected mode cannot be applied on accept while it is unknown whether there is a password.
         let admitted = known.and_then(|()| {
-            let is_refused = listener::is_protected(&port) && !self.client.is_local();
+            let is_refused = port.is_protected() && !self.client.is_local();
             if is_refused { Err(Error::new(listener::DENIED)) } else { Ok(()) }
         });
         if let Err(error) = admitted {

@@ -240,12 +240,12 @@ pub(super) fn admit(
 
 /// Whether the admission of a new client has to wait for the cluster.
 pub(super) fn is_early(port: &Port) -> bool {
-    port.upstream().is_some() || port.is_endpoint() && port.server.users.are_unknown()
+    port.upstream().is_some() || port.server.users.are_unknown()
 }
 
 /// Applies `protected-mode` and the connection limits, and counts a rejection.
 pub(super) fn check_admission(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
-    let admitted = match is_protected(port) && !peer.ip().to_canonical().is_loopback() {
+    let admitted = match port.is_protected() && !peer.ip().to_canonical().is_loopback() {
         true => Err(deny(port)),
         false => port.admit(peer.ip(), clock::now()).map_err(Refusal::text),
     };
@@ -254,7 +254,7 @@ pub(super) fn check_admission(port: &Port, peer: SocketAddr) -> Result<(), &'sta
 
 /// Like [`check_admission`], for the client of a proxy, which is neither local nor trusted.
 pub(super) fn check_proxied(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
-    let admitted = match is_protected(port) {
+    let admitted = match port.is_protected() {
         true => Err(deny(port)),
         false => {
             port.admit_by(&Rules::untrusted(&port.settings), peer.ip(), clock::now()).map_err(Refusal::text)
@@ -267,11 +267,6 @@ pub(super) fn check_proxied(port: &Port, peer: SocketAddr) -> Result<(), &'stati
 fn deny(port: &Port) -> &'static str {
     port.stats.protected_refusals.fetch_add(1, Ordering::Relaxed);
     DENIED
-}
-
-/// Whether `protected-mode` admits only local clients.
-pub(crate) fn is_protected(port: &Port) -> bool {
-    port.settings.protected_mode.get() && !port.server.users.needs_login()
 }
 
 /// The stream of an admitted client on a port with TLS. `None` when it is refused or disconnected, or the port closes.

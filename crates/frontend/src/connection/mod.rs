@@ -392,10 +392,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 break;
             }
             self.arrived = self.arrivals.of(self.unread).max(self.room_since).unwrap_or(self.arrived);
-            if self.client.awaits_admission.is_on()
-                && self.unread > 0
-                && !Box::pin(self.complete_admission()).await
-            {
+            if self.awaits_admission() && self.unread > 0 && !Box::pin(self.complete_admission()).await {
                 break;
             }
             // Computed for each request, because the one before may have authenticated the client.

@@ -174,6 +174,11 @@ impl Port {
         self.admit_by(&rules, address, now)
     }
 
+    /// Whether `protected-mode` admits only local clients.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.settings.protected_mode.get() && !self.server.users.needs_login()
+    }
+
     /// Like [`Port::admit`], with these rules.
     pub(crate) fn admit_by(&self, rules: &Rules, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         let reserved = rules.reserved(address, self.server.allowance.most_connections());

@@ -562,3 +562,15 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn protected_mode_disconnects_a_remote_client_that_came_before_the_users() {
+    let mut conversation = Conversation::one_shard();
+    conversation.port.settings.protected_mode.set(true);
+    for client in conversation.port.clients.all() {
+        client.is_remote.set(true);
+        client.awaits_admission.set(true);
+    }
+    assert_eq!(conversation.say("SENTINEL MASTERS"), "");
+    assert_eq!(conversation.last, Step::Close);
+}

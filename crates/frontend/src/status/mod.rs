@@ -8,7 +8,7 @@ pub(crate) mod port;
 use self::port::PortStatus;
 use crate::acl::{Hash, Reason, User, named};
 use crate::auth::login;
-use crate::connection::{in_process, listener};
+use crate::connection::in_process;
 use crate::memory::report::MemoryReport;
 use crate::port::ServerContext;
 use crate::port::state::OpenPorts;
@@ -151,7 +151,7 @@ impl ServerStatus {
 
     /// Whether `protected-mode` currently rejects remote clients.
     pub fn is_protected(&self) -> bool {
-        self.server.all_ports.endpoint().is_none_or(|endpoint| listener::is_protected(&endpoint.port))
+        self.server.all_ports.endpoint().is_none_or(|endpoint| endpoint.port.is_protected())
     }
 
     /// Whether this server listens on its `endpoint-port`.

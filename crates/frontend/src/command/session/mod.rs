@@ -280,6 +280,10 @@ impl Session {
             Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => {
                 if port.server.users.are_unknown() { USERS_UNKNOWN } else { NO_AUTH }
             }
+            // After the password check, because the users may become known at any time. A reconnect gets the reason.
+            Ok(()) if self.client.awaits_admission.is_on() && !self.review_admission(port) => {
+                return Err(Action::Close);
+            }
             Ok(()) if login::is_anonymous_admin(&port.server.users, &self.client, top, command) => {
                 ANONYMOUS_ADMIN
             }
@@ -306,6 +310,17 @@ impl Session {
             },
         };
         Err(Action::Refuse { command: Some(command), error })
+    }
+
+    /// Applies `protected-mode` to a client that has connected before the users were known. Returns whether it may stay.
+    #[cold]
+    fn review_admission(&self, port: &Port) -> bool {
+        if port.server.users.are_unknown() {
+            return true;
+        }
+        let may_stay = !port.is_protected() || self.client.is_local();
+        self.client.awaits_admission.set(!may_stay);
+        may_stay
     }
 
     /// Checks that the client's user may run a request of this top-level command, and records it if not.
@@ -407,8 +422,9 @@ impl Session {
     pub(crate) fn needs_checkpoint(&self, command: &Command) -> bool {
         let mut queued = self.multi.iter().flat_map(|multi| &multi.commands);
         command.flags.has(Flags::RUNS_TRANSACTION)
-            && queued
-                .any(|(queued, _)| command::service(queued).is_some_and(|service| service.needs_checkpoint))
+            && queued.any(|(queued, args)| {
+                command::service(queued).is_some_and(|service| (service.needs_checkpoint)(self, args))
+            })
     }
 
     /// Whether CLIENT PAUSE WRITE holds a request. For EXEC, the queued commands decide.

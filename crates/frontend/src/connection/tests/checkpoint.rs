@@ -82,3 +82,15 @@ async fn errors_count_only_if_their_transaction_runs() {
     prepared_client(&server, "WATCH k;SET k v;MULTI;SSUBSCRIBE a;EXEC;WATCH k;MULTI;SSUBSCRIBE a;EXEC").await;
     assert_eq!(server.shared.port.stats.errors(), [("ERR".to_owned(), 1)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn selecting_the_current_database_does_not_stall_the_pipeline() {
+    for (db, name) in [(0, "later"), (1, "")] {
+        let replica = Scripted::leading(Mode::Standalone);
+        let server = Server::start(Some(&replica)).await;
+        let _undecided = replica.expect_later();
+        let requests = format!("MULTI;SELECT {db};INCR n;EXEC;CLIENT SETNAME later");
+        let _client = prepared_client(&server, &requests).await;
+        assert_eq!(server.shared.port.clients.all()[0].name(), name.as_bytes());
+    }
+}

@@ -1,4 +1,4 @@
-//! Connections to a server's endpoint that does not know the cluster's users yet.
+//! Connections to a server that does not know the cluster's users yet.
 
 use super::*;
 use crate::connection::listener::DENIED;
@@ -30,5 +30,22 @@ async fn protected_mode_applies_once_the_users_are_known() {
     server.shared.port.server.users.follow(&StoredUsers::default());
     remote.send("ECHO x\r\n").await;
     remote.expect(&format!("-{DENIED}\r\n")).await;
+    remote.expect_end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn protected_mode_disconnects_early_remote_clients_of_a_data_port() {
+    let server = Server::start(None).await;
+    let port = &server.shared.port;
+    port.server.users.await_cluster();
+    port.settings.protected_mode.set(true);
+    let mut local = server.client().await;
+    let mut remote = server.client_at([192, 0, 2, 1]).await;
+    remote.send("RESET\r\n").await;
+    remote.expect("+RESET\r\n").await;
+    port.server.users.follow(&StoredUsers::default());
+    local.send("PING\r\n").await;
+    local.expect("+PONG\r\n").await;
+    remote.send("PING\r\n").await;
     remote.expect_end().await;
 }
