@@ -130,7 +130,8 @@ impl ServerInfo {
     }
 
     fn may_have_ttls(&self) -> bool {
-        let databases = self.0.iter().filter(|(name, _)| name.starts_with("db"));
+        let databases =
+            self.0.iter().filter(|(name, _)| name.starts_with("db") && !name.contains("_distrib_"));
         let mut counts = databases.flat_map(|(_, line)| line.split(',').skip(1)).peekable();
         counts.peek().is_none() || counts.any(|count| !count.ends_with("=0"))
     }
@@ -156,6 +157,7 @@ pub(super) mod tests {
             ("dirty:5", "dirty:6 kvorum_version:1", Written),
             ("dirty:5", "dirty:6 kvorum_version:1 expired_keys:1", Unknown),
             ("dirty:5 db0:keys=3,expires=0", "dirty:6 role:slave", Written),
+            ("dirty:5 db0:keys=3,expires=0 db0_distrib_sets_items:1=2,4=1", "dirty:6 role:slave", Written),
             ("dirty:5 db0:keys=3,expires=10", "dirty:6 role:slave", Unknown),
         ] {
             assert_eq!(info(after).activity_since(&info(before)), expected, "{before} -> {after}");
