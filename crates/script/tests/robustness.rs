@@ -135,6 +135,10 @@ fn registered_functions_survive_a_collection_during_the_load() {
         let outcome = library.call("f", &[], &[], budget, &mut Plain::default()).unwrap();
         assert_eq!(outcome.end, End::Reply(Reply::Integer(1)));
     }
+    // The frozen collector frees them, which must not panic.
+    let library = Library::load(RedisVersion::V7_0, source, budget, &mut Plain::default()).unwrap();
+    let outcome = library.call("f", &[], &[], budget, &mut Plain::default()).unwrap();
+    assert!(matches!(outcome.end, End::Error(_)), "{:?}", outcome.end);
 }
 
 #[test]

@@ -26,3 +26,16 @@ fn scripts_change_with_the_upgrade() {
         }
     }
 }
+
+#[test]
+fn a_garbage_collection_inside_gsub_of_a_number_does_not_panic() {
+    for (level, expected) in [(1, "garbage-collected"), (2, "12121"), (3, "12121")] {
+        for replacement in ["nil", "'2'"] {
+            let script = format!(
+                "return string.gsub(12121, '2', function() collectgarbage() return {replacement} end)"
+            );
+            let reply = Bare::at_level(level).run(&[b"EVAL", script.as_bytes(), b"0"]).render();
+            assert!(reply.contains(expected), "level {level}, {script}: {reply}");
+        }
+    }
+}

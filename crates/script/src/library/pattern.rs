@@ -564,9 +564,24 @@ pub(super) fn gsub(machine: &mut Machine, arguments: Values) -> Result<usize, Fa
             break;
         }
     }
-    result.extend_from_slice(&machine.heap.bytes(text)[at..]);
+    let rest = at..machine.heap.bytes(text).len();
+    append_subject(machine, text, rest, &mut result)?;
     let result = machine.heap.text(result);
     machine.give_all(arguments, &[result, Value::Number(count as f64)])
+}
+
+/// Appends part of the subject after a callback, which may have freed it unless [`Machine::marks_all_roots`].
+fn append_subject(
+    machine: &mut Machine,
+    text: StringId,
+    range: Range<usize>,
+    out: &mut Vec<u8>,
+) -> Result<(), Fault> {
+    let Some(bytes) = machine.heap.bytes(text).get(range) else {
+        return Err(machine.fail("the number passed to 'gsub' was garbage-collected; pass a string"));
+    };
+    out.extend_from_slice(bytes);
+    Ok(())
 }
 
 /// The first match from a place on. A function of its own, so that the matcher does not lie on the processor's stack while `gsub` calls
@@ -603,9 +618,7 @@ fn replace(
         }
     };
     match value {
-        Value::Nil | Value::Bool(false) => {
-            out.extend_from_slice(&machine.heap.bytes(text)[found.whole.clone()]);
-        }
+        Value::Nil | Value::Bool(false) => append_subject(machine, text, found.whole.clone(), out)?,
         Value::String(_) | Value::Number(_) => machine.write(value, out),
         other => {
             let kind = other.type_name();

@@ -312,6 +312,9 @@ impl<'s, 'h> Machine<'s, 'h> {
                     })
                     .map(Some);
             }
+            Callable::Free if !self.marks_all_roots() => {
+                return Err(self.fail("the function was garbage-collected; upgrade the feature level"));
+            }
             Callable::Free => unreachable!("the collector keeps functions that are in use"),
         };
         self.push_frame(at, count, function, id, wanted, is_entry)?;
