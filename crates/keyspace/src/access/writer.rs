@@ -422,9 +422,12 @@ impl<'a> Writer<'a> {
         self.count_frequency(key);
         let replaced = self.replaced_type(self.db, key);
         let new_type = replaced.map(|_| ValueRef::of(form, value.content()).type_name());
+        let has_expired = replaced.is_none() && self.notify_if_expired(self.db, key);
         // A restored value, like a copied one, counts as a new key even if it replaces another.
         if self.keyspace.effects.is_some()
-            && (dump.is_some() || self.keyspace.tables(self.db).get(key.bytes, key.at).is_none())
+            && (has_expired
+                || dump.is_some()
+                || self.keyspace.tables(self.db).get(key.bytes, key.at).is_none())
         {
             self.notify("new", key.bytes);
         } else if !matches!(self.event, Some("incrby" | "incrbyfloat")) {
@@ -465,6 +468,21 @@ impl<'a> Writer<'a> {
         let record = self.keyspace.tables(db).get(key.bytes, key.at)?;
         let reader = Reader::new(self.keyspace, db, self.now_ms, self.now_ms);
         reader.see(record).map(|record| record.value.type_name())
+    }
+
+    /// Sends `expired` for a key that is overwritten before active expiration has deleted it. Returns whether it did.
+    #[inline]
+    fn notify_if_expired(&mut self, db: u16, key: Key<'_>) -> bool {
+        if self.keyspace.effects.is_none() || !self.rules().follows_8_6() {
+            return false;
+        }
+        let deadline_ms =
+            self.keyspace.tables(db).get(key.bytes, key.at).and_then(|record| record.deadline_ms);
+        let is_due = deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
+        if is_due {
+            self.keyspace.notify(db, "expired", key.bytes);
+        }
+        is_due
     }
 
     /// Notifies of a replaced value, if there is one. `types` are the old and the new type.
@@ -636,6 +654,7 @@ impl<'a> Writer<'a> {
 
     /// Gives another key, of this database or another, the value and the deadline of an existing key.
     pub fn copy(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
+        self.notify_if_expired(to_db, to);
         self.keyspace.notify(to_db, "new", to.bytes);
         self.record_copy("copy_to", key, to_db, to);
         self.keyspace.notify(to_db, "copy_to", to.bytes);
@@ -644,6 +663,7 @@ impl<'a> Writer<'a> {
 
     /// Like [`copy`](Self::copy), then removes the key, which must not be `to`.
     pub fn rename(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
+        self.notify_if_expired(to_db, to);
         self.keyspace.notify(to_db, "new", to.bytes);
         self.record_copy("rename_to", key, to_db, to);
         let (from_event, to_event) =
@@ -759,7 +779,9 @@ impl<'a> Writer<'a> {
         self.delete(key, sequence);
         self.keyspace.expired_keys += u64::from(due);
         self.notify_waiters(key, None);
-        if let Some(event) = self.event.take() {
+        if due && self.rules().follows_8_6() {
+            self.event = Some("expired");
+        } else if let Some(event) = self.event.take() {
             self.keyspace.notify(self.db, event, key.bytes);
         }
         self.note(&Change::of("del", key.bytes));
