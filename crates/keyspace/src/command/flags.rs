@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 19;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 56] = [
+const NAMES: [&str; 57] = [
     "write",
     "readonly",
     "denyoom",
@@ -65,6 +65,7 @@ const NAMES: [&str; 56] = [
     "callable",
     "was_noscript",
     "debugs_scripts",
+    "converts_first",
 ];
 
 impl Flags {
@@ -173,6 +174,8 @@ impl Flags {
     pub const WAS_NOSCRIPT: Flags = Flags::of("was_noscript");
     /// SCRIPT DEBUG, which the connection answers outside transactions.
     pub const DEBUGS_SCRIPTS: Flags = Flags::of("debugs_scripts");
+    /// May change the encoding of its value, and then fail.
+    pub const CONVERTS_FIRST: Flags = Flags::of("converts_first");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

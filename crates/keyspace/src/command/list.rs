@@ -52,7 +52,7 @@ pub(super) static COMMANDS: &[Command] = &[
         "Returns the list element at an index",
     ),
     write("lset", 4, lset)
-        .flags("denyoom")
+        .flags("denyoom converts_first")
         .keys(&[key(1, "RW update")])
         .work(Work::Constant)
         .usage("key index element")

@@ -13,7 +13,7 @@ pub(crate) mod redo;
 pub(crate) mod staging;
 
 use crate::{
-    Clients, Command, Keyspace, Slot, Totals,
+    Clients, Command, Flags, Keyspace, Slot, Totals,
     keyspace::{checksum::Change, totals::Tally},
     value::Rules,
 };
@@ -28,7 +28,7 @@ const TOTALS: u8 = 6;
 
 /// Whether a command is in the stream even if it has failed. LSET may convert its list first, and fails alike on both shards.
 fn is_redone_after_failure(command: &Command, rules: &Rules) -> bool {
-    command.name == "lset" && rules.follows_8_6()
+    command.flags.has(Flags::CONVERTS_FIRST) && rules.follows_8_6()
 }
 
 impl Keyspace {
