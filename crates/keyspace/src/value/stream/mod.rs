@@ -275,7 +275,7 @@ impl Stream {
     }
 
     pub(super) fn allocated(&self) -> usize {
-        const STREAM_BYTES: usize = 192;
+        const STREAM_BYTES: usize = 224;
         let idempotency = self.idempotency.as_ref().map_or(0, |state| state.allocated());
         STREAM_BYTES + self.entries.blocks.allocated() + self.groups_allocated + idempotency
     }
