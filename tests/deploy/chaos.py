@@ -28,7 +28,9 @@ def make_base_image(root: Path, kvorum: str, jepsen: str) -> None:
     programs = {f"bin/{name}": shutil.which(name) or name for name in ["sh", "install", "redis-cli"]}
     for target, program in {**programs, "prebuilt/kvorum": kvorum, "prebuilt/kvorum-jepsen": jepsen}.items():
         run("strip", "-o", root / target, program)
-        for library in re.findall(r"(/\S+) \(0x", run("ldd", program)):
+        # ldd can fail for a static binary.
+        libraries = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
+        for library in re.findall(r"(/\S+) \(0x", libraries):
             run("install", "-D", library, f"{root}{library}")
     (root / "bin/cargo").write_text("#!/bin/sh\ninstall -D -t target/release /prebuilt/*\n")
     (root / "bin/cargo").chmod(0o755)

@@ -44,7 +44,7 @@ const OF_SESSIONS: [&str; 9] = [
 ];
 
 /// Seeds that have shown rare bugs. A hunt begins there and wraps around, so an outdated one only costs time.
-const FIRST_SEEDS: [(&str, u64); 14] = [
+const FIRST_SEEDS: [(&str, u64); 16] = [
     ("lease-without-restart-rule", 154),
     ("no-read-barrier", 40),
     ("membership-without-joint", 62),
@@ -59,6 +59,8 @@ const FIRST_SEEDS: [(&str, u64); 14] = [
     ("wake-up-missed", 30),
     ("functions-lost", 12),
     ("guard-ignored", 96),
+    ("replica-count-forgotten", 22),
+    ("failed-move-not-undone", 20),
 ];
 
 fn hunt(bug: &str) -> Result<String, String> {

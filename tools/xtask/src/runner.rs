@@ -230,6 +230,8 @@ impl Binaries {
             [Tool::Docker, Tool::Packaging].iter().any(|tool| selection.tools().contains(tool));
         let static_server =
             needs_static.then(|| build_aside(&link_statically, "kvorum-static")).transpose()?;
+        // The binary's own crate takes minutes to optimise, so one variant serves all suites.
+        let server = server.or_else(|| static_server.clone());
         let server = server.map_or_else(|| executable(&SERVER, "kvorum"), Ok)?;
         Ok(Binaries { tests, server, shipped, static_server })
     }
