@@ -21,6 +21,7 @@ const HASH_LISTPACK: u8 = 16;
 const SORTED_SET_LISTPACK: u8 = 17;
 const LIST_LISTPACKS: u8 = 18;
 const HASH_OF_REDIS_7_4: u8 = 24;
+const HASH_LISTPACK_WITH_TTLS: u8 = 25;
 
 /// An RDB version that can be exported. A later one can hold all data of an earlier one, except Valkey's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
@@ -101,6 +102,12 @@ impl RdbVersion {
         };
         let (kind, body) = match (dump.kind, self) {
             (HASH_OF_VALKEY | HASH_OF_REDIS_7_4, _) => convert_fields(&dump, self)?,
+            (HASH_LISTPACK_WITH_TTLS, RdbVersion::Redis6 | RdbVersion::Redis7) => {
+                (HASH, unpack_fields(&dump, HASH)?)
+            }
+            (HASH_LISTPACK_WITH_TTLS, RdbVersion::Valkey9) => {
+                (HASH_OF_VALKEY, unpack_fields(&dump, HASH_OF_VALKEY)?)
+            }
             (HASH_LISTPACK, RdbVersion::Redis6) => (HASH, unpack_pairs(&dump)?),
             (SORTED_SET_LISTPACK, RdbVersion::Redis6) => (SORTED_SET, unpack_pairs(&dump)?),
             (LIST_LISTPACKS, RdbVersion::Redis6) => (LIST, unpack_list(&dump)?),
@@ -137,6 +144,27 @@ fn unpack_pairs(dump: &Dump) -> Result<Payload> {
             let score: f64 =
                 number(value).ok_or_else(|| walker.input.malformed(FormatError::InvalidListpack))?;
             walker.keep(&score.to_le_bytes())?;
+        }
+    }
+    Ok(walker.kept)
+}
+
+/// Converts a `listpackex` hash to a plain one or to Valkey's. Its fields without a TTL have the time 0.
+fn unpack_fields(dump: &Dump, kind: u8) -> Result<Payload> {
+    let mut input = input(dump)?;
+    let _earliest: [u8; 8] = input.array()?;
+    let mut walker = walker(&mut input, true);
+    let elements = walker.listpack()?;
+    let (fields, _) = elements.as_chunks::<3>();
+    walker.keep_head(Head::Plain(fields.len() as u64))?;
+    for [name, value, expiry] in fields {
+        walker.keep_text(name)?;
+        walker.keep_text(value)?;
+        if kind == HASH_OF_VALKEY {
+            let expiry: i64 =
+                number(expiry).ok_or_else(|| walker.input.malformed(FormatError::InvalidListpack))?;
+            let expiry = if expiry == 0 { -1 } else { expiry };
+            walker.keep(&expiry.to_le_bytes())?;
         }
     }
     Ok(walker.kept)
@@ -186,7 +214,7 @@ fn convert_stream(dump: &Dump, kind: u8) -> Result<Payload> {
 /// `None` unless the value is a hash with a field TTL.
 fn earliest_field_expiry(dump: &Dump) -> Result<Option<u64>> {
     match dump.kind {
-        HASH_OF_REDIS_7_4 => Ok(Some(u64::from_le_bytes(input(dump)?.array()?))),
+        HASH_OF_REDIS_7_4 | HASH_LISTPACK_WITH_TTLS => Ok(Some(u64::from_le_bytes(input(dump)?.array()?))),
         HASH_OF_VALKEY => {
             let mut earliest = None;
             walker(&mut input(dump)?, false).each(|field| {
