@@ -566,8 +566,9 @@ impl ScenarioContext {
     /// Checks that all replicas of each shard on running servers hold the same data.
     pub async fn agree(&mut self) {
         let mut sizes = String::new();
+        // One attempt computes the digests of all replicas in turn.
         let differ = self
-            .wait(TIMEOUT, async |stage| {
+            .wait(3 * TIMEOUT, async |stage| {
                 let running = stage.cluster().running();
                 for shard in 0..stage.cluster().map().shards() {
                     let (mut digests, mut keys) = (Vec::new(), Vec::new());

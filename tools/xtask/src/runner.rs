@@ -231,8 +231,8 @@ impl Binaries {
         let static_server =
             needs_static.then(|| build_aside(&link_statically, "kvorum-static")).transpose()?;
         // The binary's own crate takes minutes to optimise, so one variant serves all suites.
-        let server = server.or_else(|| static_server.clone());
-        let server = server.map_or_else(|| executable(&SERVER, "kvorum"), Ok)?;
+        let variant = if needs_static { &link_statically[..] } else { &SERVER };
+        let server = server.map_or_else(|| executable(variant, "kvorum"), Ok)?;
         Ok(Binaries { tests, server, shipped, static_server })
     }
 }
