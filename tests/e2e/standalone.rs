@@ -109,7 +109,8 @@ async fn a_shard_lives_on_one_thread() -> Result<()> {
     let cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "quorum-memory") }).await?;
     let leader = cluster.leader(0).await?;
     let set = |n: u32| vec![Bytes::from("SET"), Bytes::from(format!("key:{n}")), Bytes::from("value")];
-    let commands: Vec<Vec<Bytes>> = (0..500).map(set).collect();
+    // Periodic tasks use CPU time for as long as the test runs, so each round trip must bring much work.
+    let commands: Vec<Vec<Bytes>> = (0..2000).map(set).collect();
     let mut connections = Vec::new();
     for _ in 0..8 {
         connections.push(Connection::open(&leader).await?);
@@ -119,12 +120,12 @@ async fn a_shard_lives_on_one_thread() -> Result<()> {
     for number in cluster.numbers() {
         servers.push((number, ThreadTimes::start(cluster.pid(number).context("it runs")?)?));
     }
-    for _ in 0..40 {
+    for _ in 0..20 {
         for connection in &mut connections {
             connection.pipeline(&commands).await?;
-            for (_, times) in &mut servers {
-                times.sample()?;
-            }
+        }
+        for (_, times) in &mut servers {
+            times.sample()?;
         }
     }
     for (number, ThreadTimes { by_name: mut times, .. }) in servers {
