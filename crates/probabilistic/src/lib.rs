@@ -1,0 +1,1 @@
+//! Bloom and Cuckoo filters, Count-Min sketches, Top-K and t-digest for Kvorum.

@@ -1,0 +1,75 @@
+//! What the keyspace needs from a value type that Redis provides as a module.
+
+use crate::{Defragment, ModuleSink, ModuleSource};
+use std::fmt::Debug;
+
+/// A value type that lives outside the keyspace crate.
+///
+/// Contract: a clone shares large parts with the original, and a later write copies only the parts that it changes, because snapshots
+/// and scripts clone values. Every result is the same on all platforms, and the same for a value and its copy from a snapshot.
+pub trait ModuleType: Clone + Debug + Defragment + Send + Sync {
+    /// The reply of TYPE, and the name in the module ID of an RDB value: nine characters.
+    const NAME: &'static str;
+
+    /// The format version that [`write_rdb`](Self::write_rdb) writes.
+    const RDB_VERSION: u16;
+
+    /// Rebuilds a value from its snapshot chunks.
+    type Builder: ChunkBuilder<Value = Self>;
+
+    /// The accounted bytes of the value's heap blocks, in constant time. They depend on its content, never on its history.
+    fn allocated(&self) -> usize;
+
+    /// The number of snapshot chunks; at least 1.
+    fn chunk_count(&self) -> usize;
+
+    /// Visits the snapshot chunks, which hold the exact state. Equal values have equal chunks. None exceeds [`MAX_CHUNK_BYTES`].
+    fn visit_chunks(&self, visit: &mut dyn FnMut(&[u8]));
+
+    /// Writes the fields of the module's RDB format, without the module ID and the end tag.
+    fn write_rdb(&self, sink: &mut dyn ModuleSink);
+
+    /// Reads the fields of the module's RDB format, without the module ID and the end tag.
+    ///
+    /// # Errors
+    /// When the fields are malformed, or the value would take more than `max_bytes`.
+    fn read_rdb(version: u16, source: &mut dyn ModuleSource, max_bytes: usize) -> Result<Self, DecodeError>;
+}
+
+/// The size limit of a snapshot chunk.
+pub const MAX_CHUNK_BYTES: usize = 64 << 10;
+
+/// Rebuilds a value from the output of [`ModuleType::visit_chunks`]. The chunks are untrusted, and memory grows only as they arrive.
+pub trait ChunkBuilder: Default + Debug + Send + Sync {
+    /// The type that it builds.
+    type Value;
+
+    /// Adds the next chunk.
+    ///
+    /// # Errors
+    /// When no value has this chunk at this position.
+    fn push(&mut self, chunk: &[u8]) -> Result<(), DecodeError>;
+
+    /// Returns the value.
+    ///
+    /// # Errors
+    /// When a chunk is missing, or the chunks contradict each other.
+    fn finish(self) -> Result<Self::Value, DecodeError>;
+}
+
+/// Why a stored value cannot be loaded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// The data are truncated or inconsistent.
+    #[error("malformed value")]
+    Malformed,
+    /// The format version is unknown.
+    #[error("unsupported format version {0}")]
+    Version(u16),
+    /// The value exceeds this limit of its type, such as "nesting depth".
+    #[error("the value exceeds the limit on {0}")]
+    Limit(&'static str),
+    /// The value needs more memory than the caller allows.
+    #[error("not enough memory for the value")]
+    OutOfMemory,
+}
