@@ -83,6 +83,8 @@ pub enum Feature {
     ShardRecovery,
     /// Commands, options, replies, number formats and encoding names are those of Redis 8.6.
     Redis86,
+    /// JSON and the probabilistic types, with their commands.
+    ModuleTypes,
 }
 
 impl Feature {
@@ -123,6 +125,7 @@ impl Feature {
             | Feature::Sessions
             | Feature::ShardRecovery
             | Feature::Redis86
+            | Feature::ModuleTypes
             | Feature::StagedLibraries => 3,
         }
     }

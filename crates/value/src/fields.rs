@@ -49,6 +49,15 @@ pub trait ModuleSink {
 
     /// Appends a string.
     fn text(&mut self, text: &[u8]);
+
+    /// Appends one string of `len` bytes that consists of these parts. A sink can override this to avoid the copy.
+    fn text_parts(&mut self, len: usize, parts: &mut dyn Iterator<Item = &[u8]>) {
+        let mut text = Vec::with_capacity(len);
+        for part in parts {
+            text.extend_from_slice(part);
+        }
+        self.text(&text);
+    }
 }
 
 impl ModuleSink for Vec<ModuleField> {

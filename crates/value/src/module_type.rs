@@ -6,7 +6,8 @@ use std::fmt::Debug;
 /// A value type that lives outside the keyspace crate.
 ///
 /// Contract: a clone shares large parts with the original, and a later write copies only the parts that it changes, because snapshots
-/// and scripts clone values. Every result is the same on all platforms, and the same for a value and its copy from a snapshot.
+/// and scripts clone values. It [reports](crate::sharing) those copies.
+/// Every result is the same on all platforms, and the same for a value and its copy from a snapshot.
 pub trait ModuleType: Clone + Debug + Defragment + Send + Sync {
     /// The reply of TYPE, and the name in the module ID of an RDB value: nine characters.
     const NAME: &'static str;
@@ -14,11 +15,25 @@ pub trait ModuleType: Clone + Debug + Defragment + Send + Sync {
     /// The format version that [`write_rdb`](Self::write_rdb) writes.
     const RDB_VERSION: u16;
 
+    /// The accounted size of `Self`: at least its real size, but independent of the compiler.
+    const INLINE_BYTES: usize = 64;
+
     /// Rebuilds a value from its snapshot chunks.
     type Builder: ChunkBuilder<Value = Self>;
 
     /// The accounted bytes of the value's heap blocks, in constant time. They depend on its content, never on its history.
     fn allocated(&self) -> usize;
+
+    /// The only snapshot chunk of a small value, which the keyspace may store in place of the value. It is not empty, and the content
+    /// alone decides whether there is one.
+    fn packed(&self) -> Option<&[u8]> {
+        None
+    }
+
+    /// The inverse of [`packed`](Self::packed), for trusted bytes. `None` if the type never packs values.
+    fn from_packed(_bytes: &[u8]) -> Option<Self> {
+        None
+    }
 
     /// The number of snapshot chunks; at least 1.
     fn chunk_count(&self) -> usize;
@@ -43,6 +58,11 @@ pub const MAX_CHUNK_BYTES: usize = 64 << 10;
 pub trait ChunkBuilder: Default + Debug + Send + Sync {
     /// The type that it builds.
     type Value;
+
+    /// A builder that accepts the same chunks, but need not keep their content. The caller only drops its value.
+    fn verifier() -> Self {
+        Self::default()
+    }
 
     /// Adds the next chunk.
     ///

@@ -34,6 +34,9 @@ const SMALL_BYTES: usize = 4 << 10;
 /// Memory that any command may use while it runs.
 pub(crate) const SCRATCH_BYTES: u64 = 16 << 20;
 
+/// The size limit of a result that a module command computes.
+pub const MAX_REPLY_BYTES: u64 = 256 << 20;
+
 /// Beyond the ceiling, this part of it is for small changes within transactions and scripts.
 const GROWTH_PART: u64 = 64;
 /// The same for scratch memory.
@@ -54,6 +57,23 @@ impl Error {
     /// The data would take more than `server-memory` allows.
     pub const OVER_SERVER_MEMORY: Error =
         Error::new("OOM command not allowed when used memory would be > 'server-memory'.");
+    /// The reply would exceed its size limit.
+    pub(crate) const REPLY_TOO_LARGE: Error =
+        Error::new("ERR the reply exceeds 256 MiB or a quarter of the free memory");
+}
+
+/// The accounted bytes by which a command may grow the data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryAllowance(usize);
+
+impl MemoryAllowance {
+    pub(crate) fn bytes(self) -> usize {
+        self.0
+    }
+
+    pub(crate) fn admit(self, bytes: usize) -> Outcome {
+        if bytes <= self.0 { Ok(()) } else { Err(Error::OVER_SERVER_MEMORY) }
+    }
 }
 
 impl Keyspace {
@@ -80,6 +100,18 @@ impl Keyspace {
     /// Checks that the data may grow by this many bytes.
     pub(crate) fn admit_growth(&self, bytes: usize) -> Outcome {
         self.admit_up_to(if bytes <= SMALL_BYTES { self.hard_limit() } else { self.budget.room }, bytes)
+    }
+
+    /// The growth that [`admit_value`](Self::admit_value) permits, for a command that cannot borrow the keyspace while it decides.
+    #[inline]
+    pub(crate) fn allowance(&self) -> MemoryAllowance {
+        let free = self.budget.room.saturating_sub(self.used_memory());
+        MemoryAllowance(usize::try_from(free).unwrap_or(usize::MAX).max(SMALL_BYTES))
+    }
+
+    /// The size limit of a computed result. Its encoded reply needs memory, too.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        (self.scratch_bytes() / 4).min(MAX_REPLY_BYTES) as usize
     }
 
     /// Checks a command of a transaction or a script, which was admitted as a whole when the data took `start` bytes.

@@ -3,6 +3,7 @@
 pub(crate) mod budget;
 pub(crate) mod context;
 pub(crate) mod misses;
+pub(crate) mod module;
 pub(crate) mod random;
 pub(crate) mod reader;
 pub(crate) mod supervisor;

@@ -23,7 +23,7 @@ use std::{ops::Range, sync::atomic::Ordering};
 /// the command accesses it.
 #[derive(Debug)]
 pub struct Writer<'a> {
-    keyspace: &'a mut Keyspace,
+    pub(super) keyspace: &'a mut Keyspace,
     db: u16,
     now_ms: u64,
     seed: u64,
@@ -34,7 +34,7 @@ pub struct Writer<'a> {
     /// The key whose change runs a blocked command again. Below level 3, the command sees no other key.
     serving: Option<&'a [u8]>,
     /// The name of the next change for those who want to know, if it differs from that in the checksum.
-    event: Option<&'static str>,
+    pub(super) event: Option<&'static str>,
     /// Set when the command has found nothing and waits: its arguments, if they differ from those that it got.
     wait: Option<Option<Vec<Vec<u8>>>>,
     /// The hash of the key whose use was counted last. A command often looks at its key several times.
@@ -495,7 +495,13 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn store_noted(&mut self, key: Key<'_>, value: NewValue<'_>, form: Encoding, deadline_ms: Option<u64>) {
+    pub(super) fn store_noted(
+        &mut self,
+        key: Key<'_>,
+        value: NewValue<'_>,
+        form: Encoding,
+        deadline_ms: Option<u64>,
+    ) {
         self.save(key, Mutation::Replace);
         let record = NewRecord { value, form, sequence: self.advance(), deadline_ms, now_ms: self.now_ms };
         let old_deadline = self.database().put(key.bytes, key.at, record);
@@ -966,7 +972,7 @@ impl<'a> Writer<'a> {
 
     /// Adds a change to the checksum, under the change sequence of the command.
     #[inline]
-    fn note(&mut self, change: &Change<'_>) {
+    pub(super) fn note(&mut self, change: &Change<'_>) {
         let sequence = self.advance();
         if self.keyspace.journal.is_none() {
             self.keyspace.count_use(sequence, self.db, change.key, self.now_ms);

@@ -86,7 +86,12 @@ fn info(row: &Command, out: &mut dyn Sink) {
     tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
     out.set(row.keys.len());
     for (index, spec) in row.keys.iter().enumerate() {
-        key_spec(spec, details::key_note(row, index), out);
+        let mode = spec.access.split(' ').next().filter(|_| row.flags.has(Flags::TERSE_KEYS));
+        key_spec(
+            &KeySpec { access: mode.unwrap_or(spec.access), ..*spec },
+            details::key_note(row, index),
+            out,
+        );
     }
     out.set(row.shown_subcommands().len());
     row.shown_subcommands().iter().for_each(|row| info(row, out));
@@ -327,9 +332,9 @@ fn list(table: &Table, filter: Args<'_>, out: &mut dyn Sink) -> Outcome {
                 |row: &&Command| row.acl_categories().any(|name| name.as_bytes().eq_ignore_ascii_case(value));
             let matches = |row: &&Command| glob::matches(value, row.name.as_bytes(), true);
             if is("module") {
+                let module = super::modules::MODULES.iter().find(|module| module.name.as_bytes() == *value);
                 rows()
-                    .filter(|row| row.group == super::series::MODULE)
-                    .filter(|row| row.group.as_bytes() == *value)
+                    .filter(|row| module.is_some_and(|module| module.groups.contains(&row.group)))
                     .map(|row| row.name)
                     .collect()
             } else if is("aclcat") {

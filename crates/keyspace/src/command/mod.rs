@@ -18,8 +18,10 @@ mod key_spec;
 mod list;
 mod listing;
 pub mod message;
+pub mod modules;
 mod number;
 mod partial_sort;
+mod probabilistic;
 mod random;
 pub mod routed;
 mod script;
@@ -113,7 +115,7 @@ pub type WriteFn = fn(&mut Writer<'_>, Args<'_>, &mut dyn Sink) -> Outcome;
 pub type FindKey = fn(Args<'_>) -> Option<(usize, &'static str)>;
 
 /// All ACL categories in Redis's order, without their `@`.
-pub const ACL_CATEGORIES: [&str; 22] = [
+pub const ACL_CATEGORIES: [&str; 28] = [
     "keyspace",
     "read",
     "write",
@@ -136,6 +138,12 @@ pub const ACL_CATEGORIES: [&str; 22] = [
     "transaction",
     "scripting",
     series::MODULE,
+    modules::JSON.group,
+    modules::BLOOM.group,
+    modules::CUCKOO.group,
+    modules::COUNT_MIN.group,
+    modules::TOP_K.group,
+    modules::T_DIGEST.group,
 ];
 
 /// The function that runs a command.
@@ -174,6 +182,11 @@ static DATA: LazyLock<Table> = LazyLock::new(|| {
         sorted_set::geo::COMMANDS,
         stream::COMMANDS,
         series::COMMANDS,
+        probabilistic::bloom::COMMANDS,
+        probabilistic::cuckoo::COMMANDS,
+        probabilistic::count_min::COMMANDS,
+        probabilistic::top_k::COMMANDS,
+        probabilistic::t_digest::COMMANDS,
         hyperloglog::COMMANDS,
         generic::COMMANDS,
         server::COMMANDS,
@@ -515,6 +528,7 @@ impl Command {
                 "read" => self.flags.has(Flags::READONLY) && !self.is_scripting(),
                 "admin" | "dangerous" => self.flags.has(Flags::ADMIN),
                 "pubsub" => self.flags.has(Flags::PUBSUB),
+                "fast" | "slow" if self.flags.has(Flags::MODULE) => false,
                 "fast" => self.flags.has(Flags::FAST),
                 "slow" => !self.flags.has(Flags::FAST),
                 "blocking" => self.flags.has(Flags::BLOCKING),

@@ -1,8 +1,8 @@
 //! Random elements of a collection: HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 
 use super::number;
-use crate::value::allocation::charge;
 use crate::{Args, Error, Reader};
+use kvorum_value::allocation::charge;
 use std::collections::BTreeMap;
 
 const OUT_OF_RANGE: Error = Error::new("ERR value is out of range");

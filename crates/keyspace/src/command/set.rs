@@ -5,7 +5,7 @@ use super::{
     generic::{Scanned, scan_elements},
     key, keys, number, random, read, write,
 };
-use crate::value::allocation::HELD_MEMBER_BYTES;
+use crate::value::HELD_MEMBER_BYTES;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,

@@ -21,7 +21,7 @@ pub(crate) use source::{KeySource, SlotHead, Walk};
 use crate::{
     FEATURE_LEVEL, Key, Keyspace, Slot,
     keyspace::database::Locator,
-    value::{Data, Encoding, Rules, tree},
+    value::{Data, Encoding, Rules},
 };
 use capture::{Capture, Kind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -200,7 +200,7 @@ impl Keyspace {
             }
             self.wait_for_room(&captures);
         }
-        Some(EditStart { value_bytes, unshared_bytes: tree::unshared_bytes() })
+        Some(EditStart { value_bytes, unshared_bytes: kvorum_value::sharing::unshared_bytes() })
     }
 
     #[cold]
@@ -209,7 +209,7 @@ impl Keyspace {
         let value_bytes = database.tables().get(key.bytes, key.at).as_ref().map_or(0, capture::value_bytes);
         // The leaves below a removed branch are not dropped one by one.
         let removed = start.value_bytes.saturating_sub(value_bytes).saturating_sub(ELEMENT_BYTES);
-        let bytes = tree::unshared_bytes().wrapping_sub(start.unshared_bytes) + removed;
+        let bytes = kvorum_value::sharing::unshared_bytes().wrapping_sub(start.unshared_bytes) + removed;
         for capture in self.captures.current() {
             // The end of a trial restores the shared nodes.
             if self.journal.is_none() || capture.is_trial() {

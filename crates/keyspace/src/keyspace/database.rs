@@ -5,7 +5,6 @@
 //! the page and the segments that it changes. The index of deadlines is not shared this way; it can be rebuilt from
 //! the tables.
 
-use crate::defrag::defragment_fields;
 use crate::{
     SLOTS, Slot,
     keyspace::{
@@ -20,6 +19,7 @@ use crate::{
     slot_of,
     value::{Big, Builder, Content, Data, Encoding, MAX_PACKED, Moment, NewValue, series::Labels},
 };
+use kvorum_value::defragment_fields;
 use std::mem;
 use triomphe::Arc;
 

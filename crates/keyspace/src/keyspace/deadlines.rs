@@ -1,6 +1,5 @@
 //! The index of a database's deadlines. It is kept for each slot, so that a slot leaves or arrives without work for each of its keys.
 
-use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::{
     SLOTS, Slot,
     keyspace::database::Locator,
@@ -9,6 +8,7 @@ use crate::{
         tree::{At, Edit, Tree},
     },
 };
+use kvorum_value::{DefragStep, Defragment, defragment_fields};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 use std::{

@@ -4,8 +4,8 @@
 //! without work for each of its keys.
 
 use crate::Slot;
-use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::value::{Content, Data, Encoding, Members, flat};
+use kvorum_value::{DefragStep, Defragment, defragment_fields};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -30,7 +30,7 @@ const TYPES: usize = 5;
 const PAGE_SLOTS: usize = 256;
 const WORD_BITS: usize = u32::BITS as usize;
 
-/// The type of a value and the number of bits of its length. Streams and time series have no class.
+/// The type of a value and the number of bits of its length. Streams, time series and module types have no class.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SizeClass(usize);
 
@@ -39,6 +39,7 @@ impl SizeClass {
     pub(super) fn of(form: Encoding, content: Content<'_>) -> Option<SizeClass> {
         let length = match content {
             Content::Flat(bytes) if !form.is_collection() => bytes.len(),
+            _ if form.is_module() => return None,
             Content::Flat(bytes) => match texts_per_element(form) {
                 Some(texts) => flat::texts(bytes).count() / texts,
                 None => Members::of(form, content).len(),
@@ -66,7 +67,14 @@ impl SizeClass {
             Encoding::IntegerSet | Encoding::SmallSet | Encoding::Set => 2,
             Encoding::SmallSortedSet | Encoding::SortedSet => 3,
             Encoding::SmallHash | Encoding::SmallExpiringHash | Encoding::Hash => 4,
-            Encoding::Stream | Encoding::Series => return None,
+            Encoding::Stream
+            | Encoding::Series
+            | Encoding::Json
+            | Encoding::Bloom
+            | Encoding::Cuckoo
+            | Encoding::CountMin
+            | Encoding::TopK
+            | Encoding::TDigest => return None,
         };
         Some(SizeClass((usize::BITS - length.leading_zeros()) as usize * TYPES + name))
     }

@@ -6,10 +6,10 @@
 use super::database::Locator;
 use super::table::Hash;
 use crate::Slot;
-use crate::defrag::defragment_fields;
 use crate::value::series::{Labels, Series};
 use crate::value::tree::{At, Edit, Loader, Tree};
 use crate::value::{Content, Data, big_endian};
+use kvorum_value::defragment_fields;
 use std::mem;
 use std::ops::Range;
 

@@ -21,7 +21,6 @@ pub(crate) mod tombstones;
 pub(crate) mod totals;
 pub(crate) mod waiters;
 
-use crate::defrag::{DefragStep, Defragment};
 use crate::{
     Budget, Context, Error, Feature, FeatureLevel, Key, Slot,
     copies::{Captures, Mutation},
@@ -38,6 +37,7 @@ use crate::{
     slot_of,
     value::{Content, Encoding, EncodingLimits, Prefetch, Rules, hash, is_same, stream},
 };
+use kvorum_value::{DefragStep, Defragment};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 use std::{

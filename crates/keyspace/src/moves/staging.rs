@@ -7,7 +7,6 @@ use super::{
     COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE, is_redone_after_failure,
     libraries::IncomingLibraries,
 };
-use crate::defrag::defragment_fields;
 use crate::{
     Context, CopyHost, EncodingLimits, Error, Feature, FeatureLevel, Key, Keyspace, NullSink, Purpose,
     RestoreError, Run, Settings, Slot, Snapshot, argv,
@@ -18,6 +17,7 @@ use crate::{
     snapshot::chunks::{Chunks, read_text},
     value::{Builder, Encoding, NewValue},
 };
+use kvorum_value::defragment_fields;
 use std::{
     io::{self, BufRead, Write},
     sync::Arc,
@@ -328,7 +328,7 @@ impl Staging {
 
     fn begin_value(&mut self, db: u16, head: &[u8]) -> Option<()> {
         let (&[kind, a, b, c, d], mut rest) = head.split_first_chunk()?;
-        let form = Encoding::from_number(kind & !HAS_DEADLINE)?;
+        let form = Encoding::at_level(kind & !HAS_DEADLINE, self.keyspace.rules.level)?;
         let deadline_ms = if kind & HAS_DEADLINE == 0 { None } else { Some(number(&mut rest).ok()?) };
         let texts =
             number(&mut rest).ok().filter(|texts| *texts == 1 || *texts > 1 && form.is_collection())?;

@@ -1,8 +1,10 @@
 //! Converts payloads between the formats of feature levels 2 and 3, for a peer that has only one of them.
 
 use super::input::Input;
-use super::module;
-use super::{DumpFormat, HASH_DEADLINES_LISTPACK, HASH_DEADLINES_REDIS, SeriesHead, dump, restore, series};
+use super::module::{self, ModuleId};
+use super::{
+    DumpFormat, HASH_DEADLINES_LISTPACK, HASH_DEADLINES_REDIS, SeriesHead, dump, read_len, restore, series,
+};
 use crate::FEATURE_LEVEL;
 use crate::value::{MAX_STRING_BYTES, Rules, ValueRef};
 
@@ -12,8 +14,11 @@ fn newest_rules(hash_seed: [u8; 16]) -> Rules {
 
 /// A hash with field TTLs in the format of Valkey 9, or a series in the native one. Level 2 reads both. `None` for any other payload.
 pub fn fallback_payload(payload: &[u8], hash_seed: [u8; 16]) -> Option<Vec<u8>> {
-    if !matches!(*payload.first()?, HASH_DEADLINES_REDIS | HASH_DEADLINES_LISTPACK | module::KIND) {
-        return None;
+    let (&kind, mut value) = payload.split_first()?;
+    match kind {
+        HASH_DEADLINES_REDIS | HASH_DEADLINES_LISTPACK => {}
+        module::KIND if ModuleId(read_len(&mut value)?.number()).is_series() => {}
+        _ => return None,
     }
     let rules = newest_rules(hash_seed);
     let (form, data) = restore(payload, &rules, u64::MAX).ok()?;
@@ -23,7 +28,9 @@ pub fn fallback_payload(payload: &[u8], hash_seed: [u8; 16]) -> Option<Vec<u8>> 
 /// Converts a `kvorum-ts` value, from its module ID on, to a `TSDB-TYPE` value, with its rules and an
 /// empty key. `None` if it is malformed.
 pub fn native_series_to_module(value: &[u8]) -> Option<Vec<u8>> {
-    let series = series::decode(&mut Input::new(value, MAX_STRING_BYTES as u64), &newest_rules([0; 16]))?;
+    let mut input = Input::new(value, MAX_STRING_BYTES as u64);
+    let id = ModuleId(read_len(&mut input)?.number());
+    let series = series::decode(id, &mut input, &newest_rules([0; 16]))?;
     let mut converted = Vec::new();
     series::encode(SeriesHead::with_rules(b"", &series), &series, &mut converted, &mut |_| {});
     Some(converted)

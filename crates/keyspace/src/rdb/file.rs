@@ -1,12 +1,12 @@
 //! A whole keyspace as an RDB file, for SYNC.
 //!
 //! Contract: Redis 7.0 loads the file, unless fields of hashes have deadlines; then it has the format of Redis 7.4. Writing holds one element
-//! at a time. Left out: keys that have expired, scripts of EVAL, and the times and counters of uses. Time series need
-//! RedisTimeSeries. Below level 3, only a property, which Redis skips, names the key of each.
+//! at a time. Left out: keys that have expired, scripts of EVAL, and the times and counters of uses. Time series, JSON and the
+//! probabilistic types need their modules. Below level 3, only a property, which Redis skips, names the key of each time series.
 
 use super::{
-    Audience, DumpFormat, FUNCTION2, RDB_CRC, RdbChecksum, VERSION, VERSION_FIELD_DEADLINES, encode_into,
-    kind_of, write, write_len,
+    Audience, COMPRESSED_BYTES, DumpFormat, FUNCTION2, RDB_CRC, RdbChecksum, VERSION,
+    VERSION_FIELD_DEADLINES, encode_into, kind_of, write, write_len,
 };
 use crate::copies::KeySource;
 use crate::value::{Moment, Rules, ValueRef};
@@ -22,9 +22,6 @@ const EOF: u8 = 255;
 
 /// Bytes that are collected before they are written.
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// A longer string is written as it is, because compression would duplicate it in memory.
-const COMPRESSED_BYTES: usize = 1 << 20;
 
 /// The RDB file of one moment. Its keys are [streamed](crate::Snapshot::stream_from) from the keyspace.
 #[derive(Debug)]

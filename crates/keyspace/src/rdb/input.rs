@@ -23,6 +23,18 @@ impl<'a> Input<'a> {
         self.has(bytes).map(|()| self.left -= bytes)
     }
 
+    /// Counts half of the remaining memory as taken, and returns that amount.
+    pub(super) fn spend_half(&mut self) -> u64 {
+        self.left /= 2;
+        self.left
+    }
+
+    /// Fails for lack of memory.
+    pub(super) fn exhaust<T>(&mut self) -> Option<T> {
+        self.is_exhausted = true;
+        None
+    }
+
     /// Checks that packed elements of this size may be unpacked for a moment. Each takes two bytes at least, and is held twice.
     pub(super) fn may_unpack(&mut self, bytes: usize) -> Option<()> {
         self.has(bytes as u64 * TEXT_BYTES)

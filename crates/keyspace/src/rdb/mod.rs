@@ -25,6 +25,7 @@ use crate::{Feature, FeatureLevel};
 use crc::{CRC_64_REDIS, Crc, Table};
 use input::Input;
 use length::{ENCODED, RdbLength};
+use module::ModuleId;
 use series::head::SeriesHead;
 use std::borrow::Cow;
 
@@ -79,6 +80,9 @@ const ELEMENT_BYTES: usize = 8;
 /// Most elements in a dump. Each takes at least a byte, so this is no limit for dumps that fit into a command.
 const MOST: usize = MAX_STRING_BYTES;
 
+/// An RDB file has longer strings uncompressed, because compression would duplicate them in memory.
+const COMPRESSED_BYTES: usize = 1 << 20;
+
 /// A library of functions.
 const FUNCTION2: u8 = 245;
 
@@ -105,7 +109,7 @@ pub(crate) enum DumpError {
     TooLarge,
 }
 
-/// Decides between the formats of hashes with field TTLs, and between those of time series.
+/// Decides between the formats of hashes with field TTLs, and between those of module values.
 #[derive(Clone, Copy)]
 pub(crate) struct DumpFormat<'a> {
     rules: &'a Rules,
@@ -114,7 +118,7 @@ pub(crate) struct DumpFormat<'a> {
 
 #[derive(Clone, Copy)]
 enum Audience<'a> {
-    /// Valkey's hashes and native series, which lose nothing.
+    /// Valkey's hashes and native module values, which lose nothing.
     Kvorum,
     /// Redis's RESTORE. A series holds its key, but no rules.
     Restore(&'a [u8]),
@@ -213,7 +217,7 @@ fn kind_of(value: ValueRef<'_>, form: Encoding, format: DumpFormat<'_>) -> u8 {
         ValueRef::Set(_) => SET,
         ValueRef::SortedSet(_) if form == Encoding::SmallSortedSet => SORTED_SET_LISTPACK,
         ValueRef::SortedSet(_) => SORTED_SET,
-        ValueRef::Series(_) => module::KIND,
+        ValueRef::Series(_) | ValueRef::Module(_) => module::KIND,
         ValueRef::Stream(value) => stream::kind(value),
     }
 }
@@ -313,6 +317,7 @@ fn encode_into(
             }
             Audience::File(key) => series::encode(SeriesHead::with_rules(key, value), value, out, drain),
         },
+        ValueRef::Module(value) => module::value::encode(value, format.audience, out, drain),
         ValueRef::Stream(value) => {
             stream::encode(value, out, drain);
         }
@@ -529,7 +534,11 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
             hash::build_expiring(triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
         }
         module::KIND if rules.level.supports(Feature::TimeSeries) => {
-            Some((Encoding::Series, series::decode(rest, rules)?.into()))
+            let id = ModuleId(read_len(rest)?.number());
+            if id.is_series() {
+                return Some((Encoding::Series, series::decode(id, rest, rules)?.into()));
+            }
+            rules.level.supports(Feature::ModuleTypes).then(|| module::value::decode(id, rest))?
         }
         stream::OLDEST | stream::KIND | stream::WITH_ACTIVE_TIME | stream::IDEMPOTENT => {
             let value = stream::decode(kind, rules, rest)?;

@@ -72,8 +72,9 @@ const CHECKED_TEXTS: u64 = 1024;
 /// Stands for "no further slot".
 const END: u16 = SLOTS;
 
-/// Numbers below this one are those of [`Encoding`].
+/// A bit of a key's first byte. The bits below and above it hold the number of the [`Encoding`].
 const HAS_DEADLINE: u8 = 0x10;
+const LOW_BITS: u8 = HAS_DEADLINE - 1;
 
 /// Limit of change sequences and counters: a record has 48 bits for a change sequence.
 const COUNT_LIMIT: u64 = 1 << 48;
@@ -208,7 +209,9 @@ fn write_slot(walk: &mut Walk<'_>, head: &SlotHead, out: &mut Chunks<'_>) -> io:
     out.number(head.deleted);
     out.number(head.keys as u64);
     walk.visit(head, &mut |key, record: Record<'_>| {
-        out.bytes.push(record.form as u8 | if record.deadline_ms.is_some() { HAS_DEADLINE } else { 0 });
+        let number = record.form as u8;
+        let kind = (number & LOW_BITS) | ((number & !LOW_BITS) << 1);
+        out.bytes.push(kind | if record.deadline_ms.is_some() { HAS_DEADLINE } else { 0 });
         out.number(record.sequence);
         if let Some(deadline_ms) = record.deadline_ms {
             out.number(deadline_ms);
@@ -260,7 +263,8 @@ fn read_database<R: BufRead>(
         let mut last_hash = 0;
         for n in 0..count {
             let kind = byte(from)?;
-            let form = Encoding::from_number(kind & !HAS_DEADLINE)
+            let number = (kind & LOW_BITS) | ((kind >> 1) & !LOW_BITS);
+            let form = Encoding::at_level(number, keyspace.rules.level)
                 .ok_or(RestoreError::Malformed("a value of an unknown type"))?;
             let sequence = sequence(keyspace, from)?;
             let deadline_ms = if kind & HAS_DEADLINE != 0 { Some(read_number(from)?) } else { None };
@@ -332,7 +336,8 @@ fn read_value<R: BufRead>(
         text(from, buffer)?;
         return Ok(Some(Data::Flat(std::mem::take(buffer).into())));
     }
-    let (mut builder, mut is_possible) = (Builder::new(form, rules), true);
+    let mut builder = if is_check { Builder::verifier(form, rules) } else { Builder::new(form, rules) };
+    let mut is_possible = true;
     let mut last = [Vec::new(), Vec::new()];
     for n in 0..read_number(from)? {
         text(from, buffer)?;

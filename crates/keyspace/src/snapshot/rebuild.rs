@@ -7,7 +7,7 @@ use super::StoredKey;
 use crate::rdb;
 use crate::value::series::MAX_TIME;
 use crate::value::stream::{Group, Id};
-use crate::value::{Encoding, Fields, Series, Stream, ValueRef};
+use crate::value::{Encoding, Fields, ModuleRef, Series, Stream, ValueRef};
 use std::collections::BTreeSet;
 
 /// A command takes no further element once it has this many bytes or arguments.
@@ -40,6 +40,7 @@ impl StoredKey<'_> {
             }
             ValueRef::Hash(fields) => out.hash(fields, now_ms),
             ValueRef::Stream(stream) => out.stream(stream),
+            ValueRef::Module(value) => out.module(value),
             ValueRef::Series(series) => {
                 // Retention and IGNORE would drop samples, and labels would expose the temporary key to queries.
                 let mut empty = Series::default();
@@ -159,6 +160,18 @@ impl<E> Commands<'_, E> {
             self.command(&[b"SETRANGE", key, &text(index * COMMAND_BYTES), chunk])?;
         }
         Ok(())
+    }
+
+    fn module(&mut self, value: ModuleRef<'_>) -> Result<(), E> {
+        let key = self.key;
+        let mut outcome = Ok(());
+        value.visit_chunks(&mut |chunk| {
+            if outcome.is_ok() {
+                outcome = self.command(&[b"RPUSH", key, chunk]);
+            }
+        });
+        outcome?;
+        self.command(&[b"RESTORE-CHUNKS", key, value.kind().name().as_bytes()])
     }
 
     fn hash(&mut self, fields: Fields<'_>, now_ms: u64) -> Result<(), E> {

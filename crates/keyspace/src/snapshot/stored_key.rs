@@ -1,6 +1,6 @@
 //! One key of a snapshot, for tools that read snapshots without loading them.
 
-use crate::value::{Data, Encoding, Rules, Series, ValueRef, hash};
+use crate::value::{Data, Encoding, ModuleKind, Rules, Series, ValueRef, hash};
 use crate::{Keyspace, Slot, Tally, rdb};
 use std::borrow::Cow;
 
@@ -61,6 +61,7 @@ impl StoredKey<'_> {
         match self.value() {
             ValueRef::Series(series) => series.has_running_rules(),
             ValueRef::Stream(stream) => !stream.idempotency().is_unused() || stream.entries.has_empty_block(),
+            ValueRef::Module(_) => true,
             _ => false,
         }
     }
@@ -76,6 +77,11 @@ impl StoredKey<'_> {
                 .iter()
                 .any(|rule| rule.grid.bucket(newest.time).start < floor || rule.is_trimmed_beyond(floor))
         })
+    }
+
+    /// The type of a JSON document or a probabilistic value.
+    pub fn module_kind(&self) -> Option<ModuleKind> {
+        ModuleKind::of_encoding(self.form)
     }
 
     /// Whether the value is a time series.

@@ -3,11 +3,9 @@
 //! As in Redis, fields with a TTL come first, by expiration time. A field that gets a TTL precedes those with an equal one; a field that is
 //! added without a TTL, or loses it, becomes the last. A change takes linear time, which `hash-max-listpack-entries` bounds.
 
-use super::{
-    allocation::{block, fit, reserve},
-    flat,
-};
-use crate::defrag::defragment_fields;
+use super::flat;
+use kvorum_value::allocation::{block, fit, reserve};
+use kvorum_value::defragment_fields;
 
 /// Field names, as a [flat] run.
 #[derive(Clone, Default, Debug)]

@@ -12,7 +12,7 @@ use super::{
     map::{Builder, Element, LeafMap, Map},
     tree::{At, Edit, Tree},
 };
-use crate::defrag::defragment_fields;
+use kvorum_value::defragment_fields;
 use std::cell::Cell;
 
 /// The time at which somebody looks at fields with deadlines.

@@ -11,8 +11,8 @@ use super::{
     integer,
     tree::{At, Edit, Loader, Tree},
 };
-use crate::defrag::defragment_fields;
 use crate::rdb::listpack;
+use kvorum_value::defragment_fields;
 use smallvec::SmallVec;
 use std::ops::Range;
 

@@ -1,6 +1,5 @@
 //! Values: the data that a key can hold. The data structures do not know commands, arguments or replies.
 
-pub(crate) mod allocation;
 pub(crate) mod bits;
 pub(crate) mod double;
 mod field_order;
@@ -16,6 +15,7 @@ pub(crate) mod list;
 pub(crate) mod list_encoding;
 mod long_double;
 mod map;
+pub(crate) mod module;
 pub(crate) mod series;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
@@ -23,18 +23,20 @@ pub(crate) mod stream;
 mod texts;
 pub(crate) mod tree;
 
-use crate::defrag::{DefragStep, Defragment};
 use crate::{BASE_LEVEL, Error, Feature, FeatureLevel};
-pub(crate) use allocation::reserve;
-use allocation::{block, fit};
 pub(crate) use flat::is_same;
 use flat_value::FlatValue;
 pub use hash::Fields;
+pub(crate) use kvorum_value::allocation::reserve;
+use kvorum_value::allocation::{block, charge, fit};
+use kvorum_value::{DefragStep, Defragment};
 use large_hash::LargeHash;
 pub(crate) use large_hash::Moment;
 pub use list::Elements;
 pub(crate) use long_double::LongDouble;
 pub(crate) use map::{LeafMap, Map, ScanStep};
+use module::ModuleValue;
+pub use module::{ModuleKind, ModuleRef};
 pub use series::Series;
 pub use set::{Member, Members};
 pub use sorted_set::Scored;
@@ -117,6 +119,8 @@ pub struct EncodingLimits {
     pub keeps_expired: bool,
     /// The defaults of new time series.
     pub series: crate::SeriesSettings,
+    /// The defaults of new Bloom and Cuckoo filters.
+    pub filters: crate::FilterSettings,
 }
 
 impl Default for EncodingLimits {
@@ -142,6 +146,7 @@ impl Default for EncodingLimits {
             eviction: crate::Policy::default(),
             keeps_expired: false,
             series: crate::SeriesSettings::default(),
+            filters: crate::FilterSettings::DEFAULT,
         }
     }
 }
@@ -189,7 +194,11 @@ pub(crate) enum Large {
     /// Boxed, because it is much larger than the others.
     Stream(Box<Stream>),
     Series(Box<Series>),
+    Module(ModuleValue),
 }
+
+/// Charged for a [`Member`] that a command holds while it runs.
+pub(crate) const HELD_MEMBER_BYTES: usize = charge::<Option<Member<'_>>>(40);
 
 /// Nominal bytes of an element of a large collection, beside its content.
 const ELEMENT_CHARGE: usize = 12;
@@ -242,6 +251,7 @@ impl Large {
             Large::List(row) => row.len(),
             Large::Stream(stream) => stream.entries.len(),
             Large::Series(series) => series.samples.len(),
+            Large::Module(value) => value.equivalent_len(),
         }
     }
 
@@ -251,7 +261,7 @@ impl Large {
             Large::Set(map) => Some((map, false)),
             Large::Hash(hash) => Some((hash.names(), false)),
             Large::SortedSet(ranking) => Some((ranking.names(), true)),
-            Large::List(_) | Large::Stream(_) | Large::Series(_) => None,
+            Large::List(_) | Large::Stream(_) | Large::Series(_) | Large::Module(_) => None,
         }
     }
 
@@ -265,6 +275,7 @@ impl Large {
                 Large::List(row) => row.allocated(),
                 Large::Stream(stream) => stream.allocated(),
                 Large::Series(series) => series.allocated(),
+                Large::Module(value) => value.allocated(),
             }
     }
 
@@ -279,6 +290,7 @@ impl Large {
             Large::List(row) => row.bytes(),
             Large::Stream(stream) => stream.size(),
             Large::Series(series) => series.size(),
+            Large::Module(value) => value.allocated(),
         }
     }
 }
@@ -286,7 +298,7 @@ impl Large {
 /// A value while a command changes it.
 #[derive(Clone, Debug)]
 pub(crate) enum Data {
-    /// A string or a small collection.
+    /// A string, a small collection or a packed module value.
     Flat(FlatValue),
     Large(Large),
 }
@@ -338,11 +350,12 @@ impl Data {
         }
     }
 
-    /// Whether the value has no element. A stream without entries still has its last id, and a series its options, so they are never empty.
+    /// Whether the value has no element. A stream without entries still has its last id, and a series or a filter its options,
+    /// so they are never empty.
     pub(crate) fn is_empty(&self) -> bool {
         match self {
             Data::Flat(bytes) => bytes.is_empty(),
-            Data::Large(Large::Stream(_) | Large::Series(_)) => false,
+            Data::Large(Large::Stream(_) | Large::Series(_) | Large::Module(_)) => false,
             Data::Large(large) => large.len() == 0,
         }
     }
@@ -563,6 +576,18 @@ pub enum Encoding {
     /// A hash that has always had few and short fields, and may have field TTLs: a `listpackex`. It is stored like a [`Hash`](Self::Hash),
     /// with the order of its fields.
     SmallExpiringHash = 15,
+    /// A JSON document.
+    Json = 16,
+    /// A Bloom filter.
+    Bloom = 17,
+    /// A cuckoo filter.
+    Cuckoo = 18,
+    /// A Count-Min sketch.
+    CountMin = 19,
+    /// A Top-K sketch.
+    TopK = 20,
+    /// A t-digest.
+    TDigest = 21,
 }
 
 impl Encoding {
@@ -579,9 +604,20 @@ impl Encoding {
         !matches!(self, Encoding::Whole | Encoding::Edited | Encoding::Text | Encoding::Copied)
     }
 
+    /// Whether it belongs to a [`ModuleKind`].
+    #[inline]
+    pub(crate) fn is_module(self) -> bool {
+        self as u8 >= Encoding::Json as u8
+    }
+
+    /// The encoding with this number, unless it is a module type that the level lacks.
+    pub(crate) fn at_level(number: u8, level: u16) -> Option<Encoding> {
+        Encoding::from_number(number).filter(|form| !form.is_module() || level.supports(Feature::ModuleTypes))
+    }
+
     /// The encoding with this number.
     pub fn from_number(number: u8) -> Option<Encoding> {
-        const ALL: [Encoding; 16] = [
+        const ALL: [Encoding; 22] = [
             Encoding::Whole,
             Encoding::Edited,
             Encoding::Text,
@@ -598,6 +634,12 @@ impl Encoding {
             Encoding::Series,
             Encoding::SmallList,
             Encoding::SmallExpiringHash,
+            Encoding::Json,
+            Encoding::Bloom,
+            Encoding::Cuckoo,
+            Encoding::CountMin,
+            Encoding::TopK,
+            Encoding::TDigest,
         ];
         ALL.get(usize::from(number)).copied()
     }
@@ -620,6 +662,8 @@ pub enum ValueRef<'a> {
     Stream(&'a Stream),
     /// A time series.
     Series(&'a Series),
+    /// A JSON document, or a value of a probabilistic type.
+    Module(ModuleRef<'a>),
 }
 
 impl<'a> ValueRef<'a> {
@@ -641,6 +685,12 @@ impl<'a> ValueRef<'a> {
             Encoding::Series => {
                 ValueRef::Series(Series::of(content).expect("the form is that of the content"))
             }
+            Encoding::Json => ValueRef::Module(ModuleRef::new(ModuleKind::Json, content)),
+            Encoding::Bloom => ValueRef::Module(ModuleRef::new(ModuleKind::Bloom, content)),
+            Encoding::Cuckoo => ValueRef::Module(ModuleRef::new(ModuleKind::Cuckoo, content)),
+            Encoding::CountMin => ValueRef::Module(ModuleRef::new(ModuleKind::CountMin, content)),
+            Encoding::TopK => ValueRef::Module(ModuleRef::new(ModuleKind::TopK, content)),
+            Encoding::TDigest => ValueRef::Module(ModuleRef::new(ModuleKind::TDigest, content)),
         }
     }
 
@@ -731,12 +781,27 @@ impl<'a> ValueRef<'a> {
             ValueRef::SortedSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
             ValueRef::Series(_) => "TSDB-TYPE",
+            ValueRef::Module(value) => value.kind().name(),
         }
     }
 }
 
 /// Every result of [`ValueRef::type_name`].
-pub(crate) const TYPE_NAMES: &[&str] = &["string", "hash", "list", "set", "zset", "stream", "TSDB-TYPE"];
+pub const TYPE_NAMES: &[&str] = &[
+    "string",
+    "hash",
+    "list",
+    "set",
+    "zset",
+    "stream",
+    "TSDB-TYPE",
+    ModuleKind::Json.name(),
+    ModuleKind::Bloom.name(),
+    ModuleKind::Cuckoo.name(),
+    ModuleKind::CountMin.name(),
+    ModuleKind::TopK.name(),
+    ModuleKind::TDigest.name(),
+];
 
 impl Defragment for Big {
     fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
@@ -766,6 +831,7 @@ impl Defragment for Large {
             Large::List(list) => list.defragment(step),
             Large::Stream(stream) => stream.defragment(step),
             Large::Series(series) => series.defragment(step),
+            Large::Module(value) => value.defragment(step),
         }
     }
 }

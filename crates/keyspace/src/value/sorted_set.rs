@@ -7,7 +7,7 @@ use super::{
     map::{self, Map},
     tree::{At, Edit, Tree},
 };
-use crate::defrag::defragment_fields;
+use kvorum_value::defragment_fields;
 use std::{cmp::Ordering, ops::Range};
 
 /// A large sorted set.

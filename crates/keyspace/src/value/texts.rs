@@ -3,6 +3,7 @@
 //! A string is one text. A collection has those of its elements, in its order; a field is followed by its value, and a member of a sorted set
 //! by its score. Equal values have equal texts on every replica, and a value is built again from them.
 
+use super::module::{ModuleBuilder, ModuleKind};
 use super::{
     Data, Encoding, Large, LargeHash, Map, Rules, ValueRef, flat, integer, list, series, set, sorted_set,
     stream,
@@ -19,6 +20,7 @@ impl ValueRef<'_> {
             ValueRef::SortedSet(scored) => 2 * scored.len(),
             ValueRef::Stream(stream) => stream.texts(),
             ValueRef::Series(series) => series.texts(),
+            ValueRef::Module(value) => value.chunk_count(),
         }
     }
 
@@ -32,6 +34,7 @@ impl ValueRef<'_> {
             ValueRef::SortedSet(scored) => sorted_set::visit(*scored, visit),
             ValueRef::Stream(stream) => stream.visit(visit),
             ValueRef::Series(series) => series.visit(visit),
+            ValueRef::Module(value) => value.visit_chunks(visit),
         }
     }
 }
@@ -45,6 +48,7 @@ pub(crate) struct Builder {
     first: Option<Vec<u8>>,
     stream: Option<stream::Builder>,
     series: Option<Box<series::Builder>>,
+    module: Option<Box<dyn ModuleBuilder>>,
 }
 
 impl Builder {
@@ -59,7 +63,17 @@ impl Builder {
             _ => Data::default(),
         };
         let stream = (form == Encoding::Stream).then(stream::Builder::default);
-        Builder { form, data, first: None, stream, series: (form == Encoding::Series).then(Box::default) }
+        let series = (form == Encoding::Series).then(Box::default);
+        let module = ModuleKind::of_encoding(form).map(ModuleKind::builder);
+        Builder { form, data, first: None, stream, series, module }
+    }
+
+    /// A builder for a caller that only checks the texts, and drops the result.
+    pub(crate) fn verifier(form: Encoding, rules: &Rules) -> Builder {
+        Builder {
+            module: ModuleKind::of_encoding(form).map(ModuleKind::verifier),
+            ..Builder::new(form, rules)
+        }
     }
 
     /// Adds the next text. Returns false when no collection of this form has it there.
@@ -69,6 +83,9 @@ impl Builder {
         }
         if let Some(series) = &mut self.series {
             return series.push(text).is_some();
+        }
+        if let Some(module) = &mut self.module {
+            return module.push(text).is_ok();
         }
         let is_pair =
             !matches!(self.form, Encoding::List | Encoding::IntegerSet | Encoding::SmallSet | Encoding::Set);
@@ -130,6 +147,9 @@ impl Builder {
         }
         if let Some(series) = self.series {
             return series.finish().map(Data::from);
+        }
+        if let Some(module) = self.module {
+            return module.finish().ok();
         }
         (self.first.is_none() && !self.data.is_empty()).then_some(self.data)
     }

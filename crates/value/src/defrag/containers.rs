@@ -1,6 +1,7 @@
 //! Moves the blocks of vectors, boxes and reference counts. A move keeps the capacity, and copies no nested block.
 
 use super::{DefragStep, Defragment};
+use rpds::RedBlackTreeMapSync;
 use smallvec::{Array, SmallVec};
 use std::mem::{replace, take};
 use std::ops::ControlFlow;
@@ -104,6 +105,21 @@ impl Defragment for Arc<[u8]> {
     }
 }
 
+impl<T: Defragment + Default + Sync> Defragment for std::sync::Arc<[T]> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        let Some(items) = Self::get_mut(self) else {
+            // All empty slices may share one allocation.
+            return if self.is_empty() { ControlFlow::Continue(()) } else { step.skip_shared() };
+        };
+        let should_move = step.should_move_slice(items);
+        let flow = items.defragment(step);
+        if should_move {
+            *self = items.iter_mut().map(take).collect();
+        }
+        flow
+    }
+}
+
 impl<T: Defragment> Defragment for Option<T> {
     fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
         self.as_mut().map_or(ControlFlow::Continue(()), |value| value.defragment(step))
@@ -113,5 +129,27 @@ impl<T: Defragment> Defragment for Option<T> {
 impl<A: Defragment, B: Defragment> Defragment for (A, B) {
     fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
         step.fields(&mut [&mut self.0, &mut self.1])
+    }
+}
+
+impl<T: Defragment + Clone + Default + Send + Sync> Defragment for RedBlackTreeMapSync<Arc<[u8]>, Arc<T>> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        if step.has_copies && !self.is_empty() {
+            return step.skip_shared();
+        }
+        let mut previous: Option<Arc<[u8]>> = None;
+        step.each(self.size(), |n, step| {
+            let next = match previous.take() {
+                Some(previous) => self.range(previous..).nth(1),
+                None => self.iter().nth(n),
+            };
+            let (name, value) = next.expect("the map keeps its size");
+            let current = previous.insert(Arc::clone(name));
+            if step.should_move(value, 0) || step.should_move_slice(name) {
+                // A persistent insertion allocates the entry and the nodes above it anew.
+                *self = self.insert(Arc::from(&name[..]), Arc::clone(value));
+            }
+            self.get_mut(&current[..]).expect("it was just found").defragment(step)
+        })
     }
 }

@@ -25,6 +25,7 @@ pub struct DefragCursor {
 
 impl DefragCursor {
     /// True before the first step of a pass, and after the last.
+    #[inline]
     pub fn is_at_start(&self) -> bool {
         self.path.is_empty()
     }
@@ -132,6 +133,7 @@ impl<'a> DefragStep<'a> {
     }
 
     /// Whether the caller must now move the block of `bytes` that holds `value`.
+    #[inline]
     pub fn should_move(&mut self, value: &dyn Sync, bytes: usize) -> bool {
         // The blocks above the cursor were visited by an earlier step.
         if self.is_resuming() {
@@ -161,10 +163,12 @@ impl<'a> DefragStep<'a> {
     }
 
     /// Whether the step is still on its way to the place where the last one stopped.
+    #[inline]
     pub fn is_resuming(&self) -> bool {
         !self.cursor.is_at_start()
     }
 
+    #[inline]
     fn spend(&mut self, work: usize) {
         self.work_left = self.work_left.saturating_sub(work);
     }

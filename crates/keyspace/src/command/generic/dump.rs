@@ -4,11 +4,13 @@ use super::number;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     rdb::{self, DumpError, DumpFormat},
-    value::ValueRef,
+    value::{ModuleKind, ValueRef},
 };
 
 /// About the most that a sample takes in the format of RedisTimeSeries, which compresses less than Kvorum.
 const DUMPED_SAMPLE_BYTES: usize = 20;
+
+const BAD_FORMAT: Error = Error::new("ERR Bad data format");
 
 pub(super) fn dump(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let rules = &reader.keyspace().rules;
@@ -26,7 +28,10 @@ pub(super) fn dump(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
         }
         _ => record.content.size(),
     };
-    if size > most_bytes / 4 {
+    if let ValueRef::Module(_) = record.value {
+        // A field is assembled, compressed into a second buffer, and appended.
+        reader.keyspace().admit_scratch(3, size)?;
+    } else if size > most_bytes / 4 {
         // A string is compressed into a second buffer.
         let copy_bytes = if let ValueRef::String(string) = record.value { string.len() } else { 0 };
         len = if copy_bytes > 0 { copy_bytes } else { rdb::dumped_len(record.value, record.form, format) };
@@ -53,7 +58,7 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
         .unwrap_or_else(|| rdb::restore(args[3], writer.rules(), writer.keyspace().scratch_bytes()))
         .map_err(|error| match error {
             DumpError::Footer => Error::new("ERR DUMP payload version or checksum are wrong"),
-            DumpError::Value => Error::new("ERR Bad data format"),
+            DumpError::Value => BAD_FORMAT,
             DumpError::TooLarge => Error::OVER_SERVER_MEMORY,
         })?;
     writer.admit_result(args[1], value.content().size_at(writer.rules().level))?;
@@ -71,6 +76,26 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
         (true, _, Some(counter)) => writer.set_frequency(key, counter),
         _ => {}
     }
+    out.ok();
+    Ok(())
+}
+
+/// RESTORE-CHUNKS: replaces a list of snapshot chunks with their value, and keeps the TTL. A large value can so arrive in small commands.
+pub(super) fn restore_chunks(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    let kind =
+        ModuleKind::named(args[2]).ok_or_else(|| Error::quoting("ERR unknown type name '", args[2], "'"))?;
+    writer.keyspace().admit_scratch(1, writer.size_of(writer.db(), args[1]))?;
+    let key = writer.key(args[1]);
+    let record = writer.get(key).ok_or(Error::NO_SUCH_KEY)?;
+    let deadline_ms = record.deadline_ms;
+    let mut builder = kind.builder();
+    for chunk in record.value.list()?.iter(0) {
+        builder.push(&chunk).map_err(|_| BAD_FORMAT)?;
+    }
+    let value = builder.finish().map_err(|_| BAD_FORMAT)?;
+    writer.admit_result(args[1], value.content().allocated())?;
+    // The checksum already covers the chunks.
+    writer.named("restore").put_restored(key, (kind.encoding(), value), args[2], deadline_ms);
     out.ok();
     Ok(())
 }

@@ -133,6 +133,13 @@ pub(super) static COMMANDS: &[Command] =
             .internal().work(Work::Other(|_, args| args[3].len() / 4))
             .usage("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
             .about("server", "3.0.0", "Creates a key from a DUMP payload sent by MIGRATE"),
+        write("restore-chunks", 3, dump::restore_chunks).flags("denyoom")
+            .requires(crate::Feature::ModuleTypes)
+            .keys(&[key(1, "RW update")])
+            .categories("dangerous keyspace")
+            .internal()
+            .usage("key type")
+            .about("server", "8.0.0", "Converts a list of backup chunks to a JSON or probabilistic value"),
         read("keys", 2, scan::keys)
             .flags("all_keys")
             .categories("dangerous keyspace")

@@ -1,7 +1,7 @@
 //! SORT and SORT_RO.
 
 use super::{COMMANDS, number};
-use crate::value::allocation::HELD_MEMBER_BYTES;
+use crate::value::HELD_MEMBER_BYTES;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{Command, partial_sort::sort_first, work::SHORT},

@@ -1,10 +1,10 @@
 //! Replies as values: from a command to the script that called it, and from a script to its client.
 
 use crate::access::supervisor::ScriptMemory;
-use crate::value::allocation::charge;
 use crate::value::double;
 use crate::{Sink, Supervisor, format_double};
 use kvorum_script::{Protocol, Reply};
+use kvorum_value::allocation::charge;
 use std::rc::Rc;
 
 /// A reply asks the server for memory in steps of this size.

@@ -1,27 +1,24 @@
 //! Samples and labels as replies, and the limit of their size.
 
+pub use crate::access::budget::MAX_REPLY_BYTES;
 use crate::value::series::integer;
 use crate::value::series::query::Rows;
 use crate::{Error, Outcome, Reader, Sink};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Most bytes of the result of a query: 8 for each timestamp and value, and the texts.
-pub const MAX_REPLY_BYTES: u64 = 256 << 20;
-
 /// The result exceeds [`MAX_REPLY_BYTES`], or the free memory.
 pub const TOO_LARGE: Error = Error::new(
     "ERR TSDB: the reply exceeds 16 million samples or the free memory; use COUNT, AGGREGATION or a narrower query",
 );
 
-/// The bytes that a result may still take.
+/// The bytes that a result may still take: 8 for each timestamp and value, and the texts.
 #[derive(Clone)]
 pub(super) struct Room(usize);
 
 impl Room {
     pub(super) fn of(reader: &Reader<'_>) -> Room {
-        // The encoded reply needs memory, too.
-        Room((reader.keyspace().scratch_bytes() / 4).min(MAX_REPLY_BYTES) as usize)
+        Room(reader.keyspace().reply_bytes())
     }
 
     pub(super) fn at_most(self, bytes: u64) -> Room {

@@ -234,6 +234,11 @@ impl Signature {
                 self.mix(&MODULE.to_be_bytes());
                 series.visit_for_digest(&mut |text| self.mix(text));
             }
+            ValueRef::Module(value) => {
+                self.mix(&MODULE.to_be_bytes());
+                self.mix(value.kind().name().as_bytes());
+                value.visit_chunks(&mut |chunk| self.mix(chunk));
+            }
             ValueRef::Stream(stream) => {
                 self.mix(&STREAM.to_be_bytes());
                 for entry in stream.entries.iter() {

@@ -1,12 +1,12 @@
 //! Unions, intersections and differences of sorted sets and sets.
 
 use super::reply;
-use crate::value::allocation::charge;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
     value::{Encoding, Member, Members, Rules, Scored, ValueRef, double, set, sorted_set},
 };
+use kvorum_value::allocation::charge;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {

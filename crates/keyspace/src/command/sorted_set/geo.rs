@@ -2,7 +2,6 @@
 
 use super::{Conditions, add, of_record, read_sorted_set};
 use crate::access::budget::SCRATCH_BYTES;
-use crate::value::allocation::charge;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{
@@ -18,6 +17,7 @@ use crate::{
         sorted_set,
     },
 };
+use kvorum_value::allocation::charge;
 
 const GEORADIUS_RO: Command = read("georadius_ro", -6, |reader, args, out| {
     show(reader, args, Form::Radius, out)

@@ -5,8 +5,8 @@
 //! about one chunk.
 
 use super::segment::Cell;
-use crate::defrag::defragment_fields;
-use crate::value::allocation::block;
+use kvorum_value::allocation::block;
+use kvorum_value::defragment_fields;
 use smallvec::SmallVec;
 
 /// The place of a record: number of the chunk, and offset in it.

@@ -13,9 +13,9 @@ mod part;
 mod prefetch;
 mod segment;
 
-use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::value::{Big, Encoding};
 pub use access::AccessClock;
+use kvorum_value::{DefragStep, Defragment, defragment_fields};
 pub(crate) use part::Part;
 pub use segment::Record;
 pub(crate) use segment::{KeyTimes, NewRecord, ValueMut, allocated};

@@ -14,13 +14,10 @@ use super::{
     access::AccessClock,
     chunks::{self, Chunks, Place},
 };
-use crate::defrag::{DefragStep, Defragment};
-use crate::value::{
-    Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef,
-    allocation::{block, fit, reserve},
-    prefetch,
-};
+use crate::value::{Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef, prefetch};
 use crate::{Feature, FeatureLevel};
+use kvorum_value::allocation::{block, fit, reserve};
+use kvorum_value::{DefragStep, Defragment};
 use prefetch_index::prefetch_index;
 use std::ops::ControlFlow;
 use triomphe::Arc;
@@ -34,10 +31,10 @@ const KEY_AT: usize = 9;
 const DEADLINE_BYTES: usize = 8;
 const OUTSIDE_BYTES: usize = 2;
 
-const FORM: u8 = 0x0f;
-const HAS_DEADLINE: u8 = 0x10;
-const KEY_OUTSIDE: u8 = 0x20;
-const VALUE_OUTSIDE: u8 = 0x40;
+const FORM: u8 = 0x1f;
+const HAS_DEADLINE: u8 = 0x20;
+const KEY_OUTSIDE: u8 = 0x40;
+const VALUE_OUTSIDE: u8 = 0x80;
 const OUTSIDE: u8 = KEY_OUTSIDE | VALUE_OUTSIDE;
 
 /// The record of a key.

@@ -1,8 +1,9 @@
 //! The chunks of RedisTimeSeries. Each is a buffer of the series' chunk size, to which the module keeps appending after a load.
 
 use super::gorilla::{BitReader, BitWriter, Predictor};
-use crate::rdb::module::{ModuleSource, ModuleWriter};
+use crate::rdb::module::ModuleWriter;
 use crate::value::series::{MAX_TIME, Packing, Sample};
+use kvorum_value::{ModuleSink, ModuleSource};
 
 const PLAIN_SAMPLE_BYTES: usize = 16;
 /// Late samples grow a chunk somewhat beyond the largest chunk size, which is 1 MiB.

@@ -1,11 +1,12 @@
 //! The fields of a RedisTimeSeries value before its chunks. Import and export edit them, and pass the chunks on unchanged.
 
 use super::rule::SeriesRule;
-use crate::rdb::module::{ModuleId, ModuleSource, ModuleWriter};
+use crate::rdb::module::{ModuleId, ModuleWriter};
 use crate::value::Rules;
 use crate::value::series::{
     self, Duplicate, Labels, MAX_LABEL_BYTES, MAX_LABELS, MAX_RULES, MAX_TIME, Packing, Sample, Series,
 };
+use kvorum_value::{ModuleSink, ModuleSource};
 
 /// The format of RedisTimeSeries 1.8 and 1.10.
 const OLDEST: u16 = 7;

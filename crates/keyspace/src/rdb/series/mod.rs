@@ -9,12 +9,13 @@ pub(crate) mod head;
 mod recovery;
 pub(crate) mod rule;
 
-use super::module::{self, ModuleField, ModuleId, ModuleSource, ModuleWriter};
-use super::{Input, VERSION, read_len, signed};
+use super::module::{self, ModuleId, ModuleWriter};
+use super::{Input, VERSION, signed};
 use crate::value::series::{Builder, MAX_TIME, Series};
 use crate::value::{MAX_STRING_BYTES, Rules};
 use crate::{Feature, FeatureLevel};
 use head::SeriesHead;
+use kvorum_value::{ModuleField, ModuleSink, ModuleSource};
 
 /// Most samples of a payload. A sample can take two bits, which LZF compresses further.
 const MAX_SAMPLES: usize = 1 << 28;
@@ -73,8 +74,7 @@ pub(crate) fn dump_rules(key: &[u8], series: &Series, with_states: bool) -> Vec<
     signed(body, VERSION)
 }
 
-pub(super) fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<Series> {
-    let id = ModuleId(read_len(rest)?.number());
+pub(super) fn decode(id: ModuleId, rest: &mut Input<'_>, rules: &Rules) -> Option<Series> {
     let is_current = rules.level.supports(Feature::Redis86);
     if id == ModuleId::NATIVE_SERIES {
         decode_native(rest).filter(|series| is_current || !series.has_running_rules())

@@ -6,9 +6,9 @@
 use super::chunk;
 use super::head::SeriesHead;
 use super::rule::{SeriesRule, count_of};
-use crate::rdb::module::ModuleSource;
 use crate::value::series::aggregate::Aggregator;
 use crate::value::series::{OpenBucket, Sample};
+use kvorum_value::ModuleSource;
 
 /// The relative difference that rounding explains.
 const TOLERANCE: f64 = 1e-9;

@@ -1,12 +1,13 @@
 //! A compaction rule in the format of RedisTimeSeries, which stores only the running aggregates that the rule's aggregator needs.
 
 use super::head::WITH_NAN;
-use crate::rdb::module::{ModuleSource, ModuleWriter};
+use crate::rdb::module::ModuleWriter;
 use crate::value::series::aggregate::Aggregator::{
     self, Avg, Count, CountAll, CountNan, First, Last, Max, Min, Range, StdP, StdS, Sum, Twa, VarP, VarS,
 };
 use crate::value::series::aggregate::Grid;
 use crate::value::series::{MAX_TIME, OpenBucket, Rule, Sample, Series};
+use kvorum_value::{ModuleSink, ModuleSource};
 
 /// By the module's numbers, which start at 1.
 const AGGREGATORS: [Aggregator; 15] =

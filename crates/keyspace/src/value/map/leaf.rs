@@ -1,8 +1,8 @@
 //! A map of a few names, stored as the only leaf of its tree. Names are searched one by one, so it needs neither the seed nor the counters.
 
 use super::{Map, ScanStep, parts, scan};
-use crate::defrag::{DefragStep, Defragment};
 use crate::value::tree::{Pack, Tree};
+use kvorum_value::{DefragStep, Defragment};
 use std::ops::ControlFlow;
 
 /// The default has no names.

@@ -7,8 +7,8 @@ mod bulk;
 mod leaf;
 
 use super::tree::{At, Edit, Prefetch, Tree};
-use crate::defrag::defragment_fields;
 pub(super) use bulk::{Builder, in_order};
+use kvorum_value::defragment_fields;
 pub(crate) use leaf::LeafMap;
 use siphasher::sip::SipHasher13;
 

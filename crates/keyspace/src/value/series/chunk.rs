@@ -4,8 +4,8 @@
 //! their XOR has more bits. Contract: any bytes decode without a panic, to at most [`SAMPLES`] samples.
 
 use super::{MAX_TIME, Sample};
-use crate::defrag::defragment_fields;
 use crate::value::reserve;
+use kvorum_value::defragment_fields;
 
 /// Most samples of a chunk. A sample that is out of order rewrites its chunk, and a range decodes its first chunk from the start.
 pub(super) const SAMPLES: usize = 512;

@@ -7,8 +7,8 @@
 
 use super::Sample;
 use super::aggregate::Summary;
-use crate::defrag::{DefragStep, Defragment};
-use crate::value::allocation::charge;
+use kvorum_value::allocation::charge;
+use kvorum_value::{DefragStep, Defragment};
 use std::mem::take;
 use std::ops::{ControlFlow, Range};
 use std::sync::OnceLock;

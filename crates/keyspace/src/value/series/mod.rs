@@ -18,17 +18,16 @@ pub(crate) mod settings;
 mod tests;
 mod texts;
 
-use super::allocation::{block, charge};
 use super::{Content, Data, Large};
-use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::{Feature, FeatureLevel};
 pub(crate) use chunk::integer;
 pub(crate) use horizon::SampleChange;
+use kvorum_value::allocation::{block, charge};
+use kvorum_value::defragment_fields;
 pub(crate) use open_bucket::OpenBucket;
 pub(crate) use rule::Rule;
 pub(crate) use samples::Packing;
 use samples::Samples;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 pub(crate) use texts::Builder;
 
@@ -347,18 +346,3 @@ pub(crate) fn is_chunk_size(bytes: u64) -> bool {
 }
 
 defragment_fields!(Series: samples, labels, rules, source);
-
-impl Defragment for Labels {
-    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
-        let Some(labels) = Arc::get_mut(self) else {
-            // All series without labels may share one empty list.
-            return if self.is_empty() { ControlFlow::Continue(()) } else { step.skip_shared() };
-        };
-        let should_move = step.should_move_slice(labels);
-        let flow = labels.as_flattened_mut().defragment(step);
-        if should_move {
-            *self = labels.iter_mut().map(std::mem::take).collect();
-        }
-        flow
-    }
-}

@@ -9,8 +9,8 @@ use super::aggregate::{Aggregator, Edges, Grid, Summary};
 use super::index::End;
 use super::samples::Samples;
 use super::{Dialect, MAX_TIME, Sample};
-use crate::defrag::{DefragStep, Defragment, defragment_fields};
-use crate::value::allocation::{block, charge};
+use kvorum_value::allocation::{block, charge};
+use kvorum_value::{DefragStep, Defragment, defragment_fields};
 use std::ops::{ControlFlow, Range};
 
 /// Writes one sample for each bucket to another series.

@@ -6,9 +6,9 @@ use super::Sample;
 use super::aggregate::Summary;
 use super::chunk::{self, Encoder};
 use super::index::{self, ChunkIndex, End};
-use crate::defrag::defragment_fields;
-use crate::value::allocation::block;
 use crate::value::tree::{At, Edit, Tree};
+use kvorum_value::allocation::block;
+use kvorum_value::defragment_fields;
 use std::borrow::Cow;
 use std::ops::Range;
 

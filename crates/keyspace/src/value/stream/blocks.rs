@@ -2,10 +2,10 @@
 
 use super::Id;
 use super::block::Block;
-use crate::defrag::{DefragStep, Defragment};
 use crate::rdb::listpack;
-use crate::value::allocation;
 use crate::value::tree::{At, Edit, Tree};
+use kvorum_value::allocation;
+use kvorum_value::{DefragStep, Defragment};
 use std::ops::ControlFlow;
 
 /// The last block stands alone, because nearly every change is at its end.

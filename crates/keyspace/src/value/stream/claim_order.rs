@@ -1,8 +1,8 @@
 //! Orders the pending entries of a group by their last delivery, for XREADGROUP with CLAIM.
 
 use super::{Id, Pending};
-use crate::defrag::defragment_fields;
 use crate::value::tree::{At, Edit, Tree};
+use kvorum_value::defragment_fields;
 
 const ELEMENT_BYTES: usize = 18;
 

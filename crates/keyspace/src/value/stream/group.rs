@@ -2,10 +2,10 @@
 
 use super::claim_order::{ClaimOrder, ClaimRank};
 use super::{Entries, Id};
-use crate::defrag::{DefragStep, Defragment};
-use crate::value::allocation::block;
 use crate::value::tree::{At, Edit, Tree};
 use crate::{Feature, FeatureLevel};
+use kvorum_value::allocation::block;
+use kvorum_value::{DefragStep, Defragment};
 use rpds::RedBlackTreeMapSync;
 use std::ops::ControlFlow;
 use triomphe::Arc;

@@ -4,9 +4,9 @@
 //! age. An IID counts until it is removed, so deduplication does not read the clock.
 
 use super::Id;
-use crate::defrag::defragment_fields;
-use crate::value::allocation::block;
 use crate::value::tree::{At, Edit, Tree};
+use kvorum_value::allocation::block;
+use kvorum_value::defragment_fields;
 use rpds::RedBlackTreeMapSync;
 use triomphe::Arc;
 use twox_hash::XxHash3_64;

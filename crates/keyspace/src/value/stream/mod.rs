@@ -15,7 +15,6 @@ mod texts;
 mod trim_index;
 
 use super::{Content, Data, EncodingLimits, Large};
-use crate::defrag::{DefragStep, Defragment};
 use crate::{Feature, FeatureLevel};
 use block::Block;
 pub(crate) use block::{Entry, Order};
@@ -24,6 +23,7 @@ pub(crate) use group::{Group, NEVER, PENDING_CHARGE, Pending};
 pub(crate) use id::Id;
 pub use idempotency::IdempotencyWindow;
 pub(crate) use idempotency::{Idempotency, MAX_PRODUCER_BYTES};
+use kvorum_value::{DefragStep, Defragment};
 pub(crate) use references::ReferencePolicy;
 use rpds::RedBlackTreeMapSync;
 use std::ops::ControlFlow;
@@ -411,28 +411,6 @@ impl Defragment for Stream {
             &mut self.idempotency,
             &mut self.trim_index,
         ])
-    }
-}
-
-impl<T: Defragment + Clone + Default + Send + Sync> Defragment for RedBlackTreeMapSync<Arc<[u8]>, Arc<T>> {
-    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
-        if step.has_copies && !self.is_empty() {
-            return step.skip_shared();
-        }
-        let mut previous: Option<Arc<[u8]>> = None;
-        step.each(self.size(), |n, step| {
-            let next = match previous.take() {
-                Some(previous) => self.range(previous..).nth(1),
-                None => self.iter().nth(n),
-            };
-            let (name, value) = next.expect("the map keeps its size");
-            let current = previous.insert(Arc::clone(name));
-            if step.should_move(value, 0) || step.should_move_slice(name) {
-                // A persistent insertion allocates the entry and the nodes above it anew.
-                *self = self.insert(Arc::from(&name[..]), Arc::clone(value));
-            }
-            self.get_mut(&current[..]).expect("it was just found").defragment(step)
-        })
     }
 }
 

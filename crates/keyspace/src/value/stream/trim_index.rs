@@ -4,8 +4,8 @@
 
 use super::Id;
 use super::blocks::Blocks;
-use crate::defrag::defragment_fields;
 use crate::value::tree::{At, Edit, Tree};
+use kvorum_value::defragment_fields;
 
 /// The length of a block that may have an entry that is not pending. No trim skips it.
 const RELEASED: u64 = u32::MAX as u64;

@@ -64,7 +64,7 @@ impl<const W: usize> Tree<W> {
     /// Builds the tree again, from the elements for which `keep` is true. It gets them in their order.
     /// Old leaves are freed as the new ones fill, so the tree never exists twice.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
-        super::sharing::count_unshared(super::sharing::WHOLE_TREE);
+        kvorum_value::sharing::count_unshared(kvorum_value::sharing::WHOLE_VALUE);
         let mut loader = Loader::default();
         let mut nodes = Vec::from_iter(self.root.take());
         while let Some(node) = nodes.pop() {

@@ -10,16 +10,14 @@
 mod bulk;
 mod pack;
 mod prefetch;
-mod sharing;
 
-use super::allocation::{block, fit, reserve};
-use crate::defrag::{DefragStep, Defragment};
 pub(crate) use bulk::Loader;
+use kvorum_value::allocation::{block, fit, reserve};
+use kvorum_value::{DefragStep, Defragment};
 use pack::SPARE;
 pub(crate) use pack::seek;
 pub(crate) use pack::{CACHE_LINE, Pack};
 pub(crate) use prefetch::Prefetch;
-pub(crate) use sharing::unshared_bytes;
 use std::ops::ControlFlow;
 use triomphe::Arc;
 

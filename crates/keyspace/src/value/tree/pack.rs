@@ -8,8 +8,8 @@
 //! A look-up waits for memory about twice: places are computed from constants and from the caller's guess, not from bytes that were just
 //! read.
 
-use crate::defrag::{DefragStep, Defragment};
-use crate::value::allocation::block;
+use kvorum_value::allocation::block;
+use kvorum_value::{DefragStep, Defragment};
 use prefetch_index::prefetch_index;
 use std::ops::ControlFlow;
 use std::ops::Range;
@@ -23,7 +23,7 @@ impl<const W: usize> Drop for Pack<W> {
     #[inline]
     fn drop(&mut self) {
         if !self.0.is_unique() {
-            super::sharing::count_unshared((self.0.len() + SPARE) as u64);
+            kvorum_value::sharing::count_unshared((self.0.len() + SPARE) as u64);
         }
     }
 }

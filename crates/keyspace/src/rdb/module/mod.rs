@@ -1,8 +1,12 @@
 //! The frame around the value of a Redis module: a type ID, tagged fields, and an end tag.
 //!
-//! The frame knows no module. A decoder takes its fields from a [`ModuleSource`], so that it also works on a file that is streamed.
+//! A decoder takes its fields from a [`ModuleSource`], so that it also works on a file that is streamed.
+
+pub(super) mod value;
 
 use super::{Input, RdbLength, array, read, read_len, write};
+use crate::value::ModuleKind;
+use kvorum_value::{ModuleField, ModuleSink, ModuleSource};
 
 /// The RDB type of all module values.
 pub(super) const KIND: u8 = 7;
@@ -26,8 +30,11 @@ impl ModuleId {
     pub const SERIES: ModuleId = ModuleId::named(b"TSDB-TYPE");
     /// A series in Kvorum's own format.
     pub const NATIVE_SERIES: ModuleId = ModuleId::named(b"kvorum-ts");
+    /// The snapshot chunks of a [`ModuleKind`].
+    const NATIVE_VALUE: ModuleId = ModuleId::named(b"kvorum-mv");
 
-    const fn named(name: &[u8; 9]) -> ModuleId {
+    const fn named(name: &[u8]) -> ModuleId {
+        assert!(name.len() == 9);
         let mut id = 0;
         let mut place = 0;
         while place < name.len() {
@@ -56,47 +63,24 @@ impl ModuleId {
         self.with_version(0) == other.with_version(0)
     }
 
+    pub(super) fn is_series(self) -> bool {
+        self.is(ModuleId::SERIES) || self.is(ModuleId::NATIVE_SERIES)
+    }
+
     pub(super) fn with_version(self, version: u16) -> ModuleId {
         ModuleId(self.0 & !VERSION_MASK | u64::from(version))
     }
 }
 
-/// One field of a module value.
-#[derive(PartialEq, Debug)]
-pub enum ModuleField {
-    /// An integer. Modules store signed ones in two's complement.
-    Unsigned(u64),
-    /// A double.
-    Double(f64),
-    /// A string.
-    Text(Vec<u8>),
-    /// The end of the value.
-    End,
-}
-
-/// Yields the fields of a module value. Each method returns `None` for a malformed field, or one of another kind.
-pub trait ModuleSource {
-    /// The next field.
-    fn field(&mut self) -> Option<ModuleField>;
-
-    /// The next field as an integer.
-    fn unsigned(&mut self) -> Option<u64> {
-        if let ModuleField::Unsigned(number) = self.field()? { Some(number) } else { None }
+impl ModuleKind {
+    /// The kind that has this ID, in any version.
+    pub fn of_id(id: ModuleId) -> Option<ModuleKind> {
+        ModuleKind::ALL.into_iter().find(|kind| kind.id().is(id))
     }
 
-    /// The next field as an integer up to `most`.
-    fn at_most(&mut self, most: u64) -> Option<u64> {
-        self.unsigned().filter(|number| *number <= most)
-    }
-
-    /// The next field as a double.
-    fn double(&mut self) -> Option<f64> {
-        if let ModuleField::Double(number) = self.field()? { Some(number) } else { None }
-    }
-
-    /// The next field as a string.
-    fn text(&mut self) -> Option<Vec<u8>> {
-        if let ModuleField::Text(text) = self.field()? { Some(text) } else { None }
+    /// The ID that DUMP and RDB files use.
+    pub fn id(self) -> ModuleId {
+        ModuleId::named(self.name().as_bytes()).with_version(self.rdb_version())
     }
 }
 
@@ -120,14 +104,20 @@ impl ModuleWriter<'_> {
         RdbLength::write(id.0, self.0);
     }
 
-    pub(super) fn unsigned(&mut self, numbers: &[u64]) {
+    pub(super) fn end(&mut self) {
+        self.0.push(END);
+    }
+}
+
+impl ModuleSink for ModuleWriter<'_> {
+    fn unsigned(&mut self, numbers: &[u64]) {
         for number in numbers {
             self.0.push(UNSIGNED);
             RdbLength::write(*number, self.0);
         }
     }
 
-    pub(super) fn double(&mut self, number: f64) {
+    fn double(&mut self, number: f64) {
         /// The bits of a computed NaN depend on the CPU.
         const NAN_BITS: u64 = 0x7ff8 << 48;
         let bits = if number.is_nan() { NAN_BITS } else { number.to_bits() };
@@ -135,12 +125,8 @@ impl ModuleWriter<'_> {
         self.0.extend(bits.to_le_bytes());
     }
 
-    pub(super) fn text(&mut self, text: &[u8]) {
+    fn text(&mut self, text: &[u8]) {
         self.0.push(TEXT);
         write(text, self.0);
-    }
-
-    pub(super) fn end(&mut self) {
-        self.0.push(END);
     }
 }
