@@ -9,8 +9,10 @@
 //!
 //! The hash is MurmurHash64A, and the estimate that of Otmar Ertl, *New cardinality estimation algorithms for HyperLogLog sketches*.
 
+use kvorum_probabilistic::murmur64a;
 use std::ops::Range;
 
+const HASH_SEED: u64 = 0xadc8_3b19;
 const HEAD_BYTES: usize = 16;
 const MAGIC: &[u8] = b"HYLL";
 const ENCODING_AT: usize = 4;
@@ -45,29 +47,10 @@ pub(crate) struct Mark {
 
 impl Mark {
     pub(crate) fn of(element: &[u8]) -> Mark {
-        let hash = murmur(element);
+        let hash = murmur64a(element, HASH_SEED);
         let rest = hash >> INDEX_BITS | 1 << (64 - INDEX_BITS);
         Mark { register: hash as usize % REGISTERS, value: rest.trailing_zeros() as u8 + 1 }
     }
-}
-
-fn murmur(bytes: &[u8]) -> u64 {
-    const SEED: u64 = 0xadc8_3b19;
-    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
-    const SHIFT: u32 = 47;
-    let (words, rest) = bytes.as_chunks::<8>();
-    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
-    for word in words {
-        let word = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
-        hash = (hash ^ (word ^ word >> SHIFT).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
-    }
-    if !rest.is_empty() {
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(FACTOR);
-    }
-    hash = (hash ^ hash >> SHIFT).wrapping_mul(FACTOR);
-    hash ^ hash >> SHIFT
 }
 
 /// A HyperLogLog without elements.
