@@ -6,10 +6,12 @@
 mod copies;
 mod dumps;
 mod eviction;
+mod filters;
 mod key_sizes;
 mod labels;
 mod level_2;
 mod lua_levels;
+mod module_types;
 mod properties;
 mod replicas;
 mod scans;
@@ -18,6 +20,7 @@ mod series;
 mod series_losses;
 mod series_rules;
 mod series_settings;
+mod sketches;
 mod snapshots;
 mod stream_trim;
 #[path = "../support/mod.rs"]
