@@ -2,7 +2,8 @@
 
 use crate::{BASE_LEVEL, Feature, FeatureLevel, Layout, VERSION};
 use kvorum_keyspace::{
-    EncodingLimits, IdempotencyWindow, Order, POLICIES, Policy, SeriesSetting, SeriesSettings,
+    EncodingLimits, ErrorRate, FilterSettings, IdempotencyWindow, Order, POLICIES, Policy, SeriesSetting,
+    SeriesSettings,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, time::Duration};
@@ -42,6 +43,8 @@ pub enum Unit {
     ChunkBytes,
     /// The canonical text of a time series setting.
     Series(SeriesSetting),
+    /// The canonical text of an [`ErrorRate`].
+    ErrorRate,
     /// Anything else.
     Count,
 }
@@ -114,6 +117,15 @@ const SERIES_RETENTION: &str = "ts-retention-policy";
 const SERIES_CHUNK_BYTES: &str = "ts-chunk-size-bytes";
 const SERIES_IGNORE_TIME: &str = "ts-ignore-max-time-diff";
 
+const BLOOM_ERROR_RATE: &str = "bf-error-rate";
+const BLOOM_CAPACITY: &str = "bf-initial-size";
+const BLOOM_EXPANSION: &str = "bf-expansion-factor";
+const CUCKOO_CAPACITY: &str = "cf-initial-size";
+const CUCKOO_BUCKET_SIZE: &str = "cf-bucket-size";
+const CUCKOO_ITERATIONS: &str = "cf-max-iterations";
+const CUCKOO_EXPANSION: &str = "cf-expansion-factor";
+const CUCKOO_LAYERS: &str = "cf-max-expansions";
+
 const SCRIPT_WORK: &str = "script-work-limit";
 const SCRIPT_MEMORY: &str = "script-memory-limit";
 
@@ -155,6 +167,15 @@ const fn of_feature(
 
 const fn of_series(name: &'static str, unit: Unit, about: &'static str) -> ClusterSetting {
     of_feature(Feature::Redis86, name, unit, 0, about)
+}
+
+const fn of_filters(
+    name: &'static str,
+    default: i64,
+    range: RangeInclusive<i64>,
+    about: &'static str,
+) -> ClusterSetting {
+    ClusterSetting { range, ..of_feature(Feature::ModuleTypes, name, Unit::Count, default, about) }
 }
 
 /// All settings of the whole cluster.
@@ -364,6 +385,45 @@ pub const SETTINGS: &[ClusterSetting] = &[
         "Compaction rules for time series that TS.ADD, TS.INCRBY or TS.DECRBY creates, such as \
          `max:1M:1d;avg:1h:30d`. In cluster mode, their keys then need a hash tag",
     ),
+    of_feature(
+        Feature::ModuleTypes,
+        BLOOM_ERROR_RATE,
+        Unit::ErrorRate,
+        0,
+        "Default error rate of new Bloom filters, capped at 0.25",
+    ),
+    of_filters(
+        BLOOM_CAPACITY,
+        100,
+        1..=FilterSettings::MAX_CAPACITY,
+        "Default capacity of new Bloom filters",
+    ),
+    of_filters(
+        BLOOM_EXPANSION,
+        2,
+        0..=FilterSettings::MAX_EXPANSION,
+        "Default EXPANSION of new Bloom filters; 0 makes them non-scaling",
+    ),
+    of_filters(
+        CUCKOO_CAPACITY,
+        1024,
+        2..=FilterSettings::MAX_CAPACITY,
+        "Default capacity of new Cuckoo filters, which get at least two buckets",
+    ),
+    of_filters(CUCKOO_BUCKET_SIZE, 2, 1..=255, "Default BUCKETSIZE of new Cuckoo filters"),
+    of_filters(CUCKOO_ITERATIONS, 20, 1..=65_535, "Default MAXITERATIONS of new Cuckoo filters"),
+    of_filters(
+        CUCKOO_EXPANSION,
+        1,
+        0..=FilterSettings::MAX_EXPANSION,
+        "Default EXPANSION of new Cuckoo filters; 0 makes them non-scaling",
+    ),
+    of_filters(
+        CUCKOO_LAYERS,
+        32,
+        1..=65_536,
+        "Number of sub-filters at which a Cuckoo filter rejects insertions",
+    ),
     ClusterSetting {
         name: SCRIPT_WORK,
         old_name: None,
@@ -417,6 +477,7 @@ impl ClusterSetting {
     pub fn default_value(&self) -> SettingValue {
         match self.unit {
             Unit::Series(setting) => SettingValue::Text(SeriesSettings::default().get(setting)),
+            Unit::ErrorRate => SettingValue::Text(FilterSettings::DEFAULT.bloom_error_rate.to_string()),
             _ => self.default.into(),
         }
     }
@@ -427,7 +488,8 @@ impl ClusterSetting {
             (Unit::Series(setting), SettingValue::Text(text)) => {
                 SeriesSettings::default().set(setting, text).is_ok()
             }
-            (Unit::Series(_), _) | (_, SettingValue::Text(_)) => false,
+            (Unit::ErrorRate, SettingValue::Text(text)) => ErrorRate::parse(text.as_bytes()).is_some(),
+            (Unit::Series(_) | Unit::ErrorRate, _) | (_, SettingValue::Text(_)) => false,
             (Unit::ChunkBytes, SettingValue::Number(bytes)) if bytes % 8 != 0 => false,
             (_, SettingValue::Number(number)) => self.range.contains(number),
         }
@@ -517,6 +579,7 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
         },
         keeps_expired: is_importing,
         series: series_settings(changed),
+        filters: filter_settings(changed),
     }
 }
 
@@ -534,6 +597,24 @@ fn series_settings(changed: &SettingValues) -> SeriesSettings {
     series
 }
 
+fn filter_settings(changed: &SettingValues) -> FilterSettings {
+    let number = |name| value_of(changed, name, BASE_LEVEL);
+    let error_rate = match changed.get(BLOOM_ERROR_RATE) {
+        Some(SettingValue::Text(text)) => ErrorRate::parse(text.as_bytes()),
+        _ => None,
+    };
+    FilterSettings {
+        bloom_error_rate: error_rate.unwrap_or(FilterSettings::DEFAULT.bloom_error_rate),
+        bloom_capacity: number(BLOOM_CAPACITY) as u32,
+        bloom_expansion: number(BLOOM_EXPANSION) as u16,
+        cuckoo_capacity: number(CUCKOO_CAPACITY) as u32,
+        cuckoo_bucket_size: number(CUCKOO_BUCKET_SIZE) as u8,
+        cuckoo_max_iterations: number(CUCKOO_ITERATIONS) as u16,
+        cuckoo_expansion: number(CUCKOO_EXPANSION) as u16,
+        cuckoo_max_layers: number(CUCKOO_LAYERS) as u32,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -546,6 +627,10 @@ mod tests {
             (r#"{"ts-compaction-policy":0}"#, false),
             (r#"{"ts-compaction-policy":"max"}"#, false),
             (r#"{"ts-chunk-size-bytes":50}"#, false),
+            (r#"{"bf-error-rate":"0.001","cf-bucket-size":255}"#, true),
+            (r#"{"bf-error-rate":"1"}"#, false),
+            (r#"{"bf-error-rate":0}"#, false),
+            (r#"{"cf-bucket-size":256}"#, false),
         ] {
             let values: SettingValues = serde_json::from_str(json).unwrap();
             assert_eq!(check(&values).is_ok(), is_valid, "{json}");

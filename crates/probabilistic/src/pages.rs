@@ -55,12 +55,6 @@ impl Pages {
         Pages { root, len: len as u32, height }
     }
 
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Pages {
-        let mut pages = Pages::zeroed(bytes.len());
-        pages.write(0, bytes);
-        pages
-    }
-
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len as usize
@@ -324,7 +318,8 @@ mod tests {
     #[test]
     fn all_blocks_are_accounted_for_and_defragmented() {
         for len in LENGTHS {
-            let mut pages = Pages::from_bytes(&vec![1; len]);
+            let mut pages = Pages::zeroed(len);
+            pages.write(0, &vec![1; len]);
             let blocks = blocks(&pages.root);
             assert_eq!(pages.allocated(), blocks.iter().sum());
             let counts = DefragStep::new(&mut DefragCursor::default(), usize::MAX, &|_| true).run(&mut pages);

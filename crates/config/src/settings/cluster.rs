@@ -7,7 +7,7 @@ use crate::values::EventClasses;
 use crate::values::live::{not_one_of, one_of, out_of_range, parse_number};
 use clap::{Arg, ArgMatches};
 use kvorum_cluster::{ClusterSetting, SETTINGS, SettingValue, SettingValues, Unit};
-use kvorum_keyspace::SeriesSettings;
+use kvorum_keyspace::{ErrorRate, SeriesSettings};
 
 /// The values that a server's own sources give to settings of the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,6 +21,10 @@ pub fn parse_cluster_value(setting: &ClusterSetting, text: &[u8]) -> Result<Sett
         Unit::Events => words.parse::<EventClasses>()?.0.into(),
         Unit::Word(options) => word_number(options, &words)?.cast_signed() as i64,
         Unit::Count | Unit::ChunkBytes => parse_number(text)?,
+        Unit::ErrorRate => {
+            let rate = ErrorRate::parse(text).ok_or("argument must be a number between 0 and 1 exclusive")?;
+            return Ok(SettingValue::Text(rate.to_string()));
+        }
         Unit::Series(setting) => {
             let mut series = SeriesSettings::default();
             series.set(setting, &words).map_err(|error| error.to_string())?;
@@ -55,7 +59,7 @@ pub fn show_cluster_value(setting: &ClusterSetting, value: &SettingValue) -> Str
         SettingValue::Text(text) => return text.clone(),
     };
     match setting.unit {
-        Unit::Bytes | Unit::Count | Unit::ChunkBytes | Unit::Series(_) => value.to_string(),
+        Unit::Bytes | Unit::Count | Unit::ChunkBytes | Unit::Series(_) | Unit::ErrorRate => value.to_string(),
         Unit::Word(options) => {
             options.get(value as usize).map_or_else(|| value.to_string(), |&word| word.to_owned())
         }

@@ -77,7 +77,7 @@ impl Setting {
                 Unit::Bytes | Unit::ChunkBytes => Form::Bytes,
                 Unit::Count => Form::Number,
                 Unit::Word(_) => Form::Word,
-                Unit::Events | Unit::Series(_) => Form::Text,
+                Unit::Events | Unit::Series(_) | Unit::ErrorRate => Form::Text,
             },
         };
         of_type.of_setting(&self.name())

@@ -101,7 +101,7 @@ fn was_ignored(directive: &Directive) -> bool {
         | "ts-retention-policy" => {
             matches!(directive.value.to_ascii_lowercase().as_slice(), b"" | b"0" | b"0.0" | b"block")
         }
-        _ => false,
+        name => name.starts_with("bf-") || name.starts_with("cf-"),
     }
 }
 
@@ -109,8 +109,8 @@ fn was_ignored(directive: &Directive) -> bool {
 fn bundled_module(path: &str) -> Option<&'static str> {
     Some(match path.rsplit('/').next()? {
         "redistimeseries.so" => "time series are built in",
-        "rejson.so" => "JSON commands are not available",
-        "redisbloom.so" => "Bloom filters and the other probabilistic types are not available",
+        "rejson.so" => "JSON is built in",
+        "redisbloom.so" => "Bloom filters and the other probabilistic types are built in",
         "redisearch.so" => "search commands are not available",
         _ => return None,
     })

@@ -63,6 +63,15 @@ fn time_series_settings_are_read_from_both_formats() {
 }
 
 #[test]
+fn filter_settings_are_read_from_both_formats() {
+    let toml = in_file("bf-error-rate = 1e-3\ncf-bucket-size = 4");
+    let conf = in_redis_conf("bf-error-rate 0.001\ncf-bucket-size 4", "");
+    for config in [toml.unwrap(), conf.unwrap()] {
+        assert_eq!(Vec::from_iter(config.cluster.flags()), ["--bf-error-rate=0.001", "--cf-bucket-size=4"]);
+    }
+}
+
+#[test]
 fn invalid_values_that_a_release_ignored_only_warn() {
     for line in [
         "ts-compaction-policy 0",
@@ -70,6 +79,9 @@ fn invalid_values_that_a_release_ignored_only_warn() {
         "ts-retention-policy BLOCK",
         "ts-chunk-size-bytes 100",
         "ts-encoding gorilla",
+        "bf-error-rate 2",
+        "bf-initial-size 10 20",
+        "cf-bucket-size 0",
         "stream-idmp-duration 0",
         "stream-idmp-maxsize 0",
         "cluster-slot-stats-enabled maybe",

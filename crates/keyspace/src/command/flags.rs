@@ -5,13 +5,14 @@
 pub struct Flags(u64);
 
 /// Number of Redis's flags.
-const SHOWN: usize = 19;
+const SHOWN: usize = 20;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 57] = [
+const NAMES: [&str; 59] = [
     "write",
     "readonly",
     "denyoom",
+    "module",
     "admin",
     "pubsub",
     "noscript",
@@ -66,6 +67,7 @@ const NAMES: [&str; 57] = [
     "was_noscript",
     "debugs_scripts",
     "converts_first",
+    "terse_keys",
 ];
 
 impl Flags {
@@ -77,6 +79,8 @@ impl Flags {
     pub const READONLY: Flags = Flags::of("readonly");
     /// May need more memory; refused when the memory limit is reached.
     pub const DENYOOM: Flags = Flags::of("denyoom");
+    /// Redis has it from a module. Such a command is in `@fast` only if it names that category, and never in `@slow`.
+    pub const MODULE: Flags = Flags::of("module");
     /// Administration.
     pub const ADMIN: Flags = Flags::of("admin");
     /// Not allowed in scripts.
@@ -176,6 +180,8 @@ impl Flags {
     pub const DEBUGS_SCRIPTS: Flags = Flags::of("debugs_scripts");
     /// May change the encoding of its value, and then fail.
     pub const CONVERTS_FIRST: Flags = Flags::of("converts_first");
+    /// COMMAND INFO shows only `RO` or `RW` for its keys, as for RedisBloom. ACLs still check all their accesses.
+    pub const TERSE_KEYS: Flags = Flags::of("terse_keys");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

@@ -14,6 +14,7 @@ mod hash;
 pub mod help;
 mod hyperloglog;
 pub mod introspect;
+mod json;
 mod key_spec;
 mod list;
 mod listing;
@@ -182,6 +183,7 @@ static DATA: LazyLock<Table> = LazyLock::new(|| {
         sorted_set::geo::COMMANDS,
         stream::COMMANDS,
         series::COMMANDS,
+        json::COMMANDS,
         probabilistic::bloom::COMMANDS,
         probabilistic::cuckoo::COMMANDS,
         probabilistic::count_min::COMMANDS,

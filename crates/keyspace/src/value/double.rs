@@ -71,12 +71,16 @@ pub(crate) fn format_17(value: f64) -> String {
     if value.abs() < EXACT && value.trunc() == value && (value != 0.0 || value.is_sign_positive()) {
         return (value as i64).to_string();
     }
-    // The significant digits and the exponent of `%g`: sixteen digits after the point, correctly rounded.
-    let scientific = format!("{value:.16e}");
+    format_digits(value, PRECISION)
+}
+
+/// C's `%g` of a finite value, with this many significant digits.
+pub(crate) fn format_digits(value: f64, digits: i32) -> String {
+    let scientific = format!("{value:.*e}", usize::try_from(digits - 1).unwrap_or(0));
     let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
     let Ok(exponent) = exponent.parse::<i32>() else { return scientific };
-    if (-4..PRECISION).contains(&exponent) {
-        let decimals = usize::try_from(PRECISION - 1 - exponent).unwrap_or(0);
+    if (-4..digits).contains(&exponent) {
+        let decimals = usize::try_from(digits - 1 - exponent).unwrap_or(0);
         return trimmed(&format!("{value:.decimals$}")).to_owned();
     }
     let sign = if exponent < 0 { '-' } else { '+' };

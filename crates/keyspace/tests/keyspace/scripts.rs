@@ -5,7 +5,7 @@
 
 use crate::support::scripts::{ROOT, args, scripts};
 use crate::support::{Bare, Reply};
-use kvorum_testkit::golden::Subject;
+use kvorum_testkit::golden::{Script, Subject};
 use std::{fs, path::Path};
 
 /// All names stand for the same connection.
@@ -20,11 +20,22 @@ impl Subject for Bare {
 
 #[test]
 fn scripts_hold_on_the_bare_keyspace() {
+    play_all(Path::new(ROOT), scripts());
+}
+
+/// These are kept apart, because the Redis servers of the tests have no modules.
+#[test]
+fn module_scripts_hold_on_the_bare_keyspace() {
+    let root = Path::new(ROOT).with_file_name("module_scripts");
+    play_all(&root, Script::all(&root).unwrap());
+}
+
+fn play_all(root: &Path, scripts: Vec<Script>) {
     let mut faults = Vec::new();
-    for script in scripts() {
+    for script in scripts {
         let played = script.play(&mut Bare::new(), false);
         if std::env::var_os("UPDATE_SCRIPTS").is_some() {
-            fs::write(Path::new(ROOT).join(&script.name), played.updated).unwrap();
+            fs::write(root.join(&script.name), played.updated).unwrap();
         } else {
             faults.extend(played.faults);
         }

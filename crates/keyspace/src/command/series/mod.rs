@@ -165,7 +165,7 @@ fn wrong_type(dialect: Dialect) -> Error {
 }
 
 /// The module reports a missing argument of some options as a wrong arity.
-fn wrong_arity(args: Args<'_>) -> Error {
+pub(super) fn wrong_arity(args: Args<'_>) -> Error {
     Error::wrong_arity(&String::from_utf8_lossy(args[0]).to_ascii_lowercase())
 }
 
@@ -186,7 +186,7 @@ fn until<'a>(rest: &mut Args<'a>, ends: impl Fn(&[u8]) -> bool) -> Args<'a> {
 }
 
 /// An integer from 0 on.
-fn unsigned(text: &[u8]) -> Option<u64> {
+pub(super) fn unsigned(text: &[u8]) -> Option<u64> {
     u64::try_from(number::parse(text)?).ok()
 }
 
