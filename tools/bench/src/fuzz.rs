@@ -82,7 +82,19 @@ async fn compare_commands(args: &Differential, program: &Path) -> Result<()> {
 }
 
 /// The targets in `fuzz/`.
-const TARGETS: [&str; 8] = ["decoder", "session", "sentinel", "link", "script", "restore", "rdb", "aof"];
+const TARGETS: [&str; 11] = [
+    "decoder",
+    "session",
+    "sentinel",
+    "link",
+    "script",
+    "restore",
+    "rdb",
+    "aof",
+    "json_path",
+    "json_document",
+    "probabilistic",
+];
 /// Compiler flags that show libFuzzer which branches an input takes. The stable compiler supports them, but no sanitizers. Those
 /// would find little, because the crates allow no unsafe code.
 const INSTRUMENTED: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
