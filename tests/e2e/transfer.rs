@@ -319,6 +319,31 @@ fn series_move_between_feature_levels() -> Result<()> {
 }
 
 #[test]
+fn module_values_survive_files_and_backups() -> Result<()> {
+    run("modules.files")
+}
+
+#[test]
+fn an_aof_is_replayed_without_unsupported_module_values() -> Result<()> {
+    run("modules.commands")
+}
+
+#[test]
+fn psync_replays_commands_on_module_values() -> Result<()> {
+    run("modules.by_psync")
+}
+
+#[test]
+fn scan_copies_module_values_without_notifications() -> Result<()> {
+    run("modules.by_scan")
+}
+
+#[test]
+fn module_values_are_exported_to_their_modules() -> Result<()> {
+    run("modules.to_server")
+}
+
+#[test]
 fn data_of_redis_8_moves_in_and_back() -> Result<()> {
     run("redis_8.round_trip")
 }

@@ -1,4 +1,4 @@
-"""Stands in for a Redis with RedisTimeSeries, which the tests do not install.
+"""Stands in for a Redis with RedisTimeSeries, RedisJSON and RedisBloom, which the tests do not install.
 
 A Kvorum holds the data. The mock hides its identity and its extension of TS.INFO, and answers PSYNC with a given snapshot.
 """
@@ -10,6 +10,7 @@ from contextlib import suppress
 import rdb
 from processes import Kvorum, World, connect
 
+MODULES = (b"timeseries", b"ReJSON", b"bf")
 REPLICATION_ID = "1" * 40
 # The beginning of a payload of the module type `kvorum-ts`.
 NATIVE_SERIES = bytes.fromhex("078192fa2bba6fadb0")
@@ -24,6 +25,9 @@ class ModuleMock:
         del self.client.response_callbacks["INFO"]
         self.snapshot = snapshot
         self.release = release
+        # Module values that DUMP returns instead of the stored ones, by key.
+        self.dumps: dict[bytes, bytes] = {}
+        self.hidden_info: tuple[str, ...] = ("kvorum", "raft", "master_repl")
         self.offset = 0
         self.replica: socket.socket | None = None
         self.listener = world.stack.enter_context(socket.create_server(("127.0.0.1", self.port)))
@@ -64,7 +68,10 @@ class ModuleMock:
                     case [b"INFO", *sections]:
                         words = [b"ECHO", self.info(sections)]
                     case [b"HELLO", _]:
-                        words = [b"EVAL_RO", b"return {'modules', {{'name', 'timeseries', 'ver', %d}}}" % self.release, b"0"]
+                        modules = b", ".join(b"{'name', '%s', 'ver', %d}" % (name, self.release) for name in MODULES)
+                        words = [b"EVAL_RO", b"return {'modules', {%s}}" % modules, b"0"]
+                    case [b"DUMP", key] if key in self.dumps:
+                        words = [b"ECHO", b"\x07" + self.dumps[key] + b"\x0e\0" + bytes(8)]
                     case [b"RESTORE", _, _, payload, *_] if payload.startswith(NATIVE_SERIES):
                         words[3] = b"unreadable"
                     case [b"TS.INFO", key, _]:
@@ -78,5 +85,5 @@ class ModuleMock:
 
     def info(self, sections: list[bytes]) -> bytes:
         lines = self.client.execute_command("INFO", *sections).decode().splitlines()
-        lines = [line for line in lines if not line.startswith(("kvorum", "raft", "master_repl"))]
+        lines = [line for line in lines if not line.startswith(self.hidden_info)]
         return "\r\n".join([*lines, f"master_replid:{REPLICATION_ID}", f"master_repl_offset:{self.offset}", ""]).encode()

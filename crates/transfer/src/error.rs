@@ -136,6 +136,10 @@ pub(crate) enum SourceError {
         quoted(key)
     )]
     NotSkippable { reason: String, key: Vec<u8> },
+    #[error(
+        "cannot convert RDB type {kind} for {product}; export with the kvorum release that the servers run"
+    )]
+    Unconvertible { kind: u8, product: &'static str },
     #[error("the source contains unsupported data, so nothing was written; {SKIP_HINT}")]
     CheckFailed,
     #[error("cannot import {reason} (key {}); {SKIP_HINT}", quoted(key))]

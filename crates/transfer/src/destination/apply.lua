@@ -52,7 +52,8 @@ while at <= count do
   end
   local run = name == 'PURGE' and purge or try
   local reply = run(unpack(words, at + 1, stop))
-  if type(reply) == 'table' and reply.err then
+  -- RedisBloom also propagates the writes that a full filter has rejected.
+  if type(reply) == 'table' and reply.err and reply.err ~= 'ERR non scaling filter is full' then
     failure = name .. ' ' .. string.gsub(string.sub(words[at + 2] or '', 1, 80), '[^ -~]', '?') .. ': ' .. reply.err
     break
   end

@@ -8,6 +8,7 @@ pub(crate) mod import_mode;
 mod lane;
 pub(crate) mod marker;
 pub(crate) mod model;
+pub(crate) mod modules;
 pub(crate) mod permissions;
 pub(crate) mod route;
 pub(crate) mod series;

@@ -4,7 +4,8 @@
 use std::collections::HashMap;
 
 use kvorum_keyspace::{
-    Budget, EncodingLimits, Error as Rejection, FEATURE_LEVEL, Keyspace, NullSink, Outcome, Run, Settings,
+    Budget, EncodingLimits, Error as Rejection, ErrorRate, FEATURE_LEVEL, FilterSettings, Keyspace,
+    ModuleKind, NullSink, Outcome, Run, Settings,
 };
 
 use super::Target;
@@ -27,6 +28,7 @@ pub(crate) struct ValueLimits {
     level: u16,
     /// The values of the [`encoding_settings`], where they are known.
     encoding: [Option<usize>; ENCODING_SETTINGS],
+    filters: Option<FilterSettings>,
     request_bytes: Option<u64>,
     /// The target's clock when the import began.
     pub(crate) now_ms: u64,
@@ -49,6 +51,7 @@ impl ValueLimits {
             Ok(ValueLimits {
                 level: info.number("raft_feature_level").unwrap_or(kvorum_keyspace::BASE_LEVEL),
                 encoding,
+                filters: filter_settings(connection)?,
                 request_bytes: by_memory.into_iter().chain(by_setting).min(),
                 now_ms: info.time_ms(),
                 validation_bytes,
@@ -70,6 +73,26 @@ fn encoding_settings(limits: &mut EncodingLimits) -> [(&'static str, &mut usize)
         ("zset-max-listpack-entries", &mut limits.sorted_set_entries),
         ("zset-max-listpack-value", &mut limits.sorted_set_value),
     ]
+}
+
+/// The defaults of the filters that replayed commands create; `None` if the target hides or lacks them.
+fn filter_settings(connection: &mut Connection) -> Result<Option<FilterSettings>> {
+    let Some(reply) = connection.call_if_allowed(&["CONFIG", "GET", "[bc]f-*"])? else { return Ok(None) };
+    let (pairs, _) = reply.elements().as_chunks::<2>();
+    let value =
+        |name: &str| pairs.iter().find(|[own, _]| own.bytes() == name.as_bytes()).map(|[_, value]| value);
+    Ok(value("bf-error-rate").and_then(|rate| {
+        Some(FilterSettings {
+            bloom_error_rate: ErrorRate::parse(rate.bytes())?,
+            bloom_capacity: value("bf-initial-size")?.integer()?,
+            bloom_expansion: value("bf-expansion-factor")?.integer()?,
+            cuckoo_capacity: value("cf-initial-size")?.integer()?,
+            cuckoo_bucket_size: value("cf-bucket-size")?.integer()?,
+            cuckoo_max_iterations: value("cf-max-iterations")?.integer()?,
+            cuckoo_expansion: value("cf-expansion-factor")?.integer()?,
+            cuckoo_max_layers: value("cf-max-expansions")?.integer()?,
+        })
+    }))
 }
 
 /// `None` if the user may not read settings.
@@ -113,6 +136,7 @@ impl ShardModel {
         for ((_, limit), value) in encoding_settings(&mut encoding).into_iter().zip(limits.encoding) {
             *limit = value.unwrap_or(*limit);
         }
+        encoding.filters = limits.filters.unwrap_or(encoding.filters);
         keyspace.set_limits(encoding);
         let most = limits.validation_bytes;
         keyspace.set_budget(Budget { ceiling: most, room: most, ..Budget::NONE });
@@ -168,8 +192,11 @@ impl ShardModel {
                         size(limit)
                     )));
                 }
+                if let Some(module) = dump.module.filter(|module| module.kind != ModuleKind::Json) {
+                    lower_bound.bytes = lower_bound.bytes.max(module.content_bytes);
+                }
                 if dump.body.len() > self.limits.validation_bytes / DECODING_FACTOR {
-                    return Ok(KeyVerdict::Unchecked(lower_bound));
+                    return self.diagnose(entry, KeyVerdict::Unchecked(lower_bound));
                 }
                 self.run(
                     db,
@@ -186,9 +213,17 @@ impl ShardModel {
                     slot_bytes: self.used_bytes().saturating_sub(before + bytes),
                 })
             }
-            Err(rejection) if is_out_of_memory(&rejection) => KeyVerdict::Unchecked(lower_bound),
-            Err(_) => KeyVerdict::Rejected("corrupt or empty values".to_owned()),
+            Err(rejection) if is_out_of_memory(&rejection) => {
+                self.diagnose(entry, KeyVerdict::Unchecked(lower_bound))?
+            }
+            Err(_) => self.diagnose(entry, KeyVerdict::Rejected("corrupt or empty values".to_owned()))?,
         })
+    }
+
+    /// Asks the decoder of a module type, which names the cause and needs less memory than RESTORE.
+    fn diagnose(&self, entry: &Entry, otherwise: KeyVerdict) -> Result<KeyVerdict> {
+        let Value::Dump(dump) = &entry.value else { return Ok(otherwise) };
+        Ok(dump.module_rejection(self.limits.validation_bytes)?.map_or(otherwise, KeyVerdict::Rejected))
     }
 
     /// The reason why the target would reject a function library, in the plural.

@@ -1,6 +1,6 @@
 //! Decides which shards get a command of the source, and in which words.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use kvorum_keyspace::FEATURE_LEVEL;
@@ -8,10 +8,11 @@ use redis_protocol::redis_keyslot;
 
 use super::Target;
 use super::model::ValueLimits;
-use super::series::{self, SeriesSupport, SkippedSeries};
+use super::modules::{self, ModuleRequirements, SkippedKeys};
+use super::series::{self, SeriesSupport};
 use crate::error::Result;
 use crate::format::number;
-use crate::format::value::RdbVersion;
+use crate::format::value::{RdbVersion, Value, kinds};
 use crate::net::connection::integer;
 use crate::net::info::Info;
 use crate::net::slots::Slots;
@@ -21,6 +22,8 @@ use crate::selection::rules::RuleFilter;
 
 /// Most words of a command. Lua passes at most 8,000 values to a function.
 pub(crate) const MAX_WORDS: usize = 7_900;
+/// Most words that each piece of a split command repeats.
+const MAX_REPEATED_WORDS: usize = 16;
 /// The databases of a target in standalone mode that does not tell.
 const USUAL_DATABASES: u32 = 16;
 
@@ -61,7 +64,8 @@ pub(crate) struct Router {
     /// The target's feature level; the newest if it reports none.
     pub(crate) level: u16,
     pub(crate) series: SeriesSupport,
-    pub(crate) skipped_series: SkippedSeries,
+    pub(crate) modules: ModuleRequirements,
+    pub(crate) skipped_keys: SkippedKeys,
 }
 
 impl Router {
@@ -89,7 +93,8 @@ impl Router {
             redis_version: None,
             level,
             series: SeriesSupport::of_kvorum(level),
-            skipped_series: SkippedSeries::default(),
+            modules: ModuleRequirements::of_kvorum(level),
+            skipped_keys: SkippedKeys::default(),
         })
     }
 
@@ -97,8 +102,14 @@ impl Router {
         Router { selection, ..self }
     }
 
-    pub(crate) fn for_redis(self, version: RdbVersion, series: SeriesSupport, databases: u32) -> Router {
-        Router { redis_version: Some(version), series, databases, ..self }
+    pub(crate) fn for_redis(
+        self,
+        version: RdbVersion,
+        series: SeriesSupport,
+        modules: ModuleRequirements,
+        databases: u32,
+    ) -> Router {
+        Router { redis_version: Some(version), series, modules, databases, ..self }
     }
 
     pub(crate) fn selection(&self) -> &Selection {
@@ -131,6 +142,21 @@ impl Router {
     /// The reason why the target cannot take the selected keys of this database of the source.
     pub(crate) fn refuses_database(&self, source_db: u32) -> Option<String> {
         self.lacks_database(self.selection.target_db(source_db)?)
+    }
+
+    /// The reason why the target cannot hold this value.
+    pub(crate) fn refuses_value(&self, value: &Value) -> Option<String> {
+        match (value, value.module_kind()) {
+            (Value::Unsupported(reason), _) => Some(reason.clone()),
+            (_, Some(kind)) => self.modules.refusal(kind),
+            (_, None) => self.series.refusal(value).map(str::to_owned),
+        }
+    }
+
+    /// Whether the command belongs to a module whose values the target can hold.
+    pub(crate) fn has_module_of(&self, name: &[u8]) -> bool {
+        name.starts_with(b"TS.") && self.series.version().is_some()
+            || modules::kind_of_command(name).is_some_and(|kind| self.modules.unmet(kind).is_none())
     }
 
     /// The reason why the target cannot take the selected part of this command of the source.
@@ -174,6 +200,18 @@ impl Router {
         if let Some(reason) = databases.find_map(|db| self.lacks_database(db)) {
             return Route::Unsupported(reason);
         }
+        let module_kind = modules::kind_of_command(name);
+        if let Some(requirement) = module_kind.and_then(|kind| self.modules.unmet(kind)) {
+            return unsupported(&format!("commands (require {requirement})"));
+        }
+        if name == b"JSON.MSET" {
+            // The updates of the other documents must arrive.
+            let kept = words[1..].chunks(3).filter(|update| !self.skipped_keys.contains(db, update[0]));
+            let kept: Words<'a> = words[..1].iter().chain(kept.flatten()).copied().collect();
+            if kept.len() > 1 {
+                words = kept;
+            }
+        }
         let Some(range) = self.commands.get(words[0]) else {
             return unsupported("commands (unknown to the target)");
         };
@@ -182,11 +220,11 @@ impl Router {
             return unsupported("commands without a timestamp");
         }
         // TS.MADD creates no series, and its other samples must arrive.
-        if name.starts_with(b"TS.")
-            && name != b"TS.MADD"
-            && keys.iter().any(|key| self.skipped_series.contains(db, key))
+        let is_on_series = name.starts_with(b"TS.") && name != b"TS.MADD";
+        if let Some(values) = module_kind.map(kinds::plural).or(is_on_series.then_some("time series"))
+            && keys.iter().any(|key| self.skipped_keys.contains(db, key))
         {
-            return unsupported("commands on skipped time series");
+            return unsupported(&format!("commands on skipped {values}"));
         }
         let shard = match keys[..] {
             [] if name == b"SWAPDB" && !self.slots.is_cluster => 0,
@@ -239,7 +277,7 @@ fn key_positions(words: &[&[u8]], range: KeyRange) -> Vec<usize> {
         (at + 1..words.len()).step_by(step).take(count).collect()
     };
     let more: Vec<usize> = match words[0] {
-        b"ZUNIONSTORE" | b"ZINTERSTORE" | b"ZDIFFSTORE" => counted(2, 1),
+        b"ZUNIONSTORE" | b"ZINTERSTORE" | b"ZDIFFSTORE" | b"CMS.MERGE" | b"TDIGEST.MERGE" => counted(2, 1),
         b"LMPOP" | b"ZMPOP" => counted(1, 1),
         b"MSETEX" => return counted(1, 2),
         b"SORT" => values_of(words, 2, &["STORE"]),
@@ -290,6 +328,14 @@ pub(crate) fn by_key<'a>(words: &[&'a [u8]]) -> Option<Vec<Words<'a>>> {
         [b"TS.MADD", samples @ ..] => {
             Some(samples.chunks(3).map(|sample| [&words[..1], sample].concat()).collect())
         }
+        // All paths refer to a document's state before the command, so its updates stay together.
+        [b"JSON.MSET", updates @ ..] => {
+            let mut commands = BTreeMap::<&[u8], Words<'a>>::new();
+            for update in updates.chunks(3) {
+                commands.entry(update[0]).or_insert_with(|| vec![words[0]]).extend(update);
+            }
+            commands.into_values().map(|words| (words.len() <= MAX_WORDS).then_some(words)).collect()
+        }
         [b"MSETEX", count, rest @ ..] => {
             let (pairs, options) = rest.split_at_checked(number::<usize>(count)?.checked_mul(2)?)?;
             // A condition, and a deadline with its unit.
@@ -305,10 +351,16 @@ fn shortened(words: Words<'_>) -> Option<Vec<Words<'_>>> {
         return Some(vec![words]);
     }
     let fixed = match words[0] {
-        b"MSETNX" | b"MSETEX" | b"TS.MADD" => return by_key(&words),
+        b"MSETNX" | b"MSETEX" | b"TS.MADD" | b"JSON.MSET" => return by_key(&words),
         b"DEL" | b"UNLINK" | b"MSET" => 1,
         b"SADD" | b"SREM" | b"RPUSH" | b"LPUSH" | b"RPUSHX" | b"LPUSHX" | b"HSET" | b"HMSET" | b"HDEL" => 2,
         b"ZREM" | b"PFADD" | b"XDEL" => 2,
+        b"BF.MADD" | b"CMS.INCRBY" | b"TOPK.ADD" | b"TOPK.INCRBY" | b"TDIGEST.ADD" => 2,
+        b"BF.INSERT" | b"CF.INSERT" | b"CF.INSERTNX" => {
+            3 + words[2..MAX_REPEATED_WORDS].iter().position(|word| is_any(word, &["ITEMS"]))?
+        }
+        // A filter or a recursive path could match the elements of an earlier piece.
+        b"JSON.ARRAPPEND" if !words[2].contains(&b'?') && !words[2].windows(2).any(|pair| pair == b"..") => 3,
         b"XACK" => 3,
         b"ZADD" => {
             2 + words[2..7].iter().take_while(|word| is_any(word, &["NX", "XX", "GT", "LT", "CH"])).count()
@@ -317,7 +369,7 @@ fn shortened(words: Words<'_>) -> Option<Vec<Words<'_>>> {
     };
     let (head, elements) = words.split_at(fixed);
     // An even number keeps pairs together.
-    Some(elements.chunks(MAX_WORDS - 8).map(|piece| [head, piece].concat()).collect())
+    Some(elements.chunks(MAX_WORDS - MAX_REPEATED_WORDS).map(|piece| [head, piece].concat()).collect())
 }
 
 fn repeatable(words: Words<'_>) -> Words<'_> {
@@ -345,7 +397,8 @@ pub(crate) mod tests {
         let rows = [
             ("SET ZADD RPUSH MOVE SORT ZUNIONSTORE XADD LPOP SADD RESTORE", 1, 1, 1),
             ("TS.ADD TS.INCRBY", 1, 1, 1),
-            ("TS.MADD", 1, -1, 3),
+            ("BF.ADD CF.INSERT CMS.INCRBY CMS.MERGE TDIGEST.MERGE JSON.ARRAPPEND", 1, 1, 1),
+            ("TS.MADD JSON.MSET", 1, -1, 3),
             ("DEL", 1, -1, 1),
             ("MSET", 1, -1, 2),
             ("RENAME LMOVE SMOVE", 1, 2, 1),
@@ -363,7 +416,8 @@ pub(crate) mod tests {
             redis_version: None,
             level: FEATURE_LEVEL,
             series: SeriesSupport::FULL,
-            skipped_series: SkippedSeries::default(),
+            modules: ModuleRequirements::default(),
+            skipped_keys: SkippedKeys::default(),
         }
     }
 
@@ -382,11 +436,17 @@ pub(crate) mod tests {
     #[test]
     fn commands_across_slots_are_split_or_refused() {
         assert_eq!(routed(true, 0, "MSET a 1 b 2"), "1: SET a 1; 0: SET b 2");
+        assert_eq!(
+            routed(true, 0, "JSON.MSET a x 1 b y 2 a z 3"),
+            "1: JSON.MSET a x 1 a z 3; 0: JSON.MSET b y 2"
+        );
         assert_eq!(routed(true, 0, "DEL a b"), "1: DEL a; 0: DEL b");
         assert_eq!(routed(true, 0, "MSETEX 2 a 1 b 2 nx PXAT 9"), "1: SET a 1 PXAT 9; 0: SET b 2 PXAT 9");
         assert_eq!(routed(true, 0, "RENAME {a}1 {a}2"), "1: RENAME {a}1 {a}2");
         assert_eq!(routed(true, 0, "XGROUP CREATE b a 0"), "0: XGROUP CREATE b a 0");
-        for command in ["RENAME a b", "SORT a store b", "ZUNIONSTORE a 2 a b"] {
+        for command in
+            ["RENAME a b", "SORT a store b", "ZUNIONSTORE a 2 a b", "CMS.MERGE a 1 b", "TDIGEST.MERGE a 1 b"]
+        {
             assert!(routed(true, 0, command).contains("cross-slot"));
             assert_eq!(routed(false, 0, command), format!("0: {command}"));
         }
@@ -399,7 +459,7 @@ pub(crate) mod tests {
             assert_eq!(routed(false, db, command), format!("0: {command}"));
         }
         assert!(routed(false, 16, "SET a 1").contains("database 16"));
-        assert!(routed(false, 0, "JSON.SET a $ 1").contains("JSON.SET commands"));
+        assert!(routed(false, 0, "VADD a VALUES 1 1 e").contains("VADD commands"));
         assert!(routed(false, 0, "EVAL return 0").contains("cannot be replayed"));
         assert_eq!(routed(true, 5, "PING"), "Nowhere");
     }
@@ -409,6 +469,13 @@ pub(crate) mod tests {
         let pieces = routed(false, 0, &format!("ZADD a GT{}", " 1 m".repeat(10_000)));
         assert_eq!((pieces.matches("ZADD a GT 1 m").count(), pieces.matches(" 1 m").count()), (3, 10_000));
         assert!(routed(false, 0, &format!("XADD a 1-1{}", " f v".repeat(10_000))).contains("more than"));
+        let long = |head: &str| routed(false, 0, &format!("{head}{}", " 7 8".repeat(4000)));
+        for head in ["CF.INSERT items CAPACITY 5 items", "CMS.INCRBY a", "JSON.ARRAPPEND a $.b"] {
+            let pieces = long(head);
+            assert_eq!(pieces.matches(head).count(), 2);
+            assert_eq!(pieces.matches(" 7 8").count(), 4000);
+        }
+        assert!(long("JSON.ARRAPPEND a $..b").contains("more than"));
     }
 
     #[test]

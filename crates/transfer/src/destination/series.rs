@@ -1,11 +1,9 @@
 //! Which time series a target can hold, and which commands on them cannot be replayed.
 
-use std::collections::BTreeSet;
-
 use kvorum_keyspace::{Feature, FeatureLevel};
 use kvorum_resp::client::Reply;
-use parking_lot::Mutex;
 
+use super::modules;
 use super::route::is_any;
 use crate::format::value::{SERIES_BELOW_LEVEL_3, Value};
 
@@ -22,8 +20,7 @@ pub(crate) enum SeriesSupport {
 
 impl SeriesSupport {
     pub(crate) const FULL: SeriesSupport = SeriesSupport::UpTo(FORMATS[0].1);
-    pub(crate) const NO_MODULE: SeriesSupport =
-        SeriesSupport::Missing("time series (require RedisTimeSeries 1.8)");
+    const NO_MODULE: SeriesSupport = SeriesSupport::Missing("time series (require RedisTimeSeries 1.8)");
 
     pub(crate) fn of_kvorum(level: u16) -> SeriesSupport {
         if level.supports(Feature::Redis86) {
@@ -33,11 +30,8 @@ impl SeriesSupport {
         }
     }
 
-    /// From a reply to HELLO, which lists the modules even where MODULE is forbidden.
     pub(crate) fn of_redis(hello: &Reply) -> SeriesSupport {
-        let mut modules = hello.elements().iter().flat_map(Reply::elements);
-        let module = modules.find(|module| module.element(1).bytes() == b"timeseries");
-        let release = module.and_then(|module| module.element(3).integer::<u32>()).unwrap_or(0);
+        let release = modules::release(hello, "timeseries");
         let format = FORMATS.into_iter().find(|(first, _)| release >= *first);
         format.map_or(SeriesSupport::NO_MODULE, |(_, version)| SeriesSupport::UpTo(version))
     }
@@ -54,26 +48,6 @@ impl SeriesSupport {
             SeriesSupport::UpTo(version) => (needed > version)
                 .then_some("time series with IGNORE, NaN or aggregators that the target's module lacks"),
         }
-    }
-}
-
-/// The series that were not copied, by database and name on the target. A replayed TS.ADD would recreate them with a part of their samples.
-#[derive(Default)]
-pub(crate) struct SkippedSeries(Mutex<BTreeSet<(u32, Vec<u8>)>>);
-
-impl SkippedSeries {
-    pub(crate) fn set(&self, db: u32, key: Vec<u8>, is_skipped: bool) {
-        let mut keys = self.0.lock();
-        if is_skipped {
-            keys.insert((db, key));
-        } else {
-            keys.remove(&(db, key));
-        }
-    }
-
-    pub(crate) fn contains(&self, db: u32, key: &[u8]) -> bool {
-        let keys = self.0.lock();
-        !keys.is_empty() && keys.contains(&(db, key.to_vec()))
     }
 }
 

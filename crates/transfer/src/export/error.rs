@@ -13,7 +13,8 @@ pub(crate) enum ExportError {
     #[error("invalid --to: {0}")]
     Url(UrlError),
     #[error(
-        "--replace, --rdb-version and --keep-series apply only to files; for a non-empty server, use --flush or --mirror"
+        "--replace, --rdb-version, --keep-modules and --keep-series apply only to files; for a non-empty server, \
+         use --flush or --mirror"
     )]
     FileFlags,
     #[error("--follow, --flush, --mirror and --ignore-memory apply only to a redis:// or rediss:// target")]

@@ -12,10 +12,12 @@ use super::libraries::{self, LibrarySet};
 use super::output::Output;
 use super::{Args, ExportError};
 use crate::destination::marker::{has_marker, marker_name};
+use crate::destination::modules::ModuleRequirements;
 use crate::destination::{Leader, Target};
 use crate::error::{Context, Error, FileError, Result, SourceError};
 use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
+use crate::format::value::kinds::ModuleCounts;
 use crate::format::value::{RdbVersion, Value, Values};
 use crate::net::slots::Slots;
 use crate::net::snapshot;
@@ -37,6 +39,7 @@ pub(super) fn export(location: &str, args: &Args) -> Result<()> {
         files: download_all(&cluster, &output)?,
         selection,
         series_refusal: series_refusal(args),
+        modules: module_requirements(args),
     };
     let survey = snapshots.survey(args.file.rdb_version)?;
     if survey.losses > MAX_LISTED_LOSSES {
@@ -65,10 +68,16 @@ pub(super) fn export(location: &str, args: &Args) -> Result<()> {
     }
     let version = survey.version;
     say(format_args!("The file uses the {} format (RDB version {}).", version.product(), version as u16));
-    if written.series > 0 {
-        say(
-            "It has time series, so loading it requires RedisTimeSeries; --skip-unsupported leaves them out.",
-        );
+    for (is_present, values, module) in [
+        (written.series > 0, "time series", "RedisTimeSeries"),
+        (written.module_values.has_json(), "JSON documents", "RedisJSON"),
+        (written.module_values.has_probabilistic(), "probabilistic types", "RedisBloom"),
+    ] {
+        if is_present {
+            say(format_args!(
+                "It has {values}, so loading it requires {module}; --skip-unsupported leaves them out."
+            ));
+        }
     }
     if args.file.rdb_version.is_none() && version > RdbVersion::Redis6 {
         say("For an older server or Valkey, see --rdb-version.");
@@ -81,8 +90,21 @@ fn series_refusal(args: &Args) -> Option<&'static str> {
     if args.file.rdb_version == Some(RdbVersion::Valkey9) {
         return Some("time series (require RedisTimeSeries)");
     }
-    (args.skip_unsupported && !args.file.keep_series)
+    (args.skip_unsupported && !args.file.keep_series && !args.file.keep_modules)
         .then_some("time series (require RedisTimeSeries, and --keep-series)")
+}
+
+/// The same holds for the other module types. Valkey's JSON module has the format of RedisJSON; its Bloom module has its own.
+fn module_requirements(args: &Args) -> ModuleRequirements {
+    let mut requirements = ModuleRequirements::default();
+    if args.skip_unsupported && !args.file.keep_modules {
+        requirements.json = Some("RedisJSON, and --keep-modules");
+        requirements.probabilistic = Some("RedisBloom, and --keep-modules");
+    }
+    if args.file.rdb_version == Some(RdbVersion::Valkey9) {
+        requirements.probabilistic = Some("RedisBloom");
+    }
+    requirements
 }
 
 fn has_unfinished_import(cluster: &Target) -> Result<bool> {
@@ -133,6 +155,7 @@ struct Snapshots {
     selection: Selection,
     /// Why the file gets no time series.
     series_refusal: Option<&'static str>,
+    modules: ModuleRequirements,
 }
 
 /// What is known before the first byte is written.
@@ -148,6 +171,7 @@ struct Written {
     keys: u64,
     libraries: u64,
     series: u64,
+    module_values: ModuleCounts,
     skipped_keys: u64,
 }
 
@@ -202,6 +226,7 @@ impl Snapshots {
             }
             if let Some(Record::Key(entry)) = survey.version.convert(record)? {
                 written.series += u64::from(entry.value.is_series());
+                written.module_values.add(entry.value.module_kind());
                 writer.key(entry)?;
                 written.keys += 1;
             } else {
@@ -232,6 +257,11 @@ impl Snapshots {
                 if let Record::Key(entry) = &mut record {
                     if let Some(reason) = self.series_refusal.filter(|_| entry.value.is_series()) {
                         entry.value = Value::Unsupported(reason.to_owned());
+                    }
+                    if let Some(reason) =
+                        entry.value.module_kind().and_then(|kind| self.modules.refusal(kind))
+                    {
+                        entry.value = Value::Unsupported(reason);
                     }
                     lost_rules.strip(RuleFilter { selection: &self.selection, has_slots: false }, entry);
                 }

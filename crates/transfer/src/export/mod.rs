@@ -61,6 +61,10 @@ struct FileArgs {
     /// Write time series despite --skip-unsupported; loading the file then requires RedisTimeSeries
     #[arg(long)]
     keep_series: bool,
+    /// Write JSON, probabilistic types and time series despite --skip-unsupported; loading the file then requires
+    /// their modules
+    #[arg(long)]
+    keep_modules: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]

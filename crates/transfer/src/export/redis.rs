@@ -1,14 +1,13 @@
 //! What a Redis or Valkey server can hold. Nothing here needs CONFIG, which managed services forbid.
 
-use kvorum_keyspace::RdbLength;
-use kvorum_resp::client::ErrorCode;
+use kvorum_keyspace::{ModuleKind, RdbLength};
+use kvorum_resp::client::{ErrorCode, Reply};
 
 use super::ExportError;
-use crate::destination::series::SeriesSupport;
 use crate::error::Result;
 use crate::format::input::Input;
 use crate::format::rdb::Entry;
-use crate::format::value::{RdbVersion, Value};
+use crate::format::value::{ModuleMetadata, RdbVersion, Value, rdb_type};
 use crate::net::connection::Connection;
 use crate::net::info::Info;
 
@@ -22,7 +21,9 @@ pub(crate) const SERVER_BYTES: u64 = 1 << 20;
 const KEY_BYTES: u64 = 48;
 const TTL_BYTES: u64 = 32;
 /// For each element of a set, a hash and a sorted set that is not packed, by RDB type.
-const ELEMENT_BYTES: [(u8, u64); 3] = [(2, 32), (4, 32), (5, 64)];
+const ELEMENT_BYTES: [(u8, u64); 3] = [(rdb_type::SET, 32), (rdb_type::HASH, 32), (rdb_type::SORTED_SET, 64)];
+/// For each byte of a document's text. RedisJSON needs about three in all.
+const JSON_TEXT_BYTES: u64 = 2;
 
 /// Checks that the server can be a target, and returns the version of the dumps that it restores.
 pub(crate) fn rdb_version(connection: &mut Connection) -> Result<RdbVersion> {
@@ -42,9 +43,9 @@ pub(crate) fn rdb_version(connection: &mut Connection) -> Result<RdbVersion> {
     Ok(version.ok_or_else(|| ExportError::TargetVersion(redis.to_owned()))?)
 }
 
-pub(crate) fn series_support(connection: &mut Connection) -> Result<SeriesSupport> {
-    let hello = connection.call_if_allowed(&["HELLO", "2"])?;
-    Ok(hello.as_ref().map_or(SeriesSupport::NO_MODULE, SeriesSupport::of_redis))
+/// The reply that lists the server's modules; null if HELLO is forbidden.
+pub(crate) fn hello(connection: &mut Connection) -> Result<Reply> {
+    Ok(connection.call_if_allowed(&["HELLO", "2"])?.unwrap_or(Reply::Null))
 }
 
 /// Valkey reports Redis 7.2 beside its own version.
@@ -90,6 +91,9 @@ pub(crate) fn extra_bytes(entry: &Entry) -> Result<u64> {
     let mut bytes = KEY_BYTES + entry.deadline_ms.map_or(0, |_| TTL_BYTES);
     let Value::Dump(dump) = &entry.value else { return Ok(bytes) };
     bytes += dump.chunk_bytes()?.saturating_sub(dump.body.len());
+    if let Some(ModuleMetadata { kind: ModuleKind::Json, content_bytes }) = dump.module {
+        bytes += JSON_TEXT_BYTES * content_bytes;
+    }
     if let Some((_, element_bytes)) = ELEMENT_BYTES.iter().find(|(kind, _)| *kind == dump.kind) {
         let mut input = Input::with_len(dump.body.reader()?, dump.body.len());
         if let Some(RdbLength::Plain(elements)) = RdbLength::read(|| input.byte())? {

@@ -5,7 +5,8 @@ use std::io::{self, Read, Write};
 use kvorum_keyspace::RdbLength;
 
 use super::input::Input;
-use super::value::{self, Dump, HASH_OF_VALKEY, HASHES_WITH_TTLS, KEY_META, Value, Values, Walker};
+use super::value::rdb_type::{HASH_OF_VALKEY, HASHES_WITH_TTLS};
+use super::value::{self, Dump, KEY_META, Value, Values, Walker};
 use super::{CRC, Checksum, FormatError, ReadError, number};
 
 /// The version of Redis 8.10.
@@ -82,6 +83,7 @@ pub(crate) struct Ending {
     pub(crate) checksum: u64,
     /// The database in which the replication stream goes on.
     pub(crate) stream_db: u32,
+    pub(crate) has_search_indexes: bool,
 }
 
 pub(crate) struct Reader<'a, R> {
@@ -145,7 +147,7 @@ impl<'a, R: Read> Reader<'a, R> {
                         self.ending.stream_db = number(&value).unwrap_or(0);
                     }
                 }
-                MODULE_AUX => walker.lens(1).and_then(|()| walker.module_data())?,
+                MODULE_AUX => self.ending.has_search_indexes |= walker.module_aux()?,
                 FUNCTION2 => return Ok(Some(Record::Library(walker.name()?))),
                 // Valkey gives this number to a slot migration in progress.
                 KEY_META if is_valkey => {

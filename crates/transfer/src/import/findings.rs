@@ -10,6 +10,7 @@ use crate::destination::permissions::PermissionCheck;
 use crate::destination::route::Router;
 use crate::error::{Result, SourceError};
 use crate::format::rdb::Entry;
+use crate::format::value::kinds::ModuleCounts;
 use crate::report::{counted, grouped, quoted, size};
 use crate::selection::rules::LostRules;
 
@@ -26,6 +27,8 @@ pub(super) struct Findings {
     pub(super) lost_rules: LostRules,
     /// Whether the target gets a time series.
     pub(super) has_series: bool,
+    /// The JSON documents and probabilistic values that the target gets.
+    pub(super) module_values: ModuleCounts,
     /// The first key of a supported type that the target would reject, and the reason.
     rejected: Option<(Vec<u8>, String)>,
     /// Whether an AOF was too large to replay in memory.
@@ -48,7 +51,7 @@ impl Findings {
         router: &Router,
         model: &mut ShardModel,
     ) -> Result<()> {
-        replay::note_series(router, &entry);
+        replay::note_skipped(router, &entry);
         if let Some(reason) = replay::refusal(router, &entry) {
             self.keys += 1;
             self.add(reason, &entry.key);
@@ -66,8 +69,8 @@ impl Findings {
                 size
             }
             KeyVerdict::Rejected(reason) => {
-                if entry.value.is_series() {
-                    router.skipped_series.set(entry.db, entry.key.clone(), true);
+                if entry.value.is_series() || entry.value.module_kind().is_some() {
+                    router.skipped_keys.set(entry.db, entry.key.clone(), true);
                 }
                 self.rejected.get_or_insert_with(|| (entry.key.clone(), reason.clone()));
                 self.add(reason, &entry.key);
@@ -77,6 +80,7 @@ impl Findings {
         if !entry.has_expired(router.value_limits.now_ms) {
             self.footprint.add_key(router.shard_of(&entry.key), &entry, size);
             self.has_series |= entry.value.is_series();
+            self.module_values.add(entry.value.module_kind());
             self.permissions.require_key(router, &entry)?;
         }
         Ok(())
@@ -110,6 +114,9 @@ impl fmt::Display for Findings {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (keys, commands) = (counted(self.keys, "key"), counted(self.commands, "command"));
         write!(out, "The source has {keys}, {} and {commands}.", counted(self.libraries, "library"))?;
+        if !self.module_values.is_empty() {
+            write!(out, "\nIt includes {}.", self.module_values)?;
+        }
         write!(
             out,
             "\nIt needs {} of memory on the target, before replication.",

@@ -41,6 +41,10 @@ impl Footprint {
         *counted += overhead;
         self.add(shard, size.bytes + overhead);
         self.largest = self.largest.max(size.bytes);
+        if entry.value.module_kind().is_some() {
+            // RESTORE holds the decompressed fields until the value is complete.
+            self.working_bytes = self.working_bytes.max(size.bytes);
+        }
     }
 
     /// Subtracts an existing key that the import overwrites. Its slot exists, too.

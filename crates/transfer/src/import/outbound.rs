@@ -8,6 +8,7 @@ use super::{Args, LiveArgs, Method, Plan, live};
 use crate::destination::Target;
 use crate::destination::marker::{Existing, Inspection, marker_name};
 use crate::destination::model::{ShardModel, ValueLimits};
+use crate::destination::modules::ModuleRequirements;
 use crate::destination::route::Router;
 use crate::destination::series::SeriesSupport;
 use crate::error::Result;
@@ -56,10 +57,12 @@ fn plan<'a>(url: &Url, options: &export::Args, args: &'a Args) -> Result<Plan<'a
     let inspection = Inspection::of(&target, existing, &selection)?;
     let must_be_empty = existing == Existing::Refuse && inspection.unfinished().is_none();
     let mut series = SeriesSupport::FULL;
+    let mut modules = ModuleRequirements::default();
     for (shard, mut leader) in target.leaders().into_iter().enumerate() {
         version = version.min(leader.run(redis::rdb_version)?);
-        series =
-            std::cmp::min_by_key(series, leader.run(redis::series_support)?, |support| support.version());
+        let hello = leader.run(redis::hello)?;
+        modules.add_server(&hello);
+        series = std::cmp::min_by_key(series, SeriesSupport::of_redis(&hello), |support| support.version());
         leader.run(|connection| redis::check_commands(connection, &marker_name(&target.slots, shard)?))?;
         if must_be_empty && selection.has_functions() {
             let libraries = leader.run(|connection| connection.call_if_allowed(&["FUNCTION", "LIST"]))?;
@@ -69,7 +72,8 @@ fn plan<'a>(url: &Url, options: &export::Args, args: &'a Args) -> Result<Plan<'a
         }
     }
     let databases = if target.slots.is_cluster { 1 } else { target.leader(0).run(redis::count_databases)? };
-    let mut router = Router::of(&target)?.with_selection(selection).for_redis(version, series, databases);
+    let mut router =
+        Router::of(&target)?.with_selection(selection).for_redis(version, series, modules, databases);
     router.value_limits = ValueLimits::read(&target, u64::from(args.validation_memory) << 20)?;
     Ok(Plan { args, router: Arc::new(router), capacity: Capacity::read(&target)?, inspection, target })
 }
@@ -108,7 +112,7 @@ impl<'a> ExportCheck<'a> {
         }
         let Record::Key(entry) = &record else { return Ok(()) };
         let shard = self.router.shard_of(&self.router.selection().target_key(&entry.key));
-        if self.router.series.refusal(&entry.value).is_none() {
+        if self.router.refuses_value(&entry.value).is_none() {
             self.findings.footprint.add(shard, redis::extra_bytes(entry)?);
         }
         match self.version.convert(record)? {

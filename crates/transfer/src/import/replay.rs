@@ -33,18 +33,17 @@ pub(super) fn refusal(router: &Router, entry: &Entry) -> Option<String> {
     if !router.selection().contains(entry.db, &entry.key) {
         return None;
     }
-    router.refuses_database(entry.db).or_else(|| match &entry.value {
-        Value::Unsupported(kind) => Some(kind.clone()),
-        value => router.series.refusal(value).map(str::to_owned),
-    })
+    router.refuses_database(entry.db).or_else(|| router.refuses_value(&entry.value))
 }
 
-/// Records whether a key of the source is a time series that the target does not get.
-pub(super) fn note_series(router: &Router, entry: &Entry) {
-    if entry.value.is_series()
+/// Records whether a key of the source is a module value that the target does not get.
+pub(super) fn note_skipped(router: &Router, entry: &Entry) {
+    // If the target lacks a type, it gets none of its commands anyway.
+    let takes_commands = entry.value.module_kind().is_some_and(|kind| router.modules.unmet(kind).is_none());
+    if (takes_commands || entry.value.is_series() || entry.value.is_oversized())
         && let Some(db) = router.selection().target_db(entry.db)
     {
-        router.skipped_series.set(
+        router.skipped_keys.set(
             db,
             router.selection().target_key(&entry.key),
             refusal(router, entry).is_some(),
@@ -95,7 +94,7 @@ impl Replay {
 
     pub(super) fn record(&mut self, record: Record) -> Result<()> {
         if let Record::Key(entry) = &record {
-            note_series(&self.router, entry);
+            note_skipped(&self.router, entry);
         }
         match self.convert(record)? {
             Some(Record::Key(entry)) => self.key(entry),

@@ -128,7 +128,7 @@ impl SourceCommand<'_> {
             [b"SMOVE", _, to, member] => self.replaced_by(&[b"SADD", to, member]),
             // The remaining commands write only their last or only their first key.
             [b"COPY" | b"SORT" | b"GEORADIUS" | b"GEORADIUSBYMEMBER", ..] if !is_last_selected => Vec::new(),
-            [b"BITOP" | b"PFMERGE", ..] if !is_first_selected => Vec::new(),
+            [b"BITOP" | b"PFMERGE" | b"CMS.MERGE" | b"TDIGEST.MERGE", ..] if !is_first_selected => Vec::new(),
             [name, ..] if name.ends_with(b"STORE") && !is_first_selected => Vec::new(),
             _ => self.lacks_input(),
         }
@@ -204,6 +204,10 @@ mod tests {
             (0, "SMOVE b a m", "0: SADD p:a m"),
             (0, "ZUNIONSTORE b 1 a", ""),
             (0, "ZUNIONSTORE a 2 a b", "unsupported"),
+            (0, "JSON.MSET b $ 1 a $ 2", "0: JSON.MSET p:a $ 2"),
+            (0, "CMS.MERGE a 1 a1 WEIGHTS 2", "0: CMS.MERGE p:a 1 p:a1 WEIGHTS 2"),
+            (0, "TDIGEST.MERGE b 1 a", ""),
+            (0, "TDIGEST.MERGE a 1 b", "unsupported"),
             (0, "SORT a STORE b", ""),
             (0, "SORT a BY w* STORE a2", "unsupported"),
             (0, "FLUSHALL", "purge 0; purge 1"),
@@ -218,7 +222,7 @@ mod tests {
     fn only_selected_databases_are_written() {
         let cases = [
             (63, "SET a 1", "1: SET a 1"),
-            (1, "JSON.SET a $ 1", ""),
+            (1, "VADD a VALUES 1 1 e", ""),
             (1, "FLUSHDB", ""),
             (1, "FLUSHALL", "1: FLUSHDB; 2: FLUSHDB"),
             (5, "SWAPDB 63 1000", "0: SWAPDB 1 2"),

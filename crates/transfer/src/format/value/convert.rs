@@ -7,21 +7,17 @@ use std::io::Read;
 
 use kvorum_keyspace::{RdbLength, listpack_decode};
 
-use super::{Dump, HASH_OF_VALKEY, Head, MAX_VALUE_BYTES, STREAM_5_0, STREAM_7_0, STREAM_8_6, Value, Walker};
-use crate::error::Result;
+use super::rdb_type::{
+    HASH, HASH_LISTPACK, HASH_LISTPACK_WITH_TTLS, HASH_OF_REDIS_7_4, HASH_OF_VALKEY, HASH_ZIPMAP, LIST,
+    LIST_LISTPACKS, MODULE, SET_LISTPACK, SORTED_SET, SORTED_SET_LISTPACK, STREAM_5_0, STREAM_7_0,
+    STREAM_7_2, STREAM_8_6, STRING,
+};
+use super::{Dump, Head, Value, Walker};
+use crate::error::{Error, Result, SourceError};
 use crate::format::input::Input;
 use crate::format::payload::Payload;
 use crate::format::rdb::Record;
 use crate::format::{FormatError, ReadError, number};
-
-const LIST: u8 = 1;
-const HASH: u8 = 4;
-const SORTED_SET: u8 = 5;
-const HASH_LISTPACK: u8 = 16;
-const SORTED_SET_LISTPACK: u8 = 17;
-const LIST_LISTPACKS: u8 = 18;
-const HASH_OF_REDIS_7_4: u8 = 24;
-const HASH_LISTPACK_WITH_TTLS: u8 = 25;
 
 /// An RDB version that can be exported. A later one can hold all data of an earlier one, except Valkey's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
@@ -89,7 +85,21 @@ impl RdbVersion {
         })
     }
 
-    /// As much of the record as this version can hold.
+    fn has_type(self, kind: u8) -> bool {
+        match kind {
+            STRING..=SORTED_SET | MODULE | HASH_ZIPMAP..=STREAM_5_0 => true,
+            HASH_LISTPACK..=STREAM_7_0 => self >= RdbVersion::Redis7,
+            SET_LISTPACK | STREAM_7_2 => self >= RdbVersion::Redis7_4,
+            HASH_OF_VALKEY => self == RdbVersion::Valkey9,
+            HASH_OF_REDIS_7_4 | HASH_LISTPACK_WITH_TTLS => {
+                matches!(self, RdbVersion::Redis7_4 | RdbVersion::Redis8_6)
+            }
+            STREAM_8_6 => self == RdbVersion::Redis8_6,
+            _ => false,
+        }
+    }
+
+    /// As much of the record as this version can hold. Fails for a type that it lacks and that has no conversion.
     pub(crate) fn convert(self, record: Record) -> Result<Option<Record>> {
         let Record::Key(mut entry) = record else {
             return Ok((self >= RdbVersion::Redis7).then_some(record));
@@ -115,9 +125,13 @@ impl RdbVersion {
             (STREAM_8_6, _) if self != RdbVersion::Redis8_6 => {
                 (STREAM_7_0, convert_stream(&dump, STREAM_7_0)?)
             }
-            _ => (dump.kind, dump.body),
+            (kind, _) if self.has_type(kind) => (kind, dump.body),
+            (kind, _) => {
+                let error = SourceError::Unconvertible { kind, product: self.product() };
+                return Err(Error::from(error).at_key(Some(entry.key)));
+            }
         };
-        entry.value = Value::Dump(Dump { kind, series: dump.series, body, version: self as u16 });
+        entry.value = Value::Dump(Dump { kind, body, version: self as u16, ..dump });
         Ok(Some(Record::Key(entry)))
     }
 }
@@ -268,15 +282,6 @@ fn convert_fields(dump: &Dump, version: RdbVersion) -> Result<(u8, Payload)> {
 }
 
 impl<R: Read> Walker<'_, R> {
-    fn text(&mut self) -> Result<Vec<u8>, ReadError> {
-        let head = self.head()?;
-        let (stored, len) = self.lengths(head)?;
-        if stored.max(len) > MAX_VALUE_BYTES {
-            return Err(self.input.malformed(FormatError::InvalidLength));
-        }
-        self.decode(head, stored, len)
-    }
-
     fn listpack(&mut self) -> Result<Vec<Vec<u8>>, ReadError> {
         listpack_decode(&self.text()?, usize::MAX)
             .ok_or_else(|| self.input.malformed(FormatError::InvalidListpack))
@@ -308,5 +313,32 @@ impl<R: Read> Walker<'_, R> {
         }
         let entries_added = self.stream_counter(kind)?;
         Ok(entries_added != len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::rdb::Entry;
+
+    #[test]
+    fn a_type_without_a_conversion_is_rejected() {
+        let convert = |version: RdbVersion, kind| {
+            let value = Value::Dump(Dump { kind, ..Dump::of_text(b"") });
+            version.convert(Record::Key(Entry {
+                db: 0,
+                key: "k".into(),
+                value,
+                deadline_ms: None,
+                usage: None,
+            }))
+        };
+        assert!(convert(RdbVersion::Redis7_4, SET_LISTPACK).is_ok());
+        for (version, kind) in
+            [(RdbVersion::Redis7, SET_LISTPACK), (RdbVersion::Redis6, STREAM_7_2), (RdbVersion::Valkey9, 99)]
+        {
+            let message = convert(version, kind).unwrap_err().to_string();
+            assert!(message.contains(&format!("RDB type {kind}")) && message.contains("\"k\""), "{message}");
+        }
     }
 }

@@ -3,11 +3,13 @@
 //! A value is not decoded, except a short string and the head of a time series. Streams of Redis 8.8 become streams of Redis 8.6.
 
 mod convert;
+pub(crate) mod kinds;
 mod module;
+pub(crate) mod rdb_type;
 
 use std::io::{self, Read, Write};
 
-use kvorum_keyspace::{RdbLength, lzf_decompress};
+use kvorum_keyspace::{ModuleKind, RdbLength, lzf_decompress};
 
 use super::input::Input;
 use super::payload::Payload;
@@ -15,7 +17,12 @@ use super::rdb::OF_VALKEY;
 use super::{CRC, FormatError, ReadError};
 pub(crate) use convert::RdbVersion;
 use module::ModuleValue;
-pub(crate) use module::{SERIES_BELOW_LEVEL_3, SeriesMetadata, UNREADABLE_SERIES};
+pub(crate) use module::{ModuleMetadata, SERIES_BELOW_LEVEL_3, SeriesMetadata, UNREADABLE_SERIES};
+use rdb_type::{
+    ARRAY, HASH, HASH_LISTPACK, HASH_LISTPACK_WITH_TTLS, HASH_OF_REDIS_7_4, HASH_OF_VALKEY, HASH_ZIPLIST,
+    HASH_ZIPMAP, LIST, LIST_LISTPACKS, LIST_ZIPLISTS, MODULE, SET, SET_LISTPACK, SORTED_SET,
+    SORTED_SET_LISTPACK, SORTED_SET_TEXT, STREAM_5_0, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8, STRING,
+};
 
 /// The longest key, and the longest library of functions.
 const MAX_NAME_BYTES: u64 = 8 << 20;
@@ -29,17 +36,9 @@ pub(crate) const DUMP_FOOTER_BYTES: u64 = 10;
 /// The newest version of Redis's dumps that RESTORE accepts.
 const NEWEST_RESTORABLE: u16 = 14;
 
-pub(crate) const STRING: u8 = 0;
-const MODULE: u8 = 7;
-/// A hash with deadlines in Valkey 9. In Redis, only release candidates of 7.4 wrote this type, with another meaning.
-pub(super) const HASH_OF_VALKEY: u8 = 22;
-pub(super) const HASHES_WITH_TTLS: [u8; 3] = [HASH_OF_VALKEY, 24, 25];
-const STREAM_5_0: u8 = 15;
-const STREAM_7_0: u8 = 19;
-const STREAM_7_2: u8 = 21;
-const STREAM_8_6: u8 = 26;
-const STREAM_8_8: u8 = 27;
-const ARRAY: u8 = 28;
+/// The reason why a value above [`MAX_VALUE_BYTES`] is unsupported.
+const OVERSIZED: &str = "values larger than 512 MiB";
+
 /// Precedes a type when modules have attached data to the key.
 pub(super) const KEY_META: u8 = 243;
 
@@ -64,6 +63,15 @@ pub(crate) enum Value {
 }
 
 impl Value {
+    /// The type of a JSON document or a probabilistic value.
+    pub(crate) fn module_kind(&self) -> Option<ModuleKind> {
+        if let Value::Dump(dump) = self { Some(dump.module?.kind) } else { None }
+    }
+
+    pub(crate) fn is_oversized(&self) -> bool {
+        matches!(self, Value::Unsupported(kind) if kind == OVERSIZED)
+    }
+
     pub(crate) fn series(&self) -> Option<&SeriesMetadata> {
         if let Value::Dump(dump) = self { dump.series.as_deref() } else { None }
     }
@@ -84,6 +92,8 @@ pub(crate) struct Dump {
     pub(crate) kind: u8,
     /// The beginning of a time series, whose chunks are the body.
     pub(crate) series: Option<Box<SeriesMetadata>>,
+    /// Describes a JSON document or a probabilistic value, whose body begins with its module ID.
+    pub(crate) module: Option<ModuleMetadata>,
     pub(crate) body: Payload,
     pub(crate) version: u16,
 }
@@ -127,7 +137,7 @@ impl Dump {
     pub(crate) fn of_text(text: &[u8]) -> Dump {
         let mut body = Vec::with_capacity(text.len() + 5);
         write_string(text, &mut body);
-        Dump { kind: STRING, series: None, body: body.into(), version: 10 }
+        Dump { kind: STRING, series: None, module: None, body: body.into(), version: 10 }
     }
 }
 
@@ -170,6 +180,7 @@ pub(super) fn read<R: Read>(
     let mut walker = Walker { input, kept: Payload::default(), is_keeping: values != Values::Skip };
     let unsupported = |name: String| Ok(Some(Value::Unsupported(name)));
     let mut series = None;
+    let mut module = None;
     match kind {
         STRING if values == Values::Keep => {
             if let Some(text) = walker.short_text()? {
@@ -177,30 +188,26 @@ pub(super) fn read<R: Read>(
             }
         }
         STRING => walker.string()?,
-        // Lists and sets, and lists of ziplists.
-        1 | 2 | 14 => walker.each(Walker::string)?,
-        // Sorted sets with scores as texts. The three highest lengths stand for special numbers.
-        3 => walker.each(|walker| {
+        LIST | SET | LIST_ZIPLISTS => walker.each(Walker::string)?,
+        // The three highest lengths stand for special numbers.
+        SORTED_SET_TEXT => walker.each(|walker| {
             walker.string()?;
             let len = walker.input.byte()?;
             walker.keep(&[len])?;
             walker.bytes(if len < 253 { len.into() } else { 0 })
         })?,
-        // Hashes.
-        4 => walker.each(|walker| walker.strings(2))?,
-        // Sorted sets.
-        5 => walker.each(|walker| walker.string().and_then(|()| walker.bytes(8)))?,
+        HASH => walker.each(|walker| walker.strings(2))?,
+        SORTED_SET => walker.each(|walker| walker.string().and_then(|()| walker.bytes(8)))?,
         // Collections that are packed into one string.
-        9..=13 | 16 | 17 | 20 => walker.string()?,
-        // Lists of listpacks.
-        18 => walker.each(|walker| walker.lens(1).and_then(|()| walker.string()))?,
+        HASH_ZIPMAP..=HASH_ZIPLIST | HASH_LISTPACK | SORTED_SET_LISTPACK | SET_LISTPACK => walker.string()?,
+        LIST_LISTPACKS => walker.each(|walker| walker.lens(1).and_then(|()| walker.string()))?,
         HASH_OF_VALKEY => walker.each(|walker| walker.strings(2).and_then(|()| walker.bytes(8)))?,
         // Hashes with deadlines in Redis, as a table and packed. Both begin with the earliest deadline.
-        24 => {
+        HASH_OF_REDIS_7_4 => {
             walker.bytes(8)?;
             walker.each(|walker| walker.lens(1).and_then(|()| walker.strings(2)))?;
         }
-        25 => walker.bytes(8).and_then(|()| walker.string())?,
+        HASH_LISTPACK_WITH_TTLS => walker.bytes(8).and_then(|()| walker.string())?,
         STREAM_5_0 | STREAM_7_0 | STREAM_7_2 | STREAM_8_6 | STREAM_8_8 => {
             if walker.stream(kind)? > 0 {
                 return unsupported("streams with entries released by XNACK".to_owned());
@@ -208,6 +215,7 @@ pub(super) fn read<R: Read>(
         }
         MODULE => match walker.module_value()? {
             ModuleValue::Series(metadata) => series = Some(metadata),
+            ModuleValue::Verbatim(metadata) => module = Some(metadata),
             ModuleValue::Unsupported(name) => return unsupported(name),
         },
         ARRAY => {
@@ -218,10 +226,10 @@ pub(super) fn read<R: Read>(
         _ => return Ok(None),
     }
     if walker.input.offset() - start > MAX_VALUE_BYTES {
-        return unsupported("values larger than 512 MiB".to_owned());
+        return unsupported(OVERSIZED.to_owned());
     }
     let kind = if kind == STREAM_8_8 { STREAM_8_6 } else { kind };
-    Ok(Some(Value::Dump(Dump { kind, series, body: walker.kept, version: restorable(version) })))
+    Ok(Some(Value::Dump(Dump { kind, series, module, body: walker.kept, version: restorable(version) })))
 }
 
 /// The version to send to RESTORE. A new version of Redis adds types, and leaves the known ones unchanged.
@@ -265,10 +273,19 @@ impl<'a, R: Read> Walker<'a, R> {
 
     /// A key, a library, or another string that is needed in clear.
     pub(super) fn name(&mut self) -> Result<Vec<u8>, ReadError> {
+        self.text_up_to(MAX_NAME_BYTES, FormatError::NameTooLong)
+    }
+
+    /// A string inside a value, decompressed.
+    fn text(&mut self) -> Result<Vec<u8>, ReadError> {
+        self.text_up_to(MAX_VALUE_BYTES, FormatError::InvalidLength)
+    }
+
+    fn text_up_to(&mut self, max_bytes: u64, too_long: FormatError) -> Result<Vec<u8>, ReadError> {
         let head = self.head()?;
         let (stored, len) = self.lengths(head)?;
-        if stored.max(len) > MAX_NAME_BYTES {
-            return Err(self.input.malformed(FormatError::NameTooLong));
+        if stored.max(len) > max_bytes {
+            return Err(self.input.malformed(too_long));
         }
         self.decode(head, stored, len)
     }
@@ -308,22 +325,8 @@ impl<'a, R: Read> Walker<'a, R> {
         (0..count).try_for_each(|_| self.len().map(drop))
     }
 
-    /// The data of a module describe themselves: each has a tag, and the tag 0 ends them.
-    pub(super) fn module_data(&mut self) -> Result<(), ReadError> {
-        loop {
-            match self.len()? {
-                0 => return Ok(()),
-                1 | 2 => self.lens(1)?,
-                3 => self.bytes(4)?,
-                4 => self.bytes(8)?,
-                5 => self.string()?,
-                _ => return Err(self.input.malformed(FormatError::InvalidModuleData)),
-            }
-        }
-    }
-
     pub(super) fn key_metadata(&mut self) -> Result<(), ReadError> {
-        self.each(|walker| walker.bytes(4).and_then(|()| walker.module_data()))
+        self.each(|walker| walker.bytes(4).and_then(|()| walker.module_data()).map(drop))
     }
 
     /// Returns the number of pending entries that have no consumer.

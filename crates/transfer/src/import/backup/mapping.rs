@@ -29,6 +29,9 @@ impl KeyMapping<'_> {
         if key.is_series() && self.router.key_positions(&[b"TS.ADD", key.name]).is_empty() {
             return Some("time series (unknown to the target)".to_owned());
         }
+        if let Some(reason) = key.module_kind().and_then(|kind| self.router.modules.refusal(kind)) {
+            return Some(reason);
+        }
         if key.needs_level_3() && !self.router.level.supports(Feature::Redis86) {
             return Some("compaction rules and streams that require feature level 3".to_owned());
         }

@@ -160,6 +160,10 @@ pub(super) fn require_permissions(
 
 /// The free memory that writing a key needs beyond its size, because an element cannot be split.
 pub(super) fn working_bytes(key: &StoredKey<'_>) -> u64 {
+    if key.module_kind().is_some() && is_split(key) {
+        // The pieces are collected in a list, which exists until the value is complete.
+        return key.value_bytes() as u64;
+    }
     let is_unrestricted = |command_bytes: usize| command_bytes + STEP_BYTES <= SCRIPT_WRITE_BYTES;
     let mut command_bytes = key.value_bytes();
     if !is_unrestricted(command_bytes) && is_split(key) {

@@ -37,11 +37,18 @@ impl Files {
                         }
                     }
                 }
-                Unit::Ending(ending) if ending.lacks_checksum => warn(format_args!(
-                    "{} has no checksum, so corrupt values may go undetected",
-                    self.0[file].name.display()
-                )),
-                Unit::Record(Record::Library(_)) | Unit::Ending(_) => {}
+                Unit::Ending(ending) => {
+                    let name = self.0[file].name.display();
+                    if ending.lacks_checksum {
+                        warn(format_args!("{name} has no checksum, so corrupt values may go undetected"));
+                    }
+                    if ending.has_search_indexes {
+                        warn(format_args!(
+                            "{name} has search indexes, which are not imported; Kvorum has no FT commands"
+                        ));
+                    }
+                }
+                Unit::Record(Record::Library(_)) => {}
             }
             Ok(())
         })?;

@@ -3,6 +3,7 @@
 
 use super::walk::{Files, Unit};
 use crate::destination::model::{KeyVerdict, ShardModel, is_out_of_memory};
+use crate::destination::modules::BLOOM_FILTER_FULL;
 use crate::destination::permissions::PermissionCheck;
 use crate::destination::route::{Route, Router, is_any, shown};
 use crate::error::{Context, Error, FileError, Result};
@@ -118,7 +119,7 @@ impl Rehearsal<'_> {
         }
         let Err(rejection) = self.shards[shard].run(db, words) else { return Ok(()) };
         self.is_complete &= !is_out_of_memory(&rejection);
-        if !self.is_complete {
+        if !self.is_complete || rejection.text() == BLOOM_FILTER_FULL {
             return Ok(());
         }
         let key = self.router.key_positions(words).first().map(|position| words[*position].to_vec());

@@ -6,15 +6,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvorum_keyspace::ModuleKind;
 use kvorum_resp::client::ErrorCode;
 
 use super::changes::Changes;
 use super::scan::missing_keys;
 use super::source::database_sizes;
-use super::{Migration, batches, fingerprint, series};
+use super::{Migration, batches, fingerprint, module_values, series};
 use crate::destination::Leader;
 use crate::destination::marker::unique_id;
 use crate::error::{Context, Result, SourceError};
+use crate::format::value::kinds::{by_type_name, plural};
+use crate::import::findings::Findings;
 use crate::net::connection::Connection;
 use crate::net::keyspace::{self, Deadlines, PAGE_KEYS, Scan};
 
@@ -32,17 +35,14 @@ const FIELD_READ_TIME_MS: i64 = 1000;
 /// The deadline of a key that does not exist.
 const MISSING: i64 = -2;
 
-/// The type name for a series that the target does not get, which is not read.
-const SKIPPED_SERIES: &str = "time series";
-
 /// Keys that differ.
 #[derive(Default)]
 pub(super) struct Differences {
     pub(super) count: u64,
     /// The first of them, by master and database.
     pub(super) keys: BTreeMap<(usize, u32), Vec<Vec<u8>>>,
-    /// The first of them that is a time series.
-    pub(super) series: Option<Vec<u8>>,
+    /// The first of them that has a module type.
+    pub(super) module_key: Option<Vec<u8>>,
     bytes: usize,
 }
 
@@ -69,6 +69,8 @@ pub(super) struct Comparison<'a> {
     leaders: Vec<Leader>,
     /// The number of keys that the last [`run`](Self::run) has compared.
     pub(super) compared: u64,
+    /// The first JSON document whose floats the target of an export has rounded.
+    pub(super) rounded_document: Option<Vec<u8>>,
 }
 
 /// The numbers of keys by database.
@@ -78,17 +80,24 @@ impl<'a> Comparison<'a> {
     pub(super) fn new(migration: &'a Migration, changes: &'a [Arc<Changes>]) -> Result<Comparison<'a>> {
         let source = &migration.source;
         let masters = (0..source.masters()).map(|master| source.connect(master)).collect::<Result<_>>()?;
-        Ok(Comparison { migration, changes, masters, leaders: migration.target.leaders(), compared: 0 })
+        Ok(Comparison {
+            migration,
+            changes,
+            masters,
+            leaders: migration.target.leaders(),
+            compared: 0,
+            rounded_document: None,
+        })
     }
 
     /// Fails if a user may not run the commands of a comparison, which would otherwise show only after the writers have stopped.
-    pub(super) fn check_permissions(&mut self, has_groups: bool, has_series: bool) -> Result<()> {
+    pub(super) fn check_permissions(&mut self, has_groups: bool, findings: &Findings) -> Result<()> {
         for connection in &mut self.masters {
-            try_reads(connection, self.migration.source.deadlines, has_groups, has_series)?;
+            try_reads(connection, self.migration.source.deadlines, has_groups, findings)?;
         }
         for leader in &mut self.leaders {
             leader.run(|connection| {
-                try_reads(connection, self.migration.target_deadlines, has_groups, has_series)
+                try_reads(connection, self.migration.target_deadlines, has_groups, findings)
             })?;
         }
         Ok(())
@@ -228,11 +237,17 @@ impl<'a> Comparison<'a> {
         let connection = &mut self.masters[master];
         connection.select(db)?;
         let is_skipped =
-            |name: &[u8]| router.skipped_series.contains(selection.target_db(db).unwrap_or(db), name);
+            |name: &[u8]| router.skipped_keys.contains(selection.target_db(db).unwrap_or(db), name);
         let mut kinds = keyspace::types(connection, keys)?;
-        for (key, kind) in keys.iter().zip(&mut kinds).filter(|(_, kind)| *kind == series::TYPE) {
-            if router.series.version().is_none() || is_skipped(&selection.target_key(key)) {
-                SKIPPED_SERIES.clone_into(kind);
+        // A module value that the target does not get is not read, because its type name is replaced.
+        for (key, kind) in keys.iter().zip(&mut kinds) {
+            let (description, is_supported) = match by_type_name(kind) {
+                Some(kind) => (plural(kind), router.modules.unmet(kind).is_none()),
+                None if kind == series::TYPE => ("time series", router.series.version().is_some()),
+                None => continue,
+            };
+            if !is_supported || is_skipped(&selection.target_key(key)) {
+                description.clone_into(kind);
             }
         }
         let sizes = self.migration.key_sizes.read(connection, keys)?;
@@ -271,12 +286,16 @@ impl<'a> Comparison<'a> {
             let original = originals[index];
             let may_have_expired_fields =
                 kind == "hash" && source.has_field_ttls && copy.deadline_ms == original.deadline_ms;
+            let may_be_rounded = router.redis_version.is_some()
+                && kind == ModuleKind::Json.name()
+                && State { fingerprint: original.fingerprint, ..copy }.is_copy_of(original, slack_ms, now_ms);
             let is_equal = copy.is_copy_of(original, slack_ms, now_ms)
-                || may_have_expired_fields && self.has_same_lasting_fields(master, db, key)?;
+                || may_have_expired_fields && self.has_same_lasting_fields(master, db, key)?
+                || may_be_rounded && self.is_rounded_document(master, db, key)?;
             if !is_equal {
                 found.add(master, db, key);
-                if kind == series::TYPE {
-                    found.series.get_or_insert_with(|| key.clone());
+                if fingerprint::is_of_module(kind) {
+                    found.module_key.get_or_insert_with(|| key.clone());
                 }
             } else if let Some(changes) = changes
                 && (kind == "stream" || kind == "hash" && source.has_field_ttls && changes.is_unverified)
@@ -298,6 +317,23 @@ impl<'a> Comparison<'a> {
         })?;
         Ok(copy.is_some()
             && copy == fingerprint::of_lasting_fields(&mut self.masters[master], key, cutoff_ms)?)
+    }
+
+    /// See [`module_values::is_rounded_copy`].
+    fn is_rounded_document(&mut self, master: usize, db: u32, key: &[u8]) -> Result<bool> {
+        let mut copy = None;
+        self.on_target(db, &[key.to_vec()], |connection, _, names| {
+            copy = module_values::document_text(connection, &names[0])?;
+            Ok(())
+        })?;
+        let original = module_values::document_text(&mut self.masters[master], key)?;
+        let is_rounded = original
+            .zip(copy)
+            .is_some_and(|(original, copy)| module_values::is_rounded_copy(&original, &copy));
+        if is_rounded {
+            self.rounded_document.get_or_insert_with(|| key.to_vec());
+        }
+        Ok(is_rounded)
     }
 
     /// Runs `work` on each shard that has some of the keys, with their indexes in `keys` and their names on the target.
@@ -351,14 +387,17 @@ fn try_reads(
     connection: &mut Connection,
     deadlines: Deadlines,
     has_groups: bool,
-    has_series: bool,
+    findings: &Findings,
 ) -> Result<()> {
     connection.call(&["SCAN", "0", "COUNT", "1"])?;
     let name = unique_id();
     let key = name.as_str();
     let mut commands = vec![vec!["TYPE", key], vec!["EXISTS", key]];
     commands.extend(fingerprint::READS.map(|(_, read, rest)| [&[read, key][..], rest].concat()));
-    if has_series {
+    if !findings.module_values.is_empty() {
+        commands.push(vec!["DUMP", key]);
+    }
+    if findings.has_series {
         commands.extend([vec!["TS.INFO", key], vec!["TS.RANGE", key, "-", "+"]]);
     }
     commands.extend(has_groups.then(|| vec!["XINFO", "GROUPS", key]));

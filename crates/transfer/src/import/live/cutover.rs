@@ -112,6 +112,7 @@ impl Cutover<'_> {
     /// Returns when the import may end.
     pub(super) fn guide(&self, requests: &CutoverRequests) -> Result<()> {
         let progress = &self.migration.progress;
+        self.copy_again(&std::mem::take(&mut self.migration.diverged_keys.lock()));
         self.wait(|| Ok(progress.current_at().is_some_and(|at| at.elapsed() < IN_STEP_LAG)))?;
         loop {
             if !self.args.live.once {
@@ -164,12 +165,16 @@ impl Cutover<'_> {
             let differences = comparison.run(extent == Compare::Sample)?;
             let differences = self.lasting(&mut comparison, differences)?;
             self.require_quiet(&baseline, Duration::ZERO)?;
-            if let Some(argument) = differences.series {
-                // Replayed samples depend on the target's ts-* settings, and aggregates on its rounding.
-                let reason = "time series commands with identical results".to_owned();
+            if let Some(argument) = differences.module_key.clone() {
+                // Results depend on the server's defaults, its rounding, Top-K's random decay, and the reads of a t-digest.
+                let reason = "module commands with identical results".to_owned();
+                *self.migration.diverged_keys.lock() = differences;
                 return Err(SourceError::NotReplayable { reason, argument }.into());
             }
             require_equal(&differences)?;
+        }
+        if let Some(key) = &comparison.rounded_document {
+            warn(format_args!("the target has rounded floats in JSON documents; first key: {}", quoted(key)));
         }
         say(format_args!("Compared {}: source and target match.", counted(comparison.compared, "key")));
         Ok(())
@@ -184,9 +189,9 @@ impl Cutover<'_> {
     fn extent(&self) -> Result<Compare> {
         if self.changes.is_empty() && import_mode::is_on(&self.migration.target)? {
             let extent = self.args.live.compare.unwrap_or(Compare::Sample);
-            if extent == Compare::Sample && self.migration.has_replayed_series.load(Relaxed) {
+            if extent == Compare::Sample && self.migration.has_replayed_modules.load(Relaxed) {
                 note(
-                    "Comparing all keys, because replayed time series commands depend on the target's settings.",
+                    "Comparing all keys, because replayed module commands can have other results on the target.",
                 );
                 return Ok(Compare::All);
             }
@@ -220,7 +225,7 @@ impl Cutover<'_> {
             return require_equal(&differences);
         }
         require_equal(&differences).map_err(|_| SourceError::StillWritten)?;
-        if self.changes.iter().any(|changes| changes.is_unverified) {
+        if self.may_miss_writes() {
             warn(
                 "the source's counters cannot confirm that writes have stopped; the only proof is one full comparison",
             );
@@ -228,10 +233,16 @@ impl Cutover<'_> {
         Ok(())
     }
 
+    /// Whether an ordinary write may come without a notification.
+    fn may_miss_writes(&self) -> bool {
+        self.migration.has_unnotified_types.load(Relaxed)
+            || self.changes.iter().any(|changes| changes.is_unverified)
+    }
+
     /// Drops the differences that replication resolves by itself, such as expired hash fields.
     fn lasting(&self, comparison: &mut Comparison<'_>, mut differences: Differences) -> Result<Differences> {
         // An unnotified writer must not pass by restoring the old value, as the holder of a lock does.
-        if self.changes.iter().any(|changes| changes.is_unverified) && !self.migration.source.has_field_ttls {
+        if self.may_miss_writes() && !self.migration.source.has_field_ttls {
             return Ok(differences);
         }
         for _ in 0..REPETITIONS {

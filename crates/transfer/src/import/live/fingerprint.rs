@@ -9,8 +9,10 @@ use kvorum_resp::client::{
     BlockingClient, ClientError, DecodeError, ErrorCode, MAX_REPLY_DEPTH, ReplyHeader,
 };
 
+use super::module_values;
 use crate::error::{Error, Result};
 use crate::format::number;
+use crate::format::value::kinds::by_type_name;
 use crate::net::connection::Connection;
 
 /// For each type: the command that reads a value, and the words behind the key.
@@ -29,17 +31,30 @@ const MAX_SCORE_BYTES: u64 = 512;
 
 /// Whether Kvorum has the type with this name.
 pub(super) fn knows(kind: &str) -> bool {
-    kind == super::series::TYPE || READS.iter().any(|(name, ..)| *name == kind)
+    is_of_module(kind) || READS.iter().any(|(name, ..)| *name == kind)
+}
+
+/// Whether it is a module type that Kvorum has.
+pub(super) fn is_of_module(kind: &str) -> bool {
+    kind == super::series::TYPE || by_type_name(kind).is_some()
 }
 
 /// The hashes of keys that are expected to have these types. A key with an unknown type is read as a string.
 pub(super) fn read(connection: &mut Connection, keys: &[Vec<u8>], kinds: &[String]) -> Result<Vec<u64>> {
     for (key, kind) in keys.iter().zip(kinds) {
+        if by_type_name(kind).is_some() {
+            connection.client.queue(&[b"DUMP", &key[..]]);
+            continue;
+        }
         let (_, name, rest) = READS.iter().find(|(name, ..)| name == kind).unwrap_or(&READS[0]);
         let words = [name.as_bytes(), key].into_iter().chain(rest.iter().map(|word| word.as_bytes()));
         connection.client.queue(&words.collect::<Vec<_>>());
     }
-    kinds.iter().map(|kind| of_reply(&mut connection.client, kind)).collect()
+    let replies = keys.iter().zip(kinds).map(|(key, kind)| match by_type_name(kind) {
+        Some(kind) => module_values::fingerprint(&mut connection.client, key, kind),
+        None => of_reply(&mut connection.client, kind),
+    });
+    replies.collect()
 }
 
 /// Adds the position and the number of pending entries of each consumer group, which change without a notification.

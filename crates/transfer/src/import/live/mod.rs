@@ -14,6 +14,7 @@ mod eviction;
 mod fingerprint;
 mod identity;
 mod info;
+mod module_values;
 mod psync;
 mod scan;
 mod series;
@@ -23,7 +24,9 @@ mod threads;
 mod touched;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use parking_lot::Mutex;
 
 use super::findings::Findings;
 use super::outbound::ExportCheck;
@@ -42,7 +45,7 @@ use crate::report::{note, say, warn};
 pub(super) use abandon::abandon;
 use batches::KeySizes;
 use changes::Changes;
-use compare::Comparison;
+use compare::{Comparison, Differences};
 use cutover::{Cutover, CutoverRequests};
 use deletions::DeletionAudit;
 use eviction::{EvictionGuard, EvictionWatch};
@@ -65,8 +68,12 @@ struct Migration {
     /// False for an export without `--follow`.
     needs_notifications: bool,
     skips_unsupported: bool,
-    /// Whether this importer or an earlier one has replayed a time series command.
-    has_replayed_series: AtomicBool,
+    /// Whether this importer or an earlier one has replayed a module command.
+    has_replayed_modules: AtomicBool,
+    /// The keys that differed after a replay. Copying them first saves the cutover one comparison of all keys.
+    diverged_keys: Mutex<Differences>,
+    /// Whether the transfer follows notifications, and the check has found probabilistic types, which send none.
+    has_unnotified_types: AtomicBool,
     /// The threads that receive replication streams or notifications.
     receivers: Arc<Threads>,
 }
@@ -118,26 +125,28 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
         eviction_guard: EvictionGuard::of(&plan),
         needs_notifications: !args.live.once || plan.router.redis_version.is_none(),
         skips_unsupported: args.skip_unsupported,
-        has_replayed_series: AtomicBool::new(false),
+        has_replayed_modules: AtomicBool::new(false),
+        diverged_keys: Mutex::default(),
+        has_unnotified_types: AtomicBool::new(false),
         receivers: Arc::default(),
         source,
     });
     let (feed, name) = migration.open(&plan)?;
     let is_scan = matches!(feed, Feed::Scan(_));
-    let check_reads = |has_series: bool| {
+    let check_reads = |findings: &Findings| {
         if args.live.compare == Some(Compare::None) && !is_scan {
             return Ok(());
         }
         // The source may have no key of a type that cannot be read.
-        let reads = retrying(|| Comparison::new(&migration, &[])?.check_permissions(is_scan, has_series));
+        let reads = retrying(|| Comparison::new(&migration, &[])?.check_permissions(is_scan, findings));
         args.report_risk(reads, "the comparison at the cutover may fail")
     };
-    check_reads(false)?;
+    check_reads(&Findings::default())?;
 
     migration.progress.enter(Phase::Checking);
     let mut findings = retrying(|| migration.check(&feed, plan.begin_check()?))?;
-    if findings.has_series {
-        check_reads(true)?;
+    if findings.has_series || !findings.module_values.is_empty() {
+        check_reads(&findings)?;
     }
     findings.require_skippable_live()?;
     if let Some(guard) = &migration.eviction_guard {
@@ -145,6 +154,14 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
     }
     if !plan.approve(&mut findings, &name)? {
         return migration.receivers.stop();
+    }
+    if is_scan && findings.module_values.has_probabilistic() {
+        migration.has_unnotified_types.store(true, Relaxed);
+        if !args.live.once {
+            note(
+                "Probabilistic types send no keyspace notifications, so their changes are copied at the cutover.",
+            );
+        }
     }
     if let Feed::Psync(spool, _) = &feed {
         spool.keep()?;

@@ -51,7 +51,7 @@ pub(super) fn open(migration: &Arc<Migration>, spool: &Spool) -> Result<Vec<Stre
     let source = &migration.source;
     let open = |master: usize| {
         let part = Arc::new(spool.part(master)?);
-        migration.has_replayed_series.fetch_or(part.has_replayed_series(), Relaxed);
+        migration.has_replayed_modules.fetch_or(part.has_replayed_modules(), Relaxed);
         let (origin, connection) = match part.origin()? {
             Some(origin) => (origin, None),
             None => {
@@ -242,13 +242,13 @@ impl Stream {
         let words = command.words();
         self.check_slot_migration(command.name())?;
         deletions.observe(command.db, &words)?;
-        let is_copyable_series = command.name().starts_with(b"TS.") && router.series.version().is_some();
+        let is_copyable_module = router.has_module_of(command.name());
         let reason = match command.name() {
             b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" if source.masters() > 1 => {
                 Some("a flush of one master".to_owned())
             }
             // Other module values and keys in a database that the target lacks cannot be copied either.
-            name if name.contains(&b'.') && !is_copyable_series => None,
+            name if name.contains(&b'.') && !is_copyable_module => None,
             b"MOVE" | b"COPY" | b"SWAPDB" => router.refuses_command(command.db, words),
             _ if router.refuses_database(command.db).is_some() => None,
             _ => router.refuses_command(command.db, words),
@@ -257,21 +257,21 @@ impl Stream {
             Some(reason) => {
                 Err(SourceError::NotReplayable { reason, argument: subject(command).to_vec() }.into())
             }
-            None if is_copyable_series => self.note_series_command(command),
+            None if is_copyable_module => self.note_module_command(command),
             None => Ok(()),
         }
     }
 
-    /// Makes the cutover compare all keys if the command changes a selected series.
-    fn note_series_command(&self, command: &Command) -> Result<()> {
-        let Migration { router, has_replayed_series, .. } = &*self.migration;
-        if has_replayed_series.load(Relaxed) {
+    /// Makes the cutover compare all keys if the command changes a selected module value.
+    fn note_module_command(&self, command: &Command) -> Result<()> {
+        let Migration { router, has_replayed_modules, .. } = &*self.migration;
+        if has_replayed_modules.load(Relaxed) {
             return Ok(());
         }
         let words = command.words();
         if router.key_positions(&words).iter().any(|at| router.selection().contains(command.db, words[*at])) {
-            self.part.record_replayed_series()?;
-            has_replayed_series.store(true, Relaxed);
+            self.part.record_replayed_modules()?;
+            has_replayed_modules.store(true, Relaxed);
         }
         Ok(())
     }

@@ -293,6 +293,13 @@ impl Copier {
         if is_import && refusal(&self.migration.router, &entry).is_some() {
             // An earlier value of a supported type may have been copied.
             self.replay.delete(entry.db, &entry.key)?;
+        } else if is_import
+            && let value::Value::Dump(dump) = &entry.value
+            && let Some(reason) =
+                dump.module_rejection(self.migration.router.value_limits.validation_bytes)?
+        {
+            // The value has changed since the check, and RESTORE would not name the cause.
+            return Err(SourceError::NotSkippable { reason, key: entry.key }.into());
         }
         self.replay.record(Record::Key(entry))
     }
@@ -418,7 +425,7 @@ fn read_libraries(connection: &mut Connection) -> Result<Libraries> {
         .collect())
 }
 
-fn read_dump(client: &mut BlockingClient) -> Result<Option<value::Value>> {
+pub(super) fn read_dump(client: &mut BlockingClient) -> Result<Option<value::Value>> {
     match client.read_header()? {
         ReplyHeader::Null => Ok(None),
         ReplyHeader::Bulk(len) => {

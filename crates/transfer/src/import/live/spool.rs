@@ -9,7 +9,7 @@
 //! | `spool-copying` | empty; exists once changed keys are copied, and the markers no longer hold positions in the stream |
 //! | `spool-<master>-cursor` | the start of a command in the stream, and its database; earlier commands are no longer needed |
 //! | `spool-<master>-origin` | replication id, offset of the snapshot, length of the snapshot; written when the snapshot is complete |
-//! | `spool-<master>-series` | empty; exists once a time series command may have been replayed |
+//! | `spool-<master>-series` | empty; exists once a module command may have been replayed |
 //! | `spool-<master>-snapshot` | the RDB file |
 //! | `spool-<master>-stream-<n>` | the n-th 64 MiB of the stream |
 
@@ -148,12 +148,12 @@ impl Part {
         self.path("snapshot")
     }
 
-    pub(super) fn has_replayed_series(&self) -> bool {
+    pub(super) fn has_replayed_modules(&self) -> bool {
         self.path("series").exists()
     }
 
-    /// Tells later importers that a time series command may have been replayed.
-    pub(super) fn record_replayed_series(&self) -> Result<()> {
+    /// Tells later importers that a module command may have been replayed.
+    pub(super) fn record_replayed_modules(&self) -> Result<()> {
         File::create(self.path("series")).and_then(|_| File::open(self.dir())?.sync_all()).in_file(self.dir())
     }
 
