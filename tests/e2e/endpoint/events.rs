@@ -10,7 +10,7 @@ use super::super::reshard::operate;
 use super::{call, sharded, start};
 
 /// Long enough that a busy machine causes no election, which would invalidate all keys.
-const STABLE_LEADERS: &str = "election-timeout-max-ms = 3000";
+pub(super) const STABLE_LEADERS: &str = "election-timeout-max-ms = 3000";
 
 /// All strings of a reply or message, separated by spaces. A null is `_`.
 fn flatten(value: &Value) -> String {

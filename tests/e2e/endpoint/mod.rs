@@ -7,6 +7,7 @@ mod events;
 mod failover;
 mod libraries;
 mod links;
+mod module_types;
 mod one_keyspace;
 mod one_redis;
 mod planned;

@@ -4,12 +4,12 @@
 
 use super::reply::{self, Reply};
 use kvorum_keyspace::command::integer;
-use kvorum_keyspace::{Args, Command, Error, Slot, slot_of};
+use kvorum_keyspace::{Args, Command, Error, SLOTS, Slot, slot_of};
 use std::ops::Range;
 
 /// Where a command that may be split has its keys.
 pub(super) struct Layout {
-    /// The keys with their values. A count may precede them, and options may follow.
+    /// The keys with their values. A count may precede them, and options or a JSON path may follow.
     items: Range<usize>,
     /// Arguments per key.
     step: usize,
@@ -22,6 +22,8 @@ pub(super) enum Merge {
     Whole,
     /// All are equal.
     Same,
+    /// OK if all are, otherwise the first other reply.
+    AllOk,
     Sum,
     /// For each element of the result, the part whose next element it is.
     Interleave(Vec<u16>),
@@ -35,6 +37,8 @@ impl Layout {
         match command.name {
             "mget" | "del" | "unlink" | "exists" | "touch" => Some(Layout { items: 1..args.len(), step: 1 }),
             "mset" => Some(Layout { items: 1..args.len(), step: 2 }),
+            "json.mget" => Some(Layout { items: 1..args.len() - 1, step: 1 }),
+            "json.mset" => Some(Layout { items: 1..args.len(), step: 3 }),
             "msetex" => {
                 let keys = usize::try_from(integer(args[1]).ok()?).ok()?;
                 let end = keys.checked_add(1)?.checked_mul(2)?;
@@ -58,22 +62,30 @@ impl Layout {
     ) -> Result<Merge, Error> {
         /// Each part repeats the options, so their size is limited. Valid ones are much shorter.
         const MAX_OPTION_BYTES: usize = 256;
+        /// A JSON path can be long, so its copies in all parts share a limit.
+        const MAX_REPEATED_BYTES: usize = MAX_OPTION_BYTES * SLOTS as usize;
         if !self.items.len().is_multiple_of(self.step) {
             return Err(Error::wrong_arity(command.name));
         }
         let options = &args[self.items.end..];
-        if options.iter().map(|option| 1 + option.len()).sum::<usize>() > MAX_OPTION_BYTES {
+        let option_bytes: usize = options.iter().map(|option| 1 + option.len()).sum();
+        if command.name == "msetex" && option_bytes > MAX_OPTION_BYTES {
             return Err(Error::SYNTAX);
         }
         let mut keys: Vec<(Slot, usize)> =
             self.items.clone().step_by(self.step).map(|at| (slot_of(args[at]), at)).collect();
         keys.sort_unstable();
+        let groups = || keys.chunk_by(|a, b| a.0 == b.0);
+        if option_bytes > MAX_OPTION_BYTES && option_bytes > MAX_REPEATED_BYTES / groups().count().max(1) {
+            return Err(Error::new("ERR the path length times the number of slots exceeds 4 MiB"));
+        }
         let mut merge = match command.name {
-            "mget" => Merge::Interleave(vec![0; keys.len()]),
+            "mget" | "json.mget" => Merge::Interleave(vec![0; keys.len()]),
             "mset" | "msetex" => Merge::Same,
+            "json.mset" => Merge::AllOk,
             _ => Merge::Sum,
         };
-        for (number, group) in (0..).zip(keys.chunk_by(|a, b| a.0 == b.0)) {
+        for (number, group) in (0..).zip(groups()) {
             let mut digits = itoa::Buffer::new();
             let head = [args[0], digits.format(group.len()).as_bytes()];
             let mut own = kvorum_keyspace::ArgVec::from_slice(&head[..self.items.start]);
@@ -95,6 +107,7 @@ impl Merge {
     pub(super) fn apply(&self, command: &Command, parts: &[Reply]) -> Reply {
         reply::combine(parts, command.is_write(), |parts| match self {
             Merge::Whole | Merge::Same => reply::first(parts),
+            Merge::AllOk => parts.iter().find(|part| part.encoded != "+OK\r\n").or(parts.first()).cloned(),
             Merge::Sum => reply::sum(parts),
             Merge::Interleave(sources) => interleave(sources, parts),
             // An aborted transaction has no elements.
@@ -105,7 +118,7 @@ impl Merge {
     /// Its memory.
     pub(super) fn size_bytes(&self) -> usize {
         match self {
-            Merge::Whole | Merge::Same | Merge::Sum => 0,
+            Merge::Whole | Merge::Same | Merge::AllOk | Merge::Sum => 0,
             Merge::Interleave(sources) => size_of_val(&sources[..]),
             Merge::Splice(kept) => kept.iter().map(|item| size_of_val(item) + item.1.len()).sum(),
         }

@@ -63,6 +63,26 @@ fn a_partly_executed_write_is_unknown() {
 }
 
 #[test]
+fn json_commands_are_split_by_slot_and_merges_are_not() {
+    let mut client = cluster();
+    assert_eq!(client.call("JSON.MSET a $ 0 b $ 2 a $ 1 c $ {}"), "+OK");
+    assert_eq!(client.call("JSON.MGET a f b a $"), "*4 $3 [1] $-1 $3 [2] $3 [1]");
+    // A missing parent is reported, whichever part has it.
+    assert_eq!(client.pipeline(&["JSON.MSET a $ 1 c $.x.y 1", "JSON.MSET b $ 2 c $.x.y 1"]), ["$-1"; 2]);
+    assert!(client.call("JSON.MSET a $ 3 b $").starts_with("-ERR wrong number"));
+    assert!(client.call("JSON.MSET a $ 3 f $.x 1").starts_with("-UNKNOWN"));
+
+    let path = format!("$.{}", "x".repeat(4000));
+    assert_eq!(client.call(&format!("JSON.MGET a b {path}")), "*2 $2 [] $2 []");
+    let keys: Vec<_> = (0..2000).map(|number| number.to_string()).collect();
+    assert!(client.call(&format!("JSON.MGET {} {path}", keys.join(" "))).contains("exceeds 4 MiB"));
+
+    for line in ["CMS.MERGE b 2 b f", "TDIGEST.MERGE b 1 f", "JSON.MGET b f $; +OK"] {
+        assert!(client.call(line).starts_with("-CROSSSLOT"), "{line}");
+    }
+}
+
+#[test]
 fn earlier_replies_do_not_wait_for_a_dead_shard() {
     let mut client = cluster();
     client.world().broken = Some((0, None));
