@@ -97,6 +97,53 @@ async fn every_type_is_paged_completely_without_counting_as_a_use() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn documents_filters_and_sketches_have_views_that_need_their_commands() -> Result<()> {
+    let (_cluster, mut admin, api) = standalone().await?;
+    let document = json!({ "ids": Vec::from_iter(u64::MAX - 1000..u64::MAX), "name": "é" });
+    run(
+        &mut admin,
+        [
+            &format!("JSON.SET ReJSON-RL $ {document}"),
+            "BF.MADD MBbloom-- a b",
+            "CF.ADD MBbloomCF a",
+            "CMS.INITBYDIM CMSk-TYPE 20 3",
+            "CMS.INCRBY CMSk-TYPE a 7",
+            "TOPK.RESERVE TopK-TYPE 200 2000 7 0.9",
+            "TDIGEST.CREATE TDIS-TYPE",
+            "TDIGEST.ADD TDIS-TYPE 1 2.5 9",
+        ],
+    )
+    .await?;
+    run(&mut admin, (0..150).map(|rank| format!("TOPK.INCRBY TopK-TYPE i{rank} {}", 150 - rank))).await?;
+    let ranking: Vec<_> = (0..150).map(|rank| format!("{rank} i{rank} {}", 150 - rank)).collect();
+    for (kind, command, page_count, length, text) in [
+        ("ReJSON-RL", "json.get", 2, document.to_string().len(), format!("{document:#}").as_str()),
+        ("MBbloom--", "bf.info", 1, 2, "Capacity 100"),
+        ("MBbloomCF", "cf.info", 1, 1, "Bucket size 2"),
+        ("CMSk-TYPE", "cms.info", 1, 7, "width 20\ndepth 3"),
+        ("TopK-TYPE", "topk.list", 2, 150, ranking.join("\n").as_str()),
+        ("TDIS-TYPE", "tdigest.quantile", 1, 3, "\n0.5 2.5\n"),
+    ] {
+        assert_eq!(names(&api.pages(&format!("keys?type={kind}")).await?), [kind]);
+        let path = format!("value?key={kind}");
+        let pages = api.pages(&path).await?;
+        assert_eq!((pages.len(), &pages[0]["length"]), (page_count, &json!(length)), "{kind}");
+        assert!(rows(&pages).join("\n").contains(text), "{pages:?}");
+
+        run(&mut admin, [format!("ACL SETUSER app reset on >pw %R~* +type +{command}")]).await?;
+        assert_eq!(rows(&api.user("app").pages(&path).await?), rows(&pages));
+        run(&mut admin, [format!("ACL SETUSER app +@read -{command}")]).await?;
+        api.user("app").expect(&path, 403, "NOPERM").await?;
+    }
+    assert_eq!(api.get("value?key=TopK-TYPE").await?["labels"][0], json!(["k", "200"]));
+
+    run(&mut admin, [format!("JSON.SET large $ \"{}\"", "x".repeat(16 << 20))]).await?;
+    api.expect("value?key=large", 422, "16 MiB").await?;
+    assert_eq!(api.get("details").await?["keys"]["big"][0]["kind"], "ReJSON-RL");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_listed_name_opens_its_key_in_its_database() -> Result<()> {
     let (_cluster, mut admin, api) = standalone().await?;
     run(&mut admin, [&format!("SET {} v", "k".repeat(2049)), "SELECT 3"]).await?;

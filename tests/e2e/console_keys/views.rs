@@ -26,10 +26,13 @@ async fn keys_and_values_are_shown_as_text_to_a_restricted_user() -> Result<()> 
         ("zset", "ZADD KEY 1 #", 2),
         ("list", "RPUSH KEY #", 2),
         ("stream", "XADD KEY * # #", 3),
+        ("json", r#"JSON.SET KEY $ ["\#"]"#, 2),
+        ("top-k", "TOPK.ADD KEY #", 2),
         ("series", "TS.ADD KEY 1000 -2 LABELS # #", 3),
     ];
     let long_markup = MARKUP.to_owned() + &"w".repeat(200);
     let key = |kind| format!("app:{kind}{long_markup}");
+    run(&mut admin, [format!("TOPK.RESERVE {} 1", key("top-k"))]).await?;
     run(
         &mut admin,
         types.map(|(kind, write, _)| write.replace('#', &long_markup).replace("KEY", &key(kind))),
@@ -48,7 +51,7 @@ async fn keys_and_values_are_shown_as_text_to_a_restricted_user() -> Result<()> 
     let page = &mut open(&cluster, "keys")?;
     shows(page, VISIBLE, "Log in with a database user to browse").await?;
     log_in(page, "app").await?;
-    shows(page, LISTED, "^(app:[^,]*<img.src=x>w+,?){7}$").await?;
+    shows(page, LISTED, "^(app:[^,]*<img.src=x>w+,?){9}$").await?;
     ensure!(check_rendering(page)?.contains("app:hash"));
     for (kind, _, markups) in types {
         click(page, &format!("a[data-key^='app:{kind}']"))?;

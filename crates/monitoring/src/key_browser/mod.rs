@@ -5,6 +5,7 @@
 //! number does not depend on the size of the database. No state is kept between requests.
 
 mod error;
+mod json;
 mod list;
 mod query;
 mod session;

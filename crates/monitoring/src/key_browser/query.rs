@@ -1,9 +1,8 @@
 //! The query string of a key browser request.
 
 use super::text::{MAX_KEY_BYTES, unescape_key, unescape_pattern};
+use kvorum_keyspace::value::TYPE_NAMES;
 
-/// The replies of TYPE for existing keys.
-const TYPES: [&str; 7] = ["string", "hash", "list", "set", "zset", "stream", "TSDB-TYPE"];
 /// The longest cursor is a stream ID: two 64-bit numbers and a hyphen.
 const MAX_CURSOR_BYTES: usize = 41;
 
@@ -25,7 +24,7 @@ pub(crate) enum QueryError {
     Database,
     #[error("invalid `cursor`: expected a non-negative integer, or an entry ID for a stream")]
     Cursor,
-    #[error("invalid `type`: expected one of {}", TYPES.join(", "))]
+    #[error("invalid `type`: expected one of {}", TYPE_NAMES.join(", "))]
     Type,
     #[error("`{0}` exceeds the limit of {MAX_KEY_BYTES} bytes")]
     TooLong(&'static str),
@@ -48,7 +47,8 @@ impl BrowseQuery {
                 "cursor" => return Err(QueryError::Cursor),
                 "match" => query.pattern = Some(limited("match", unescape_pattern(&bytes))?),
                 "type" => {
-                    query.kind = Some(TYPES.into_iter().find(|kind| *kind == value).ok_or(QueryError::Type)?)
+                    query.kind =
+                        Some(TYPE_NAMES.iter().copied().find(|kind| *kind == value).ok_or(QueryError::Type)?)
                 }
                 "key" => query.key = Some(limited("key", unescape_key(&bytes))?),
                 _ => return Err(QueryError::Unknown(name.to_owned())),

@@ -6,7 +6,7 @@ use kvorum_keyspace::Args;
 use kvorum_resp::client::{Client, ClientLimits, Reply};
 use std::net::SocketAddr;
 
-const MAX_REPLY_BYTES: usize = 16 << 20;
+pub(super) const MAX_REPLY_BYTES: usize = 16 << 20;
 
 /// The authenticated user of an HTTP request.
 pub(crate) struct Login {

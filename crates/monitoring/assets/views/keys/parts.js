@@ -5,7 +5,7 @@ import { h } from "../../lib/dom.js"
 import { bytes, span } from "../../lib/format.js"
 
 /**
- * How each reply of TYPE is shown. `cursor` names the position that a user can jump to.
+ * How each reply of TYPE is shown. A type without columns is one text. `cursor` names the position that a user can jump to.
  * @type {Record<string, { name: string, unit: string, columns: string[], cursor?: string }>}
  */
 export const TYPES = {
@@ -16,6 +16,12 @@ export const TYPES = {
   zset: { name: "zset", unit: "Members", columns: ["Rank", "Member", "Score"], cursor: "Rank" },
   stream: { name: "stream", unit: "Entries", columns: ["ID, newest first", "Fields"], cursor: "Entry ID" },
   "TSDB-TYPE": { name: "series", unit: "Samples", columns: ["Time (UTC), newest first", "Timestamp", "Value"], cursor: "Timestamp" },
+  "ReJSON-RL": { name: "json", unit: "Bytes", columns: [], cursor: "Byte offset" },
+  "MBbloom--": { name: "bloom", unit: "Items", columns: ["Parameter", "Value"] },
+  MBbloomCF: { name: "cuckoo", unit: "Items", columns: ["Parameter", "Value"] },
+  "CMSk-TYPE": { name: "count-min", unit: "Total count", columns: ["Parameter", "Value"] },
+  "TopK-TYPE": { name: "top-k", unit: "Items", columns: ["Rank", "Item", "Count"], cursor: "Rank" },
+  "TDIS-TYPE": { name: "t-digest", unit: "Observations", columns: ["Quantile", "Estimate"] },
 }
 
 export const denied = () => h("span.soft", { title: "This user may not run the command that reports it" }, "denied")

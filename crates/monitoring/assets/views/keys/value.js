@@ -20,7 +20,7 @@ export function valuePanel(search, key) {
       facts(page),
       page.labels.length > 0 && h("p.labels", null, page.labels.map(label => dataText(label.join("=")))),
       page.type === "TSDB-TYPE" && plot(page.rows),
-      h("div.rows", { tabindex: 0, "data-type": page.type }, page.type === "string" ? cell(page.rows[0][0]) : table(page)),
+      h("div.rows", { tabindex: 0, "data-type": page.type }, TYPES[page.type].columns.length ? table(page) : cell(page.rows[0][0])),
     ]
     return { content, next: page.next, cursorName: TYPES[page.type].cursor }
   })
