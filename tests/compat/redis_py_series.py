@@ -87,6 +87,7 @@ for protocol in (2, 3):
     options = dict(protocol=protocol, decode_responses=True, legacy_responses=False)
     client = (redis.RedisCluster if mode == "cluster" else redis.Redis).from_url(f"redis://{address}", **options)
     client.flushall()
-    same([module["name"] for module in redis.Redis.from_url(f"redis://{address}", **options).info()["modules"]], ["timeseries"])
+    modules = redis.Redis.from_url(f"redis://{address}", **options).info()["modules"]
+    same([module["name"] for module in modules], ["timeseries", "ReJSON", "bf"])
     for check in (writes, ranges, searches, waits):
         check(client.ts())

@@ -158,6 +158,14 @@ async fn a_relay_survives_the_upgrade_and_closes_in_a_partial_partition() -> Res
     old_subscriber.call(&words("SUBSCRIBE room")).await?;
     let denial = relayed.call(&words("ACL SETUSER ann -@json")).await?;
     ensure!(denial.to_string().contains("upgrade --finish"), "0.2 would disable this user: {denial}");
+    for line in ["JSON.SET doc $ 1", "BF.EXISTS filter a", "ACL SETUSER ann -json.set"] {
+        let reply = relayed.call(&words(line)).await?;
+        ensure!(reply.to_string().contains("upgrade --finish"), "{line}: {reply}");
+    }
+    for line in ["MODULE LIST", "INFO modules", "HELLO 2"] {
+        let modules = relayed.call(&words(line)).await?.to_string();
+        ensure!(modules.contains("timeseries") && !modules.contains("ReJSON"), "{modules}");
+    }
     succeed(&mut cluster.kvorum(&[
         "cluster",
         "upgrade",

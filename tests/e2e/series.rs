@@ -52,7 +52,10 @@ async fn redis_py_and_users_work_in_both_modes() -> Result<()> {
     for shape in [Shape::default(), Shape::standalone(3, "quorum-fsync")] {
         let (cluster, mut client) = filled(shape).await?;
         let (mode, client) = (cluster.shape().mode, &mut client);
-        assert_eq!(say(client, "MODULE LIST").await?, "name timeseries ver 81000 path args");
+        assert_eq!(
+            say(client, "MODULE LIST").await?,
+            "name timeseries ver 81000 path args name ReJSON ver 80800 path args name bf ver 80800 path args"
+        );
         say(client, "ACL SETUSER ann on >word %R~a ~b %W~c +@timeseries +eval +multi +exec; AUTH ann word")
             .await?;
         for line in ["TS.QUERYINDEX all=yes", "TS.QUERYLABELS VALUES name"] {

@@ -91,6 +91,7 @@ async fn upgrade_step_by_step(level: u16) -> Result<()> {
     let (_, said) = operate(&cluster, &["upgrade"])?;
     assert!(said.contains("enables:\n  - ") && said.contains("one at a time: server 3."), "{said}");
     assert_eq!(said.contains("Time series"), level == 1, "only new features are listed: {said}");
+    assert!(said.contains("JSON documents"), "{said}");
     assert_eq!(cluster.client().call(&["SET", "kept", "1"]).await, Outcome::Ok(Value::ok()));
     let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
     assert!(!finished && said.contains("server 3 runs version"), "{said}");

@@ -39,6 +39,7 @@ const CHANGES: &[(u16, &str)] = &[
         "Blocked XREADGROUP and TS.READ end like in Redis 8.6, and consumer group lag omits trimmed entries.",
     ),
     (3, "Servers report Redis 8.6, and use its commands, number formats, error messages and encoding names."),
+    (3, "JSON documents, Bloom filters and the other probabilistic types can be created."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

@@ -44,9 +44,10 @@ async fn with_both<T>(compare: impl FnOnce(&mut Plain, &mut Plain) -> T) -> T {
 /// The name of each core command, and the replies of both servers to `COMMAND INFO|DOCS name`.
 async fn both(sub: &str) -> Vec<(String, Reply, Reply)> {
     with_both(|ours, theirs| {
-        let mut own = core_commands(ours, "timeseries");
+        let mut own = core_commands(ours, &["timeseries", "ReJSON", "bf"]);
         own.retain(|name| !VALKEY.contains(&name.as_str()) && !name.starts_with("kvorum"));
-        let mut names = core_commands(theirs, "vectorset");
+        assert!(own.remove("restore-chunks"), "the import of a backup sends this internal command");
+        let mut names = core_commands(theirs, &["vectorset"]);
         names.retain(|name| !REPLICATION.contains(&name.as_str()));
         assert!(names.len() > 300, "only {} commands are listed", names.len());
         assert!(own == names, "on one server only: {:?}", &own ^ &names);
@@ -59,8 +60,12 @@ async fn both(sub: &str) -> Vec<(String, Reply, Reply)> {
     .await
 }
 
-fn core_commands(server: &mut Plain, module: &str) -> BTreeSet<String> {
-    let of_module = words(Some(&server.call(&["COMMAND", "LIST", "FILTERBY", "MODULE", module]).unwrap()));
+fn core_commands(server: &mut Plain, modules: &[&str]) -> BTreeSet<String> {
+    let mut of_module = Vec::new();
+    for module in modules {
+        of_module
+            .extend(words(Some(&server.call(&["COMMAND", "LIST", "FILTERBY", "MODULE", module]).unwrap())));
+    }
     let all = words(Some(&server.call(&["COMMAND", "LIST"]).unwrap()));
     all.into_iter().filter(|name| !of_module.contains(name)).collect()
 }

@@ -79,6 +79,7 @@ fn address(command: &Command) -> usize {
 
 /// The bit of a category, in upper or lower case.
 pub(super) fn category(name: &[u8]) -> Option<u32> {
+    const { assert!(ACL_CATEGORIES.len() <= u32::BITS as usize) };
     ACL_CATEGORIES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name)).map(|bit| 1 << bit)
 }
 

@@ -149,14 +149,42 @@ fn rules_keep_the_names_of_absent_commands_and_categories() {
 
 #[test]
 fn only_denials_of_absent_names_wait_for_the_upgrade() {
-    for (rules, waits) in
-        [("+@json +vadd -psync -get ~-vadd", false), ("-vadd", true), ("(+@all -@json)", true)]
-    {
+    for (rules, waits) in [
+        ("+@json +vadd -psync -get ~-vadd", false),
+        ("-vadd", true),
+        ("(+@all -@json)", true),
+        ("-@search", true),
+        ("-bf.add", true),
+        ("+json.get -ts.add -@timeseries", false),
+    ] {
         assert_eq!(
             user(rules).stored().rules.iter().any(|rule| absent::has_new_denial(rule)),
             waits,
             "{rules}"
         );
+    }
+}
+
+#[test]
+fn module_commands_need_their_category_and_all_their_keys() {
+    for (category, line, key) in [
+        ("json", "JSON.MGET a b $", 2),
+        ("json", "JSON.MSET a $ 1 b $ 2", 4),
+        ("json", "JSON.DEBUG MEMORY b", 2),
+        ("bloom", "BF.ADD b x", 1),
+        ("cuckoo", "CF.COMPACT b", 1),
+        ("cms", "CMS.MERGE a 2 a b WEIGHTS 1 1", 4),
+        ("topk", "TOPK.LIST b", 1),
+        ("tdigest", "TDIGEST.MERGE a 2 a b OVERRIDE", 4),
+    ] {
+        assert_eq!(check(&user(&format!("+@{category} ~a ~b")), line), Ok(()), "{line}");
+        assert_eq!(check(&user(&format!("+@{category} ~a")), line), Err(Denial::Key(key)), "{line}");
+        assert_eq!(check(&user(&format!("+@all -@{category} ~*")), line), Err(Denial::Command), "{line}");
+    }
+    let write_only = user("+@all %W~a");
+    assert_eq!(check(&write_only, "JSON.SET a $ 1"), Ok(()));
+    for line in ["JSON.GET a", "JSON.ARRPOP a", "JSON.NUMINCRBY a $ 0", "TOPK.ADD a x", "CMS.MERGE a 1 a"] {
+        assert!(check(&write_only, line).is_err(), "{line}");
     }
 }
 

@@ -285,7 +285,7 @@ impl Session {
         out.bulk(b"modules");
         // A Sentinel has no role, and no data.
         if role.is_some() {
-            super::server::write_modules(out)
+            super::modules::write_list(level, out)
         } else {
             out.array(0)
         }

@@ -43,7 +43,7 @@ const SECTIONS: [(&str, bool, Section); 17] = [
     ("replication", true, replication),
     ("cpu", true, cpu),
     ("hotkeys", true, hotkeys),
-    ("modules", true, |_| super::server::modules_section()),
+    ("modules", true, |facts| super::modules::info_section(facts.level)),
     ("commandstats", false, commandstats),
     ("errorstats", true, errorstats),
     ("latencystats", false, latencystats),

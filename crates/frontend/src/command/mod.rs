@@ -23,6 +23,7 @@ mod link;
 mod memory;
 mod migrate;
 mod migration;
+mod modules;
 mod persistence;
 mod proxied;
 mod pubsub;

@@ -6,7 +6,6 @@ use super::{
 };
 use crate::port::redis_version;
 use crate::stats::clock::wall_time;
-use kvorum_keyspace::command::series;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use tracing::info;
 
@@ -114,25 +113,9 @@ fn lolwut(Call { args, context, out, .. }: Call<'_>) -> Answer {
 }
 
 /// MODULE LIST: modules cannot be loaded.
-fn list(Call { out, .. }: Call<'_>) -> Answer {
-    write_modules(out);
+fn list(Call { context, out, .. }: Call<'_>) -> Answer {
+    super::modules::write_list(context.level(), out);
     DONE
-}
-
-/// Time series are built in, but clients look for their module.
-pub(super) fn write_modules(out: &mut dyn Sink) {
-    out.array(1);
-    out.map(4);
-    ["name", series::MODULE, "ver"].iter().for_each(|text| out.bulk(text.as_bytes()));
-    out.int(series::MODULE_VERSION);
-    ["path", "", "args"].iter().for_each(|text| out.bulk(text.as_bytes()));
-    out.array(0);
-}
-
-/// The same for INFO.
-pub(super) fn modules_section() -> String {
-    let (name, version) = (series::MODULE, series::MODULE_VERSION);
-    format!("# Modules\r\nmodule:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n")
 }
 
 fn not_allowed(_: Call<'_>) -> Answer {

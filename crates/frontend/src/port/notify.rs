@@ -29,13 +29,13 @@ fn event(name: &'static str) -> Option<(u8, &'static str)> {
         | "restore" => b'g',
         "set" | "setrange" | "incrby" | "incrbyfloat" | "append" | "setbit" | "pfadd" | "pfmerge" => b'$',
         "sortstore" => b'l',
+        _ if name.starts_with("ts.") || name.starts_with("json.") => b'd',
         _ => match name.as_bytes()[0] {
             b'l' | b'r' => b'l',
             b's' => b's',
             b'h' => b'h',
             b'z' | b'g' => b'z',
             b'x' => b't',
-            b't' => b'd',
             _ => return None,
         },
     };

@@ -170,6 +170,8 @@ fn the_check_names_what_would_surprise_an_operator() {
             "loadmodule /m/redistimeseries.so\nloadmodule /m/redisearch.so",
             "search commands are not available",
         ),
+        ("loadmodule /m/rejson.so", "JSON is built in"),
+        ("loadmodule /m/redisbloom.so", "probabilistic types are built in"),
         ("aclfile empty", "defines no users"),
         ("user ann on >sesame", "full access without a password"),
         ("user default on >sesame\u{a0}~*", "redis.conf:1: word 4: the value includes a no-break space"),

@@ -25,7 +25,7 @@ use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
 use kvorum_endpoint::{BatchOptions, Caller};
 use kvorum_keyspace::command::Table;
-use kvorum_keyspace::{Args, Command, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink, unknown_command};
+use kvorum_keyspace::{Args, Command, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink};
 use kvorum_resp::{Protocol, RespSink};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -264,7 +264,7 @@ impl Session {
         }
         let context = if self.multi.is_some() { Context::Queue } else { Context::Request };
         let unknown = |error| Action::Refuse { command: None, error };
-        let top = table.lookup(args[0]).ok_or_else(|| unknown(unknown_command(args)))?;
+        let top = table.lookup(args[0]).ok_or_else(|| unknown(super::modules::unknown_command(args)))?;
         let command = top.resolve(args).or_else(|error| {
             // For Redis, DEBUG is one command. It is checked and queued whatever its first argument is.
             if context == Context::Queue && top.flags.has(Flags::PROTECTED) {

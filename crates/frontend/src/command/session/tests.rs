@@ -6,7 +6,7 @@ use crate::command::{Next, lookup};
 use crate::port::backend::Backend;
 use crate::port::outcome::BatchOutcome;
 use crate::port::{Port, PortContext};
-use crate::testing::{Scripted, port};
+use crate::testing::{MODULE_LIST, Scripted, port};
 use kvorum_cluster::{Mode, ServerId, ShardId};
 use kvorum_keyspace::Sink;
 use kvorum_node::Batch;
@@ -191,8 +191,10 @@ fn redis_rs() {
         hello.contains("$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n$4\r\nmode\r\n$7\r\ncluster\r\n"),
         "{hello}"
     );
-    assert!(hello.ends_with("$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*1\r\n%4\r\n\
-             $4\r\nname\r\n$10\r\ntimeseries\r\n$3\r\nver\r\n:81000\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n"), "{hello}");
+    assert!(
+        hello.ends_with(&format!("$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n{MODULE_LIST}")),
+        "{hello}"
+    );
     client.expect("CLIENT SETINFO LIB-NAME redis-rs\nCLIENT SETINFO LIB-VER 0.25.0", "+OK\r\n+OK\r\n");
     client.expect("CLIENT GETNAME\nCONFIG GET maxmemory", "_\r\n%1\r\n$9\r\nmaxmemory\r\n$1\r\n0\r\n");
     assert!(client.say("CLUSTER SLOTS").starts_with("*3\r\n*5\r\n:0\r\n:5460\r\n"));
@@ -358,6 +360,8 @@ fn an_http_request_is_not_answered() {
 fn errors_are_those_of_redis() {
     let name = "Client names cannot contain spaces, newlines or special characters.";
     Conversation::standalone().expect_errors(&[
+        ("FT._LIST", "ERR unknown command 'FT._LIST' (Kvorum does not support search)"),
+        ("vcard a", "ERR unknown command 'vcard', with args beginning with: 'a' (Kvorum does not support vector sets)"),
         ("foo bar", "ERR unknown command 'foo', with args beginning with: 'bar' "),
         ("GET", "ERR wrong number of arguments for 'get' command"),
         ("PING a b", "ERR wrong number of arguments for 'ping' command"),
@@ -837,7 +841,9 @@ fn a_reload_takes_nothing_back() {
 #[test]
 fn memory_modules_and_other_small_things() {
     let mut client = Conversation::cluster();
-    client.expect("MODULE LIST\nMEMORY PURGE", "*1\r\n*8\r\n$4\r\nname\r\n$10\r\ntimeseries\r\n$3\r\nver\r\n:81000\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n+OK\r\n");
+    client.expect("MODULE LIST", &MODULE_LIST.replace("%4", "*8"));
+    client.expect("MEMORY PURGE", "+OK\r\n");
+    assert!(client.say("INFO modules").contains("\r\nmodule:name=ReJSON,ver=80800,api=1,"));
     client.expect("LOLWUT VERSION 7", "$17\r\nRedis ver. 8.6.0\n\r\n");
     assert!(client.say("MEMORY DOCTOR").contains("Memory usage is too low"));
     assert!(client.say("MODULE LOAD x").starts_with("-ERR MODULE command not allowed."));
