@@ -545,6 +545,7 @@ fn invariant_replicas_stay_equal_through_snapshots() {
         .map(|row| row.name.to_owned())
         .collect();
     // The writes that need level 3 have a random log of their own.
-    log.used.extend(crate::streams::WRITES.iter().map(|line| line.split(' ').next().unwrap().to_lowercase()));
+    let newer = crate::streams::WRITES.iter().copied().chain(crate::module_types::writes());
+    log.used.extend(newer.map(|line| line.split(' ').next().unwrap().to_lowercase()));
     assert_eq!(log.used, writes, "each write of the command table is in the log, and nothing else");
 }

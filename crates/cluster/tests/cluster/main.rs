@@ -12,6 +12,7 @@ mod failover;
 mod level;
 mod liveness;
 mod meta;
+mod module_types;
 mod moves;
 mod plan;
 mod ports;
