@@ -1,0 +1,103 @@
+//! The CPU time and memory that one command may use.
+//!
+//! Contract: every charge is a function of arguments and content, so all replicas refuse the same commands.
+
+use crate::error::Error;
+use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPLY_BYTES, MAX_WORK};
+
+/// Scanning, hashing or comparing this many bytes is one step.
+const BYTES_PER_STEP: usize = 16;
+
+/// A larger reply may take only a quarter of the temporary memory.
+const SMALL_REPLY_BYTES: usize = 16 << 20;
+
+/// What is left for one command. All of its paths, keys and values share it.
+#[derive(Clone, Debug)]
+pub struct Budget {
+    pub(crate) work: usize,
+    pub(crate) scratch_bytes: usize,
+    growth_bytes: usize,
+    pub(crate) reply_bytes: usize,
+    max_reply_bytes: usize,
+}
+
+impl Default for Budget {
+    /// Only the fixed limits apply.
+    fn default() -> Budget {
+        Budget::new(usize::MAX, usize::MAX)
+    }
+}
+
+impl Budget {
+    /// The command may use `scratch_bytes` while it runs, and may add `growth_bytes` to documents.
+    #[inline]
+    pub fn new(scratch_bytes: usize, growth_bytes: usize) -> Budget {
+        // A reply is copied on its way to the client.
+        let max_reply_bytes = (scratch_bytes / 4).max(scratch_bytes.min(SMALL_REPLY_BYTES));
+        Budget { work: MAX_WORK, scratch_bytes, growth_bytes, reply_bytes: 0, max_reply_bytes }
+    }
+
+    /// Charges a part of the reply.
+    ///
+    /// # Errors
+    /// When the reply would be too large.
+    pub fn reserve_reply(&mut self, bytes: usize) -> Result<(), Error> {
+        self.check_reply(bytes)?;
+        self.reply_bytes += bytes;
+        Ok(())
+    }
+
+    /// Charges the change of a document's accounted memory.
+    ///
+    /// # Errors
+    /// When the document would be too large.
+    #[inline]
+    pub fn resize(&mut self, old_bytes: usize, new_bytes: usize) -> Result<(), Error> {
+        self.check_resize(old_bytes, new_bytes)?;
+        self.growth_bytes = self.growth_bytes.saturating_add(old_bytes) - new_bytes;
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn check_resize(&self, old_bytes: usize, new_bytes: usize) -> Result<(), Error> {
+        check_size(new_bytes, self.growth_bytes.saturating_add(old_bytes))
+    }
+
+    pub(crate) fn check_reply(&self, bytes: usize) -> Result<(), Error> {
+        match self.reply_bytes.saturating_add(bytes) {
+            total if total > MAX_REPLY_BYTES => Err(Error::ReplyTooLarge),
+            total if total > self.max_reply_bytes => Err(Error::OutOfMemory),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn reply_bytes_left(&self) -> usize {
+        self.max_reply_bytes.min(MAX_REPLY_BYTES).saturating_sub(self.reply_bytes)
+    }
+
+    pub(crate) fn spend(&mut self, steps: usize) -> Result<(), Error> {
+        let Some(left) = self.work.checked_sub(steps) else { return Err(Error::TooMuchWork) };
+        self.work = left;
+        Ok(())
+    }
+
+    pub(crate) fn scan(&mut self, bytes: usize) -> Result<(), Error> {
+        self.spend(1 + bytes / BYTES_PER_STEP)
+    }
+
+    /// Charges temporary memory.
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+        let Some(left) = self.scratch_bytes.checked_sub(bytes) else { return Err(Error::OutOfMemory) };
+        self.scratch_bytes = left;
+        Ok(())
+    }
+}
+
+/// Checks the accounted memory of a document against the fixed limit and the available memory.
+#[inline]
+pub(crate) fn check_size(bytes: usize, available: usize) -> Result<(), Error> {
+    if bytes > MAX_DOCUMENT_BYTES {
+        return Err(Error::DocumentTooLarge);
+    }
+    if bytes > available { Err(Error::OutOfMemory) } else { Ok(()) }
+}
