@@ -7,6 +7,7 @@ mod copies;
 mod dumps;
 mod eviction;
 mod filters;
+mod json;
 mod key_sizes;
 mod labels;
 mod level_2;

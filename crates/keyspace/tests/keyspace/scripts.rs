@@ -30,6 +30,16 @@ fn module_scripts_hold_on_the_bare_keyspace() {
     play_all(&root, Script::all(&root).unwrap());
 }
 
+/// Results that a dependency upgrade must not change. `UPDATE_SCRIPTS` leaves them alone.
+#[test]
+fn pinned_results_of_the_corpus_hold() {
+    let scripts = Script::all(&Path::new(ROOT).join("../../../../tests/corpus/pinned")).unwrap();
+    assert!(!scripts.is_empty());
+    let faults: Vec<_> =
+        scripts.iter().flat_map(|script| script.play(&mut Bare::new(), false).faults).collect();
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
 fn play_all(root: &Path, scripts: Vec<Script>) {
     let mut faults = Vec::new();
     for script in scripts {
