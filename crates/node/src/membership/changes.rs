@@ -46,7 +46,7 @@ pub(crate) struct MetaChanges {
     pub(crate) placement: Arc<Placement>,
     /// Held around a change whose outcome is read from the topology behind it.
     pub(crate) alone: tokio::sync::Mutex<()>,
-    /// Shared by all changes while they are proposed. Raising the level takes it exclusively.
+    /// Shared by all changes while they are proposed. A change that depends on the current topology takes it exclusively.
     pub(crate) proposing: tokio::sync::RwLock<()>,
 }
 
@@ -180,8 +180,7 @@ impl MetaChanges {
         }
         if let Change::Rebalance(_) = change {
             for server in topology.servers.values().filter(|server| server.tenure == ServerState::Settled) {
-                let command = MetaCommand::SetTenure { server: server.id, tenure: ServerState::Settling };
-                self.change_topology(topology, &command).await?;
+                self.replace_tenure(server, ServerState::Settling).await?;
             }
             return Ok(rpc::ChangeReply::default());
         }
@@ -330,16 +329,7 @@ impl MetaChanges {
         }
         // Older versions cannot read this entry, even if applying it is rejected. To keep rollback possible
         // after a failure, it is checked against the very topology that it will be applied to.
-        let _exclusive = self.proposing.write().await;
-        let group = self.shards.meta_group().ok_or(ControlError::NotLeader)?;
-        // A request that timed out may have left an entry in the log.
-        let last = group.status().borrow().last;
-        let applied = async {
-            while group.status().borrow().applied < last {
-                sleep(RETRY_PAUSE).await;
-            }
-        };
-        tokio::time::timeout(STEP_TIMEOUT, applied).await.map_err(|_| Indefinite::NoQuorum)?;
+        let _exclusive = self.exclude_changes().await?;
         let view = self.view_of(&topology.cluster_id)?;
         self.propose(&view.topology, &MetaCommand::RaiseLevel { level, servers }).await?;
         match self.views.current() {
@@ -363,6 +353,44 @@ impl MetaChanges {
     ) -> Result<(), ControlError> {
         let _shared = self.proposing.read().await;
         self.propose(topology, command).await
+    }
+
+    /// On the leader of the meta group: proposes a command if `is_due` holds for the topology that it will be applied to.
+    /// An automatic step must not overwrite a concurrent change, such as `cluster leave`.
+    pub(crate) async fn change_topology_if(
+        &self,
+        command: &MetaCommand,
+        is_due: impl FnOnce(&Topology) -> bool,
+    ) -> Result<(), ControlError> {
+        let _exclusive = self.exclude_changes().await?;
+        let view = self.views.current().ok_or(Rejection::NoCluster)?;
+        if is_due(&view.topology) { self.propose(&view.topology, command).await } else { Ok(()) }
+    }
+
+    /// On the leader of the meta group: sets the state of a server, unless it has changed since `server` was read.
+    pub(crate) async fn replace_tenure(
+        &self,
+        server: &kvorum_cluster::Server,
+        tenure: ServerState,
+    ) -> Result<(), ControlError> {
+        let is_unchanged =
+            |now: &Topology| now.server(server.id).is_some_and(|it| it.tenure == server.tenure);
+        self.change_topology_if(&MetaCommand::SetTenure { server: server.id, tenure }, is_unchanged).await
+    }
+
+    /// Waits until all proposed changes are applied, and holds back new ones.
+    async fn exclude_changes(&self) -> Result<tokio::sync::RwLockWriteGuard<'_, ()>, ControlError> {
+        let exclusive = self.proposing.write().await;
+        let group = self.shards.meta_group().ok_or(ControlError::NotLeader)?;
+        // A request that timed out may have left an entry in the log.
+        let last = group.status().borrow().last;
+        let applied = async {
+            while group.status().borrow().applied < last {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(STEP_TIMEOUT, applied).await.map_err(|_| Indefinite::NoQuorum)?;
+        Ok(exclusive)
     }
 
     async fn propose(&self, topology: &Topology, command: &MetaCommand) -> Result<(), ControlError> {

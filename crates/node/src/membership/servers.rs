@@ -26,7 +26,7 @@ use crate::moves::Moves;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::spread::Step;
 use kvorum_cluster::{
-    Feature, FeatureLevel, MetaCommand, SESSION_EXPIRY_MS, ServerId, ServerState, ShardId, Topology, spread,
+    Feature, FeatureLevel, SESSION_EXPIRY_MS, ServerId, ServerState, ShardId, Topology, spread,
 };
 use kvorum_raft::{Group, Member};
 use parking_lot::Mutex;
@@ -122,10 +122,7 @@ impl ServerSteps {
                 ),
                 _ => info!(server = server.id.0, "server is up again"),
             }
-            return self
-                .changes
-                .change_topology(topology, &MetaCommand::SetTenure { server: server.id, tenure })
-                .await;
+            return self.changes.replace_tenure(server, tenure).await;
         }
         Ok(())
     }
@@ -193,12 +190,14 @@ impl ServerSteps {
                 continue;
             }
             // The check took a while, so the step may not be due any more.
-            let Some(view) = self.views.current() else { return Ok(()) };
-            if view.topology.version != topology.version {
-                return Ok(());
-            }
-            info!(?step, "applying the next placement step");
-            return self.changes.change_topology(topology, &command).await;
+            let is_due = |now: &Topology| {
+                let is_unchanged = now.version == topology.version;
+                if is_unchanged {
+                    info!(?step, "applying the next placement step");
+                }
+                is_unchanged
+            };
+            return self.changes.change_topology_if(&command, is_due).await;
         }
         Ok(())
     }

@@ -455,3 +455,28 @@ async fn an_adoption_goes_on_when_its_caller_stops_waiting() {
     town.settled(&[1, 2, 3, 4], 3).await;
     assert_eq!(town.topology().replicas_on(ServerId(4)).count(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_placement_step_does_not_overwrite_a_concurrent_leave() {
+    let town = Town::new(Durability::QuorumFsync).await;
+    sleep(Duration::from_secs(5)).await;
+    let delay = Duration::from_millis(20);
+    town.network.set_faults(NetworkFaults { shortest: delay, longest: delay, ..NetworkFaults::default() }, 1);
+    let set = |tenure| town.propose(move |_| MetaCommand::SetTenure { server: ServerId(3), tenure });
+
+    // A step is applied one round trip after the planner's turn, which gives the time of the next turn.
+    set(ServerState::Settling).await;
+    let settled = async {
+        while town.topology().servers[&ServerId(3)].tenure != ServerState::Settled {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(5), settled).await.unwrap();
+    let next_turn = tokio::time::Instant::now() - 2 * delay + crate::membership::TURN;
+
+    // In that turn, the leave is in the log but not applied yet.
+    set(ServerState::Settling).await;
+    tokio::time::sleep_until(next_turn - delay).await;
+    set(ServerState::LeavingWithFewer).await;
+    eventually("the removal", || town.topology().server(ServerId(3)).is_none()).await;
+}
