@@ -3,8 +3,6 @@
 Redis 8.8 with RedisJSON 8.10 and RedisBloom 8.8 wrote the file in `modules-8.8`; Redis 7.4 with 8.6 and 2.8 the one in `modules-7.4`.
 """
 
-import json
-
 import rdb
 from checks import EQUAL, assert_same
 from dataset import send
