@@ -74,7 +74,7 @@ fn chunks_must_be_canonical() {
 
 #[test]
 fn narrow_floats_in_typed_arrays_become_their_shortest_decimals() {
-    let cbor = b"\x84\xd8\x54\x46\x55\x35\xff\x7b\x01\x80\xda\0\x01\0\0\x42\xcd\x3d\xd8\x55\x44\xcd\xcc\xcc\x3d\xf9\x55\x35";
+    let cbor = b"\x84\xd8\x54\x46\x55\x35\xff\x7b\x01\x80\xda\0\x01\0\0\x42\xcd\x3d\xd8\x55\x44\xcd\xcc\xcc\x3d\xf9\x35\x55";
     assert_eq!(
         text(&from_rdb(4, cbor, 1000).unwrap()),
         "[[0.3333,65504.0,-6e-8],[0.1],[0.1],0.333251953125]"
