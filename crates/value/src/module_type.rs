@@ -41,6 +41,11 @@ pub trait ModuleType: Clone + Debug + Defragment + Send + Sync {
     /// Visits the snapshot chunks, which hold the exact state. Equal values have equal chunks. None exceeds [`MAX_CHUNK_BYTES`].
     fn visit_chunks(&self, visit: &mut dyn FnMut(&[u8]));
 
+    /// About the size of the fields that [`write_rdb`](Self::write_rdb) writes. It may read the whole value, but does not copy it.
+    fn rdb_bytes(&self) -> usize {
+        self.allocated()
+    }
+
     /// Writes the fields of the module's RDB format, without the module ID and the end tag.
     fn write_rdb(&self, sink: &mut dyn ModuleSink);
 

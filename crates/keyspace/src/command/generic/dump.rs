@@ -28,9 +28,9 @@ pub(super) fn dump(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
         }
         _ => record.content.size(),
     };
-    if let ValueRef::Module(_) = record.value {
+    if let ValueRef::Module(value) = record.value {
         // A field is assembled, compressed into a second buffer, and appended.
-        reader.keyspace().admit_scratch(3, size)?;
+        reader.keyspace().admit_scratch(3, value.rdb_bytes())?;
     } else if size > most_bytes / 4 {
         // A string is compressed into a second buffer.
         let copy_bytes = if let ValueRef::String(string) = record.value { string.len() } else { 0 };

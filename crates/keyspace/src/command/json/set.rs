@@ -16,6 +16,17 @@ pub(super) fn set(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -
         [option] if option.eq_ignore_ascii_case(b"xx") => Condition::IfPresent,
         _ => return Err(Error::SYNTAX),
     };
+    // Unlike an edit, a replacement frees a large old document lazily.
+    if is_root(args[2])
+        && condition != Condition::IfAbsent
+        && let Ok(Some(old_bytes)) = writer.module::<Document>(args[1]).map(|old| Some(old?.allocated()))
+    {
+        let budget = &mut budget(writer.keyspace(), args);
+        let value = Document::parse_within(args[3], budget)?;
+        budget.resize(old_bytes, value.allocated())?;
+        writer.put_module(args[1], ModuleEvent::notified("json.set", &args[2..]), value)?;
+        return ok_or_null(true, out);
+    }
     store(writer, "json.set", args, condition, out, Document::set)
 }
 
@@ -56,8 +67,12 @@ fn store(
     ok_or_null(is_stored, out)
 }
 
+fn is_root(path: &[u8]) -> bool {
+    matches!(path, b"$" | b".")
+}
+
 fn admit_creation(path: &[u8], value: &Document, budget: &mut Budget) -> Outcome {
-    if !matches!(path, b"$" | b".") {
+    if !is_root(path) {
         return Err(NOT_AT_ROOT);
     }
     Ok(budget.resize(0, value.allocated())?)

@@ -4,7 +4,7 @@
 //! for that memory, so the waits overlap.
 
 use super::{Table, segment::Segment};
-use crate::value::{Big, Content, prefetch, series::Series};
+use crate::value::{Big, Content, Large, prefetch, series::Series};
 use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
@@ -55,6 +55,7 @@ impl Table {
                 Content::Flat(bytes) => {
                     (0..bytes.len().min(VALUE_BYTES)).step_by(64).for_each(|at| prefetch_index(bytes, at))
                 }
+                Content::Large(Large::Module(value)) => value.prefetch(),
                 large => Series::of(large).into_iter().for_each(Series::prefetch),
             }
             see(n, big);

@@ -1,7 +1,7 @@
 //! Module values and their builders without their static types.
 
 use super::StoredModule;
-use crate::value::Data;
+use crate::value::{Data, prefetch};
 use kvorum_value::allocation::{block, charge};
 use kvorum_value::{ChunkBuilder, DecodeError, DefragStep, Defragment, ModuleType};
 use std::{any::Any, fmt::Debug, ops::ControlFlow};
@@ -20,6 +20,10 @@ impl ModuleValue {
     pub(crate) fn equivalent_len(&self) -> usize {
         const ELEMENT_BYTES: usize = 32;
         self.allocated().div_ceil(ELEMENT_BYTES)
+    }
+
+    pub(crate) fn prefetch(&self) {
+        self.0.prefetch();
     }
 
     pub(super) fn downcast<T: StoredModule>(&self) -> &T {
@@ -50,6 +54,8 @@ impl Defragment for ModuleValue {
 pub(super) trait AnyModule: Any + Debug + Defragment + Send + Sync {
     fn boxed_clone(&self) -> Box<dyn AnyModule>;
     fn boxed_bytes(&self) -> usize;
+    fn prefetch(&self);
+    fn rdb_bytes(&self) -> usize;
     fn chunk_count(&self) -> usize;
     fn visit_chunks(&self, visit: &mut dyn FnMut(&[u8]));
 }
@@ -61,6 +67,14 @@ impl<T: StoredModule> AnyModule for T {
 
     fn boxed_bytes(&self) -> usize {
         self.allocated() + const { block(charge::<T>(T::INLINE_BYTES)) }
+    }
+
+    fn prefetch(&self) {
+        prefetch(self);
+    }
+
+    fn rdb_bytes(&self) -> usize {
+        ModuleType::rdb_bytes(self)
     }
 
     fn chunk_count(&self) -> usize {

@@ -43,6 +43,10 @@ impl<'a> ModuleRef<'a> {
         }
     }
 
+    pub(crate) fn rdb_bytes(self) -> usize {
+        self.boxed().map_or(MAX_PACKED, |value| value.0.rdb_bytes())
+    }
+
     pub(crate) fn write_rdb(self, sink: &mut dyn ModuleSink) {
         (self.kind.row().write_rdb)(self, sink);
     }
