@@ -158,6 +158,30 @@ fn cases(encoding: Encoding) -> &'static [(usize, &'static str)] {
             (50, "300 TS.ADD K # ?"),
             (1, "20000 TS.ADD K # ?; TS.DEL K 0 10000"),
         ],
+        Encoding::Json => &[
+            (1000, "JSON.SET K $ {}"),
+            (100, "JSON.SET K $ {}; 12 JSON.SET K $.m#~20 ?"),
+            (20, "JSON.SET K $ {}; 60 JSON.SET K $.m#~20 [#,true]"),
+            (50, "JSON.SET K $ {}; 20 JSON.SET K $.m#~50 ?; 19 JSON.DEL K $.m#~50"),
+            (1, "JSON.SET K $ {}; 2000 JSON.SET K $.m# ?"),
+            (1, r#"JSON.SET K $ []; 3000 JSON.ARRAPPEND K $ {"id":#}; JSON.ARRTRIM K $ 0 999"#),
+        ],
+        // Pages are charged in advance, and allocated by their first write. So these cases write to all of them.
+        Encoding::Bloom => {
+            &[(200, "BF.ADD K a"), (5, "400 BF.ADD K #"), (1, "BF.RESERVE K 0.01 100000; 100 BF.ADD K #")]
+        }
+        Encoding::Cuckoo => &[(200, "CF.ADD K a"), (1, "CF.RESERVE K 100000; 500 CF.ADD K #")],
+        Encoding::CountMin => {
+            &[(200, "CMS.INITBYDIM K 20 3"), (1, "CMS.INITBYDIM K 10000 5; 200 CMS.INCRBY K # 1")]
+        }
+        Encoding::TopK => &[
+            (100, "TOPK.RESERVE K 5; 9 TOPK.ADD K #"),
+            (1, "TOPK.RESERVE K 500 2000 5 0.9; 900 TOPK.ADD K #~20"),
+        ],
+        Encoding::TDigest => &[
+            (200, "TDIGEST.CREATE K COMPRESSION 20; TDIGEST.ADD K 1"),
+            (3, "TDIGEST.CREATE K; 1000 TDIGEST.ADD K ?"),
+        ],
     }
 }
 

@@ -77,6 +77,23 @@ fn commands(encoding: Encoding) -> &'static str {
             "XADD @ #-1 f ~~;XIDMPRECORD @ p# i #-1;XGROUP CREATE @ g# 0;XREADGROUP GROUP g1 c# STREAMS @ >"
         }
         Encoding::Series => "TS.ADD @ # #.1 CHUNK_SIZE 48 LABELS host @",
+        Encoding::Json => r#"JSON.SET @ $.m# ["~~"];JSON.ARRAPPEND @ $.list "~~""#,
+        Encoding::Bloom => "BF.ADD @ #",
+        Encoding::Cuckoo => "CF.ADD @ #",
+        Encoding::CountMin => "CMS.INCRBY @ # 1",
+        Encoding::TopK => "TOPK.ADD @ #~",
+        Encoding::TDigest => "TDIGEST.ADD @ #",
+    }
+}
+
+/// The command that must precede the first element.
+fn creation(encoding: Encoding) -> Option<&'static str> {
+    match encoding {
+        Encoding::Json => Some(r#"JSON.SET @ $ {"list":[]}"#),
+        Encoding::CountMin => Some("CMS.INITBYDIM @ 600 2"),
+        Encoding::TopK => Some("TOPK.RESERVE @ 100 200 3 0.9"),
+        Encoding::TDigest => Some("TDIGEST.CREATE @"),
+        _ => None,
     }
 }
 
@@ -84,6 +101,9 @@ fn add(bare: &mut Bare, encoding: Encoding, key: usize, element: usize) {
     let mut commands = commands(encoding).to_owned();
     if encoding == Encoding::Series && element == 1 {
         commands += ";DEL @:sum;TS.CREATE @:sum;TS.CREATERULE @ @:sum AGGREGATION sum 100";
+    }
+    if let Some(creation) = creation(encoding).filter(|_| element == 1) {
+        commands = format!("{creation};{commands}");
     }
     let commands = commands.replace('@', &format!("k{key}")).replace('#', &element.to_string());
     for command in commands.replace('~', &"x".repeat(50)).split(';') {

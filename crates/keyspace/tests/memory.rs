@@ -99,6 +99,8 @@ fn copies_count_what_they_retain() {
         ("RPUSH large $", "LTRIM large 5 -1"),
         ("XADD large * a $", "XTRIM large MAXLEN 100"),
         ("SET {slot}# $", "FLUSHALL"),
+        (r#"JSON.MERGE large . {"m#":"$"}"#, "JSON.SET large .m# 1"),
+        ("BF.INSERT large CAPACITY 1000000 ITEMS #", "BF.ADD large x#"),
     ];
     let run = |bare: &mut Bare, pattern: &str, step: usize| {
         for n in (0..4000).step_by(step) {
@@ -138,6 +140,7 @@ fn memory_is_bounded() {
     integers_in_lists_are_packed();
     commands_do_not_duplicate_a_large_collection();
     results_that_do_not_fit_are_rejected();
+    a_large_filter_is_not_duplicated();
 }
 
 /// A keyspace without free memory. `command` has added `len` elements, in which `#` is their number.
@@ -194,6 +197,24 @@ fn results_that_do_not_fit_are_rejected() {
             assert!(peak <= 16 << 20, "{line}: {peak} bytes");
         }
     }
+}
+
+fn a_large_filter_is_not_duplicated() {
+    const LITTLE: usize = 1 << 20;
+    let mut bare = full("BF.INSERT k CAPACITY 5000000 ITEMS", "#", 1_000);
+    let (peak, error) = peak_of_command(&mut bare, "DUMP k");
+    assert!(peak < LITTLE && error == Some(Error::OVER_SERVER_MEMORY), "DUMP: {peak} bytes");
+
+    let snapshot = bare.keyspace.dump();
+    let check = kvorum_keyspace::Purpose::Check;
+    let (peak, checked) =
+        peak_while(|| Keyspace::restore(support::SETTINGS, bare.level, 0, check, &mut &snapshot[..]));
+    assert!(peak < LITTLE && checked.is_ok(), "verification: {peak} bytes");
+
+    let host = support::copies::Interleaved::new(bare, |_, _| {});
+    let file = host.bare.lock().unwrap().keyspace.rdb_file(0, true, host.clone());
+    let (peak, ()) = peak_while(|| file.write(&mut std::io::sink()).unwrap());
+    assert!(peak < LITTLE, "RDB file: {peak} bytes");
 }
 
 /// With a million keys of 16 bytes, each slot has about 60. The keys of 256 slots are enough to measure their memory.

@@ -1,6 +1,6 @@
 //! Random commands, made from the usage lines of the command table. A new command is among them as soon as it has a row.
 
-use super::hostile;
+use super::{hostile, module_commands};
 use kvorum_keyspace::{
     Command,
     command::{
@@ -45,7 +45,7 @@ const FREE: [&str; 18] = [
 const TOKENS: [&str; 2] = ["*", "STOREDIST"];
 
 /// Arguments at the edges of what commands accept.
-const ODD: [&str; 24] = [
+pub const ODD: [&str; 24] = [
     "",
     "0",
     "1",
@@ -93,15 +93,20 @@ impl Generator {
     /// Creates commands of Redis 8.6 from a seed, on these keys.
     pub fn new(seed: u64, keys: &'static [&'static [u8]]) -> Generator {
         Generator::of(seed, keys, |row| {
-            row.group != "timeseries" && !FREE.contains(&row.name) && !row.flags.has(Flags::BLOCKING)
+            row.group != "timeseries"
+                && !module_commands::has(row)
+                && !FREE.contains(&row.name)
+                && !row.flags.has(Flags::BLOCKING)
         })
     }
 
-    /// Creates all commands of these groups, or of all groups if none is named. Many arguments are odd.
+    /// Creates all commands of these groups, or of all but those of [`module_commands`] if none is named. Many arguments are odd.
     pub fn odd(seed: u64, keys: &'static [&'static [u8]], groups: &[&str]) -> Generator {
         Generator {
             is_odd: true,
-            ..Generator::of(seed, keys, |row| groups.is_empty() || groups.contains(&row.group))
+            ..Generator::of(seed, keys, |row| {
+                groups.is_empty() && !module_commands::has(row) || groups.contains(&row.group)
+            })
         }
     }
 

@@ -6,6 +6,7 @@ pub mod copies;
 pub mod dumps;
 pub mod generated;
 pub mod hostile;
+pub mod module_commands;
 pub mod payload;
 pub mod scripts;
 
@@ -43,6 +44,10 @@ impl TreeSink {
         assert!(self.open.is_empty(), "an aggregate announced more than it got: {:?}", self.open);
         assert_eq!(self.done.len(), 1, "exactly one reply: {:?}", self.done);
         self.done.pop().unwrap()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty() && self.done.is_empty()
     }
 
     fn push(&mut self, mut reply: Reply) {
@@ -114,7 +119,7 @@ pub struct Bare {
 /// The newest feature level.
 pub const LEVEL: u16 = kvorum_keyspace::FEATURE_LEVEL;
 
-const SETTINGS: Settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
+pub const SETTINGS: Settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
 
 impl Bare {
     pub fn new() -> Bare {

@@ -1,6 +1,6 @@
 //! Payloads of RESTORE, and what must hold for any of them. The target `restore` of `fuzz/` uses this, too.
 
-use kvorum_keyspace::{Keyspace, NullSink, Run, Settings, lookup};
+use kvorum_keyspace::{Budget, Keyspace, NullSink, Run, Settings, lookup};
 
 /// A payload of these bytes, with an RDB version and a right CRC.
 pub fn signed(body: &[u8], version: u16) -> Vec<u8> {
@@ -20,8 +20,19 @@ fn crc64(bytes: &[u8]) -> u64 {
 }
 
 /// Commands that read and change a value of each type.
-const USES: [&str; 26] = [
+const USES: &[&str] = &[
     "DUMP k",
+    "JSON.GET k $..*",
+    "JSON.NUMINCRBY k $..* 1",
+    "JSON.DEL k $..a",
+    "BF.MADD k a b c",
+    "CF.INSERT k ITEMS a a a",
+    "CF.DEL k a",
+    "CMS.INCRBY k a 9",
+    "TOPK.INCRBY k a 9 b 2",
+    "TOPK.LIST k",
+    "TDIGEST.ADD k 1 2",
+    "TDIGEST.QUANTILE k 0.1 0.9",
     "SORT k ALPHA",
     "HGETALL k",
     "HRANDFIELD k -3",
@@ -64,6 +75,10 @@ fn check_at(level: u16, body: &[u8]) {
     keyspace.set_level(level);
     let mut run = |args: &[&[u8]]| {
         let command = lookup(args[0]).and_then(|command| command.resolve(args).ok()).expect("a command");
+        if !command.has_payload() {
+            // The next layer of a corrupt filter may take hundreds of megabytes.
+            keyspace.set_budget(Budget { room: keyspace.used_memory() + (1 << 20), ..Budget::NONE });
+        }
         let outcome = match command.run {
             Run::Read(read) => read(&keyspace.reader(0, NOW_MS, NOW_MS), args, &mut NullSink),
             Run::Write(write) => write(&mut keyspace.writer(0, NOW_MS, 0), args, &mut NullSink),
