@@ -72,11 +72,13 @@ fn cargo_packages_the_program_and_its_libraries() -> Result<()> {
         "config",
         "endpoint",
         "frontend",
+        "json",
         "keyspace",
         "migrate",
         "monitoring",
         "node",
         "platform",
+        "probabilistic",
         "progress",
         "proto",
         "raft",
@@ -84,6 +86,7 @@ fn cargo_packages_the_program_and_its_libraries() -> Result<()> {
         "script",
         "tls",
         "transfer",
+        "value",
     ];
     // Verifying would build the program once more.
     let mut command = cargo::command(&[

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 /// The directories in `crates/`, from the top layer to the bottom one.
 const LAYERS: [&str; 5] = ["server", "monitoring", "frontend", "config", "resp"];
 
+/// The crates with the data structures of module types.
+const DATA_STRUCTURES: [&str; 2] = ["json", "probabilistic"];
+
 /// Each top-level module of a crate, with the other ones that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
@@ -33,8 +36,17 @@ fn the_frontend_does_not_depend_on_sled_or_the_data_tools() {
 }
 
 #[test]
+fn data_structures_depend_only_on_the_value_interfaces() {
+    for name in DATA_STRUCTURES {
+        let mut own = dependencies(name);
+        own.retain(|dependency| crate_dir(dependency).join("Cargo.toml").exists());
+        assert_eq!(Vec::from_iter(own), ["value"], "dependencies of {name}");
+    }
+}
+
+#[test]
 fn top_level_modules_form_no_import_cycle() {
-    for layer in LAYERS {
+    for layer in LAYERS.into_iter().chain(DATA_STRUCTURES) {
         let imports = imports(&crate_dir(layer).join("src"));
         assert!(imports.values().any(|imported| !imported.is_empty()), "no imports found in {layer}");
         for (module, imported) in &imports {
