@@ -87,8 +87,8 @@ fn refusal(name: &str, value: &str) -> Option<&'static str> {
 }
 
 /// Whether Kvorum 0.2 ignored this directive, which is now a setting. It must not prevent a start.
-fn was_ignored(directive: &Directive) -> bool {
-    match directive.name.as_str() {
+pub(super) fn was_ignored(name: &str, value: &[u8]) -> bool {
+    match name {
         "cluster-slot-stats-enabled"
         | "stream-idmp-duration"
         | "stream-idmp-maxsize"
@@ -99,9 +99,9 @@ fn was_ignored(directive: &Directive) -> bool {
         | "ts-ignore-max-time-diff"
         | "ts-ignore-max-val-diff"
         | "ts-retention-policy" => {
-            matches!(directive.value.to_ascii_lowercase().as_slice(), b"" | b"0" | b"0.0" | b"block")
+            matches!(value.to_ascii_lowercase().as_slice(), b"" | b"0" | b"0.0" | b"block")
         }
-        name => name.starts_with("bf-") || name.starts_with("cf-"),
+        _ => name.starts_with("bf-") || name.starts_with("cf-"),
     }
 }
 
@@ -165,7 +165,7 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
     let mut zone = None;
     for mut directive in directives {
         if let Some(setting) = Setting::named(&directive.name) {
-            if was_ignored(&directive)
+            if was_ignored(&directive.name, &directive.value)
                 && let Err(why) = setting.set(&mut crate::settings::Config::default(), &directive.value)
             {
                 done.warnings.push(directive.remark(format!("ignored: {why}")));

@@ -1,5 +1,6 @@
 //! The syntax of a redis.conf: a name and its words in each line, with Redis's rules for quotes.
 
+use super::directives::was_ignored;
 use super::files::{Format, trace_of_copying};
 use super::{ConfigError, Directive, Place};
 use crate::settings::name::{Setting, normal};
@@ -28,6 +29,7 @@ pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Vec<Directive>, ConfigEr
         }
         if let Some(setting) = Setting::named(&name)
             && (words.is_empty() || words.len() > 1 && !setting.form().has_several_words())
+            && !was_ignored(&name, &words.join(&b' '))
         {
             return Err(refuse(&format!(
                 "{name}: expected one value; in a redis.conf, quote values with spaces, and put comments on \
