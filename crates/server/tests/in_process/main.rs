@@ -4,10 +4,10 @@
 
 mod hot_keys;
 mod http;
+mod modules;
 mod ports;
 mod script_debug;
 mod sentinel;
-mod series_module;
 mod server_commands;
 mod single_server;
 #[path = "../support/mod.rs"]
