@@ -26,6 +26,19 @@ async fn redis_py_cluster() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_py_json_and_probabilistic_types() -> Result<()> {
+    let script = binary::workspace().join("tests/compat/redis_py_modules.py");
+    for shape in [Shape { servers: 1, durability: "none", ..Shape::default() }, Shape::standalone(1, "none")]
+    {
+        let cluster = Cluster::start(shape).await?;
+        succeed(
+            Command::new(binary::python()?).arg(&script).args([cluster.shape().mode, &cluster.addr(1, 0)]),
+        )?;
+    }
+    Ok(())
+}
+
 /// Runs redis-benchmark and returns its lines with rates.
 fn benchmark(arguments: &[&str]) -> Result<Vec<String>> {
     let output = Command::new("timeout").args(["120", "redis-benchmark"]).args(arguments).output()?;
