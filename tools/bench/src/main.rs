@@ -106,6 +106,8 @@ enum Bench {
     Distance(scenario::distance::Args),
     /// Bytes of a sample, TS.ADD beside SET, and a range of a small and of a large time series
     Series(scenario::series::Args),
+    /// Memory of JSON documents, and CPU time of JSON.SET and BF.ADD relative to SET; fails above fixed limits
+    Modules(scenario::modules::Args),
     /// CPU time of requests with ten times the unrelated data, clients or users; fails when it more than doubles
     Growth(scenario::growth::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
@@ -183,6 +185,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
         Task::Bench(Bench::Distance(args)) => block_on(scenario::distance::run(&args)),
         Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),
+        Task::Bench(Bench::Modules(args)) => block_on(scenario::modules::run(&args)),
         Task::Bench(Bench::Growth(args)) => block_on(scenario::growth::run(&args)),
         Task::Bench(Bench::Followers(args)) => block_on(scenario::followers::run(&args)),
         Task::Bench(Bench::Endpoint(args)) => block_on(scenario::endpoint::run(&args)),
