@@ -45,6 +45,15 @@ pub(crate) fn in_workspace(program: &OsStr) -> Command {
     command
 }
 
+/// Makes the compiler's allocator, jemalloc, use transparent huge pages and keep freed memory, which saves CPU time.
+/// Only for commands that run no tests, because Redis reads the same variable.
+pub(crate) fn with_huge_pages(mut command: Command) -> Command {
+    if cfg!(target_os = "linux") {
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always,dirty_decay_ms:-1");
+    }
+    command
+}
+
 /// Runs a command, and returns its standard output.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("starting {}", command.get_program().display()))?;
@@ -61,9 +70,8 @@ pub(crate) fn metadata() -> Result<Value> {
 /// Runs a command that builds. Returns its executables by the names of their targets; the unit tests of libraries and programs are left out.
 pub(crate) fn build(arguments: &[&str]) -> Result<BTreeMap<String, PathBuf>> {
     let (task, rest) = arguments.split_at(1);
-    let mut build =
-        command(&[task, &["--locked", "--message-format=json-render-diagnostics"], rest].concat());
-    let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
+    let build = command(&[task, &["--locked", "--message-format=json-render-diagnostics"], rest].concat());
+    let output = with_huge_pages(build).stderr(Stdio::inherit()).output().context("starting cargo")?;
     ensure!(output.status.success(), "cargo {} failed", arguments.join(" "));
     let executable = |line: &str| {
         let message: Value = serde_json::from_str(line).ok()?;

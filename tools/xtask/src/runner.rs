@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cargo::{self, in_workspace, workspace};
+use crate::cargo::{self, in_workspace, with_huge_pages, workspace};
 use crate::linters;
 use crate::prepare::{Install, needs, prepare, require};
 use crate::report::{Report, at_idle};
@@ -66,41 +66,32 @@ pub fn ci() -> Result<()> {
     let selection = Selection::of(&[])?;
     let wanted = selection.tools().into_iter().chain(linters::TOOLS).collect();
     let missing = std::thread::scope(|scope| {
-        // Installing mostly waits.
-        scope.spawn(|| {
-            report.run("build tests", cargo::command(&[&WORKSPACE[..], &["--no-run"]].concat()), false)
-        });
-        prepare(&wanted, Install::Yes)
+        // Installing mostly waits, and the linters use one core.
+        let build = with_huge_pages(cargo::command(&[&WORKSPACE[..], &["--no-run"]].concat()));
+        scope.spawn(|| report.run("build tests", build, false));
+        let missing = prepare(&wanted, Install::Yes);
+        report.run("format", cargo::command(&["fmt", "--all", "--check"]), false);
+        report.perform("linters", || linters::run(&tools::python()));
+        missing
     });
-    report.run("format", cargo::command(&["fmt", "--all", "--check"]), false);
-    report.perform("linters", || linters::run(&tools::python()));
     report.perform("licences", crate::licences::check);
     // The fuzz targets are a separate workspace; nothing else checks its lock file.
     let fetch = cargo::command(&["fetch", "--locked", "--manifest-path", "fuzz/Cargo.toml"]);
     report.run("fuzz lock", fetch, false);
-    let lint = || {
-        // `--all-targets` leaves out the test targets with `test = false`.
-        for (name, targets) in [("clippy", "--all-targets"), ("clippy, full tier", "--test=*")] {
-            report.run(
-                name,
-                at_idle(&[
-                    "clippy",
-                    "--locked",
-                    "--workspace",
-                    "--features=kvorum-sim/bugs",
-                    targets,
-                    "--",
-                    "-Dwarnings",
-                ]),
-                false,
-            );
-        }
-        let mut docs = at_idle(&["doc", "--locked", "--workspace", "--no-deps"]);
-        docs.env("RUSTDOCFLAGS", "-D warnings");
-        report.run("docs", docs, false);
-    };
-    run_suites(selection, &missing, None, &report, &lint);
+    run_suites(selection, &missing, None, &report, &|| run_clippy_and_rustdoc(&report));
     report.close()
+}
+
+fn run_clippy_and_rustdoc(report: &Report) {
+    // `--all-targets` leaves out the test targets with `test = false`.
+    for (name, targets) in [("clippy", "--all-targets"), ("clippy, full tier", "--test=*")] {
+        let clippy =
+            ["clippy", "--locked", "--workspace", "--features=kvorum-sim/bugs", targets, "--", "-Dwarnings"];
+        report.run(name, with_huge_pages(at_idle(&clippy)), false);
+    }
+    let mut docs = with_huge_pages(at_idle(&["doc", "--locked", "--workspace", "--no-deps"]));
+    docs.env("RUSTDOCFLAGS", "-D warnings");
+    report.run("docs", docs, false);
 }
 
 /// Runs the suites that can run on this machine, and names the others.
@@ -143,7 +134,7 @@ pub fn soak(suite: &str, numbers: &[(&str, u64)]) -> Result<()> {
     Ok(())
 }
 
-/// `background` runs after the simulation, alongside the end-to-end suites.
+/// `background` runs alongside the bug hunts and the end-to-end suites.
 fn run_suites(
     mut selection: Selection,
     missing: &BTreeSet<Tool>,
@@ -159,7 +150,7 @@ fn run_suites(
         if !simulated.is_empty() {
             let build =
                 at_idle(&[&SIMULATION[..], &["--no-run", "--test=simulation", "--test=bugs"]].concat());
-            scope.spawn(|| report.run("build simulation", build, false));
+            scope.spawn(|| report.run("build simulation", with_huge_pages(build), false));
         }
         for suite in selection.names(Kind::Quick) {
             report.run(suite, cargo::command(&WORKSPACE), true);
@@ -171,13 +162,21 @@ fn run_suites(
             .has_end_to_end()
             .then(|| report.perform("build e2e", || Binaries::build(&selection, server)))?
     });
+    let simulate = |suite: &str| {
+        let arguments = [&SIMULATION[..], &["--test", suite, "--"], &ONE_AT_A_TIME].concat();
+        report.run(suite, at_idle(&arguments), true);
+    };
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            for suite in simulated {
-                let arguments = [&SIMULATION[..], &["--test", suite, "--"], &ONE_AT_A_TIME].concat();
-                report.run(suite, at_idle(&arguments), true);
+        scope.spawn(move || {
+            // The first suite gets all idle time, which is scarce at first: a seed that starves times out.
+            let mut suites = simulated.into_iter();
+            if let Some(first) = suites.next() {
+                simulate(first);
             }
-            background();
+            scope.spawn(background);
+            for suite in suites {
+                simulate(suite);
+            }
         });
         if let Some(binaries) = &binaries {
             run_end_to_end(&selection, binaries, report);
