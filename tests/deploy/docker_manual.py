@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from pathlib import Path
 
 import redis
@@ -25,6 +26,7 @@ PLAIN = redis.Redis(*HOST.endpoint(1))
 ROLLING_UP = "deploy/docker/rolling-up.sh"
 
 
+@cache
 def compose_program():
     try:
         run("docker", "compose", "version")

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -362,17 +363,15 @@ impl Drop for Compose {
 /// # Errors
 /// When it has none.
 pub fn program() -> Result<Command> {
-    let works = |command: &mut Command| {
-        command.arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|s| s.success())
+    // Probed once, because docker-compose takes a second of CPU time to start.
+    static FOUND: OnceLock<Option<&[&str]>> = OnceLock::new();
+    const FORMS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
+    let command = |words: &[&str]| {
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]);
+        command
     };
-    if works(Command::new("docker").arg("compose")) {
-        let mut command = Command::new("docker");
-        command.arg("compose");
-        return Ok(command);
-    }
-    ensure!(
-        works(&mut Command::new("docker-compose")),
-        "neither `docker compose` nor `docker-compose` is here"
-    );
-    Ok(Command::new("docker-compose"))
+    let found =
+        FOUND.get_or_init(|| FORMS.into_iter().find(|words| succeed(command(words).arg("version")).is_ok()));
+    found.map(command).context("neither `docker compose` nor `docker-compose` is here")
 }
