@@ -233,7 +233,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
             child.wait()?;
             bail!("VIOLATION in seed {seed}: it does not end: simulated time has stopped");
         }
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(Duration::from_millis(50));
     };
     let join = |thread: std::thread::JoinHandle<Vec<u8>>| thread.join().unwrap_or_default();
     Ok(Output { status, stdout: join(out), stderr: join(err) })
@@ -300,10 +300,10 @@ fn check(first: u64, seeds: u64, jobs: usize, variant: &Variant, hunt: bool) -> 
                         ),
                         Err(error) => format!("{error:#}"),
                     };
-                    bad.lock().insert(seed, text);
-                    if hunt {
+                    if hunt && text.lines().any(|line| line.starts_with("VIOLATION")) {
                         stop.store(true, Ordering::Relaxed);
                     }
+                    bad.lock().insert(seed, text);
                 }
             });
         }

@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use parking_lot::Mutex;
+
 /// When this many seeds do not show a bug, the test fails.
 const SEEDS: u64 = 200;
 /// Bugs that the simulation cannot show: its clients read nothing between a change and the message about it, and send no script that works too
@@ -72,6 +74,7 @@ fn hunt_from(bug: &str, first: u64, seeds: u64) -> Result<String, String> {
     let is_usual_run = !OF_LIFECYCLE.contains(&bug) && !OF_SESSIONS.contains(&bug);
     let output = Command::new(env!("CARGO_BIN_EXE_kvorum-sim"))
         .args(["check", "--hunt", "--first", &first.to_string(), "--seeds", &seeds.to_string(), "--bug", bug])
+        .args(["--jobs", "1"])
         .args(OF_MOVES.contains(&bug).then_some("--moves"))
         .args(OF_LIFECYCLE.contains(&bug).then_some("--lifecycle"))
         .args(OF_SESSIONS.contains(&bug).then_some("--endpoint"))
@@ -94,7 +97,13 @@ fn each_bug_is_found_within_two_hundred_seeds() {
         .iter()
         .map(|(name, _)| *name)
         .filter(|name| !LEFT_OUT.contains(name) && CHANGES.iter().all(|(change, ..)| change != name));
-    let hunts: Vec<_> = names.map(hunt).collect();
+    // Most bugs show in their first seed, so hunts run in parallel, rather than the seeds of one hunt.
+    let waiting = Mutex::new(names);
+    let work = || std::iter::from_fn(|| waiting.lock().next()).map(hunt).collect::<Vec<_>>();
+    let hunts = std::thread::scope(|scope| {
+        let other = scope.spawn(work);
+        [work(), other.join().expect("no hunt panics")].concat()
+    });
     for hunt in &hunts {
         match hunt {
             Ok(text) | Err(text) => eprintln!("{}", text.chars().take(400).collect::<String>()),

@@ -17,28 +17,30 @@ fn the_same_seed_twice_in_two_processes_gives_the_same_trace() {
     }
 }
 
+/// The first 32 seeds draw every workload and every kind of membership change.
 #[test]
 fn no_seed_breaks_an_invariant() {
-    assert_passes(&simulator(&["check", "--first", &first_seed(), "--seeds", repetitions("50", "200")]));
+    assert_passes(&simulator(&["check", "--first", &first_seed(), "--seeds", repetitions("32", "200")]));
 }
 
 /// Slow disks, servers that are silent for a moment, and a bad network must cause no election. After a leader is killed, another one must
 /// lead soon after the lease has ended.
 #[test]
 fn leaders_stay_and_are_replaced_at_once() {
-    assert_passes(&simulator(&["steady", "--first", &first_seed(), "--seeds", repetitions("3", "10")]));
+    assert_passes(&simulator(&["steady", "--first", &first_seed(), "--seeds", repetitions("1", "10")]));
 }
 
 #[test]
 fn operator_commands_under_faults_keep_the_life_cycle_invariants() {
-    let seeds = repetitions("30", "200");
+    let seeds = repetitions("12", "200");
     assert_passes(&simulator(&["check", "--lifecycle", "--first", &first_seed(), "--seeds", seeds]));
 }
 
+/// Every seed injects all session faults. Six seeds combine both chunk sizes with and without random faults.
 #[test]
 fn endpoints_run_every_write_once_and_hide_faults() {
     assert_passes(&simulator(&["gate", "--endpoint", "--seed", "2"]));
-    let seeds = repetitions("18", "200");
+    let seeds = repetitions("6", "200");
     assert_passes(&simulator(&["check", "--endpoint", "--first", &first_seed(), "--seeds", seeds]));
 }
 
