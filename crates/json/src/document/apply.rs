@@ -4,7 +4,7 @@
 //! clone, which replaces the document when all changes have succeeded.
 
 use super::Document;
-use crate::path::{self, Location, Match, Matches, Step, Wanted};
+use crate::path::{self, Location, Match, Matches, RegexCache, Step, Wanted};
 use crate::value::{Value, ValueRef};
 use crate::{budget::Budget, error::Error, limits::MAX_DEPTH};
 use smallvec::SmallVec;
@@ -58,7 +58,7 @@ impl Document {
     }
 
     pub(super) fn locate(&self, steps: &[Step<'_>], budget: &mut Budget) -> Result<Matches<'_>, Error> {
-        path::select(self.root(), steps, Wanted::Locations, budget)
+        path::select(self.root(), steps, &RegexCache::default(), Wanted::Locations, budget)
     }
 
     pub(super) fn apply(

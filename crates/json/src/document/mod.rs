@@ -54,7 +54,7 @@ impl Document {
     /// # Errors
     /// When the path exceeds a limit or the budget.
     pub fn select(&self, path: &Path<'_>, budget: &mut Budget) -> Result<Vec<ValueRef<'_>>, Error> {
-        Ok(path::select(self.root(), &path.steps, Wanted::All, budget)?
+        Ok(path::select(self.root(), &path.steps, &path.regexes, Wanted::All, budget)?
             .iter()
             .map(|found| found.value)
             .collect())
@@ -65,6 +65,8 @@ impl Document {
     /// # Errors
     /// When the path exceeds a limit or the budget.
     pub fn first(&self, path: &Path<'_>, budget: &mut Budget) -> Result<Option<ValueRef<'_>>, Error> {
-        Ok(path::select(self.root(), &path.steps, Wanted::First, budget)?.first().map(|found| found.value))
+        Ok(path::select(self.root(), &path.steps, &path.regexes, Wanted::First, budget)?
+            .first()
+            .map(|found| found.value))
     }
 }

@@ -29,10 +29,10 @@ pub enum Output<'a> {
 }
 
 impl Output<'_> {
-    /// Prints the text, and charges it as part of the reply.
+    /// Prints the text, and charges it as part of the reply. Each value in it costs a step, because matches may repeat.
     ///
     /// # Errors
-    /// When the reply would be too large. Nothing is allocated then.
+    /// When the reply would be too large, or take too much work. Nothing is allocated then.
     pub fn print(&self, style: Style<'_>, budget: &mut Budget) -> Result<Vec<u8>, Error> {
         let is_compact = style.indent.is_empty() && style.newline.is_empty() && style.space.is_empty();
         // A stored value stays readable when memory is full.
@@ -45,14 +45,19 @@ impl Output<'_> {
         budget.check_reply(encoded_len / MAX_CONTRACTION)?;
         let limit = budget.reply_bytes_left();
         let mut capacity = likely_len(encoded_len);
-        if !is_compact || encoded_len * MAX_EXPANSION > limit {
-            let mut counter = Printer { text: None, len: 0, limit, style, depth: 0 };
+        if !is_compact || encoded_len * MAX_EXPANSION > limit || encoded_len > budget.work {
+            let mut counter = Printer { limit, max_values: budget.work, ..Printer::new(None, style) };
             counter.output(self);
             budget.check_reply(counter.len)?;
+            if counter.values > budget.work {
+                return Err(Error::TooMuchWork);
+            }
             capacity = counter.len;
         }
         let mut text = Vec::with_capacity(capacity);
-        Printer { text: Some(&mut text), len: 0, limit, style, depth: 0 }.output(self);
+        let mut printer = Printer::new(Some(&mut text), style);
+        printer.output(self);
+        budget.spend(printer.values)?;
         budget.reserve_reply(text.len())?;
         Ok(text)
     }
@@ -75,14 +80,13 @@ impl Output<'_> {
 /// The text without whitespace, and without a limit.
 pub(crate) fn compact(output: &Output<'_>) -> Vec<u8> {
     let mut text = Vec::with_capacity(likely_len(output.encoded_len()));
-    Printer { text: Some(&mut text), len: 0, limit: usize::MAX, style: Style::default(), depth: 0 }
-        .output(output);
+    Printer::new(Some(&mut text), Style::default()).output(output);
     text
 }
 
 /// The length of the compact text.
 pub(crate) fn text_len(value: ValueRef<'_>) -> usize {
-    let mut counter = Printer { text: None, len: 0, limit: usize::MAX, style: Style::default(), depth: 0 };
+    let mut counter = Printer::new(None, Style::default());
     counter.value(value);
     counter.len
 }
@@ -91,17 +95,23 @@ fn likely_len(encoded_len: usize) -> usize {
     encoded_len + encoded_len / 2 + 16
 }
 
-/// Its methods return `None` once the text exceeds the limit.
+/// Its methods return `None` once the text exceeds `limit` bytes or `max_values`.
 struct Printer<'a> {
     /// `None` only counts.
     text: Option<&'a mut Vec<u8>>,
     len: usize,
     limit: usize,
+    values: usize,
+    max_values: usize,
     style: Style<'a>,
     depth: usize,
 }
 
-impl Printer<'_> {
+impl<'a> Printer<'a> {
+    fn new(text: Option<&'a mut Vec<u8>>, style: Style<'a>) -> Printer<'a> {
+        Printer { text, len: 0, limit: usize::MAX, values: 0, max_values: usize::MAX, style, depth: 0 }
+    }
+
     fn output(&mut self, output: &Output<'_>) -> Option<()> {
         match output {
             Output::Value(value) => self.value(*value),
@@ -114,6 +124,10 @@ impl Printer<'_> {
     }
 
     fn value(&mut self, value: ValueRef<'_>) -> Option<()> {
+        self.values += 1;
+        if self.values > self.max_values {
+            return None;
+        }
         match value.view() {
             View::Null => self.put(b"null"),
             View::Boolean(true) => self.put(b"true"),

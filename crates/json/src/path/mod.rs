@@ -7,6 +7,7 @@ mod parser;
 mod regex;
 mod select;
 
+pub(crate) use regex::RegexCache;
 pub(crate) use select::{Location, Match, Matches, Wanted, select};
 
 use crate::{budget::Budget, error::Error, limits::MAX_PATH_BYTES, value::Value};
@@ -17,6 +18,8 @@ use std::borrow::Cow;
 #[derive(Debug)]
 pub struct Path<'a> {
     pub(crate) steps: Steps<'a>,
+    /// Shared by all documents that a command reads with this path.
+    pub(crate) regexes: RegexCache,
     is_legacy: bool,
 }
 
@@ -33,7 +36,11 @@ impl<'a> Path<'a> {
         if !text.is_ascii() && str::from_utf8(text).is_err() {
             return Err(Error::NotUtf8);
         }
-        let mut path = Path { steps: Steps::new(), is_legacy: Path::is_legacy_text(text) };
+        let mut path = Path {
+            steps: Steps::new(),
+            regexes: RegexCache::default(),
+            is_legacy: Path::is_legacy_text(text),
+        };
         parser::parse(text, &mut path)?;
         Ok(path)
     }
@@ -99,6 +106,8 @@ impl Filter<'_> {
         match self {
             Filter::Any(filters) | Filter::All(filters) => filters.iter().all(Filter::is_simple),
             Filter::Exists(operand) => operand.is_definite(),
+            // The same two values, however large, are compared for each candidate.
+            Filter::Compare(Operand::Root(_), _, Operand::Root(_)) => false,
             Filter::Compare(a, comparison, b) => {
                 *comparison != Comparison::Regex && a.is_definite() && b.is_definite()
             }

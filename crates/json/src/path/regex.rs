@@ -9,7 +9,7 @@ use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{NFA, WhichCaptures};
 use regex_syntax::ast::ErrorKind;
 use regex_syntax::hir::{Class, Hir, HirKind};
-use std::collections::BTreeMap;
+use std::{cell::RefCell, collections::BTreeMap};
 
 /// Setting up the parser and the compiler.
 const SETUP_STEPS: usize = 5_000;
@@ -23,10 +23,14 @@ const FOLD_STEPS: usize = 1_000_000;
 const ENTRY_BYTES: usize = 2048;
 const UNIT_BYTES: usize = 96;
 
-/// The patterns of one evaluation; `None` for a malformed one, which matches nothing.
-#[derive(Default)]
-pub(super) struct RegexCache(BTreeMap<Vec<u8>, Option<Regex>>);
+/// Compiled patterns. Most paths have none, and then there is no map to drop.
+#[derive(Default, Debug)]
+pub(crate) struct RegexCache(RefCell<Option<Patterns>>);
 
+/// `None` for a malformed pattern, which matches nothing.
+type Patterns = BTreeMap<Vec<u8>, Option<Regex>>;
+
+#[derive(Debug)]
 struct Regex {
     engine: PikeVM,
     cache: Cache,
@@ -35,18 +39,15 @@ struct Regex {
 }
 
 impl RegexCache {
-    pub(super) fn is_match(
-        &mut self,
-        pattern: &[u8],
-        text: &[u8],
-        budget: &mut Budget,
-    ) -> Result<bool, Error> {
+    pub(super) fn is_match(&self, pattern: &[u8], text: &[u8], budget: &mut Budget) -> Result<bool, Error> {
         budget.scan(pattern.len())?;
-        if !self.0.contains_key(pattern) {
+        let mut patterns = self.0.borrow_mut();
+        let patterns = patterns.get_or_insert_default();
+        if !patterns.contains_key(pattern) {
             let regex = compile(pattern, budget)?;
-            self.0.insert(pattern.to_vec(), regex);
+            patterns.insert(pattern.to_vec(), regex);
         }
-        let Some(Some(regex)) = self.0.get_mut(pattern) else { return Ok(false) };
+        let Some(Some(regex)) = patterns.get_mut(pattern) else { return Ok(false) };
         budget.spend(regex.width.saturating_mul(text.len() + 1))?;
         Ok(regex.engine.is_match(&mut regex.cache, text))
     }

@@ -36,16 +36,17 @@ pub(crate) enum Wanted {
 pub(crate) fn select<'a>(
     root: ValueRef<'a>,
     steps: &[Step<'_>],
+    regexes: &RegexCache,
     wanted: Wanted,
     budget: &mut Budget,
 ) -> Result<Matches<'a>, Error> {
-    Evaluator { root, budget, regexes: None, depth: 0 }.query(root, steps, wanted)
+    Evaluator { root, budget, regexes, depth: 0 }.query(root, steps, wanted)
 }
 
 struct Evaluator<'a, 'b> {
     root: ValueRef<'a>,
     budget: &'b mut Budget,
-    regexes: Option<RegexCache>,
+    regexes: &'b RegexCache,
     depth: usize,
 }
 
@@ -240,7 +241,7 @@ impl<'a> Evaluator<'a, '_> {
         self.budget.spend(1)?;
         let order = match (a.view(), b.view()) {
             (View::String(text), View::String(pattern)) if comparison == Comparison::Regex => {
-                return self.regexes.get_or_insert_default().is_match(pattern, text, self.budget);
+                return self.regexes.is_match(pattern, text, self.budget);
             }
             (View::String(a), View::String(b)) => {
                 self.budget.scan(a.len().min(b.len()))?;

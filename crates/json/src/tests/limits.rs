@@ -101,6 +101,33 @@ fn work_is_independent_of_history_and_running_out_changes_nothing() {
 }
 
 #[test]
+fn printing_repeated_matches_counts_as_work() {
+    let document = parse(&format!("[{}]", list(100..199)));
+    let output = Output::Array(vec![document.root(); 10]);
+    assert_eq!(output.print(Style::default(), &mut with_work(999)), Err(Error::TooMuchWork));
+    for work in [1000, 1_000_000] {
+        let mut budget = with_work(work);
+        output.print(Style::default(), &mut budget).unwrap();
+        assert_eq!(budget.work, work - 1000);
+    }
+}
+
+#[test]
+fn a_path_compiles_its_regular_expression_once_for_all_documents() {
+    let budget = &mut Budget::default();
+    let path = path(r#"$[?(@ =~ "(?i)[a-c]")]"#);
+    for _ in 0..100 {
+        assert_eq!(parse(r#"["B","x"]"#).select(&path, budget).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn comparing_two_root_queries_is_not_linear() {
+    assert!(path("$[?(@.a == $.b)]").is_linear());
+    assert!(!path("$[?($.a == $.b)]").is_linear());
+}
+
+#[test]
 fn paths_are_limited_in_length_and_depth() {
     let error = |text: String| Path::parse(text.as_bytes(), &mut Budget::default()).err();
     assert_eq!(error("a".repeat(65_536)), None);
