@@ -38,6 +38,8 @@ pub(super) struct Effect<'a> {
     pub(super) replaces: bool,
     /// The bytes that it appends to a string.
     pub(super) appended_bytes: usize,
+    /// Whether changing a clone copies the whole target.
+    pub(super) copies_target: bool,
     /// The levels of arrays and objects that it puts at the target's location.
     pub(super) depth: usize,
     /// Whether it can fail halfway, or add more than is stated here.
@@ -84,6 +86,9 @@ impl Document {
             // Descendants come before their ancestors, so no change moves a later target.
             targets.sort_unstable_by(|a, b| b.location.cmp(&a.location).then(a.rank.cmp(&b.rank)));
             let scratch_bytes = budget.scratch_bytes;
+            if effect.copies_target {
+                budget.hold(targets.iter().map(|target| target.encoded_len).sum())?;
+            }
             let Document(mut draft) = self.draft(targets.len(), budget)?;
             for target in targets {
                 edit(&mut draft, target, budget, change)?;

@@ -53,7 +53,7 @@ impl Document {
         budget: &mut Budget,
     ) -> Result<Results<usize>, Error> {
         str::from_utf8(suffix).map_err(|_| Error::NotUtf8)?;
-        let effect = Effect { appended_bytes: suffix.len(), ..Effect::default() };
+        let effect = Effect { appended_bytes: suffix.len(), copies_target: true, ..Effect::default() };
         self.update(path, Kind::String, effect, budget, &|string| {
             string.push_str(suffix);
             Ok(string.as_ref().length())

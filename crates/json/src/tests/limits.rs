@@ -155,3 +155,14 @@ fn replies_are_limited_but_one_value_is_always_readable() {
     assert!(once.print(Style::default(), budget).is_ok());
     assert_eq!(once.print(Style::default(), budget), Err(Error::OutOfMemory));
 }
+
+#[test]
+fn appending_to_several_strings_needs_memory_for_their_copies() {
+    let original = format!(r#"["{0:50000}","{0:50000}"]"#, "");
+    let mut document = parse(&original);
+    let scratch = |bytes| Budget::new(bytes, usize::MAX);
+    assert_eq!(document.append_string(&path("$[*]"), b"x", &mut scratch(90_000)), Err(Error::OutOfMemory));
+    assert_eq!(text(&document), original);
+    let lengths = document.append_string(&path("$[*]"), b"x", &mut scratch(120_000)).unwrap();
+    assert_eq!(lengths[..], [Some(50_001); 2]);
+}
