@@ -114,6 +114,16 @@ struct Town {
     origin: Instant,
 }
 
+/// Stops the servers. In a test with several clusters, the earlier ones would otherwise keep using CPU time.
+impl Drop for Town {
+    fn drop(&mut self) {
+        let running: Vec<u64> = self.nodes.lock().keys().copied().collect();
+        for server in running {
+            self.stop_process(server);
+        }
+    }
+}
+
 impl Town {
     /// Three servers and one shard with a replica on each.
     async fn new(durability: Durability) -> Town {
