@@ -339,6 +339,11 @@ fn scan_copies_module_values_without_notifications() -> Result<()> {
 }
 
 #[test]
+fn a_live_import_skips_unsupported_module_values() -> Result<()> {
+    run("modules.skipped_live")
+}
+
+#[test]
 fn module_values_are_exported_to_their_modules() -> Result<()> {
     run("modules.to_server")
 }

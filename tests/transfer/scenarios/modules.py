@@ -136,6 +136,35 @@ def by_scan(world: World) -> None:
     assert_same(values(target, "p:"), values(source))
 
 
+def skipped_live(world: World) -> None:
+    """A live import skips and names the values that Kvorum cannot hold, whenever they appear."""
+    source = Kvorum(world, 1, more_flags=NOTIFYING)
+    target = Kvorum(world, 1)
+    future = rdb.module_value("MBbloom--", 99)
+    send(source.leaders()[0], "JSON.SET deep $ []", "BF.ADD future a")
+    mock = ModuleMock(world, source, rdb.snapshot(rdb.module_key(b"deep", TOO_DEEP), rdb.module_key(b"future", future)))
+    mock.dumps = {b"deep": TOO_DEEP, b"future": future, b"late": future}
+    flags = ("--skip-unsupported", "--prefix", "p:")
+    reasons = ("skipping JSON documents that exceed the limit on nesting depth", "skipping Bloom filters in format version 99")
+
+    # Only the comparison finds that `late` is unsupported.
+    importer = following(world, mock.url, target, *flags)
+    mock.write("BF.ADD late a", "BF.ADD kept a")
+    wait("the replay", lambda: target.ask("EXISTS", "p:kept"))
+    cut_over(importer, *reasons)
+    assert values(target, "p:").keys() == {"kept"}
+
+    # A supported filter replaces a skipped one without a notification.
+    target.ask("FLUSHALL")
+    importer = following(world, mock.url, target, *flags, "--method", "scan")
+    del mock.dumps[b"future"]
+    source.ask("DEL", "future", "kept")
+    wait("the deletion", lambda: not target.ask("EXISTS", "p:kept"))
+    source.ask("BF.ADD", "future", "b")
+    cut_over(importer, *reasons)
+    assert values(target, "p:").keys() == {"future"}
+
+
 def to_server(world: World) -> None:
     """An export needs the modules, and accepts that RedisJSON rounds floats."""
     source = Kvorum(world, 1)

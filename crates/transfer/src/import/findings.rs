@@ -29,7 +29,7 @@ pub(super) struct Findings {
     pub(super) has_series: bool,
     /// The JSON documents and probabilistic values that the target gets.
     pub(super) module_values: ModuleCounts,
-    /// The first key of a supported type that the target would reject, and the reason.
+    /// The first key that the target would reject and that a live transfer cannot skip, and the reason.
     rejected: Option<(Vec<u8>, String)>,
     /// Whether an AOF was too large to replay in memory.
     pub(super) has_unchecked_commands: bool,
@@ -72,7 +72,9 @@ impl Findings {
                 if entry.value.is_series() || entry.value.module_kind().is_some() {
                     router.skipped_keys.set(entry.db, entry.key.clone(), true);
                 }
-                self.rejected.get_or_insert_with(|| (entry.key.clone(), reason.clone()));
+                if entry.value.module_kind().is_none() || router.redis_version.is_some() {
+                    self.rejected.get_or_insert_with(|| (entry.key.clone(), reason.clone()));
+                }
                 self.add(reason, &entry.key);
                 return Ok(());
             }
@@ -97,7 +99,7 @@ impl Findings {
     }
 
     /// A live transfer cannot skip a key of a supported type: later commands would recreate a part of it, and
-    /// the cutover would find it different.
+    /// the cutover would find it different. An import tracks JSON and probabilistic keys, so it can skip those.
     pub(super) fn require_skippable_live(&self) -> Result<()> {
         match self.rejected.clone() {
             Some((key, reason)) => Err(SourceError::NotSkippable { reason, key }.into()),

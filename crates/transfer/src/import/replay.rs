@@ -40,14 +40,15 @@ pub(super) fn refusal(router: &Router, entry: &Entry) -> Option<String> {
 pub(super) fn note_skipped(router: &Router, entry: &Entry) {
     // If the target lacks a type, it gets none of its commands anyway.
     let takes_commands = entry.value.module_kind().is_some_and(|kind| router.modules.unmet(kind).is_none());
-    if (takes_commands || entry.value.is_series() || entry.value.is_oversized())
-        && let Some(db) = router.selection().target_db(entry.db)
-    {
-        router.skipped_keys.set(
-            db,
-            router.selection().target_key(&entry.key),
-            refusal(router, entry).is_some(),
-        );
+    if takes_commands || entry.value.is_series() || entry.value.is_oversized() {
+        set_skipped(router, entry.db, &entry.key, refusal(router, entry).is_some());
+    }
+}
+
+/// Records whether replayed commands and the comparison leave out a module key of the source.
+pub(super) fn set_skipped(router: &Router, source_db: u32, key: &[u8], is_skipped: bool) {
+    if let Some(db) = router.selection().target_db(source_db) {
+        router.skipped_keys.set(db, router.selection().target_key(key), is_skipped);
     }
 }
 

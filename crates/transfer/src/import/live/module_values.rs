@@ -4,15 +4,17 @@
 //! payload is decoded, and encoded again as Kvorum would. DUMP has already merged the buffer of a t-digest.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Once;
 
 use kvorum_keyspace::{ModuleField, ModuleKind, ModuleSink};
 use kvorum_resp::client::BlockingClient;
 
 use super::scan::read_dump;
-use crate::error::{Result, SourceError};
+use crate::error::Result;
 use crate::format::number;
 use crate::format::value::Value;
 use crate::net::connection::Connection;
+use crate::report::{quoted, warn};
 
 /// Which integer field of a t-digest counts its compressions, a statistic that reads change in RedisBloom.
 const COMPRESSIONS_FIELD: usize = 3;
@@ -24,11 +26,12 @@ const NARROW_PRECISIONS: [u32; 3] = [8, 11, 24];
 /// Reads the reply to DUMP for a key that is expected to have this type.
 pub(super) fn fingerprint(client: &mut BlockingClient, key: &[u8], kind: ModuleKind) -> Result<u64> {
     let mut hasher = FieldHasher::new(kind);
-    read_canonical(client, key, kind, &mut hasher)?;
-    Ok(hasher.state.finish())
+    let is_decodable = read_canonical(client, key, kind, &mut hasher)?;
+    // An undecodable value matches nothing, so the cutover hands it to the copier, which skips or rejects it.
+    Ok(if is_decodable { hasher.state.finish() } else { rand::random() })
 }
 
-/// The compact text of a document; `None` if the key is missing or has another type.
+/// The compact text of a document; `None` if the key is missing, has another type or cannot be decoded.
 pub(super) fn document_text(connection: &mut Connection, key: &[u8]) -> Result<Option<Vec<u8>>> {
     connection.client.queue(&[b"DUMP", key]);
     let mut fields: Vec<ModuleField> = Vec::new();
@@ -36,20 +39,22 @@ pub(super) fn document_text(connection: &mut Connection, key: &[u8]) -> Result<O
     Ok(if let Some(ModuleField::Text(text)) = fields.pop() { Some(text) } else { None })
 }
 
-/// Writes no field if the key is missing or has another type.
+/// Returns false if the value cannot be decoded. Writes no field then, or if the key is missing or has another type.
 fn read_canonical(
     client: &mut BlockingClient,
     key: &[u8],
     kind: ModuleKind,
     sink: &mut dyn ModuleSink,
-) -> Result<()> {
+) -> Result<bool> {
     let value = read_dump(client)?.filter(|value| value.module_kind() == Some(kind));
     if let Some(Value::Dump(dump)) = value
         && let Some(reason) = dump.write_canonical(sink)?
     {
-        return Err(SourceError::NotSkippable { reason, key: key.to_vec() }.into());
+        static WARNING: Once = Once::new();
+        WARNING.call_once(|| warn(format_args!("cannot compare {reason}; first key: {}", quoted(key))));
+        return Ok(false);
     }
-    Ok(())
+    Ok(true)
 }
 
 struct FieldHasher {

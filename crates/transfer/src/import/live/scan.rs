@@ -17,14 +17,14 @@ use super::source::database_sizes;
 use super::{Migration, Threads, batches};
 use crate::destination::Leader;
 use crate::destination::marker::Claim;
-use crate::destination::model::ShardModel;
+use crate::destination::model::{KeyVerdict, ShardModel};
 use crate::error::{Context, Result, ServerError, SourceError};
 use crate::format::input::Input;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value;
 use crate::import::findings::Findings;
 use crate::import::outbound::ExportCheck;
-use crate::import::replay::{Replay, refusal};
+use crate::import::replay::{Replay, refusal, set_skipped};
 use crate::net::connection::{Connection, integer};
 use crate::net::keyspace::{self, PAGE_KEYS, Scan};
 use crate::net::retry::Retry;
@@ -106,6 +106,7 @@ pub(super) fn follow(
         identity_leader: claim.target.leader(0),
         recorded_identity,
         libraries: BTreeMap::new(),
+        model: ShardModel::new(migration.router.value_limits, 1),
         replay,
         retry: Retry::default(),
     };
@@ -134,6 +135,8 @@ struct Copier {
     recorded_identity: String,
     /// The libraries that this importer has copied.
     libraries: Libraries,
+    /// Validates JSON and probabilistic values before they are sent.
+    model: ShardModel,
     replay: Replay,
     retry: Retry,
 }
@@ -287,19 +290,22 @@ impl Copier {
         Ok(destinations.into_iter().collect())
     }
 
-    fn write(&mut self, entry: Entry) -> Result<()> {
+    fn write(&mut self, mut entry: Entry) -> Result<()> {
         self.replay.sink.begin_next()?;
-        let is_import = self.migration.router.redis_version.is_none();
-        if is_import && refusal(&self.migration.router, &entry).is_some() {
+        let router = &self.migration.router;
+        let is_import = router.redis_version.is_none();
+        // The value may have crossed a limit since the check, in either direction.
+        if is_import
+            && entry.value.module_kind().is_some()
+            && refusal(router, &entry).is_none()
+            && let KeyVerdict::Rejected(reason) = self.model.measure(&entry)?
+        {
+            set_skipped(router, entry.db, &entry.key, true);
+            entry.value = value::Value::Unsupported(reason);
+        }
+        if is_import && refusal(router, &entry).is_some() {
             // An earlier value of a supported type may have been copied.
             self.replay.delete(entry.db, &entry.key)?;
-        } else if is_import
-            && let value::Value::Dump(dump) = &entry.value
-            && let Some(reason) =
-                dump.module_rejection(self.migration.router.value_limits.validation_bytes)?
-        {
-            // The value has changed since the check, and RESTORE would not name the cause.
-            return Err(SourceError::NotSkippable { reason, key: entry.key }.into());
         }
         self.replay.record(Record::Key(entry))
     }
@@ -311,6 +317,8 @@ impl Copier {
         for key in keys {
             self.replay.sink.begin_next()?;
             self.replay.delete(db, key)?;
+            // A filter can be recreated without a notification, so the comparison must cover this name again.
+            set_skipped(&self.migration.router, db, key, false);
         }
         Ok(())
     }
