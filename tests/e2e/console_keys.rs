@@ -13,13 +13,13 @@ use kvorum_testkit::{Cluster, Connection, Network, Shape, wait};
 use serde_json::{Value as Json, json};
 
 /// A client of one server's key browser.
-struct Api {
+pub(super) struct Api {
     addr: String,
     headers: String,
 }
 
 impl Api {
-    fn new(cluster: &Cluster, server: u16) -> Api {
+    pub(super) fn new(cluster: &Cluster, server: u16) -> Api {
         Api { addr: cluster.http_addr(server), headers: "Host: localhost".to_owned() }
     }
 
@@ -43,12 +43,12 @@ impl Api {
         Ok(response.body)
     }
 
-    async fn get(&self, path: &str) -> Result<Json> {
+    pub(super) async fn get(&self, path: &str) -> Result<Json> {
         Ok(serde_json::from_str(&self.expect(path, 200, "").await?)?)
     }
 
     /// Follows `next` to the last page.
-    async fn pages(&self, path: &str) -> Result<Vec<Json>> {
+    pub(super) async fn pages(&self, path: &str) -> Result<Vec<Json>> {
         let mut pages = vec![self.get(path).await?];
         while let Some(cursor) = pages.last().and_then(|page| page["next"].as_str()) {
             ensure!(pages.len() < 1000, "{path} has no last page");
@@ -65,13 +65,13 @@ fn items<'a>(pages: &'a [Json], field: &'a str) -> impl Iterator<Item = &'a Json
 }
 
 /// The sorted names of the listed keys, with any duplicates.
-fn names(pages: &[Json]) -> Vec<&str> {
+pub(super) fn names(pages: &[Json]) -> Vec<&str> {
     let mut names: Vec<_> = items(pages, "keys").filter_map(|key| key["key"].as_str()).collect();
     names.sort_unstable();
     names
 }
 
-fn encode(text: &str) -> String {
+pub(super) fn encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }
 

@@ -73,6 +73,7 @@ mod tls;
 mod torn_and_flipped;
 mod transfer;
 mod upgrade;
+mod value_types;
 
 use kvorum_testkit::{Cluster, Shape};
 

@@ -34,7 +34,7 @@ struct TimedWrite {
     acknowledged_ms: u64,
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set").as_millis() as u64
 }
 

@@ -75,6 +75,7 @@ const SUITES: &[Suite] = &[
     suite("configuration", Concurrent, &[]),
     suite("package", Concurrent, &[Packaging]),
     suite("series", Concurrent, &[Redis, Python]),
+    suite("value_types", Concurrent, &[]),
     suite("standalone", Concurrent, &[]),
     suite("differential", Concurrent, &[Redis, Redis8]),
     suite("full_disk", Concurrent, &[Root]),
