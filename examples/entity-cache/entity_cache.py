@@ -3,6 +3,8 @@
     kvorum dev --mode standalone --maxmemory 2mb --maxmemory-policy allkeys-lfu
     entity_cache.py --url redis://127.0.0.1:6379
 
+Entities are JSON documents, so a worker fetches only the fields that it needs. On Redis, this requires the JSON module.
+
 A worker that misses takes a short lock, so that only one of them asks the database for an entity; the others wait for its result. When the
 cache is unavailable, workers fall back to the database. Stop it with Ctrl-C or SIGTERM; it fails if it read a stale or wrong entity.
 """
@@ -16,6 +18,7 @@ import sys
 import threading
 import time
 import uuid
+from typing import Any
 
 import redis
 
@@ -28,7 +31,8 @@ DATABASE_SECONDS = 0.02
 # Stores an entity only while the lock is still ours. A writer deletes the lock together with the entity, so no old value can come back.
 STORE = """
 if redis.call('GET', KEYS[2]) ~= ARGV[1] then return 0 end
-redis.call('SET', KEYS[1], ARGV[2], 'EX', ARGV[3])
+redis.call('JSON.SET', KEYS[1], '$', ARGV[2])
+redis.call('EXPIRE', KEYS[1], ARGV[3])
 return redis.call('DEL', KEYS[2])"""
 
 
@@ -39,8 +43,8 @@ class Database:
         self.versions: collections.Counter[int] = collections.Counter()
         self.lock = threading.Lock()
 
-    def load(self, number: int) -> bytes:
-        entity = json.dumps({"id": number, "version": self.versions[number], "text": "x" * 200}).encode()
+    def load(self, number: int) -> dict[str, Any]:
+        entity = {"id": number, "version": self.versions[number], "text": "x" * 200}
         time.sleep(DATABASE_SECONDS)
         return entity
 
@@ -55,6 +59,7 @@ class Entities:
 
     def __init__(self, cache: redis.Redis, database: Database) -> None:
         self.cache, self.database = cache, database
+        self.documents = cache.json()
         self.store = cache.register_script(STORE)
 
     @staticmethod
@@ -62,22 +67,25 @@ class Entities:
         """The entity and its lock. The braces keep both in one slot of a cluster."""
         return [f"entity:{{{number}}}", f"entity:{{{number}}}:lock"]
 
-    def get(self, number: int) -> tuple[bytes, str]:
-        """Returns an entity, and where it came from."""
+    def get(self, number: int, fields: list[str]) -> tuple[list[Any], str]:
+        """Returns some fields of an entity, and where they came from."""
+        # A JSONPath such as $["id","version"].
+        path = "$" + json.dumps(fields, separators=(",", ":"))
         key, lock = self.keys(number)
         token, source = uuid.uuid4().hex, "hits"
         try:
-            while not isinstance(entity := self.cache.get(key), bytes):
+            while not isinstance(values := self.documents.get(key, path), list):
                 if self.cache.set(lock, token, nx=True, px=LOCK_MS):
                     entity = self.database.load(number)
                     # Entities that were loaded together do not expire together.
-                    self.store([key, lock], [token, entity, random.randint(TTL_SECONDS * 9 // 10, TTL_SECONDS)])
-                    return entity, "loads"
+                    self.store([key, lock], [token, json.dumps(entity), random.randint(TTL_SECONDS * 9 // 10, TTL_SECONDS)])
+                    return [entity[field] for field in fields], "loads"
                 source = "waits"
                 time.sleep(DATABASE_SECONDS / 2)
-            return entity, source
+            return values, source
         except redis.RedisError:
-            return self.database.load(number), "cache errors"
+            entity = self.database.load(number)
+            return [entity[field] for field in fields], "cache errors"
 
     def update(self, number: int) -> int:
         """Changes an entity, and returns its version. DEL may be repeated, so it is, until it is acknowledged."""
@@ -97,9 +105,8 @@ def work(entities: Entities, counts: collections.Counter[str], stopped: threadin
         number = int(ENTITIES ** random.random())
         if random.random() < 0.01:
             written[number] = entities.update(number)
-        entity, source = entities.get(number)
-        fields = json.loads(entity)
-        counts[source if fields["id"] == number and fields["version"] >= written.get(number, 0) else "wrong"] += 1
+        (found, version), source = entities.get(number, ["id", "version"])
+        counts[source if found == number and version >= written.get(number, 0) else "wrong"] += 1
 
 
 def main() -> int:
