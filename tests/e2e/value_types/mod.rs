@@ -10,16 +10,32 @@ mod table;
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
-use kvorum_keyspace::value::TYPE_NAMES;
+use kvorum_keyspace::ModuleKind;
+use kvorum_keyspace::value::{TYPE_NAMES, ValueRef};
 use kvorum_testkit::{Cluster, Shape};
 
 use sample::Sample;
 use table::TYPES;
 
+// A new variant does not compile here. Add it, along with its row in the table and its entry in `TYPE_NAMES`.
+const _: fn(ValueRef<'_>) = |value| match value {
+    ValueRef::String(_)
+    | ValueRef::Hash(_)
+    | ValueRef::List(_)
+    | ValueRef::Set(_)
+    | ValueRef::SortedSet(_)
+    | ValueRef::Stream(_)
+    | ValueRef::Series(_)
+    | ValueRef::Module(_) => {}
+};
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_type_works_with_every_feature() -> Result<()> {
     let tested: BTreeSet<_> = TYPES.iter().map(|kind| kind.name).collect();
     assert_eq!(tested, TYPE_NAMES.iter().copied().collect(), "every type needs a row in the table");
+    for kind in ModuleKind::ALL {
+        assert!(tested.contains(kind.name()), "{kind:?} needs a row in the table");
+    }
 
     let server = Cluster::start(Shape::standalone(1, "none")).await?;
     let mut client = server.connect(1, 0).await?;
