@@ -17,7 +17,7 @@ pub struct Budget {
     pub(crate) work: usize,
     pub(crate) scratch_bytes: usize,
     growth_bytes: usize,
-    pub(crate) reply_bytes: usize,
+    reply_bytes: usize,
     max_reply_bytes: usize,
 }
 

@@ -2,6 +2,7 @@
 
 use super::Document;
 use super::apply::{Effect, targets};
+use crate::format::print::text_len;
 use crate::number::{Arithmetic, Number};
 use crate::value::{Kind, Value, ValueRef, View, clamp_index, resolve_index};
 use crate::{budget::Budget, error::Error, path::Path};
@@ -16,7 +17,7 @@ impl Document {
     /// # Errors
     /// Beyond a limit or the budget.
     pub fn toggle(&mut self, path: &Path<'_>, budget: &mut Budget) -> Result<Results<bool>, Error> {
-        self.update(path, Kind::Boolean, Effect::default(), budget, &|value| {
+        self.update(path, Kind::Boolean, Effect::default(), budget, &|value, _| {
             let new = value.as_ref().view() == View::Boolean(false);
             *value = Value::boolean(new);
             Ok(new)
@@ -34,7 +35,7 @@ impl Document {
         operand: Number,
         budget: &mut Budget,
     ) -> Result<Results<Number>, Error> {
-        self.update(path, Kind::Number, Effect::default(), budget, &|value| {
+        self.update(path, Kind::Number, Effect::default(), budget, &|value, _| {
             let View::Number(old) = value.as_ref().view() else { unreachable!("the targets are numbers") };
             let new = operation.apply(old, operand)?;
             *value = Value::number(new);
@@ -54,7 +55,7 @@ impl Document {
     ) -> Result<Results<usize>, Error> {
         str::from_utf8(suffix).map_err(|_| Error::NotUtf8)?;
         let effect = Effect { appended_bytes: suffix.len(), copies_target: true, ..Effect::default() };
-        self.update(path, Kind::String, effect, budget, &|string| {
+        self.update(path, Kind::String, effect, budget, &|string, _| {
             string.push_str(suffix);
             Ok(string.as_ref().length())
         })
@@ -78,7 +79,7 @@ impl Document {
             Kind::Array,
             Effect { values: &values, depth, ..Effect::default() },
             budget,
-            &|array| {
+            &|array, _| {
                 let len = array.as_ref().length();
                 let at = index.map_or(Some(len), |index| resolve_index(index, len));
                 let at = at.filter(|at| *at <= len).ok_or(Error::IndexOutOfBounds)?;
@@ -88,7 +89,7 @@ impl Document {
         )
     }
 
-    /// Removes the element nearest to an index from arrays, and returns it unless the array is empty.
+    /// Removes the element nearest to an index from arrays, and returns it unless the array is empty. Its text is charged as reply.
     ///
     /// # Errors
     /// Beyond a limit or the budget.
@@ -98,14 +99,14 @@ impl Document {
         index: i64,
         budget: &mut Budget,
     ) -> Result<Results<Option<Document>>, Error> {
-        self.update(path, Kind::Array, Effect::default(), budget, &|array| {
+        self.update(path, Kind::Array, Effect::default(), budget, &|array, budget| {
             let len = array.as_ref().length();
-            Ok(len.checked_sub(1).map(|last| {
-                let at = clamp_index(index, len).min(last);
-                let element = array.as_ref().item(at).to_value();
-                array.splice(at..at + 1, &[]);
-                Document(element)
-            }))
+            let Some(last) = len.checked_sub(1) else { return Ok(None) };
+            let at = clamp_index(index, len).min(last);
+            let element = array.as_ref().item(at).to_value();
+            budget.reserve_reply(text_len(element.as_ref()))?;
+            array.splice(at..at + 1, &[]);
+            Ok(Some(Document(element)))
         })
     }
 
@@ -120,7 +121,7 @@ impl Document {
         last: i64,
         budget: &mut Budget,
     ) -> Result<Results<usize>, Error> {
-        self.update(path, Kind::Array, Effect::default(), budget, &|array| {
+        self.update(path, Kind::Array, Effect::default(), budget, &|array, _| {
             let len = array.as_ref().length();
             let end = (clamp_index(last, len) + 1).min(len);
             let start = clamp_index(first, len).min(end);
@@ -137,14 +138,14 @@ impl Document {
         kind: Kind,
         effect: Effect<'_>,
         budget: &mut Budget,
-        change: &dyn Fn(&mut Value) -> Result<T, Error>,
+        change: &dyn Fn(&mut Value, &mut Budget) -> Result<T, Error>,
     ) -> Result<Results<T>, Error> {
         let mut matches = self.locate(&path.steps, budget)?;
         let mut targets = targets(&mut matches, |value| value.kind() == kind);
         let mut results: Results<T> = matches.into_iter().map(|_| None).collect();
         self.apply(&mut targets, effect, budget, &mut |rank, value, budget| {
             value.as_ref().charge_lookup(&[], budget)?;
-            results[rank] = Some(change(value)?);
+            results[rank] = Some(change(value, budget)?);
             Ok(())
         })?;
         Ok(results)

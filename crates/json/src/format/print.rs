@@ -35,12 +35,6 @@ impl Output<'_> {
     /// When the reply would be too large, or take too much work. Nothing is allocated then.
     pub fn print(&self, style: Style<'_>, budget: &mut Budget) -> Result<Vec<u8>, Error> {
         let is_compact = style.indent.is_empty() && style.newline.is_empty() && style.space.is_empty();
-        // A stored value stays readable when memory is full.
-        if is_compact && self.is_single() && budget.reply_bytes == 0 {
-            let text = compact(self);
-            budget.reply_bytes = text.len();
-            return Ok(text);
-        }
         let encoded_len = self.encoded_len();
         budget.check_reply(encoded_len / MAX_CONTRACTION)?;
         let limit = budget.reply_bytes_left();
@@ -60,10 +54,6 @@ impl Output<'_> {
         budget.spend(printer.values)?;
         budget.reserve_reply(text.len())?;
         Ok(text)
-    }
-
-    fn is_single(&self) -> bool {
-        matches!(self, Output::Value(_)) || matches!(self, Output::Array(values) if values.len() == 1)
     }
 
     fn encoded_len(&self) -> usize {

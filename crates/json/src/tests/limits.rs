@@ -141,7 +141,7 @@ fn paths_are_limited_in_length_and_depth() {
 }
 
 #[test]
-fn replies_are_limited_but_one_value_is_always_readable() {
+fn replies_are_limited() {
     let document = parse(&nested(127, ""));
     let once = Output::Value(document.root());
     let style = Style { indent: &[b' '; 40_000], ..Style::default() };
@@ -151,9 +151,21 @@ fn replies_are_limited_but_one_value_is_always_readable() {
     assert_eq!(twice.print(Style::default(), &mut Budget::new(511, 0)).unwrap().len(), 511);
     assert_eq!(twice.print(Style::default(), &mut Budget::new(510, 0)), Err(Error::OutOfMemory));
 
-    let budget = &mut Budget::new(0, 0);
+    let budget = &mut Budget::new(254, 0);
     assert!(once.print(Style::default(), budget).is_ok());
     assert_eq!(once.print(Style::default(), budget), Err(Error::OutOfMemory));
+    assert_eq!(once.print(Style::default(), &mut Budget::new(253, 0)), Err(Error::OutOfMemory));
+}
+
+#[test]
+fn an_element_is_popped_only_if_its_text_fits_the_reply() {
+    let original = format!(r#"["{}"]"#, r"\u0001".repeat(1000));
+    let mut document = parse(&original);
+    let scratch = |bytes| Budget::new(bytes, usize::MAX);
+    assert_eq!(document.pop(&path("$"), 0, &mut scratch(6001)).err(), Some(Error::OutOfMemory));
+    assert_eq!(text(&document), original);
+    document.pop(&path("$"), 0, &mut scratch(6002)).unwrap();
+    assert_eq!(text(&document), "[]");
 }
 
 #[test]

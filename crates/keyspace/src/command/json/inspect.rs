@@ -133,7 +133,7 @@ pub(super) fn resp(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     query.reply(matches, out, write_value)
 }
 
-/// A single match is always readable. Several may repeat or contain each other.
+/// Like LRANGE, a single match is bounded by the client's output buffer limit. Several may repeat or contain each other.
 fn reserve_reply(
     matches: &[Option<ValueRef<'_>>],
     budget: &mut Budget,
