@@ -24,6 +24,10 @@ pub trait ModuleType: Clone + Debug + Defragment + Send + Sync {
     /// The accounted bytes of the value's heap blocks, in constant time. They depend on its content, never on its history.
     fn allocated(&self) -> usize;
 
+    /// Prefetches the heap blocks that commands read first. The keyspace calls it for a group of values with `hops` 0, 1 and 2: the
+    /// number of blocks to go through, which the earlier calls have prefetched.
+    fn prefetch_heap(&self, _hops: usize) {}
+
     /// The only snapshot chunk of a small value, which the keyspace may store in place of the value. It is not empty, and the content
     /// alone decides whether there is one.
     fn packed(&self) -> Option<&[u8]> {

@@ -4,9 +4,12 @@ use super::Document;
 use super::apply::{EDIT_STEPS, Effect, Targets, keep_outermost, targets};
 use super::remove::remove_member;
 use crate::path::{Path, Step};
-use crate::value::{Kind, Value, ValueRef};
+use crate::value::{Kind, Selector, Value, ValueRef, encoding::MAX_PACKED};
 use crate::{budget::Budget, error::Error};
 use kvorum_value::sharing::count_unshared;
+
+/// Longer paths are rare, and use the general code.
+const MAX_OVERWRITE_DEPTH: usize = 6;
 
 /// When a value is set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,8 +41,34 @@ impl Document {
         condition: Condition,
         budget: &mut Budget,
     ) -> Result<bool, Error> {
+        if condition != Condition::IfAbsent && self.overwrite(path, value.root(), budget)? {
+            return Ok(true);
+        }
         let destination = self.destination(path, condition, budget)?;
         self.store(destination, value.root(), budget)
+    }
+
+    /// Tries [`Value::overwrite`], which needs no list of matches.
+    fn overwrite(&mut self, path: &Path<'_>, new: ValueRef<'_>, budget: &mut Budget) -> Result<bool, Error> {
+        let Some(new) = new.packed().filter(|_| !new.kind().is_container()) else { return Ok(false) };
+        let mut selectors = [Selector::Index(0); MAX_OVERWRITE_DEPTH];
+        let Some(selectors) = selectors.get_mut(..path.steps.len()) else { return Ok(false) };
+        for (selector, step) in selectors.iter_mut().zip(&path.steps) {
+            *selector = match step {
+                Step::Name(name) => Selector::Name(name),
+                Step::Index(index) => Selector::Index(*index),
+                _ => return Ok(false),
+            };
+        }
+        // Charged whatever the free memory, so that a redo without a memory budget never needs more work.
+        budget.spend(EDIT_STEPS * selectors.len())?;
+        let old_bytes = self.0.allocated();
+        let max_bytes = old_bytes + 2 * new.len() + MAX_PACKED / 4;
+        if budget.check_resize(old_bytes, max_bytes).is_err() || !self.0.overwrite(selectors, new) {
+            return Ok(false);
+        }
+        debug_assert!(self.0.allocated() <= max_bytes);
+        budget.resize(old_bytes, self.0.allocated()).map(|()| true)
     }
 
     /// Whether [`set`](Self::set) would find a place for a value.

@@ -24,6 +24,10 @@ impl ModuleType for Document {
         self.0.allocated()
     }
 
+    fn prefetch_heap(&self, hops: usize) {
+        self.0.prefetch(hops);
+    }
+
     #[inline]
     fn packed(&self) -> Option<&[u8]> {
         self.root().packed()

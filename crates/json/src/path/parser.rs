@@ -57,6 +57,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
+    #[inline(always)]
     fn after_dot(&mut self) -> Result<Step<'a>, Error> {
         self.peek();
         let name = self.take_while(|byte| byte.is_ascii_alphanumeric() || is_name_symbol(byte));
@@ -72,6 +73,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    #[inline(never)]
     fn in_brackets(&mut self) -> Result<Step<'a>, Error> {
         if self.eat("*") {
             return Ok(Step::Wildcard);
@@ -83,9 +85,11 @@ impl<'a> Parser<'a> {
             return self.list(",", |parser| parser.string().map(Step::Name), Step::Union);
         }
         let before = self.position;
-        let start = self.integer().unwrap_or(0);
-        if self.eat(":") {
-            return self.slice(start);
+        let start = self.integer();
+        match (start, self.peek()) {
+            (Some(index), Some(b']')) => return Ok(Step::Index(index)),
+            _ if self.eat(":") => return self.slice(start.unwrap_or(0)),
+            _ => {}
         }
         self.position = before;
         let index =

@@ -1,6 +1,6 @@
 //! Arrays and objects whose trees have several levels, and the memory of documents.
 
-use super::properties::reloaded;
+use super::properties::{chunks, reloaded};
 use super::{Random, list, parse, path, set, text};
 use kvorum_json::{Budget, Document};
 use kvorum_value::{ModuleType, sharing::unshared_bytes};
@@ -90,5 +90,25 @@ fn documents_take_little_more_memory_than_their_text() {
         list((0..200).map(|id| format!(r#"{{"id":{id},"name":"item {id}","price":{id}.25,"ok":true}}"#)));
     for text in ["{}".into(), object(0..8), format!("[{floats}]"), format!("[{objects}]")] {
         assert!(parse(&text).allocated() <= text.len() * 21 / 20, "{text}");
+    }
+}
+
+#[test]
+fn setting_a_scalar_equals_parsing_the_result_around_every_size_threshold() {
+    let long = format!("\"{:600}\"", "");
+    let shapes = [
+        (r#"{"a":[0,{"b":@}],"c":1}"#.to_owned(), "$.a[1].b"),
+        (format!(r#"{{"l":{long},"a":[[@,2],3]}}"#), "$.a[0][-2]"),
+        (format!(r#"[{long},{{"p":"{:20}","b":@}}]"#, ""), "$[-1].b"),
+    ];
+    for (shape, at) in shapes {
+        let mut document = parse(&shape.replace('@', "null"));
+        for len in (470..520).chain((470..520).rev()).chain([0, 480, 1, 600, 2]) {
+            let value = format!("\"{:len$}\"", "");
+            assert_eq!(set(&mut document, at, &parse(&value)), Ok(true));
+            let expected = parse(&shape.replace('@', &value));
+            assert_eq!(chunks(&document), chunks(&expected), "{at} {len}");
+            assert_eq!(document.allocated(), expected.allocated(), "{at} {len}");
+        }
     }
 }

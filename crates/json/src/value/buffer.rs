@@ -29,6 +29,12 @@ impl Buffer {
         Buffer(SmallVec::from_vec(bytes))
     }
 
+    /// The first `len` bytes of a little-endian number.
+    #[inline]
+    pub(super) fn from_le(bits: u128, len: usize) -> Buffer {
+        Buffer(SmallVec::from_buf_and_len(bits.to_le_bytes(), len))
+    }
+
     /// The heap memory of a buffer of this length.
     pub(super) fn allocated(len: usize) -> usize {
         if len <= INLINE_BYTES { 0 } else { block(len) }

@@ -136,6 +136,7 @@ pub(super) struct Weight {
 
 impl Weight {
     /// Tree nodes and the unused ends of blocks are charged as averages: 1 bit per byte and 6 bits per item.
+    #[inline]
     pub(super) fn of(item: ValueRef<'_>) -> Weight {
         let bits = item.large.map_or(9 * item.bytes.len(), |large| 9 * LINK_BYTES + 8 * large.allocated());
         Weight { encoded_len: item.encoded_len(), allocated_bits: bits + 6 }

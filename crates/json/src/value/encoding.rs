@@ -158,7 +158,7 @@ pub(super) fn number(number: Number) -> Buffer {
             (prefix.map_or(FLOAT, |prefix| SHORT_FLOAT + prefix as u8), bytes)
         }
     };
-    Buffer::concat(&[&[tag], &payload[..item_len(&[tag]) - 1]])
+    Buffer::from_le(u128::from(u64::from_le_bytes(payload)) << 8 | u128::from(tag), item_len(&[tag]))
 }
 
 pub(super) fn read_number(item: &[u8]) -> Number {

@@ -4,6 +4,7 @@ use super::buffer::Buffer;
 use super::container::{Large, Weight};
 use super::encoding::{self, LINK};
 use super::owned::edit_packed;
+use super::prefetch::prefetch_bytes;
 use super::{Items, Value, ValueRef};
 use kvorum_value::{allocation, defragment_fields};
 use std::ops::Range;
@@ -29,12 +30,13 @@ defragment_fields!(Leaf: bytes, links);
 
 /// Where an item begins, in the bytes and in the links.
 #[derive(Clone, Copy, Default)]
-struct Cursor {
-    offset: usize,
-    link: usize,
+pub(super) struct Cursor {
+    pub(super) offset: usize,
+    pub(super) link: usize,
 }
 
 impl Cursor {
+    #[inline]
     fn advance(&mut self, bytes: &[u8]) {
         self.link += usize::from(bytes[self.offset] == LINK);
         self.offset += encoding::item_len(&bytes[self.offset..]);
@@ -115,10 +117,15 @@ impl Leaf {
         self.links.extend_from_slice(&right.links);
     }
 
-    fn seek(&self, index: usize) -> Cursor {
+    #[inline]
+    pub(super) fn seek(&self, index: usize) -> Cursor {
         let bytes = &*self.bytes;
         if index == self.len {
             return Cursor { offset: bytes.len(), link: self.links.len() };
+        }
+        // Each item's position depends on the one before, so the cache misses would not overlap.
+        if index > 2 {
+            prefetch_bytes(bytes);
         }
         let mut at = Cursor::default();
         for _ in 0..index {
@@ -127,7 +134,8 @@ impl Leaf {
         at
     }
 
-    fn item(&self, at: Cursor) -> ValueRef<'_> {
+    #[inline]
+    pub(super) fn item(&self, at: Cursor) -> ValueRef<'_> {
         match &self.bytes[at.offset..] {
             [LINK, ..] => ValueRef::from_large(&self.links[at.link]),
             bytes => ValueRef::from_packed(&bytes[..encoding::item_len(bytes)]),

@@ -13,12 +13,15 @@ mod container;
 pub(crate) mod encoding;
 mod index;
 mod leaf;
+mod overwrite;
 mod owned;
+mod prefetch;
 mod tree;
 mod view;
 
 pub(crate) use builder::ContainerBuilder;
 pub use encoding::Kind;
+pub(crate) use overwrite::Selector;
 pub(crate) use owned::Value;
 pub use view::{Items, ValueRef, View};
 

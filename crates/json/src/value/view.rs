@@ -87,6 +87,7 @@ impl<'a> ValueRef<'a> {
     }
 
     /// The elements of an array, or the names and values of an object in turn. A scalar has none.
+    #[inline]
     pub fn items(self) -> Items<'a> {
         self.items_from(0)
     }
@@ -164,10 +165,7 @@ impl<'a> ValueRef<'a> {
         if let Some(Container { index: Some(index), items, .. }) = self.container() {
             return index.get(items, name);
         }
-        // Similar names mostly differ at the end, and this test is cheaper than a call of memcmp.
-        let is_wanted = |other: &[u8]| other.last() == name.last() && other == name;
-        let (position, (_, value)) = self.members().enumerate().find(|(_, member)| is_wanted(member.0))?;
-        Some((2 * position + 1, value))
+        if self.kind() == Kind::Object { self.items().find_member(name) } else { None }
     }
 
     /// Charges the search for one item, which scans the packed value or a leaf.
@@ -233,12 +231,27 @@ impl<'a> Items<'a> {
     pub(super) fn next_member(&mut self) -> Option<(&'a [u8], ValueRef<'a>)> {
         Some((self.next()?.text(), self.next()?))
     }
+
+    /// Advances past the member with this name, and returns the item index and the value.
+    #[inline(always)]
+    pub(super) fn find_member(&mut self, name: &[u8]) -> Option<(usize, ValueRef<'a>)> {
+        let mut index = 1;
+        loop {
+            let other = self.next()?.text();
+            let value = self.next()?;
+            // Similar names mostly differ at the end, and this test is cheaper than a call of memcmp.
+            if other.len() == name.len() && other.last() == name.last() && other == name {
+                return Some((index, value));
+            }
+            index += 2;
+        }
+    }
 }
 
 impl<'a> Iterator for Items<'a> {
     type Item = ValueRef<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<ValueRef<'a>> {
         if self.bytes.is_empty() {
             let (tree, start) = self.rest?;

@@ -50,15 +50,21 @@ impl Table {
                 Big::Large(data) => prefetch(&**data),
             }
         }
+        let mut modules = Group::new();
         for &(n, big) in &values {
             match big.content() {
                 Content::Flat(bytes) => {
                     (0..bytes.len().min(VALUE_BYTES)).step_by(64).for_each(|at| prefetch_index(bytes, at))
                 }
-                Content::Large(Large::Module(value)) => value.prefetch(),
+                Content::Large(Large::Module(value)) => modules.push(value),
                 large => Series::of(large).into_iter().for_each(Series::prefetch),
             }
             see(n, big);
+        }
+        for hops in 0..=3 {
+            for value in &modules {
+                value.prefetch(hops);
+            }
         }
         values
             .iter()

@@ -22,8 +22,9 @@ impl ModuleValue {
         self.allocated().div_ceil(ELEMENT_BYTES)
     }
 
-    pub(crate) fn prefetch(&self) {
-        self.0.prefetch();
+    /// Prefetches the memory that is `hops` pointers below the box.
+    pub(crate) fn prefetch(&self, hops: usize) {
+        self.0.prefetch(hops);
     }
 
     pub(super) fn downcast<T: StoredModule>(&self) -> &T {
@@ -54,7 +55,7 @@ impl Defragment for ModuleValue {
 pub(super) trait AnyModule: Any + Debug + Defragment + Send + Sync {
     fn boxed_clone(&self) -> Box<dyn AnyModule>;
     fn boxed_bytes(&self) -> usize;
-    fn prefetch(&self);
+    fn prefetch(&self, hops: usize);
     fn rdb_bytes(&self) -> usize;
     fn chunk_count(&self) -> usize;
     fn visit_chunks(&self, visit: &mut dyn FnMut(&[u8]));
@@ -69,8 +70,8 @@ impl<T: StoredModule> AnyModule for T {
         self.allocated() + const { block(charge::<T>(T::INLINE_BYTES)) }
     }
 
-    fn prefetch(&self) {
-        prefetch(self);
+    fn prefetch(&self, hops: usize) {
+        if hops == 0 { prefetch(self) } else { self.prefetch_heap(hops - 1) }
     }
 
     fn rdb_bytes(&self) -> usize {
