@@ -33,8 +33,8 @@ const MAX_IDLE: usize = 4;
 pub(super) struct Account {
     pub(super) shared: Arc<Shared>,
     pub(super) name: Vec<u8>,
-    /// Newest first.
-    passwords: Mutex<Vec<Password>>,
+    /// Newest first. Each verification makes a new `Arc`, so that a delayed rejection cannot undo it.
+    passwords: Mutex<Vec<Arc<Password>>>,
     pub(super) followed: watch::Sender<Followed>,
     /// Authenticated connections to the home server's endpoint.
     idle: Mutex<Vec<ServerConnection>>,
@@ -82,14 +82,18 @@ impl Account {
     }
 
     pub(super) fn has_password(&self, password: &Password) -> bool {
-        self.passwords.lock().contains(password)
+        self.passwords.lock().iter().any(|other| **other == *password)
+    }
+
+    pub(super) fn has_any_password(&self) -> bool {
+        !self.passwords.lock().is_empty()
     }
 
     /// Keeps a password that a server has just accepted.
     pub(super) fn add_password(&self, password: Password) {
         let mut passwords = self.passwords.lock();
-        passwords.retain(|other| *other != password);
-        passwords.insert(0, password);
+        passwords.retain(|other| **other != password);
+        passwords.insert(0, Arc::new(password));
         passwords.truncate(MAX_PASSWORDS);
     }
 
@@ -105,10 +109,10 @@ impl Account {
                 return Ok(());
             }
             if !is_stale {
-                self.passwords.lock().retain(|other| *other != password);
+                self.passwords.lock().retain(|other| !Arc::ptr_eq(other, &password));
             }
         }
-        let may_succeed_later = is_stale || !self.passwords.lock().is_empty();
+        let may_succeed_later = is_stale || self.has_any_password();
         Err(if may_succeed_later { UpstreamError::Stale } else { UpstreamError::Revoked })
     }
 
@@ -254,6 +258,9 @@ impl Transport for UserLinks {
             if matches!(connected, Err(UpstreamError::Revoked)) {
                 // Without this shard, the clients are better off reconnecting with a current password.
                 account.shared.accounts.revoke(&account);
+                if !account.closed.is_cancelled() {
+                    return Err(UpstreamError::Stale);
+                }
             }
             let mut connection = connected?;
             connection.step(&[b"KVORUM", b"LINK", LINK_VERSION.to_string().as_bytes()]).await?;

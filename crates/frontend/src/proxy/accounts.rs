@@ -102,10 +102,13 @@ impl Accounts {
         }
     }
 
-    /// Closes an account whose passwords no longer work, and disconnects its clients.
+    /// Closes an account whose passwords no longer work, and disconnects its clients. It stays open if a client has
+    /// logged in since.
     pub(super) fn revoke(&self, account: &Account) {
         let mut entries = self.entries.lock();
-        if !entries.get(&account.name).is_some_and(|entry| std::ptr::eq(&*entry.account, account)) {
+        let is_current =
+            entries.get(&account.name).is_some_and(|entry| std::ptr::eq(&*entry.account, account));
+        if !is_current || account.has_any_password() {
             return;
         }
         info!(user = %account.name.escape_ascii(), "the user can no longer authenticate; disconnecting its clients");

@@ -97,7 +97,7 @@ impl Follower {
                 }
                 // Without either connection, a change to the user would go unnoticed.
                 Err(UpstreamError::Revoked) if account.followed.borrow().home().is_none() => {
-                    return account.shared.accounts.revoke(account);
+                    account.shared.accounts.revoke(account);
                 }
                 Err(error) => debug!(%error, "cannot follow a server"),
             }

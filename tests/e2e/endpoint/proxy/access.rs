@@ -128,3 +128,35 @@ async fn tls_protects_both_sides_and_a_renewed_certificate_is_used() -> Result<(
     cluster.issue(&authority, "proxy", false)?;
     expect(&mut cluster.connect_tls(&proxy.addr(), None).await?, "INCR n => (integer) 1").await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delayed_rejection_does_not_undo_a_later_login() -> Result<()> {
+    const CREATE: &str = "ACL SETUSER returning on >hunter1 ~* &* +@all => OK";
+    let cluster = start(Shape::standalone(1, "quorum-fsync"), &[]).await?;
+    let proxy = Proxy::start(&cluster, &[HOLD]).await?;
+    let mut direct = cluster.connect(1, 0).await?;
+    expect(&mut direct, CREATE).await?;
+    expect(&mut log_in(&proxy, "returning hunter1").await?, "SET k v => OK").await?;
+
+    // After these failures, the server delays each rejection by a second.
+    let mut guessers = Vec::new();
+    for _ in 0..25 {
+        let mut guesser = cluster.connect(1, 0).await?;
+        guesser.send_raw(b"AUTH nobody wrong\r\n").await?;
+        guessers.push(guesser);
+    }
+    for guesser in &mut guessers {
+        assert!(next(guesser).await?.contains("WRONGPASS"));
+    }
+
+    expect(&mut direct, "ACL DELUSER returning => (integer) 1").await?;
+    wait::until("the proxy tries the old password", async || {
+        expect(&mut direct, "ACL LOG => returning").await
+    })
+    .await?;
+    expect(&mut direct, CREATE).await?;
+    let mut client = log_in(&proxy, "returning hunter1").await?;
+    // This rejection arrives after that of the proxy.
+    expect(&mut direct, "AUTH nobody wrong => WRONGPASS").await?;
+    expect(&mut client, "GET k => \"v\"").await
+}
