@@ -129,7 +129,7 @@ def install(site: Site) -> None:
 def rotate_certificates(site: Site) -> None:
     def issue(host: Host, days: int) -> None:
         host.sh(f"openssl req -newkey ed25519 -nodes -subj /CN={host.name} -addext subjectAltName=DNS:{host.name} -keyout new.key"
-                f" | openssl x509 -req -signkey new.key -copy_extensions copy -days {days} -out new.crt")
+                f" -out new.csr && openssl x509 -req -in new.csr -signkey new.key -copy_extensions copy -days {days} -out new.crt")
 
     for host in site.hosts.values():
         issue(host, 0)

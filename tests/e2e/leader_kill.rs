@@ -41,9 +41,14 @@ async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
     cluster.spawn(victim)?;
     cluster.ready().await?;
     cluster.caught_up().await?;
-    let nodes = cluster.connect(1, 0).await?.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
-    assert_eq!(nodes.lines().filter(|line| line.contains(" connected")).count(), 9, "{nodes}");
-    assert!(!nodes.contains("fail"), "{nodes}");
+    wait::until("all replicas are shown as connected", async || {
+        let nodes =
+            cluster.connect(1, 0).await?.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
+        ensure!(nodes.lines().filter(|line| line.contains(" connected")).count() == 9, "{nodes}");
+        ensure!(!nodes.contains("fail"), "{nodes}");
+        Ok(())
+    })
+    .await?;
     let audit = written.ledger.audit(&read_back(&mut cluster.client(), &written.ledger).await);
     assert!(audit.is_clean(), "with the killed server back: {audit}");
     Ok(())
