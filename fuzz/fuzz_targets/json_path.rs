@@ -6,4 +6,6 @@
 #[expect(dead_code, reason = "two targets share the file")]
 mod properties;
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| _ = properties::check_path(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    properties::check_path(bytes);
+});
