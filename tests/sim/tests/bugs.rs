@@ -46,7 +46,7 @@ const OF_SESSIONS: [&str; 9] = [
 ];
 
 /// Seeds that have shown rare bugs. A hunt begins there and wraps around, so an outdated one only costs time.
-const FIRST_SEEDS: [(&str, u64); 16] = [
+const FIRST_SEEDS: [(&str, u64); 24] = [
     ("lease-without-restart-rule", 154),
     ("no-read-barrier", 40),
     ("membership-without-joint", 62),
@@ -63,6 +63,14 @@ const FIRST_SEEDS: [(&str, u64); 16] = [
     ("guard-ignored", 96),
     ("replica-count-forgotten", 22),
     ("failed-move-not-undone", 20),
+    ("vote-forgotten", 3),
+    ("founds-without-listening", 2),
+    ("deposed-leader-answers", 2),
+    ("expiry-too-slow", 3),
+    ("dead-majority-configured", 2),
+    ("snapshot-unchecked", 8),
+    ("vote-for-any-log", 2),
+    ("watch-ignored", 3),
 ];
 
 fn hunt(bug: &str) -> Result<String, String> {
