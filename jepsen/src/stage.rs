@@ -440,15 +440,14 @@ impl ScenarioContext {
 
     // Conditions that must hold
 
-    /// Waits until `condition` holds. When it still does not hold after `limit`, which is at most
-    /// [`wait::TIMEOUT`], returns the reason.
+    /// Waits until `condition` holds. When it still does not hold after `limit`, returns the reason.
     pub async fn wait(
         &mut self,
         limit: Duration,
         mut condition: impl AsyncFnMut(&mut ScenarioContext) -> Result<()>,
     ) -> Option<String> {
         let deadline = Instant::now() + limit;
-        let ended = wait::until("the condition holds", async || {
+        let ended = wait::within(limit.max(TIMEOUT), "the condition holds", async || {
             let checked = tokio::time::timeout(limit, condition(self)).await.context("no answer").flatten();
             match checked {
                 Ok(()) => Ok(None),

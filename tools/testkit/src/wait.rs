@@ -1,4 +1,4 @@
-//! Polls a condition until it holds. All tests wait through this module, with one timeout.
+//! Polls a condition until it holds. All tests wait through this module, normally with one timeout.
 //!
 //! The timeout only ends a test that hangs; it asserts no latency. On a paused tokio clock, the
 //! asynchronous functions wait in virtual time.
@@ -65,13 +65,25 @@ impl fmt::Display for Fatal {
 ///
 /// # Errors
 /// After [`TIMEOUT`] or a [`Fatal`] error, with the last reason why the condition did not hold.
-pub async fn until<O: Observation>(what: &str, mut condition: impl AsyncFnMut() -> O) -> Result<O::Value> {
+pub async fn until<O: Observation>(what: &str, condition: impl AsyncFnMut() -> O) -> Result<O::Value> {
+    within(TIMEOUT, what, condition).await
+}
+
+/// [`until`] with another timeout, for all checks together and for each one.
+///
+/// # Errors
+/// As [`until`].
+pub async fn within<O: Observation>(
+    timeout: Duration,
+    what: &str,
+    mut condition: impl AsyncFnMut() -> O,
+) -> Result<O::Value> {
     let began = Instant::now();
     loop {
-        let observed = tokio::time::timeout(TIMEOUT, condition()).await;
+        let observed = tokio::time::timeout(timeout, condition()).await;
         match observed.map_or_else(|_| Err(anyhow!("no answer")), O::into_result) {
             Ok(value) => return Ok(value),
-            Err(why) => tokio::time::sleep(next_interval(what, began.elapsed(), why)?).await,
+            Err(why) => tokio::time::sleep(next_interval(what, began.elapsed(), timeout, why)?).await,
         }
     }
 }
@@ -93,14 +105,14 @@ pub fn blocking<O: Observation>(what: &str, mut condition: impl FnMut() -> O) ->
     loop {
         match condition().into_result() {
             Ok(value) => return Ok(value),
-            Err(why) => std::thread::sleep(next_interval(what, began.elapsed(), why)?),
+            Err(why) => std::thread::sleep(next_interval(what, began.elapsed(), TIMEOUT, why)?),
         }
     }
 }
 
 /// The pause before the next check, which grows with the time waited, or the error that ends the wait.
-fn next_interval(what: &str, waited: Duration, why: Error) -> Result<Duration> {
-    if why.is::<Fatal>() || waited >= TIMEOUT {
+fn next_interval(what: &str, waited: Duration, timeout: Duration, why: Error) -> Result<Duration> {
+    if why.is::<Fatal>() || waited >= timeout {
         return Err(why.context(format!("waiting until {what}")));
     }
     Ok((waited / 8).clamp(MIN_INTERVAL, MAX_INTERVAL))
@@ -116,6 +128,16 @@ mod tests {
     async fn a_wait_returns_the_first_value() {
         let mut values = [None, None, Some(7), Some(8)].into_iter();
         assert_eq!(eventually("there is a value", || values.next().unwrap()).await, 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_longer_timeout_also_covers_one_slow_check() {
+        let slow = async || {
+            tokio::time::sleep(2 * TIMEOUT).await;
+            true
+        };
+        assert!(until("it answers", slow).await.is_err());
+        assert!(within(3 * TIMEOUT, "it answers", slow).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
