@@ -161,12 +161,16 @@ impl WriteHalf {
         self.tcp.as_ref()
     }
 
-    /// Writes as many bytes as the socket takes now.
+    /// Writes as many bytes of `parts` as the socket takes now.
     ///
     /// # Errors
     /// `WouldBlock` when it is full.
-    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        self.layer.write(&mut Immediate(self.tcp()), bytes)
+    pub fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        let mut socket = Immediate(self.tcp());
+        match &self.layer {
+            Layer::Tls(session) => session.lock().write_vectored(&mut socket, parts),
+            Layer::Plain | Layer::Tolerated(_) => socket.write_vectored(parts),
+        }
     }
 }
 
@@ -267,6 +271,28 @@ impl Session {
         flush(&mut self.tls, socket)?;
         Ok(std::mem::take(&mut self.encrypted).min(bytes.len()))
     }
+
+    /// Encrypts the parts together, so that a short one needs no record and no system call of its own.
+    fn write_vectored(&mut self, socket: &mut dyn Write, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let [bytes] = parts {
+            return self.write(socket, bytes);
+        }
+        let mut front = Vec::new();
+        let mut bytes = 0;
+        for part in parts {
+            let length = part.len().min(WRITE_BYTES - bytes);
+            front.push(IoSlice::new(&part[..length]));
+            bytes += length;
+            if bytes == WRITE_BYTES {
+                break;
+            }
+        }
+        if self.encrypted == 0 {
+            self.encrypted = self.tls.writer().write_vectored(&front)?;
+        }
+        flush(&mut self.tls, socket)?;
+        Ok(std::mem::take(&mut self.encrypted).min(bytes))
+    }
 }
 
 /// Writes all records that wait.
@@ -321,7 +347,7 @@ impl<S: AsyncWrite + Unpin> Write for Polled<'_, '_, S> {
     }
 }
 
-/// A socket for rustls that wakes no task.
+/// A socket that wakes no task.
 struct Immediate<'a>(&'a TcpStream);
 
 impl Write for Immediate<'_> {
@@ -330,7 +356,10 @@ impl Write for Immediate<'_> {
     }
 
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0.try_write_vectored(parts)
+        match parts {
+            [bytes] => self.write(bytes),
+            _ => self.0.try_write_vectored(parts),
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
 use kvorum_tls::{PeerFiles, PeerTls, Rotation, Secrets, Stream};
-use std::io;
+use std::io::{self, IoSlice};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -45,8 +45,11 @@ async fn bytes_arrive_whole_through_full_sockets_and_after_a_half_close() {
     let sending = async {
         let mut rest = &sent[..];
         while rest.len() > sent.len() / 2 {
-            match requests.try_write(rest) {
-                Ok(bytes) => rest = &rest[bytes..],
+            match requests.try_write(&[&rest[..7], &rest[7..20_000], &rest[20_000..]].map(IoSlice::new)) {
+                Ok(bytes) => {
+                    assert_eq!(bytes, 64 << 10, "parts are encrypted together, up to a limit");
+                    rest = &rest[bytes..];
+                }
                 Err(_) => requests.tcp().writable().await.unwrap(),
             }
         }

@@ -24,7 +24,7 @@ pub enum LinkDirection {
 pub struct LinkStats {
     /// When the newest one was established.
     pub created: SystemTime,
-    /// The capacity of their send buffers.
+    /// The capacity of their send buffers, including the payloads that they reference.
     pub allocated_bytes: usize,
     /// The bytes that wait for a socket.
     pub queued_bytes: usize,

@@ -94,6 +94,8 @@ pub(crate) enum ConnectionError {
     NoGreeting,
     #[error("too much data in incomplete requests")]
     Overrun,
+    #[error("message too large: {0} bytes")]
+    MessageTooLarge(usize),
     #[error("closed by the peer")]
     Closed,
     #[error("keepalive timed out")]

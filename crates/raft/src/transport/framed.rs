@@ -6,35 +6,39 @@
 //! messages together, after the other tasks that are ready.
 
 use std::{
-    io,
-    sync::{Arc, Weak},
+    io::{self, IoSlice},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::StreamExt;
+use futures::{StreamExt, stream::FuturesUnordered};
 use kvorum_proto::peer::{Open, Opened, open::Lane};
 use kvorum_tls::{ReadHalf, Stream, WriteHalf};
 use parking_lot::Mutex;
 use prost::Message;
+use smallvec::SmallVec;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     runtime::Handle,
     sync::Notify,
     time::{Instant, MissedTickBehavior},
 };
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use super::{FRAME_BYTES, error::ConnectionError, relay};
+use super::{
+    buffer::SendBuffer,
+    error::ConnectionError,
+    reader::{MessageReader, MessageSink},
+    relay,
+};
 
 /// The first bytes of a connection; the last byte is the version. HTTP/2 begins with `PRI`.
 const MAGIC: [u8; 8] = *b"KVORUM\x00\x01";
 
-/// Largest message, bytes: a frame with its address.
-const MESSAGE_BYTES: usize = FRAME_BYTES + (4 << 10);
-
-/// Bytes read at a time, at most.
-pub(super) const READ_BYTES: usize = 64 << 10;
+/// Most slices in one vectored write.
+const WRITE_SLICES: usize = 64;
 
 /// Bytes that may wait for the socket before further senders have to wait.
 const QUEUE_BYTES: usize = 1 << 20;
@@ -51,11 +55,9 @@ pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 const SIGN_OF_LIFE: Duration = Duration::from_millis(500);
 const SILENT_TIMES: u32 = 3;
 
-type Reader = FramedRead<ReadHalf, LengthDelimitedCodec>;
-
 /// A connection whose greetings have been exchanged.
 pub(super) struct Connection {
-    reader: Reader,
+    reader: MessageReader<ReadHalf>,
     outbox: Outbox,
 }
 
@@ -81,7 +83,7 @@ impl StreamState {
 
 #[derive(Default)]
 struct Sending {
-    waiting: BytesMut,
+    waiting: SendBuffer,
     /// The socket takes no more data. The connection's task continues when it does.
     full: bool,
     over: bool,
@@ -92,10 +94,16 @@ struct Sending {
     joining: u8,
 }
 
+impl Sending {
+    fn has_room(&self) -> bool {
+        self.waiting.len() < QUEUE_BYTES
+    }
+}
+
 /// Opens a connection on a stream: sends the greeting and waits for the server's answer.
 pub(super) async fn open(mut stream: Stream, open: &Open) -> Result<(Connection, Opened), ConnectionError> {
-    let mut greeting = BytesMut::from(&MAGIC[..]);
-    put(open, &mut greeting);
+    let message = open.encode_to_vec();
+    let greeting = [&MAGIC[..], &(message.len() as u32).to_le_bytes(), &message].concat();
     stream.write_all(&greeting).await?;
     Connection::new(stream).greeted().await
 }
@@ -161,30 +169,18 @@ pub(super) async fn accept(
 impl Connection {
     fn new(stream: Stream) -> Connection {
         let (read, socket) = stream.into_split();
-        let codec = LengthDelimitedCodec::builder()
-            .length_field_type::<u32>()
-            .little_endian()
-            .max_frame_length(MESSAGE_BYTES)
-            .new_codec();
         let shared =
             StreamState { socket, sending: Mutex::default(), work: Notify::new(), room: Notify::new() };
-        Connection {
-            reader: FramedRead::with_capacity(read, codec, READ_BYTES),
-            outbox: Outbox(Arc::new(shared)),
-        }
+        Connection { reader: MessageReader::new(read), outbox: Outbox(Arc::new(shared)) }
     }
 
     /// Waits for the first message.
     async fn greeted<M: Message + Default>(mut self) -> Result<(Connection, M), ConnectionError> {
-        match tokio::time::timeout(GREETING_TIMEOUT, self.reader.next()).await {
-            Ok(Some(Ok(message))) => {
-                let message = M::decode(message)?;
-                Ok((self, message))
-            }
-            Ok(Some(Err(error))) => Err(error.into()),
-            Ok(None) => Err(ConnectionError::Closed),
-            Err(_) => Err(ConnectionError::HandshakeTimeout),
-        }
+        let mut message = M::default();
+        let mut decode = |bytes: &[u8]| Ok(message.merge(bytes)?);
+        let reading = tokio::time::timeout(GREETING_TIMEOUT, self.reader.read(&mut decode));
+        reading.await.map_err(|_| ConnectionError::HandshakeTimeout)??;
+        Ok((self, message))
     }
 
     /// The sending half.
@@ -200,52 +196,44 @@ impl Connection {
     /// Moves the connection to another runtime, if one is given. Its threads wait for the socket from then on.
     pub(super) fn on(self, runtime: Option<&Handle>) -> io::Result<Connection> {
         let Some(runtime) = runtime else { return Ok(self) };
-        if !self.reader.read_buffer().is_empty() {
-            return Err(io::Error::other("unexpected data after the handshake"));
-        }
+        let read = self
+            .reader
+            .into_socket()
+            .ok_or_else(|| io::Error::other("unexpected data after the handshake"))?;
         let shared = Arc::into_inner(self.outbox.0)
             .ok_or_else(|| io::Error::other("the connection is already in use"))?;
-        let stream = self.reader.into_inner().reunite(shared.socket)?.park()?;
+        let stream = read.reunite(shared.socket)?.park()?;
         let _there = runtime.enter();
         Ok(Connection::new(stream.resume()?))
     }
 
-    /// Passes each message that arrives to `take` until the connection is over. An error of `take` ends the connection,
+    /// Passes each message that arrives to `sink` until the connection is over. An error of `sink` ends the connection,
     /// and so does dropping this future. Returns the reason for the end.
-    pub(super) async fn run(
-        mut self,
-        mut take: impl FnMut(Bytes) -> Result<(), ConnectionError>,
-    ) -> ConnectionError {
-        let _ends = Ends(self.outbox.clone());
-        let outbox = self.outbox.clone();
-        let mut times = tokio::time::interval_at(Instant::now() + SIGN_OF_LIFE, SIGN_OF_LIFE);
-        times.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut silent = 0;
-        let mut writing = std::pin::pin!(outbox.write_what_waits());
-        loop {
+    pub(super) async fn run(self, mut sink: impl MessageSink) -> ConnectionError {
+        let Connection { mut reader, outbox } = self;
+        let _ends = Ends(outbox.clone());
+        let silent = AtomicU32::new(0);
+        let reading = async {
+            loop {
+                if let Err(reason) = reader.read(&mut sink).await {
+                    return reason;
+                }
+                silent.store(0, Ordering::Relaxed);
+            }
+        };
+        let writing = async {
             tokio::select! {
                 biased;
-                message = self.reader.next() => match message {
-                    Some(Ok(message)) => {
-                        silent = 0;
-                        if !message.is_empty()
-                            && let Err(reason) = take(message.freeze())
-                        {
-                            return reason;
-                        }
-                    }
-                    Some(Err(error)) => return error.into(),
-                    None => return ConnectionError::Closed,
-                },
-                reason = &mut writing => return reason,
-                _ = times.tick() => {
-                    silent += 1;
-                    if silent > SILENT_TIMES {
-                        return ConnectionError::KeepaliveTimeout;
-                    }
-                    outbox.say_alive();
-                }
+                reason = outbox.write_what_waits() => reason,
+                reason = outbox.keep_alive(&silent) => reason,
             }
+        };
+        // The set polls its future only when that was woken, not for each incoming message.
+        let mut writing = FuturesUnordered::from_iter([writing]);
+        tokio::select! {
+            biased;
+            reason = reading => reason,
+            Some(reason) = writing.next() => reason,
         }
     }
 }
@@ -263,8 +251,13 @@ impl Outbox {
     /// Sends a message, or leaves it to the connection's task if the socket is full. Returns `false` if the connection
     /// is over.
     pub(super) fn push(&self, message: &impl Message) -> bool {
+        self.push_with(|buffer| buffer.put_message(message))
+    }
+
+    /// Like [`Outbox::push`], for a message that `put` encodes with its length prefix.
+    pub(super) fn push_with(&self, put: impl FnOnce(&mut SendBuffer)) -> bool {
         let mut sending = self.0.sending.lock();
-        put(message, &mut sending.waiting);
+        put(&mut sending.waiting);
         sending.spoken = true;
         if sending.joining > 0 && sending.waiting.len() < JOINED_BYTES {
             self.0.work.notify_one();
@@ -274,11 +267,12 @@ impl Outbox {
         !sending.over
     }
 
-    /// Notes the group of an append that is sent or has arrived.
-    pub(super) fn carries(&self, group: u64) {
+    /// Notes the group of an append that is sent or has arrived. Returns whether there is room now.
+    pub(super) fn carries(&self, group: u64) -> bool {
         let mut sending = self.0.sending.lock();
         let is_same = std::mem::replace(&mut sending.group, group) == group;
         sending.joining = if is_same { sending.joining.saturating_sub(1) } else { JOINED_MESSAGES };
+        sending.has_room()
     }
 
     /// Waits until there is room for a message. Returns `false` if the connection is over.
@@ -288,7 +282,7 @@ impl Outbox {
             room.as_mut().enable();
             {
                 let sending = self.0.sending.lock();
-                if sending.over || sending.waiting.len() < QUEUE_BYTES {
+                if sending.over || sending.has_room() {
                     return !sending.over;
                 }
             }
@@ -298,13 +292,13 @@ impl Outbox {
 
     /// Whether there is room now.
     pub(super) fn has_room(&self) -> bool {
-        self.0.sending.lock().waiting.len() < QUEUE_BYTES
+        self.0.sending.lock().has_room()
     }
 
     /// Writes as much as the socket takes.
     fn write(&self, sending: &mut Sending) {
         while !sending.full && !sending.over && !sending.waiting.is_empty() {
-            match self.0.socket.try_write(&sending.waiting) {
+            match try_write(&self.0.socket, &sending.waiting) {
                 Ok(0) => sending.over = true,
                 Ok(bytes) => sending.waiting.advance(bytes),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => sending.full = true,
@@ -314,9 +308,6 @@ impl Outbox {
         }
         if sending.full || sending.over {
             self.0.work.notify_one();
-        } else if sending.waiting.capacity() > QUEUE_BYTES / 4 {
-            // Frees the large buffer that a stall has left.
-            sending.waiting = BytesMut::new();
         }
     }
 
@@ -340,16 +331,29 @@ impl Outbox {
             let mut sending = self.0.sending.lock();
             sending.full = false;
             self.write(&mut sending);
-            if sending.waiting.len() < QUEUE_BYTES {
+            if sending.has_room() {
                 self.0.room.notify_waiters();
             }
+        }
+    }
+
+    /// Sends keepalives, and counts the intervals in `silent`. Returns when there are too many.
+    async fn keep_alive(&self, silent: &AtomicU32) -> ConnectionError {
+        let mut times = tokio::time::interval_at(Instant::now() + SIGN_OF_LIFE, SIGN_OF_LIFE);
+        times.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            times.tick().await;
+            if silent.fetch_add(1, Ordering::Relaxed) >= SILENT_TIMES {
+                return ConnectionError::KeepaliveTimeout;
+            }
+            self.say_alive();
         }
     }
 
     fn say_alive(&self) {
         let mut sending = self.0.sending.lock();
         if !std::mem::take(&mut sending.spoken) && sending.waiting.is_empty() {
-            sending.waiting.put_u32_le(0);
+            sending.waiting.put_length(0);
             self.write(&mut sending);
         }
     }
@@ -362,14 +366,12 @@ impl Outbox {
     }
 }
 
-/// Appends the length of a message, then the message.
-fn put(message: &impl Message, buffer: &mut BytesMut) {
-    let bytes = message.encoded_len();
-    buffer.reserve(4 + bytes);
-    // Our messages are far shorter than 4 GiB. The peer would refuse a longer one.
-    buffer.put_u32_le(u32::try_from(bytes).unwrap_or(u32::MAX));
-    // Fails only when a buffer cannot grow.
-    let _ = message.encode(buffer);
+fn try_write(socket: &WriteHalf, buffer: &SendBuffer) -> io::Result<usize> {
+    if let Some(bytes) = buffer.contiguous() {
+        return socket.try_write(&[IoSlice::new(bytes)]);
+    }
+    let slices: SmallVec<[_; WRITE_SLICES]> = buffer.slices().take(WRITE_SLICES).map(IoSlice::new).collect();
+    socket.try_write(&slices)
 }
 
 #[cfg(test)]
@@ -381,6 +383,11 @@ mod tests {
     };
 
     use super::*;
+    use crate::transport::{FRAME_BYTES, reader::MESSAGE_BYTES};
+
+    fn ignore(_: &[u8]) -> Result<(), ConnectionError> {
+        Ok(())
+    }
 
     /// Both ends of a connection.
     async fn pair() -> (Connection, Connection) {
@@ -410,7 +417,7 @@ mod tests {
     async fn messages_arrive_whole_and_in_order_however_slowly_they_are_read() {
         let (from, to) = pair().await;
         let outbox = from.outbox();
-        tokio::spawn(from.run(|_| Ok(())));
+        tokio::spawn(from.run(ignore));
         let sizes = |number: u64| if number.is_multiple_of(5) { FRAME_BYTES } else { 10 * number as usize };
         let pushing = tokio::spawn(async move {
             for number in 0..500 {
@@ -422,7 +429,7 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(!pushing.is_finished(), "what nobody reads is kept somewhere");
         let (sender, mut arrived) = mpsc::unbounded_channel();
-        tokio::spawn(to.run(move |message| {
+        tokio::spawn(to.run(move |message: &[u8]| {
             let _ = sender.send(Frame::decode(message).unwrap());
             Ok(())
         }));
@@ -437,7 +444,7 @@ mod tests {
     async fn a_sender_that_waits_for_room_hears_that_the_connection_is_over() {
         let (from, to) = pair().await;
         let outbox = from.outbox();
-        let running = tokio::spawn(from.run(|_| Ok(())));
+        let running = tokio::spawn(from.run(ignore));
         while outbox.has_room() {
             assert!(outbox.push(&frame(0, FRAME_BYTES)));
         }
@@ -454,10 +461,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_full_outbox_references_payloads_and_counts_them() {
+        let (from, _to) = pair().await;
+        let frame = frame(0, FRAME_BYTES);
+        while from.outbox.has_room() {
+            assert!(from.outbox.push(&frame));
+        }
+        let Some(Content::Part(payload)) = frame.content else { unreachable!() };
+        assert!(from.outbox.0.sending.lock().waiting.slices().any(|slice| std::ptr::eq(slice, &payload[..])));
+        let (queued, allocated) = from.outbox.0.buffer_bytes().unwrap();
+        assert!(queued <= allocated && allocated < QUEUE_BYTES + MESSAGE_BYTES);
+    }
+
+    #[tokio::test]
     async fn both_sides_say_that_they_are_alive() {
         let (one, other) = pair().await;
-        let mut one = tokio::spawn(one.run(|_| Ok(())));
-        let other = tokio::spawn(other.run(|_| Ok(())));
+        let mut one = tokio::spawn(one.run(ignore));
+        let other = tokio::spawn(other.run(ignore));
         let long = SIGN_OF_LIFE * (SILENT_TIMES + 2);
         assert!(tokio::time::timeout(long, &mut one).await.is_err(), "nobody was silent");
         other.abort();
@@ -474,7 +494,7 @@ mod tests {
         let (one, _other) = pair().await;
         tokio::time::pause();
         let long = SIGN_OF_LIFE * (SILENT_TIMES + 2);
-        let reason = tokio::time::timeout(long, one.run(|_| Ok(()))).await.unwrap();
+        let reason = tokio::time::timeout(long, one.run(ignore)).await.unwrap();
         assert!(matches!(reason, ConnectionError::KeepaliveTimeout), "{reason}");
     }
 
@@ -482,7 +502,7 @@ mod tests {
     async fn a_message_that_is_too_long_ends_the_connection() {
         let (one, other) = pair().await;
         other.outbox.push(&frame(0, MESSAGE_BYTES));
-        let reason = one.run(|_| Ok(())).await.to_string();
-        assert!(reason.contains("too big") || reason.contains("frame size"), "{reason}");
+        let reason = one.run(ignore).await;
+        assert!(matches!(reason, ConnectionError::MessageTooLarge(_)), "{reason}");
     }
 }

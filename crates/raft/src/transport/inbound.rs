@@ -1,14 +1,13 @@
 //! The receiving side: the identity of this server, its replicas, and the connections with appends for them.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     sync::{Arc, OnceLock},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kvorum_proto::{peer, raft as wire};
 use parking_lot::{Mutex, RwLock};
-use prost::Message;
 use tokio::sync::{Notify, watch};
 
 use super::census::Census;
@@ -17,12 +16,9 @@ use super::replies::Replies;
 use crate::{
     env::threads::Threads,
     replica::{RaftNode, error::RequestError},
-    transport::{APPEND_BYTES, Asker},
+    transport::Asker,
     types::{Append, malformed, refused},
 };
-
-/// Requests of one connection that may be incomplete at one time.
-const PARTIAL_REQUESTS: usize = 256;
 
 /// Identity of this server, which peers check. Unknown until the server belongs to a cluster.
 #[derive(Debug)]
@@ -89,7 +85,7 @@ impl Identity {
 }
 
 /// The replicas on this server, by group and replica id.
-type Replicas = HashMap<(u64, u64), Arc<RaftNode>>;
+type Replicas = BTreeMap<(u64, u64), Arc<RaftNode>>;
 
 /// Answers a message from another server, or returns the reason for refusing it.
 pub type NoteTaker =
@@ -255,14 +251,12 @@ impl Inbound {
     }
 
     pub(crate) fn drain(&self) -> Vec<Arc<RaftNode>> {
-        self.replicas.write().drain().map(|(_, replica)| replica).collect()
+        std::mem::take(&mut *self.replicas.write()).into_values().collect()
     }
 
     /// All replicas, ordered by group and replica id.
     pub(crate) fn replicas(&self) -> Vec<Arc<RaftNode>> {
-        let mut replicas: Vec<_> = self.replicas.read().values().cloned().collect();
-        replicas.sort_unstable_by_key(|replica| (replica.shared.group, replica.shared.me));
-        replicas
+        self.replicas.read().values().cloned().collect()
     }
 
     pub(crate) fn contains(&self, group: u64) -> bool {
@@ -323,7 +317,7 @@ impl Inbound {
 
     /// Opens the receiving end of a connection's appends. Answers go to `replies` in any order.
     pub(crate) fn session(&self, replies: Arc<dyn Replies>) -> AppendSession {
-        AppendSession { inbound: self.clone(), replies, partial: HashMap::new() }
+        AppendSession { inbound: self.clone(), replies }
     }
 }
 
@@ -352,60 +346,20 @@ async fn answer(
 pub(crate) struct AppendSession {
     inbound: Inbound,
     replies: Arc<dyn Replies>,
-    /// By request number.
-    partial: HashMap<u64, Partial>,
-}
-
-/// A request that has arrived in part.
-struct Partial {
-    group: u64,
-    to: u64,
-    stream: u64,
-    bytes: BytesMut,
 }
 
 impl AppendSession {
-    /// Passes a request to its replica. Does not wait for the disk.
-    pub(crate) fn feed(&mut self, frame: peer::Frame) -> Result<(), ConnectionError> {
-        use peer::frame::Content;
-        let peer::Frame { group, to, stream, request, content } = frame;
-        let append = match content {
-            Some(Content::Append(append)) => append,
-            Some(Content::Part(part)) => return self.collect((group, to, stream), request, &part),
-            Some(Content::LastPart(part)) => {
-                self.collect((group, to, stream), request, &part)?;
-                let whole = self.partial.remove(&request).map(|partial| partial.bytes.freeze());
-                wire::AppendRequest::decode(whole.unwrap_or_default())?
-            }
-            None => return Err(malformed("frame").into()),
+    /// Passes a whole request to its replica. Does not wait for the disk.
+    pub(crate) fn feed(&self, frame: peer::Frame) -> Result<(), ConnectionError> {
+        let peer::Frame { group, to, request, content, .. } = frame;
+        let Some(peer::frame::Content::Append(append)) = content else {
+            return Err(malformed("frame").into());
         };
         let append = Append::from_wire(append)?;
         match self.inbound.find(group, to) {
             Some(replica) => replica.append(append, Asker { replies: self.replies.clone(), request }),
             None => self.replies.send(request, refused(RequestError::NoReplica { group, replica: to })),
         }
-        Ok(())
-    }
-
-    fn collect(
-        &mut self,
-        (group, to, stream): (u64, u64, u64),
-        number: u64,
-        part: &Bytes,
-    ) -> Result<(), ConnectionError> {
-        if !self.partial.contains_key(&number) {
-            // Incomplete requests of an earlier stream are never continued.
-            self.partial.retain(|_, other| (other.group, other.to) != (group, to) || other.stream == stream);
-            if self.partial.len() >= PARTIAL_REQUESTS {
-                return Err(ConnectionError::Overrun);
-            }
-        }
-        let begun = || Partial { group, to, stream, bytes: BytesMut::new() };
-        let whole = &mut self.partial.entry(number).or_insert_with(begun).bytes;
-        if whole.len() + part.len() > APPEND_BYTES {
-            return Err(ConnectionError::Overrun);
-        }
-        whole.extend_from_slice(part);
         Ok(())
     }
 }
@@ -431,24 +385,9 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_stream_that_was_given_up_are_let_go() {
-        let mut session = Inbound::default().session(Arc::new(Answers::default()));
-        let part = |bytes: usize| Content::Part(vec![0; bytes].into());
-        for request in 0..10 {
-            session.feed(frame(1, request, part(1000))).unwrap();
-        }
-        session.feed(peer::Frame { group: 9, ..frame(1, 10, part(1000)) }).unwrap();
-        assert_eq!(session.partial.len(), 11);
-        session.feed(frame(2, 11, part(10))).unwrap();
-        session.feed(frame(2, 11, part(10))).unwrap();
-        assert_eq!(session.partial.len(), 2, "another group's, and what has begun");
-        assert_eq!(session.partial[&11].bytes.len(), 20);
-    }
-
-    #[test]
     fn a_request_for_a_replica_that_is_elsewhere_is_refused() {
         let answers = Arc::new(Answers::default());
-        let mut session = Inbound::default().session(answers.clone());
+        let session = Inbound::default().session(answers.clone());
         let vote = Some(wire::Vote { term: 1, replica: 1, committed: true, election: 1 });
         let append = Content::Append(wire::AppendRequest { vote, ..Default::default() });
         session.feed(frame(1, 6, append)).unwrap();

@@ -408,7 +408,7 @@ impl Carrier {
 
     async fn carry(self, inbound: Inbound, mut queue: mpsc::Receiver<(Append, Answer)>) {
         let (reply_sender, mut replies) = mpsc::unbounded_channel();
-        let mut session = inbound.session(Arc::new(Back(reply_sender)));
+        let session = inbound.session(Arc::new(Back(reply_sender)));
         let mut changes = self.shared.changes.subscribe();
         // Ordered, because the senders learn of the end in this order.
         let mut pending: BTreeMap<u64, Answer> = BTreeMap::new();

@@ -17,13 +17,16 @@
 //! other.
 
 mod book;
+mod buffer;
 mod census;
 mod connect;
 mod error;
 mod framed;
+mod frames;
 mod inbound;
 mod listener;
 mod local;
+mod reader;
 mod relay;
 mod replies;
 mod tcp;

@@ -17,13 +17,9 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use kvorum_proto::{
-    peer::{
-        self, Frame, Question, frame::Content, open::Lane as LaneKind, peer_client::PeerClient,
-        peer_server::PeerServer,
-    },
+    peer::{self, Frame, Question, open::Lane as LaneKind, peer_client::PeerClient, peer_server::PeerServer},
     raft,
 };
 use parking_lot::Mutex;
@@ -44,6 +40,7 @@ use super::{
     Replies, Transport,
     error::ConnectionError,
     framed::{self, Outbox},
+    frames::{self, FrameAssembler, UnsentFrames},
 };
 
 /// Bytes that HTTP/2 lets one stream, and all streams of a connection together, have in flight.
@@ -369,7 +366,7 @@ impl<A: Answered> StreamSender<A> {
                     target.inbound.census.add(server, LinkDirection::Outbound, &connection);
                     self.state.send_replace(State::Up(connection.outbox()));
                     let this = self.clone();
-                    let running = connection.run(move |message| this.deliver(message));
+                    let running = connection.run(move |message: &[u8]| this.deliver(message));
                     let runtime = runtime(&target.inbound, A::LANE, self.place);
                     let began = tokio::time::Instant::now();
                     let reason = run_on(runtime, running).await;
@@ -404,7 +401,7 @@ impl<A: Answered> StreamSender<A> {
     }
 
     /// Passes an answer to the request that waits for it.
-    fn deliver(&self, message: Bytes) -> Result<(), ConnectionError> {
+    fn deliver(&self, message: &[u8]) -> Result<(), ConnectionError> {
         let answer = A::decode(message)?;
         if let Some(waiting) = self.forget(answer.number()) {
             answer.give(waiting);
@@ -508,17 +505,14 @@ impl Link for TcpLink {
         };
         let number = lane.expect(answer);
         let Append { group, to, stream, request } = append;
-        connection.carries(group);
-        let frame = move |content| Frame { group, to, stream, request: number, content: Some(content) };
-        if request.encoded_len() > FRAME_BYTES {
-            // In parts, so that other groups can send between them.
-            return Ok(Some(send_in_turn(lane, connection, number, parts_of(&request).map(frame))));
+        let address = Frame { group, to, stream, request: number, content: None };
+        let length = request.encoded_len();
+        let has_room = connection.carries(group);
+        // A large request goes in parts, so that other groups can send between them.
+        if length > FRAME_BYTES || !has_room || lane.turn.try_lock().is_err() {
+            return Ok(Some(send_in_turn(lane, connection, number, UnsentFrames::new(address, &request))));
         }
-        let frame = frame(Content::Append(request));
-        if !connection.has_room() || lane.turn.try_lock().is_err() {
-            return Ok(Some(send_in_turn(lane, connection, number, std::iter::once(frame))));
-        }
-        if connection.push(&frame) {
+        if connection.push_with(|buffer| frames::put_whole(buffer, &address, &request, length)) {
             return Ok(None);
         }
         match lane.forget(number) {
@@ -534,13 +528,13 @@ fn send_in_turn(
     lane: &Arc<StreamSender<peer::Reply>>,
     connection: Outbox,
     number: u64,
-    frames: impl Iterator<Item = Frame> + Send + 'static,
+    mut frames: UnsentFrames,
 ) -> Departure {
     let unsent = Forget { lane: lane.clone(), number: Some(number) };
     Box::pin(async move {
-        for frame in frames {
+        while !frames.is_empty() {
             let _turn = unsent.lane.turn.lock().await;
-            if !connection.room().await || !connection.push(&frame) {
+            if !connection.room().await || !connection.push_with(|buffer| frames.put_next(buffer)) {
                 return;
             }
         }
@@ -564,20 +558,6 @@ impl<A: Answered> Drop for Forget<A> {
     fn drop(&mut self) {
         drop(self.number.and_then(|number| self.lane.forget(number)));
     }
-}
-
-/// The encoding of a large request, in parts that fit into frames.
-fn parts_of(request: &raft::AppendRequest) -> impl Iterator<Item = Content> + Send + use<> {
-    let mut rest = Bytes::from(request.encode_to_vec());
-    std::iter::from_fn(move || {
-        if rest.is_empty() {
-            None
-        } else if rest.len() > FRAME_BYTES {
-            Some(Content::Part(rest.split_to(FRAME_BYTES)))
-        } else {
-            Some(Content::LastPart(std::mem::take(&mut rest)))
-        }
-    })
 }
 
 /// Serves a byte stream whose greeting was accepted, until it ends. `unknown` says that this server had no greeting of its own then.
@@ -612,17 +592,13 @@ pub(super) async fn receive(
 }
 
 async fn serve_appends(connection: framed::Connection, inbound: Inbound) -> ConnectionError {
-    let mut session = inbound.session(Arc::new(connection.outbox()));
+    let session = inbound.session(Arc::new(connection.outbox()));
     let outbox = connection.outbox();
-    let take = |message: Bytes| {
-        // Entries stay in memory. Without this copy, a small one would keep the whole buffer that it was read into.
-        let message =
-            if message.len() < framed::READ_BYTES { Bytes::copy_from_slice(&message) } else { message };
-        let frame = Frame::decode(message)?;
+    let deliver = |frame: Frame| {
         outbox.carries(frame.group);
         session.feed(frame)
     };
-    connection.run(take).await
+    connection.run(FrameAssembler::new(deliver)).await
 }
 
 /// Answers heartbeats at once. All other requests run on the current runtime, `home`, because they may take longer.
@@ -632,7 +608,7 @@ fn serve_control(
 ) -> impl Future<Output = ConnectionError> + Send {
     let (home, outbox) = (Handle::current(), connection.outbox());
     let under_way = Arc::new(AtomicUsize::new(0));
-    let take = move |message| {
+    let take = move |message: &[u8]| {
         let Question { request, control } = Question::decode(message)?;
         let control = control.unwrap_or_default();
         if let Some(peer::control_request::Request::Beats(beats)) = control.request {
@@ -703,6 +679,7 @@ fn status_text(status: &Status) -> String {
 mod tests {
     use super::*;
     use crate::transport::PeerIncoming;
+    use bytes::Bytes;
     use kvorum_testkit::wait::{self, TIMEOUT};
     use tokio::net::TcpListener;
 
@@ -815,26 +792,5 @@ mod tests {
                 .unwrap()
                 .unwrap();
         }
-    }
-
-    #[test]
-    fn large_requests_travel_in_parts_that_make_them_whole_again() {
-        let mut whole = Vec::new();
-        let mut last = false;
-        for content in parts_of(&request(3 * FRAME_BYTES)) {
-            assert!(!last);
-            let part = match content {
-                Content::Part(part) => part,
-                Content::LastPart(part) => {
-                    last = true;
-                    part
-                }
-                Content::Append(_) => panic!("not a part"),
-            };
-            assert!(part.len() <= FRAME_BYTES);
-            whole.extend_from_slice(&part);
-        }
-        assert!(last);
-        assert_eq!(raft::AppendRequest::decode(&whole[..]).unwrap(), request(3 * FRAME_BYTES));
     }
 }
