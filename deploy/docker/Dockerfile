@@ -1,6 +1,8 @@
 # A Kvorum server. The image contains only the static binary and two empty directories. From the root of the checkout:
 #
 #   docker build -f deploy/docker/Dockerfile -t kvorum .
+#
+# For profile-guided optimisation, use `cargo xtask image --pgo` instead.
 
 # An image with Rust and a C compiler for glibc.
 ARG BUILDER=rust:1.95.0-bookworm

@@ -49,6 +49,7 @@ mod namespaces;
 mod operate;
 mod package;
 mod partition;
+mod pgo;
 mod point_in_time;
 mod power_loss;
 #[path = "../compat/programs.rs"]

@@ -24,6 +24,7 @@
 //! | [`workload`] | concurrent writers and register clients |
 //! | [`workload::flood`] | writes as fast as the cluster accepts them |
 //! | [`loadgen`] | load for measurements: closed and open loops, durations in buckets |
+//! | [`training`] | the workload of profile-guided optimisation |
 //! | [`os::process`] | memory and processor time of a process |
 //! | [`workload::mixed`], [`workload::trial`] | a mixed load, and the conditions that must hold during and after a fault |
 //! | [`check::history`] | a record of operations and their outcomes |
@@ -45,6 +46,7 @@ pub mod loadgen;
 pub mod os;
 pub mod random;
 pub mod redis;
+pub mod training;
 pub mod wait;
 pub mod workload;
 

@@ -69,9 +69,21 @@ pub(crate) fn metadata() -> Result<Value> {
 
 /// Runs a command that builds. Returns its executables by the names of their targets; the unit tests of libraries and programs are left out.
 pub(crate) fn build(arguments: &[&str]) -> Result<BTreeMap<String, PathBuf>> {
+    executables(build_command(arguments))
+}
+
+/// The command of [`build`], for callers that adjust it.
+pub(crate) fn build_command(arguments: &[&str]) -> Command {
     let (task, rest) = arguments.split_at(1);
-    let build = command(&[task, &["--locked", "--message-format=json-render-diagnostics"], rest].concat());
-    let output = with_huge_pages(build).stderr(Stdio::inherit()).output().context("starting cargo")?;
+    with_huge_pages(command(
+        &[task, &["--locked", "--message-format=json-render-diagnostics"], rest].concat(),
+    ))
+}
+
+/// Runs a [`build_command`], and returns the same as [`build`].
+pub(crate) fn executables(mut build: Command) -> Result<BTreeMap<String, PathBuf>> {
+    let arguments: Vec<String> = build.get_args().map(|argument| argument.display().to_string()).collect();
+    let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
     ensure!(output.status.success(), "cargo {} failed", arguments.join(" "));
     let executable = |line: &str| {
         let message: Value = serde_json::from_str(line).ok()?;

@@ -6,6 +6,7 @@ pub mod cargo;
 mod licences;
 mod linters;
 pub mod package;
+pub mod pgo;
 pub mod portability;
 pub mod prepare;
 pub mod report;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use kvorum_xtask::{cargo, package, portability, runner};
+use kvorum_xtask::{cargo, package, pgo, portability, runner};
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
@@ -22,8 +22,10 @@ enum Task {
     Test(runner::Args),
     /// Installs the tools that the tests need, or prints how to install them
     Prepare,
-    /// Builds the static program, and makes an archive and a Debian package of it
+    /// Builds the static binary with PGO, and makes an archive and a Debian package of it
     Package(package::Args),
+    /// Builds the static binary with profile-guided optimisation (PGO), and prints its path
+    Pgo(pgo::Args),
     /// Type-checks all code for macOS and arm64 Linux
     Portability(portability::Args),
     /// Builds the static program and its container image
@@ -66,6 +68,7 @@ fn run(task: Task) -> Result<()> {
         Task::Test(args) => runner::test(&args),
         Task::Prepare => runner::prepare_all(),
         Task::Package(args) => package::run(&args),
+        Task::Pgo(args) => pgo::run(&args),
         Task::Portability(args) => portability::run(&args),
         _ => {
             let mut bench = cargo::command(&["run", "--quiet", "--package", "kvorum-bench", "--"]);

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::cargo::output;
+use crate::cargo::{in_workspace, output};
+use crate::pgo::profdata::rustc_llvm_major;
 use crate::tools::{self, Tool};
 
 /// Whether missing tools are installed.
@@ -31,6 +32,7 @@ enum InstallStep {
     DebianPackages(Vec<&'static str>),
     PythonEnvironment,
     CondaPackages { conda: PathBuf, packages: &'static str, prefix: PathBuf },
+    LlvmTools { debian_package: Option<String> },
     StartDocker,
 }
 
@@ -102,6 +104,11 @@ fn plan(missing: &BTreeSet<Tool>) -> Vec<InstallStep> {
             steps.push(InstallStep::CondaPackages { conda, packages, prefix });
         }
     }
+    if can_set_up(Tool::LlvmProfdata)
+        && let Ok(major) = rustc_llvm_major()
+    {
+        steps.push(InstallStep::LlvmTools { debian_package: has_apt.then(|| format!("llvm-{major}")) });
+    }
     if is_root && can_set_up(Tool::Docker) {
         steps.push(InstallStep::StartDocker);
     }
@@ -124,12 +131,11 @@ fn is_confirmed(steps: &[InstallStep], install: Install) -> bool {
 impl InstallStep {
     fn run(&self) -> Result<()> {
         match self {
-            InstallStep::DebianPackages(packages) => {
-                output(Command::new("apt-get").arg("update"))?;
-                let mut install = Command::new("apt-get");
-                install.args(["install", "-y"]).args(packages);
-                // At this run level, Debian does not start the installed services.
-                output(install.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1"))?;
+            InstallStep::DebianPackages(packages) => apt_install(packages)?,
+            InstallStep::LlvmTools { debian_package } => {
+                if debian_package.as_deref().is_none_or(|package| apt_install(&[package]).is_err()) {
+                    output(in_workspace("rustup".as_ref()).args(["component", "add", "llvm-tools"]))?;
+                }
             }
             InstallStep::PythonEnvironment => {
                 output(
@@ -159,6 +165,14 @@ impl InstallStep {
     }
 }
 
+fn apt_install(packages: &[&str]) -> Result<()> {
+    output(Command::new("apt-get").arg("update"))?;
+    let mut install = Command::new("apt-get");
+    install.args(["install", "-y"]).args(packages);
+    // At this run level, Debian does not start the installed services.
+    output(install.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1")).map(drop)
+}
+
 impl fmt::Display for InstallStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -175,6 +189,10 @@ impl fmt::Display for InstallStep {
             InstallStep::CondaPackages { packages, prefix, .. } => {
                 write!(f, "install {packages} from conda-forge into {}", prefix.display())
             }
+            InstallStep::LlvmTools { debian_package: Some(package) } => {
+                write!(f, "install {package} system-wide with apt-get, or else llvm-tools with rustup")
+            }
+            InstallStep::LlvmTools { debian_package: None } => f.write_str("install llvm-tools with rustup"),
             InstallStep::StartDocker => f.write_str("start the Docker service"),
         }
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::cargo::{output, target_dir, workspace};
+use crate::pgo::profdata::LlvmProfdata;
 
 /// A prerequisite of some tests.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -36,6 +37,8 @@ pub enum Tool {
     Haproxy,
     /// The commands that check a Debian package.
     Packaging,
+    /// The command that merges PGO profiles.
+    LlvmProfdata,
     /// The linters for JavaScript, shell and alert rules.
     Linters,
     /// The linter for GitHub Actions workflows.
@@ -63,6 +66,7 @@ impl Tool {
             Tool::Promtool => "promtool",
             Tool::Haproxy => "HAProxy",
             Tool::Packaging => "dpkg-deb and systemd-analyze",
+            Tool::LlvmProfdata => "llvm-profdata of rustc's LLVM version (rustup component add llvm-tools)",
             Tool::Linters => "eslint, tsc, shellcheck and promtool",
             Tool::Actionlint => "actionlint (or micromamba or conda, to install it)",
             Tool::Docker => "a running Docker with Compose",
@@ -83,6 +87,7 @@ impl Tool {
                 let installed = std::fs::read(installed_requirements()).ok();
                 python().exists() && installed.is_some() && installed == std::fs::read(requirements()).ok()
             }
+            Tool::LlvmProfdata => LlvmProfdata::find().is_ok(),
             Tool::Actionlint => find("actionlint").is_some(),
             Tool::Kubernetes => {
                 ["helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]
@@ -102,6 +107,8 @@ impl Tool {
         let has = |program| find(program).is_some();
         let packages = match self {
             Tool::Root | Tool::Redis6 | Tool::Redis8 | Tool::Actionlint | Tool::Kubernetes => vec![],
+            // Installed separately: many distributions lack this version, and apt-get would then install nothing.
+            Tool::LlvmProfdata => vec![],
             Tool::Redis => vec![
                 ("redis-server", has("redis-server")),
                 ("redis-tools", has("redis-cli") && has("redis-benchmark")),

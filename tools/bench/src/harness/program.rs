@@ -12,6 +12,9 @@ pub(crate) struct Program {
     /// Cargo profile to build the program with
     #[arg(long, default_value = "dist")]
     profile: String,
+    /// Measure the binary of the packages: static, with profile-guided optimisation
+    #[arg(long, conflicts_with = "bin")]
+    pgo: bool,
     /// Use this program instead of building one
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
@@ -28,6 +31,7 @@ impl Program {
     pub(crate) fn get(&self) -> Result<PathBuf> {
         match &self.bin {
             Some(program) => program.canonicalize().with_context(|| format!("{}", program.display())),
+            None if self.pgo => kvorum_xtask::pgo::build(&self.profile, None),
             None => build(&self.profile),
         }
     }
@@ -49,6 +53,7 @@ impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.bin {
             Some(program) => write!(f, "program {}", program.display()),
+            None if self.pgo => write!(f, "profile {} with PGO", self.profile),
             None => write!(f, "profile {}", self.profile),
         }
     }

@@ -12,14 +12,20 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::cargo::{self, output, target_dir, workspace};
+use crate::pgo;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Arguments of `cargo xtask package`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Package this static program instead of building one with the profile `dist`
-    #[arg(long, value_name = "FILE")]
+    #[command(flatten)]
+    build: pgo::Args,
+    /// Build once, without profile-guided optimisation
+    #[arg(long, conflicts_with = "profdata")]
+    no_pgo: bool,
+    /// Package this static binary instead of building one
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["profile", "profdata", "no_pgo"])]
     bin: Option<PathBuf>,
 }
 
@@ -28,16 +34,27 @@ pub struct Args {
 /// # Errors
 /// Like [`make`], and when the build fails.
 pub fn run(args: &Args) -> Result<()> {
-    let program = args.bin.clone().map_or_else(build, Ok)?;
+    let program = match &args.bin {
+        Some(program) => program.clone(),
+        None if args.no_pgo => build_without_pgo(&args.build.profile)?,
+        None => pgo::build(&args.build.profile, args.build.profdata.as_deref())?,
+    };
     for file in make(&program, &target_dir().join("packages"))? {
         println!("{}", file.display());
     }
     Ok(())
 }
 
-fn build() -> Result<PathBuf> {
-    let build =
-        ["rustc", "--package=kvorum", "--bin=kvorum", "--profile=dist", "--", "-Ctarget-feature=+crt-static"];
+fn build_without_pgo(profile: &str) -> Result<PathBuf> {
+    let build = [
+        "rustc",
+        "--package=kvorum",
+        "--bin=kvorum",
+        "--profile",
+        profile,
+        "--",
+        "-Ctarget-feature=+crt-static",
+    ];
     cargo::build(&build)?.remove("kvorum").context("cargo has built no kvorum")
 }
 
