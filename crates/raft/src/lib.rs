@@ -35,6 +35,7 @@ mod transport;
 mod types;
 
 pub use env::clock::{BootClock, Clock, Environment, TokioClock};
+pub use env::future_set::FutureSet;
 pub use env::runtime::{block_in_place, blocking, copying, next_turn};
 pub use env::threads::Threads;
 pub use group::applied_log::{AppliedEntry, AppliedLog, LogReadError};

@@ -2,11 +2,13 @@
 //! replica's [state](crate::replica::State), its lease and its promise learn of it.
 //!
 //! A vote for a candidate waits until the promise to a leader is over. A change that can never be right stops the replica.
+//!
+//! Rare waits are boxed, because openraft moves the largest of these futures for every command.
 
 use std::{io, sync::Arc, sync::atomic::Ordering};
 
 use openraft::{
-    LogState,
+    EntryPayload, LogState,
     alias::{EntryOf, LogIdOf, VoteOf},
     storage::{IOFlushed, RaftLogStorage},
 };
@@ -37,6 +39,15 @@ struct Truncation {
 impl GuardedLog {
     pub(super) fn new(shared: Arc<ReplicaContext>) -> GuardedLog {
         GuardedLog { store: LogStore(shared.log.clone()), shared, truncation: None }
+    }
+
+    fn take_ticket(&self, mut entry: EntryOf<Types>) -> EntryOf<Types> {
+        if let EntryPayload::Normal(data) = &mut entry.payload
+            && let Some(ticket) = data.ticket.take()
+        {
+            self.shared.tickets.push(position(entry.log_id), ticket);
+        }
+        entry
     }
 
     async fn truncate(&mut self) -> io::Result<()> {
@@ -76,13 +87,13 @@ impl RaftLogStorage<Types> for GuardedLog {
         } else if !own.committed {
             // An elected leader need not wait: it has the votes of a majority, whose promises were over.
             if !promised.is_zero() {
-                shared.until_stopped(shared.follower_lease.is_over()).await?;
+                Box::pin(shared.until_stopped(shared.follower_lease.is_over())).await?;
             }
             if own.replica != NOBODY {
                 tracing::info!(group = shared.group.0, term = own.term, candidate = own.replica, "voted");
             }
         }
-        shared.until_stopped(self.store.save_vote(vote)).await??;
+        Box::pin(shared.until_stopped(self.store.save_vote(vote))).await??;
         if follows {
             shared.follower_lease.follow(&own);
         }
@@ -91,7 +102,9 @@ impl RaftLogStorage<Types> for GuardedLog {
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.shared.checked(|state| state.commit(committed.map_or(0, |last| last.index + 1)))?;
-        self.store.save_committed(committed).await
+        self.store.save_committed(committed).await?;
+        self.shared.commit_changed.notify_one();
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
@@ -99,10 +112,11 @@ impl RaftLogStorage<Types> for GuardedLog {
         I: IntoIterator<Item = EntryOf<Types>> + Send,
         I::IntoIter: Send,
     {
-        let records: Vec<Record> = entries.into_iter().map(record).collect();
+        let records: Vec<Record> =
+            entries.into_iter().map(|entry| self.take_ticket(entry)).map(record).collect();
         let leads = self.shared.checked(|state| state.append(&records))?;
         if !self.shared.log.has_room() {
-            self.shared.until_stopped(self.shared.room()).await?;
+            Box::pin(self.shared.until_stopped(self.shared.room())).await?;
         }
         self.truncate().await?;
         let (shared, last) = (self.shared.clone(), records.last().map(Record::position));
@@ -124,6 +138,7 @@ impl RaftLogStorage<Types> for GuardedLog {
 
     async fn truncate_after(&mut self, after: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.shared.checked(|state| state.truncate(after.map(position)))?;
+        self.shared.tickets.truncate(after.map_or(0, |last| last.index + 1));
         self.truncation = Some(Truncation { after });
         Ok(())
     }

@@ -6,6 +6,7 @@
 //! openraft has no timers here. Heartbeats, leases and the time of an election are this crate's; see [`runtime`] for the clock that
 //! openraft gets.
 
+mod apply;
 mod channel;
 mod guard;
 mod log_reader;
@@ -14,6 +15,7 @@ mod network;
 mod replication;
 mod runtime;
 mod state_machine;
+mod tasks;
 pub(crate) mod types;
 
 use std::{sync::Arc, time::Duration};
@@ -51,7 +53,7 @@ const APPLY_QUEUE: u64 = 1 << 20;
 /// Why openraft refuses the log.
 pub(crate) async fn start(shared: &Arc<ReplicaContext>) -> Result<Raft, EngineStartError> {
     let config = Arc::new(config(&shared.timing).validate()?);
-    let (log, machine) = (GuardedLog::new(shared.clone()), StateMachine(shared.clone()));
+    let (log, machine) = (GuardedLog::new(shared.clone()), StateMachine::new(shared.clone()));
     let starting = Raft::new(shared.me, config, Network::new(shared.clone()), log, machine);
     shared.scope.run(starting).await.map_err(|error| EngineStartError::Failed(Box::new(error)))
 }

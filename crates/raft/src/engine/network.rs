@@ -56,7 +56,7 @@ impl Network {
 impl RaftNetworkFactory<Types> for Network {
     type Network = Client;
 
-    async fn new_client(&mut self, to: u64, member: &Member) -> Client {
+    async fn new_client(&mut self, to: u64, member: &Arc<Member>) -> Client {
         let link = self.shared.transport.link(member.server, &member.addr);
         Client {
             shared: self.shared.clone(),

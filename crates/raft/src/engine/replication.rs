@@ -47,6 +47,9 @@ const RELEASE_CHECK: Duration = Duration::from_millis(500);
 /// Answers renew the lease at most this often. The heartbeats renew it, too.
 const RENEWAL: Duration = Duration::from_millis(50);
 
+/// Most acknowledgements in a row that are not passed to openraft.
+const MAX_UNREPORTED: u8 = 15;
+
 type Answered = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// One stream.
@@ -63,6 +66,8 @@ pub(super) struct Pipeline<S> {
     departure: Option<Departure>,
     /// The follower has accepted a request of this stream.
     is_steady: bool,
+    /// Acknowledgements since the last one that openraft got.
+    unreported: u8,
     /// When the follower last answered, or the first request after that was sent.
     heard: Duration,
     /// When the request was sent whose answer last renewed the lease.
@@ -92,6 +97,7 @@ impl<S> Pipeline<S> {
             bytes_in_flight: 0,
             departure: None,
             is_steady: false,
+            unreported: 0,
             heard: Duration::ZERO,
             renewed: None,
             alarm: Alarm::default(),
@@ -100,7 +106,7 @@ impl<S> Pipeline<S> {
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
-    /// Sends requests until the oldest one is answered. `None` when all are.
+    /// Sends requests until there is an answer for openraft. `None` when all are answered.
     pub(super) async fn next_answer(&mut self) -> Option<Answered> {
         loop {
             let now = self.client.shared.environment.now();
@@ -158,7 +164,14 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 Some(answer) = async { Some((&mut oldest?.answer).await) } => {
                     let (sent, reply) = (self.in_flight.pop_front()?, answer.ok()?);
                     self.bytes_in_flight -= sent.bytes;
-                    return Some(reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)));
+                    let is_redundant = self.is_redundant(&sent);
+                    match reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)) {
+                        Ok(Ok(_)) if is_redundant => self.unreported += 1,
+                        answered => {
+                            self.unreported = 0;
+                            return Some(answered);
+                        }
+                    }
                 }
                 () = self.client.shared.wants_commit(self.client.to), if held.is_some() => {
                     if let Some((_, due)) = &mut self.held {
@@ -168,6 +181,19 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 () = self.alarm.rings() => {}
             }
         }
+    }
+
+    /// Whether openraft can do without the acknowledgement of this request: it would commit and release nothing, and that of a
+    /// later request will cover it.
+    fn is_redundant(&self, sent: &Sent) -> bool {
+        let shared = &self.client.shared;
+        let kept_and_committed =
+            shared.released.load(Ordering::Relaxed)..shared.committed.load(Ordering::Relaxed);
+        self.unreported < MAX_UNREPORTED
+            && (self.held.is_some() || !self.in_flight.is_empty())
+            && [sent.previous, sent.last]
+                .iter()
+                .all(|at| at.is_some_and(|at| kept_and_committed.contains(&at.index)))
     }
 
     /// Whether the follower has yet to acknowledge an entry that the log has to release.

@@ -5,6 +5,7 @@
 //! the time. Instead each replica has a clock that moves only when its [promise](crate::lease::follower) is over ([`Scope::end_leases`]).
 
 use std::{
+    any::type_name,
     future::{Future, Pending, Ready, pending, ready},
     ops::{Add, AddAssign, Sub, SubAssign},
     sync::{
@@ -14,11 +15,14 @@ use std::{
     time::Duration,
 };
 
-use futures::future::Either;
+use futures::{FutureExt, future::Either};
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 
-use super::channel::{Queues, Watches};
+use super::{
+    channel::{Queues, Watches},
+    tasks,
+};
 use crate::env::clock::Environment;
 
 /// A step of the clock: longer than any lease.
@@ -139,8 +143,10 @@ impl AsyncRuntime for Runtime {
         T::Output: Send + 'static,
     {
         match SCOPE.try_with(Arc::clone) {
-            Ok(scope) => scope.environment.spawn(scope.run(future)),
-            Err(_) => tokio::spawn(future),
+            Ok(scope) => {
+                scope.environment.spawn(tasks::schedule(type_name::<T>(), scope.run(future).boxed()))
+            }
+            Err(_) => tokio::spawn(future.boxed()),
         }
     }
 

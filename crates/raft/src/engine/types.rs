@@ -1,17 +1,18 @@
 //! openraft's type parameters, and conversions between its values and those of this crate.
 
-use std::{cmp::Ordering, fmt, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
 use openraft::{
     EntryPayload, RaftTypeConfig,
     alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf},
-    impls::{BoxedErrorSource, InlineBatch, OneshotResponder},
+    impls::{BoxedErrorSource, InlineBatch},
     vote::RaftLeaderId,
 };
 
 use super::runtime::{Runtime, Scope};
 use crate::{
+    group::ticket::Ticket,
     snapshot::SnapshotFile,
     types::{
         Malformed, Member, Membership, Payload, StoredMembership, Vote, blank_payload, malformed,
@@ -107,17 +108,18 @@ impl RaftTypeConfig for Types {
     type D = Data;
     type R = ();
     type NodeId = u64;
-    type Node = Member;
+    /// Shared, because a follower clones its leader's several times per entry.
+    type Node = Arc<Member>;
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Membership = openraft::Membership<u64, Member>;
-    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
+    type Membership = openraft::Membership<u64, Arc<Member>>;
+    type MembershipEdit = openraft::ChangeMembers<u64, Arc<Member>>;
     type Payload = EntryPayload<Data, Self::Membership>;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
-        = OneshotResponder<Self, T>
+        = Responder<T>
     where
         T: Send + 'static;
     type Batch<T>
@@ -127,13 +129,21 @@ impl RaftTypeConfig for Types {
     type ErrorSource = BoxedErrorSource;
 }
 
+/// Passes on openraft's outcome of a proposal. The proposer may be gone, because its [`Ticket`] is faster.
+pub(crate) struct Responder<T>(pub(crate) tokio::sync::oneshot::Sender<T>);
+
+impl<T: Send + 'static> openraft::raft::responder::Responder<Types, T> for Responder<T> {
+    fn on_complete(self, result: T) {
+        let _ = self.0.send(result);
+    }
+}
+
 /// The payload of an entry in the log's encoding, and the value that the proposer wants back when this process applies it.
 #[derive(Clone)]
 pub(crate) struct Data {
     pub(crate) payload: Bytes,
     pub(crate) local: Option<Local>,
-    /// Tells the proposer where the entry is appended.
-    pub(crate) placement: Option<crate::group::proposal::Placement>,
+    pub(crate) ticket: Option<Arc<Ticket>>,
 }
 
 impl fmt::Debug for Data {
@@ -180,7 +190,7 @@ pub(crate) fn entry(record: Record) -> Result<EntryOf<Types>, Malformed> {
     let payload = match Payload::decode(&record.payload)? {
         Payload::Blank => EntryPayload::Blank,
         Payload::Data(_) => {
-            EntryPayload::Normal(Data { payload: record.payload, local: record.local, placement: None })
+            EntryPayload::Normal(Data { payload: record.payload, local: record.local, ticket: None })
         }
         Payload::Members(members) => EntryPayload::Membership(membership(&members)?),
     };
@@ -190,14 +200,10 @@ pub(crate) fn entry(record: Record) -> Result<EntryOf<Types>, Malformed> {
 pub(crate) fn record(entry: EntryOf<Types>) -> Record {
     let (payload, local) = match entry.payload {
         EntryPayload::Blank => (blank_payload(), None),
-        EntryPayload::Normal(Data { payload, local, placement }) => {
-            if let Some(placement) = placement {
-                let _ = placement.set(position(entry.log_id));
-            }
-            (payload, local)
-        }
+        EntryPayload::Normal(Data { payload, local, .. }) => (payload, local),
         EntryPayload::Membership(membership) => {
-            let members = Arc::new(membership.nodes().map(|(id, member)| (*id, member.clone())).collect());
+            let members =
+                Arc::new(membership.nodes().map(|(id, member)| (*id, Member::clone(member))).collect());
             (members_payload(&Membership { voters: membership.get_joint_config().clone(), members }), None)
         }
     };
@@ -205,8 +211,12 @@ pub(crate) fn record(entry: EntryOf<Types>) -> Record {
     Record { index, term, leader, payload, local }
 }
 
-pub(crate) fn membership(members: &Membership) -> Result<openraft::Membership<u64, Member>, Malformed> {
-    openraft::Membership::new(members.voters.clone(), (*members.members).clone())
+pub(crate) fn nodes(members: &BTreeMap<u64, Member>) -> BTreeMap<u64, Arc<Member>> {
+    members.iter().map(|(id, member)| (*id, Arc::new(member.clone()))).collect()
+}
+
+pub(crate) fn membership(members: &Membership) -> Result<openraft::Membership<u64, Arc<Member>>, Malformed> {
+    openraft::Membership::new(members.voters.clone(), nodes(&members.members))
         .map_err(|_| malformed("membership"))
 }
 

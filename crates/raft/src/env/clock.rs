@@ -6,7 +6,7 @@
 
 use std::{
     fmt,
-    future::Future,
+    future::{Future, poll_fn},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinHandle};
 
@@ -81,6 +82,7 @@ struct Simulated {
     clock: Arc<dyn Clock>,
     /// State of [`Environment::draw`].
     drawn: AtomicU64,
+    polls: Arc<AtomicU64>,
     /// Spawned tasks that may still run; `None` once the process was killed.
     tasks: Mutex<Option<Vec<AbortHandle>>>,
 }
@@ -93,8 +95,12 @@ impl Environment {
 
     /// Time from `clock`, and all randomness derived from `seed`.
     pub fn simulated(clock: Arc<dyn Clock>, seed: u64) -> Environment {
-        let simulated =
-            Simulated { clock, drawn: AtomicU64::new(mix(seed, DRAW)), tasks: Mutex::new(Some(Vec::new())) };
+        let simulated = Simulated {
+            clock,
+            drawn: AtomicU64::new(mix(seed, DRAW)),
+            polls: Arc::default(),
+            tasks: Mutex::new(Some(Vec::new())),
+        };
         Environment { simulated: Some(Arc::new(simulated)) }
     }
 
@@ -116,10 +122,17 @@ impl Environment {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
+        // Boxed, so that tokio's task code is not compiled again for each future.
+        let future: BoxFuture<'static, F::Output> = Box::pin(future);
         match &self.simulated {
             None => tokio::spawn(future),
             Some(simulated) => simulated.spawn(future),
         }
+    }
+
+    /// How often the tasks of a simulated process have been polled.
+    pub fn task_polls(&self) -> Option<u64> {
+        self.simulated.as_ref().map(|simulated| simulated.polls.load(Ordering::Relaxed))
     }
 
     /// Kills the simulated process: each of its tasks ends where it waits, and no new task starts. Does nothing to a real
@@ -143,11 +156,12 @@ impl Environment {
 
 impl Simulated {
     /// Starts a task and keeps its handle. Removes the handles of ended tasks whenever the list is full.
-    fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
-    where
-        F: Future<Output: Send + 'static> + Send + 'static,
-    {
-        let task = tokio::spawn(future);
+    fn spawn<T: Send + 'static>(&self, mut future: BoxFuture<'static, T>) -> JoinHandle<T> {
+        let polls = Arc::clone(&self.polls);
+        let task = tokio::spawn(poll_fn(move |cx| {
+            polls.fetch_add(1, Ordering::Relaxed);
+            future.as_mut().poll(cx)
+        }));
         match &mut *self.tasks.lock() {
             Some(tasks) => {
                 if tasks.len() == tasks.capacity() {

@@ -2,5 +2,6 @@
 
 pub(crate) mod clock;
 pub mod disk;
+pub(crate) mod future_set;
 pub(crate) mod runtime;
 pub(crate) mod threads;

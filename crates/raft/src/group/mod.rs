@@ -5,6 +5,7 @@ pub(crate) mod follower_reads;
 pub(crate) mod membership;
 pub(crate) mod pause;
 pub(crate) mod proposal;
+pub(crate) mod ticket;
 
 use crate::types::status::{GroupStats, ProposeError, Role, Status};
 use std::{
@@ -167,9 +168,9 @@ impl Group {
         if data.len() >= ENTRY_BYTES {
             return Err(ProposeError::TooLarge { bytes: data.len() });
         }
-        let placement = proposal::Placement::default();
-        let data = Data { payload: data_payload(data), local, placement: Some(Arc::clone(&placement)) };
-        Ok(Proposal::new(self.inner().propose(data).await, placement, &self.inner().shared))
+        let ticket = Arc::default();
+        let data = Data { payload: data_payload(data), local, ticket: Some(Arc::clone(&ticket)) };
+        Ok(Proposal::new(self.inner().propose(data).await, ticket, &self.inner().shared))
     }
 
     /// Whether a read of the machine's state is linearizable right now: this replica leads, has applied the first entry of its
@@ -295,6 +296,11 @@ impl Group {
     /// The replica's status. The receiver is not notified when only the positions of the log have changed.
     pub fn status(&self) -> watch::Receiver<Arc<Status>> {
         self.inner().status()
+    }
+
+    /// The current status, without the cost of a subscription. The replica is blocked while it is borrowed.
+    pub fn borrow_status(&self) -> watch::Ref<'_, Arc<Status>> {
+        self.inner().borrow_status()
     }
 
     /// How long ago this leader sent the last request that a majority acknowledged. `None` when this replica does not lead, when

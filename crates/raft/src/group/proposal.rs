@@ -5,21 +5,19 @@
 
 use std::{
     pin::{Pin, pin},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use futures::FutureExt;
 use openraft::errors::ClientWriteError;
 
+use super::ticket::Ticket;
 use crate::{
     replica::{Outcome, ReplicaContext, outcome},
     types::status::{Position, ProposeError},
     wal,
 };
-
-/// The position of an entry, once it is in the log of the replica that has proposed it.
-pub(crate) type Placement = Arc<OnceLock<wal::Position>>;
 
 /// An accepted proposal. The future completes when the entry is applied on this replica, or when the proposal has failed. That
 /// may take as long as the group has no majority.
@@ -28,18 +26,18 @@ pub struct Proposal(Stage);
 
 enum Stage {
     Refused(ProposeError),
-    Replicating(Outcome, Placement, Arc<ReplicaContext>),
+    Replicating(Outcome, Arc<Ticket>, Arc<ReplicaContext>),
     Discarded(Pin<Box<dyn Future<Output = ProposeError> + Send + Sync>>),
 }
 
 impl Proposal {
     pub(super) fn new(
         queued: Result<Outcome, ProposeError>,
-        placement: Placement,
+        ticket: Arc<Ticket>,
         replica: &Arc<ReplicaContext>,
     ) -> Proposal {
         Proposal(match queued {
-            Ok(outcome) => Stage::Replicating(outcome, placement, Arc::clone(replica)),
+            Ok(outcome) => Stage::Replicating(outcome, ticket, Arc::clone(replica)),
             Err(error) => Stage::Refused(error),
         })
     }
@@ -59,10 +57,13 @@ impl Future for Proposal {
             self.0 = match &mut self.0 {
                 Stage::Refused(error) => return Poll::Ready(Err(error.clone())),
                 Stage::Discarded(verdict) => return verdict.poll_unpin(cx).map(Err),
-                Stage::Replicating(waiting, placement, replica) => {
-                    match (ready!(waiting.poll_unpin(cx)).ok(), placement.get()) {
+                Stage::Replicating(waiting, ticket, replica) => {
+                    if let Some(wal::Position { term, index, .. }) = ticket.applied(cx) {
+                        return Poll::Ready(Ok(Position { term, index }));
+                    }
+                    match (ready!(waiting.poll_unpin(cx)).ok(), ticket.position()) {
                         (Some(Err(ClientWriteError::LogEntryDiscarded(_))), Some(entry)) => {
-                            Stage::Discarded(Box::pin(verdict(Arc::clone(replica), *entry)))
+                            Stage::Discarded(Box::pin(verdict(Arc::clone(replica), entry)))
                         }
                         (result, _) => return Poll::Ready(outcome(result)),
                     }

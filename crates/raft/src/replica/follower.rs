@@ -4,9 +4,8 @@
 //! because files are gone or a disk lied, they may elect a leader with another history. openraft takes the logs for equal up to what is
 //! committed, and would append behind it. So each request is compared with the committed entries, and a replica that is contradicted stops.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
-use futures::{StreamExt, stream::FuturesUnordered};
 use kvorum_proto::raft::{self as wire, append_reply::Outcome};
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
@@ -14,6 +13,7 @@ use tokio::sync::mpsc;
 use super::{RaftNode, error::RequestError};
 use crate::{
     engine::types::{entry, from_engine, log_id, position, snapshot, to_engine},
+    env::future_set::FutureSet,
     snapshot::SnapshotFile,
     transport::Asker,
     types::{Append, Vote, answer, log_order, refused, to_log_id},
@@ -47,7 +47,7 @@ impl RaftNode {
         self: Arc<Self>,
         mut arrived: mpsc::UnboundedReceiver<(Append, Asker)>,
     ) {
-        let (replica, mut answers) = (&*self, FuturesUnordered::new());
+        let (replica, mut answers) = (&*self, FutureSet::default());
         loop {
             tokio::select! {
                 biased;
@@ -184,6 +184,7 @@ impl RaftNode {
         let own = match self.check_snapshot(vote, file.header.last).await? {
             Some(SnapshotVerdict::Contained(own) | SnapshotVerdict::HigherVote(own)) => own,
             None => {
+                self.shared.offered_snapshot_end.fetch_max(file.header.last.index + 1, Ordering::AcqRel);
                 let snapshot = snapshot(file)?;
                 let answer = self.raft.install_full_snapshot(to_engine(*vote), snapshot).await;
                 from_engine(&answer.map_err(|error| self.failure(error))?.vote)

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, time::Duration};
 use openraft::{
     EntryPayload, Precondition,
     errors::{ClientWriteError, ForwardReason, RaftError},
-    impls::OneshotResponder,
     raft::{ClientWriteResult, VoteRequest},
 };
 use openraft_rt::WatchReceiver;
@@ -13,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{RaftNode, State};
 use crate::{
-    engine::types::{Data, NOBODY, Types, log_id, membership, to_engine},
+    engine::types::{Data, NOBODY, Responder, Types, log_id, membership, nodes, to_engine},
     group::{InitializeError, membership::MembershipError},
     types::{
         Append, Member, Membership, Vote, members_payload,
@@ -57,7 +56,7 @@ impl RaftNode {
         if let Some(vote) = vote.filter(|vote| vote.term > 0 && vote.replica != self.shared.me) {
             return self.initialize_after_vote(vote, members).await;
         }
-        match self.raft.initialize(members).await {
+        match self.raft.initialize(nodes(&members)).await {
             Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(_)) => Err(InitializeError::NotMember),
             Err(RaftError::Fatal(fatal)) => Err(InitializeError::Failed(self.failure(fatal).to_string())),
@@ -87,8 +86,8 @@ impl RaftNode {
     pub(crate) async fn propose(&self, data: Data) -> Result<Outcome, ProposeError> {
         self.shared.room().await;
         self.may_propose().await?;
-        let (responder, outcome) = OneshotResponder::new_pair();
-        let queued = self.raft.client_write_ff(data, Some(responder)).await;
+        let (responder, outcome) = oneshot::channel();
+        let queued = self.raft.client_write_ff(data, Some(Responder(responder))).await;
         queued.map(|()| outcome).map_err(|_| ProposeError::NotLeader { leader: None })
     }
 
@@ -109,7 +108,7 @@ impl RaftNode {
             while metrics.changed().await.is_ok() && !is_known(&metrics.borrow_and_update()) {}
         };
         // openraft refuses the proposal if no majority has answered.
-        let _ = tokio::time::timeout(shared.timing.lease(), confirming).await;
+        let _ = Box::pin(tokio::time::timeout(shared.timing.lease(), confirming)).await;
         Ok(())
     }
 

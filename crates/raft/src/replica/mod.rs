@@ -40,6 +40,7 @@ pub(crate) use self::state::{Begin, Memberships, State};
 use crate::{
     engine::{self, EngineFailure, EngineStartError, Raft, Scope},
     env::clock::Environment,
+    group::ticket::Tickets,
     lease::{Lease, follower::FollowerLease},
     replica::{progress::Followers, reports::Reports},
     snapshot::{Receiver, SnapshotStore},
@@ -93,6 +94,11 @@ pub(crate) struct ReplicaContext {
     pub(crate) entries_wait: Notify,
     /// Notified when entries were applied, or acknowledged by a follower.
     pub(crate) progress: Notify,
+    /// Notified when the commit index has advanced, or the replica has stopped.
+    pub(crate) commit_changed: Notify,
+    /// The index after the newest snapshot that openraft was asked to install.
+    pub(crate) offered_snapshot_end: AtomicU64,
+    pub(crate) tickets: Tickets,
     pub(crate) visibility: visibility::Visibility,
     state: Mutex<State>,
     status: watch::Sender<Arc<Status>>,
@@ -268,6 +274,9 @@ impl RaftNode {
             released: AtomicU64::new(0),
             entries_wait: Notify::new(),
             progress: Notify::new(),
+            commit_changed: Notify::new(),
+            offered_snapshot_end: AtomicU64::new(0),
+            tickets: Tickets::default(),
             visibility: visibility::Visibility::default(),
             state: Mutex::new(State::new(parts.clone(), begin)),
             status: watch::Sender::new(Arc::default()),
@@ -291,6 +300,11 @@ impl RaftNode {
         self.shared.status.subscribe()
     }
 
+    /// The current status. It cannot change while it is borrowed.
+    pub(crate) fn borrow_status(&self) -> watch::Ref<'_, Arc<Status>> {
+        self.shared.status.borrow()
+    }
+
     /// Counts of elections and leader changes since the replica was opened.
     pub(crate) fn stats(&self) -> GroupStats {
         self.shared.read(State::stats)
@@ -299,6 +313,7 @@ impl RaftNode {
     /// Stops the replica and keeps its log, which it does not change after this. Proposals in flight end as lost.
     pub(crate) async fn stop(&self) {
         self.shared.update(|state| state.fail(StopReason::Shutdown));
+        self.shared.commit_changed.notify_one();
         // The error is that of a task that has ended already.
         let _ = self.raft.shutdown().await;
     }

@@ -46,6 +46,8 @@ pub(crate) struct State {
     recovery: Recovery,
     /// On the leader: the last entry that each member has acknowledged, or 0.
     matched: BTreeMap<u64, u64>,
+    /// `matched` or `forgetful` has changed since the status was last described.
+    has_member_news: bool,
     /// Followers that lost entries which they had acknowledged.
     forgetful: BTreeMap<u64, String>,
     failed: Option<StopReason>,
@@ -127,6 +129,7 @@ impl State {
             stood: None,
             recovery: if next > applied { Recovery::Unknown { end: next } } else { Recovery::Done },
             matched: BTreeMap::new(),
+            has_member_news: false,
             forgetful: BTreeMap::new(),
             failed: None,
             stats: GroupStats::default(),
@@ -148,8 +151,12 @@ impl State {
         self.vote.map_or(0, |vote| vote.term)
     }
 
-    pub(super) fn committed(&self) -> u64 {
+    pub(crate) fn committed(&self) -> u64 {
         self.committed
+    }
+
+    pub(crate) fn next_to_apply(&self) -> u64 {
+        self.applied
     }
 
     pub(super) fn failed(&self) -> Option<&StopReason> {
@@ -238,6 +245,7 @@ impl State {
             self.parts.follower_lease.end();
             self.parts.lease.give_up(self.term());
             self.matched.clear();
+            self.has_member_news = true;
             self.failed = Some(reason);
             self.parts.mailbox.work.notify_one();
         }
@@ -356,6 +364,7 @@ impl State {
         }
         if let Some(matched) = self.matched.get_mut(&member) {
             *matched = index.max(*matched);
+            self.has_member_news = true;
         }
         let followers = self.matched.iter().filter(|(id, _)| **id != self.parts.me);
         self.parts.log.set_lacking(followers.map(|(_, matched)| matched + 1).min());
@@ -371,6 +380,7 @@ impl State {
 
     /// On the leader: keeps a position for each member, and for itself.
     fn track_members(&mut self) {
+        self.has_member_news = true;
         if self.leads().is_none() {
             return self.parts.log.set_lacking(None);
         }
@@ -436,14 +446,9 @@ impl State {
         let ready = ready || leads && kvorum_bugs::has(kvorum_bugs::Bug::NoReadBarrier);
         (status.last, status.committed, status.applied) =
             (index(self.next), index(self.committed), index(self.applied));
-        if status.matched.keys().eq(self.matched.keys()) {
-            status
-                .matched
-                .values_mut()
-                .zip(self.matched.values())
-                .for_each(|(shown, matched)| *shown = *matched);
-        } else {
-            status.matched.clone_from(&self.matched);
+        let has_member_news = std::mem::take(&mut self.has_member_news);
+        if has_member_news {
+            copy_in_place(&self.matched, &mut status.matched);
         }
         let leader = if leads { Some(self.parts.me) } else { self.other_leader() };
         if leader.is_some() && leader != self.leader {
@@ -456,7 +461,7 @@ impl State {
         let is_news = (status.role, status.term, status.leader, status.ready) != standing
             || status.recovered != recovered
             || status.failed.is_some() != self.failed.is_some()
-            || status.forgetful != self.forgetful
+            || has_member_news && status.forgetful != self.forgetful
             || !Arc::ptr_eq(&status.members, &members.members);
         if is_news {
             (status.role, status.term, status.leader, status.ready) = standing;
@@ -469,5 +474,17 @@ impl State {
             status.voters = Arc::new(members.all_voters());
         }
         is_news
+    }
+}
+
+/// Copies a map, without allocating if the keys are the same.
+fn copy_in_place(from: &BTreeMap<u64, u64>, to: &mut BTreeMap<u64, u64>) {
+    let mut has_same_keys = from.len() == to.len();
+    for ((key, value), (old_key, old_value)) in from.iter().zip(to.iter_mut()) {
+        has_same_keys &= key == old_key;
+        *old_value = *value;
+    }
+    if !has_same_keys {
+        to.clone_from(from);
     }
 }

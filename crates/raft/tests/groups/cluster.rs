@@ -148,6 +148,7 @@ fn read_entries(mut bytes: &[u8]) -> Option<Vec<(u64, Bytes)>> {
 pub(crate) struct Server {
     pub(crate) id: u64,
     pub(crate) host: Host,
+    pub(crate) environment: Environment,
     wal: Wal,
     pub(crate) groups: BTreeMap<GroupId, Replica>,
 }
@@ -177,8 +178,8 @@ impl Server {
             snapshots,
             threads: Threads::default(),
         };
-        let host = Host::start(config, wal.clone(), transport, environment).unwrap();
-        Server { id, host, wal, groups: BTreeMap::new() }
+        let host = Host::start(config, wal.clone(), transport, environment.clone()).unwrap();
+        Server { id, host, environment, wal, groups: BTreeMap::new() }
     }
 
     pub(crate) async fn open(&mut self, group: GroupId) -> &Replica {

@@ -36,3 +36,19 @@ async fn one_entry_at_a_time_does_not_wait_for_timers() {
     }
     assert_eq!(begin.elapsed(), Duration::ZERO);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_wakes_few_tasks() {
+    const ENTRIES: usize = 1000;
+    let cluster = Cluster::with_group().await;
+    let leader = cluster.server(cluster.leader().await);
+    let polls =
+        || cluster.servers.values().map(|server| server.environment.task_polls().unwrap()).sum::<u64>();
+    let before = polls();
+    for number in 0..ENTRIES {
+        put(leader.group(), text(number)).await;
+    }
+    let per_entry = (polls() - before) / ENTRIES as u64;
+    assert!(per_entry <= 23, "{per_entry} polls per entry on three servers");
+    cluster.agree_on(ENTRIES).await;
+}

@@ -111,7 +111,11 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         if let Some(last) = committed {
-            self.0.save_committed(wire::LogId::encode_to_vec(&to_log_id(position(last))).into());
+            // Three varint fields, each with a tag.
+            let mut encoded = [0; 3 * 11];
+            let id = to_log_id(position(last));
+            wire::LogId::encode(&id, &mut encoded.as_mut_slice()).map_err(io::Error::other)?;
+            self.0.save_committed(&encoded[..id.encoded_len()]);
         }
         Ok(())
     }
