@@ -127,7 +127,7 @@ impl Proposer {
         };
         self.replica.is_configured()
             && self.leads()
-            && self.group.status().borrow().voters.len() > 1
+            && self.group.borrow_status().voters.len() > 1
             && changed()
     }
 

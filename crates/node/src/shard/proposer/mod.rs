@@ -166,7 +166,7 @@ impl Proposer {
     /// Whether the data may grow: this server and enough others have free disk space.
     fn may_grow(&self) -> bool {
         self.wal.admit(Purpose::Growth, 0).is_ok()
-            && self.capacity.may_grow(&self.group.status().borrow(), self.environment.now())
+            && self.capacity.may_grow(&self.group.borrow_status(), self.environment.now())
     }
 
     /// Whether an entry must reject all commands that may grow the data. With [`Feature::MemoryBudget`], the
@@ -174,11 +174,11 @@ impl Proposer {
     fn is_out_of_memory(&self, header: &Header) -> bool {
         let most = header.budget.max_memory.min(header.budget.ceiling);
         !header.feature_level.supports(Feature::MemoryBudget) && self.replica.used_bytes() > most
-            || self.capacity.is_memory_short(|| self.group.status().borrow().clone())
+            || self.capacity.is_memory_short(|| self.group.borrow_status().clone())
                 && !self.replica.memory.evicts_when_short()
     }
 
     fn leads(&self) -> bool {
-        self.group.status().borrow().ready && self.replica.clock.is_set()
+        self.group.borrow_status().ready && self.replica.clock.is_set()
     }
 }

@@ -8,10 +8,9 @@
 use super::scheduler::Event;
 use super::{OVERHEAD_BYTES, Proposer};
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, SessionPart, Step};
+use kvorum_raft::FutureSet;
 use kvorum_raft::wal::Purpose;
 use std::collections::VecDeque;
 use std::future::pending;
@@ -67,12 +66,12 @@ pub(super) struct Controls {
     requests: mpsc::UnboundedReceiver<Control>,
     pause: Option<Pause>,
     waiting: VecDeque<Steps>,
-    pub(super) in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
+    pub(super) in_flight: FutureSet<BoxFuture<'static, ()>>,
 }
 
 impl Controls {
     pub(super) fn new(requests: mpsc::UnboundedReceiver<Control>) -> Controls {
-        Controls { requests, pause: None, waiting: VecDeque::new(), in_flight: FuturesUnordered::new() }
+        Controls { requests, pause: None, waiting: VecDeque::new(), in_flight: FutureSet::default() }
     }
 
     /// Waits for the next input. With `holds_steps`, steps are queued instead of returned. Cancel-safe.

@@ -7,10 +7,8 @@ use super::steps::{Controls, MigrationInput, Steps};
 use super::submission::Submission;
 use super::upload::Uploads;
 use super::{Proposer, QUEUE_BATCHES, linger, trial};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use kvorum_cluster::EntryBuilder;
-use kvorum_raft::NotLeased;
+use kvorum_raft::{FutureSet, NotLeased};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +32,7 @@ pub(super) struct ProposerTask {
     revocations: Revocations,
     /// Batches that have been received but not proposed, in order.
     waiting: Vec<Submission>,
-    in_flight: FuturesUnordered<InFlight>,
+    in_flight: FutureSet<InFlight>,
     controls: Controls,
     submissions: mpsc::Receiver<Submission>,
     proposer: Arc<Proposer>,
@@ -56,7 +54,7 @@ impl ProposerTask {
             uploads: Uploads::default(),
             revocations: Revocations::default(),
             waiting: Vec::new(),
-            in_flight: FuturesUnordered::new(),
+            in_flight: FutureSet::default(),
             controls,
             submissions,
             proposer,
@@ -82,7 +80,8 @@ impl ProposerTask {
         }
     }
 
-    /// Returns the result of the action, or `None` if the submission channel has closed.
+    /// Returns the result of the action, or `None` if the submission channel has closed. Rare actions are boxed
+    /// to keep this future small.
     async fn perform(&mut self, action: Action) -> Option<Event> {
         Some(match action {
             Action::Wait => self.wait().await?,
@@ -95,7 +94,7 @@ impl ProposerTask {
                 self.propose_maintenance(self.proposer.requested_tick()).await;
                 Event::MaintenanceProposed
             }
-            Action::RunMaintenance(interval) => self.run_maintenance(interval).await,
+            Action::RunMaintenance(interval) => Box::pin(self.run_maintenance(interval)).await,
             Action::RefreshQueue => self.refresh_queue().await,
             Action::RejectWaiting => {
                 for submission in self.waiting.drain(..) {
@@ -115,7 +114,7 @@ impl ProposerTask {
                 None => Event::NothingToEvict(plan),
             },
             Action::Propose(EntryPlan::Commands(batches)) => self.propose_commands(batches).await,
-            Action::Propose(EntryPlan::Scripts(batches)) => self.propose_scripts(batches).await,
+            Action::Propose(EntryPlan::Scripts(batches)) => Box::pin(self.propose_scripts(batches)).await,
         })
     }
 
@@ -130,7 +129,7 @@ impl ProposerTask {
             Some(completion) = self.in_flight.next() => self.complete(completion),
             () = self.linger_timer.as_mut(), if self.scheduler.is_lingering() => Event::LingerExpired,
             input = self.controls.next(is_draining) => match input {
-                MigrationInput::Steps(steps) => self.propose_steps(steps).await,
+                MigrationInput::Steps(steps) => Box::pin(self.propose_steps(steps)).await,
                 MigrationInput::Event(event) => event,
             },
             received = self.submissions.recv_many(&mut self.waiting, QUEUE_BATCHES), if may_receive => {
@@ -257,7 +256,7 @@ impl ProposerTask {
     }
 
     async fn propose_maintenance(&mut self, entry: EntryBuilder) {
-        let proposal = self.proposer.propose_maintenance(entry).await;
+        let proposal = Box::pin(self.proposer.propose_maintenance(entry)).await;
         self.in_flight.push(proposal);
     }
 }

@@ -39,7 +39,7 @@ impl Proposer {
             self.replica.tick_wanted.notify_one();
             return false;
         }
-        let last = self.group.status().borrow().last;
+        let last = self.group.borrow_status().last;
         self.replica.with(|machine| machine.applied() >= Some(last))
     }
 
@@ -51,7 +51,7 @@ impl Proposer {
         length: usize,
         uploads: &mut Uploads,
     ) -> Option<(usize, InFlight)> {
-        let term = self.group.status().borrow().term;
+        let term = self.group.borrow_status().term;
         let mut taken = self.admit(waiting.drain(..length).collect());
         if taken.is_empty() {
             return None;
