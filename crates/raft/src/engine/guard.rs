@@ -133,6 +133,9 @@ impl RaftLogStorage<Types> for GuardedLog {
             flushed.io_completed(result);
         };
         self.shared.log.append(records, Box::new(written));
+        if leads {
+            self.shared.appended.notify_waiters();
+        }
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //!
 //! A stream begins with one request. When the follower has accepted it, many may wait for their answers. A request that only reports what is
 //! committed waits for a moment, and is dropped when entries follow that carry the report: under load, a follower gets half as many.
+//! Right after entries were sent, openraft is not even asked for such a request.
 //!
 //! openraft purges no entry that a stream needs. So a stream fails when it needs entries that the log has to release. openraft then purges
 //! them, and sends a snapshot.
@@ -24,7 +25,7 @@ use crate::{
     env::runtime::Alarm,
     replica::{Event, progress::Moment},
     transport::{self, Answer, Departure, LinkError},
-    types::{Append, Vote, from_log_id},
+    types::{Append, Vote, from_log_id, log_order},
     wal::Position,
 };
 
@@ -60,6 +61,8 @@ pub(super) struct Pipeline<S> {
     requests: Option<S>,
     /// A request without entries, and when it has to leave.
     held: Option<(AppendEntriesRequest<Types>, Duration)>,
+    /// The last entry sent, and until when `requests` is polled only for newer ones.
+    quiet: Option<(Position, Duration)>,
     in_flight: VecDeque<Sent>,
     bytes_in_flight: usize,
     /// Sends the newest request, which has not left completely.
@@ -80,6 +83,7 @@ struct Sent {
     vote: Vote,
     previous: Option<Position>,
     last: Option<Position>,
+    committed: Option<Position>,
     bytes: usize,
     at: Duration,
     moment: Moment,
@@ -93,6 +97,7 @@ impl<S> Pipeline<S> {
             stream,
             requests: Some(requests),
             held: None,
+            quiet: None,
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
             departure: None,
@@ -135,10 +140,15 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 _ => {}
             }
             let held = self.held.as_ref().filter(|_| may_send).map(|(_, due)| *due);
+            let appended = self.client.shared.appended.notified();
+            self.quiet.take_if(|(last, _)| self.client.shared.log.last() != Some(*last));
+            // A commit that came during the quiet period has been held long enough.
+            let quiet_end = self.quiet.take_if(|(_, end)| now >= *end).map(|(_, end)| end);
+            let quiet = self.quiet.map(|(_, end)| end);
             let check = self.in_flight.front().map(|_| now + RELEASE_CHECK);
-            self.alarm.set(now, given_up.into_iter().chain(held).chain(check).min());
+            self.alarm.set(now, given_up.into_iter().chain(held).chain(quiet).chain(check).min());
             let (requests, oldest) =
-                (self.requests.as_mut().filter(|_| may_send), self.in_flight.front_mut());
+                (self.requests.as_mut().filter(|_| may_send && quiet.is_none()), self.in_flight.front_mut());
             let departure = self.departure.as_mut();
             tokio::select! {
                 biased;
@@ -151,7 +161,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 Some(request) = async { Some(requests?.next().await) } => match request {
                     None => self.requests = None,
                     Some(request) if request.entries.is_empty() => {
-                        let due = held.unwrap_or_else(|| self.client.shared.environment.now() + COMMIT_HOLD);
+                        let due = held.or(quiet_end).unwrap_or_else(|| self.client.shared.environment.now() + COMMIT_HOLD);
                         self.held = Some((request, due));
                     }
                     Some(request) => {
@@ -173,7 +183,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                         }
                     }
                 }
-                () = self.client.shared.wants_commit(self.client.to), if held.is_some() => {
+                () = appended, if quiet.is_some() => {}
+                () = self.client.shared.wants_commit(self.client.to), if held.or(quiet).is_some() => {
+                    self.quiet = None;
                     if let Some((_, due)) = &mut self.held {
                         *due = now;
                     }
@@ -189,8 +201,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         let shared = &self.client.shared;
         let kept_and_committed =
             shared.released.load(Ordering::Relaxed)..shared.committed.load(Ordering::Relaxed);
+        let commit_follows = self.quiet.is_some() && log_order(sent.committed) < log_order(sent.last);
         self.unreported < MAX_UNREPORTED
-            && (self.held.is_some() || !self.in_flight.is_empty())
+            && (commit_follows || self.held.is_some() || !self.in_flight.is_empty())
             && [sent.previous, sent.last]
                 .iter()
                 .all(|at| at.is_some_and(|at| kept_and_committed.contains(&at.index)))
@@ -220,6 +233,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             vote: append.vote,
             previous: append.previous,
             last: append.last(),
+            committed: append.committed,
             bytes: append.entries.iter().map(|entry| entry.payload.len()).sum(),
             at: shared.environment.now(),
             moment: shared.followers.now(),
@@ -236,6 +250,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         if self.in_flight.is_empty() {
             self.heard = sent.at;
         }
+        self.quiet =
+            sent.last.filter(|_| self.is_steady && sent.bytes > 0).map(|last| (last, sent.at + COMMIT_HOLD));
         self.bytes_in_flight += sent.bytes;
         self.in_flight.push_back(sent);
         Ok(())

@@ -94,6 +94,8 @@ pub(crate) struct ReplicaContext {
     pub(crate) entries_wait: Notify,
     /// Notified when entries were applied, or acknowledged by a follower.
     pub(crate) progress: Notify,
+    /// Notified when this leader has appended entries.
+    pub(crate) appended: Notify,
     /// Notified when the commit index has advanced, or the replica has stopped.
     pub(crate) commit_changed: Notify,
     /// The index after the newest snapshot that openraft was asked to install.
@@ -274,6 +276,7 @@ impl RaftNode {
             released: AtomicU64::new(0),
             entries_wait: Notify::new(),
             progress: Notify::new(),
+            appended: Notify::new(),
             commit_changed: Notify::new(),
             offered_snapshot_end: AtomicU64::new(0),
             tickets: Tickets::default(),

@@ -49,6 +49,6 @@ async fn an_entry_wakes_few_tasks() {
         put(leader.group(), text(number)).await;
     }
     let per_entry = (polls() - before) / ENTRIES as u64;
-    assert!(per_entry <= 23, "{per_entry} polls per entry on three servers");
+    assert!(per_entry <= 21, "{per_entry} polls per entry on three servers");
     cluster.agree_on(ENTRIES).await;
 }

@@ -3,8 +3,9 @@
 use std::{
     collections::VecDeque,
     future::poll_fn,
+    pin::Pin,
     sync::Arc,
-    task::{Poll, Waker},
+    task::{Context, Poll, Waker},
 };
 
 use openraft_rt::mpsc::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError};
@@ -118,18 +119,39 @@ impl<T: Send> MpscWeakSender<Queues, T> for WeakSender<T> {
 
 impl<T: Send> MpscReceiver<T> for Receiver<T> {
     fn recv(&mut self) -> impl Future<Output = Option<T>> + Send {
-        cooperative(poll_fn(|cx| {
-            let mut state = self.0.lock();
-            if state.messages.is_empty() && state.senders > 0 {
-                state.receiving.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
-                return Poll::Pending;
-            }
-            Poll::Ready(take(state).ok())
-        }))
+        cooperative(Receiving { state: &self.0, is_waiting: false })
     }
 
     fn try_recv(&mut self) -> Result<T, TryRecvError> {
         take(self.0.lock())
+    }
+}
+
+/// Removes its waker when it is cancelled. Otherwise a task that sends to its own queue would wake itself.
+struct Receiving<'a, T> {
+    state: &'a Mutex<State<T>>,
+    is_waiting: bool,
+}
+
+impl<T> Future for Receiving<'_, T> {
+    type Output = Option<T>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        let mut state = self.state.lock();
+        self.is_waiting = state.messages.is_empty() && state.senders > 0;
+        if self.is_waiting {
+            state.receiving.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+            return Poll::Pending;
+        }
+        Poll::Ready(take(state).ok())
+    }
+}
+
+impl<T> Drop for Receiving<'_, T> {
+    fn drop(&mut self) {
+        if self.is_waiting {
+            self.state.lock().receiving = None;
+        }
     }
 }
 
