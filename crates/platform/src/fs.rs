@@ -4,12 +4,12 @@
 //! `F_FULLFSYNC`, which flushes the drive's cache. The `fsync` of libc and rustix does not.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 
 use rustix::fs::{CWD, Mode, RenameFlags, renameat_with, statvfs};
-use rustix::io::Errno;
+use rustix::io::{Errno, pwritev, retry_on_intr};
 
 use crate::os::{features, posix};
 
@@ -19,6 +19,25 @@ use crate::os::{features, posix};
 /// When the disk is full or fails.
 pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
     features().preallocate(file, bytes)
+}
+
+/// Writes all of `parts` consecutively at `offset` (`pwritev`). Their number is not limited.
+///
+/// # Errors
+/// When the disk is full or fails. A prefix may have been written.
+pub fn write_all_vectored_at(file: &File, mut parts: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+    // Skips leading empty parts, so that a result of 0 always means a failure.
+    IoSlice::advance_slices(&mut parts, 0);
+    while !parts.is_empty() {
+        // rustix passes at most IOV_MAX parts, which results in a short write.
+        let written = retry_on_intr(|| pwritev(file, parts, offset))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        IoSlice::advance_slices(&mut parts, written);
+        offset += written as u64;
+    }
+    Ok(())
 }
 
 /// Hints that these bytes should be written to the device and not be cached. It makes nothing durable.

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{GroupId, Position, Record};
+use super::{GroupId, Position, Record, buffer::FrameBuffer};
 
 /// Bytes of a frame header.
 pub(super) const HEADER_BYTES: usize = 32;
@@ -232,7 +232,7 @@ pub(super) struct PlacedRecord<'a> {
 
 /// Builds one frame in a reused buffer.
 pub(super) struct FrameBuilder<'a> {
-    buf: &'a mut Vec<u8>,
+    buf: &'a mut FrameBuffer,
     salt: Salt,
     offset: u64,
     records: u32,
@@ -240,9 +240,9 @@ pub(super) struct FrameBuilder<'a> {
 
 impl<'a> FrameBuilder<'a> {
     /// Starts a frame at `offset` of its segment.
-    pub(super) fn new(buf: &'a mut Vec<u8>, salt: Salt, offset: u64) -> FrameBuilder<'a> {
+    pub(super) fn new(buf: &'a mut FrameBuffer, salt: Salt, offset: u64) -> FrameBuilder<'a> {
         buf.clear();
-        buf.resize(HEADER_BYTES, 0);
+        buf.pad_to(HEADER_BYTES);
         FrameBuilder { buf, salt, offset, records: 0 }
     }
 
@@ -257,19 +257,21 @@ impl<'a> FrameBuilder<'a> {
     }
 
     pub(super) fn vote(&mut self, group: GroupId, vote: &[u8]) {
-        self.record(KIND_VOTE, group, &[vote]);
+        self.record(KIND_VOTE, group, vote);
     }
 
     pub(super) fn committed(&mut self, group: GroupId, committed: &[u8]) {
-        self.record(KIND_COMMITTED, group, &[committed]);
+        self.record(KIND_COMMITTED, group, committed);
     }
 
     pub(super) fn truncate(&mut self, group: GroupId, keep: Option<u64>) {
-        self.record(KIND_TRUNCATE, group, &[&[u8::from(keep.is_some())], &keep.unwrap_or(0).to_le_bytes()]);
+        let mut content = [u8::from(keep.is_some()); 9];
+        content[1..].copy_from_slice(&keep.unwrap_or(0).to_le_bytes());
+        self.record(KIND_TRUNCATE, group, &content);
     }
 
     pub(super) fn purge(&mut self, group: GroupId, to: Position) {
-        self.position_record(KIND_PURGE, group, to, &[]);
+        self.position_record(KIND_PURGE, group, to, &Bytes::new());
     }
 
     pub(super) fn forget(&mut self, group: GroupId) {
@@ -277,7 +279,7 @@ impl<'a> FrameBuilder<'a> {
     }
 
     pub(super) fn oldest(&mut self, segment: u64) {
-        self.record(KIND_OLDEST, GroupId(0), &[&segment.to_le_bytes()]);
+        self.record(KIND_OLDEST, GroupId(0), &segment.to_le_bytes());
     }
 
     /// Bytes of the records so far.
@@ -289,7 +291,7 @@ impl<'a> FrameBuilder<'a> {
     /// which the frame ends.
     pub(super) fn finish(self, sequence: u64, synced: u64) -> u64 {
         let body_bytes = self.body_bytes();
-        let header = &mut self.buf[..HEADER_BYTES];
+        let header = &mut self.buf.inline[..HEADER_BYTES];
         header[..3].copy_from_slice(&MAGIC);
         header[3] = VERSION;
         header[4..8].copy_from_slice(&length_field(body_bytes).to_le_bytes());
@@ -301,22 +303,37 @@ impl<'a> FrameBuilder<'a> {
         frame_end(self.offset, body_bytes)
     }
 
-    fn position_record(&mut self, kind: u8, group: GroupId, at: Position, payload: &[u8]) -> (u64, usize) {
-        let parts = [&at.index.to_le_bytes(), &at.term.to_le_bytes(), &at.leader.to_le_bytes(), payload];
-        self.record(kind, group, &parts)
+    fn position_record(&mut self, kind: u8, group: GroupId, at: Position, payload: &Bytes) -> (u64, usize) {
+        let position = [at.index, at.term, at.leader].map(u64::to_le_bytes);
+        self.record_with_payload(kind, group, position.as_flattened(), payload)
     }
 
-    fn record(&mut self, kind: u8, group: GroupId, parts: &[&[u8]]) -> (u64, usize) {
-        let start = self.buf.len();
-        let place = self.offset + start as u64;
-        self.buf.extend_from_slice(&[0; 8]);
-        self.buf.push(kind);
-        self.buf.extend_from_slice(&group.0.to_le_bytes());
-        parts.iter().for_each(|part| self.buf.extend_from_slice(part));
-        let size = self.buf.len() - start;
-        let record = &mut self.buf[start..];
-        record[4..8].copy_from_slice(&length_field(size - 8).to_le_bytes());
-        let crc = self.salt.crc(place, &record[4..]);
+    fn record(&mut self, kind: u8, group: GroupId, content: &[u8]) {
+        self.record_with_payload(kind, group, content, &Bytes::new());
+    }
+
+    fn record_with_payload(
+        &mut self,
+        kind: u8,
+        group: GroupId,
+        fields: &[u8],
+        payload: &Bytes,
+    ) -> (u64, usize) {
+        let start = self.buf.inline.len();
+        let place = self.offset + self.buf.len() as u64;
+        let size = PREFIX_BYTES + fields.len() + payload.len();
+        let mut prefix = [0; PREFIX_BYTES];
+        prefix[4..8].copy_from_slice(&length_field(size - 8).to_le_bytes());
+        prefix[8] = kind;
+        prefix[9..].copy_from_slice(&group.0.to_le_bytes());
+        self.buf.inline.extend_from_slice(&prefix);
+        self.buf.inline.extend_from_slice(fields);
+        let is_shared = self.buf.push_payload(payload);
+        let record = &mut self.buf.inline[start..];
+        let mut crc = self.salt.crc(place, &record[4..]);
+        if is_shared {
+            crc = crc32c::crc32c_append(crc, payload);
+        }
         record[..4].copy_from_slice(&crc.to_le_bytes());
         self.records += 1;
         (place, size)
@@ -333,4 +350,20 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 
 fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_payloads_are_copied() {
+        let mut buf = FrameBuffer::default();
+        let mut builder = FrameBuilder::new(&mut buf, Salt::of_log(1), 0);
+        for (index, bytes) in [(0, 100), (1, 16 << 10)] {
+            let record = Record { index, term: 1, leader: 1, payload: vec![7; bytes].into(), local: None };
+            builder.entry(GroupId(1), &record);
+        }
+        assert_eq!(buf.inline.len(), HEADER_BYTES + 2 * SMALL_RECORD_BYTES + 100);
+    }
 }

@@ -12,7 +12,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -79,6 +79,8 @@ pub(super) struct WalState {
     /// For callers that write in place of the writer thread, which owns the writer.
     pub(super) writer: OnceLock<Weak<Mutex<Writer>>>,
     groups: Mutex<HashMap<GroupId, Arc<Group>>>,
+    /// The length of `groups`, readable without its lock.
+    group_count: AtomicUsize,
     failure: OnceLock<(io::ErrorKind, String)>,
 }
 
@@ -124,17 +126,21 @@ impl WalState {
             counters: Counters::default(),
             space: Space::new(reserve),
             writer: OnceLock::new(),
+            group_count: AtomicUsize::new(groups.len()),
             groups: Mutex::new(groups),
             failure: OnceLock::new(),
         }
     }
 
     fn group(&self, id: GroupId) -> Arc<Group> {
-        self.groups.lock().entry(id).or_insert_with(|| Arc::new(Group::new(id, Inner::default()))).clone()
+        let mut groups = self.groups.lock();
+        let group = groups.entry(id).or_insert_with(|| Arc::new(Group::new(id, Inner::default()))).clone();
+        self.group_count.store(groups.len(), Ordering::Relaxed);
+        group
     }
 
     pub(super) fn tail_share(&self) -> TailShare {
-        TailShare::of(self.config.tail_bytes, self.groups.lock().len())
+        TailShare::of(self.config.tail_bytes, self.group_count.load(Ordering::Relaxed))
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -172,7 +178,7 @@ impl WalState {
         let here = || {
             let writer = self.writer.get()?.upgrade()?;
             let mut writer = writer.try_lock()?;
-            writer.write_unsynced().then_some(())
+            writer.write_unsynced(self).then_some(())
         };
         if sync == SyncMode::Before || here().is_none() {
             self.queue.wake_writer();
@@ -256,7 +262,8 @@ struct Run {
 pub(super) struct Inner {
     purged: Option<Position>,
     vote: Option<Bytes>,
-    committed: Option<Bytes>,
+    /// Overwritten in place, because it changes with every entry.
+    committed: Option<Vec<u8>>,
     /// Index of the first slot, if there is one.
     first: u64,
     /// One slot per entry, without holes.
@@ -280,7 +287,7 @@ impl Group {
             purged: inner.purged,
             last: inner.last(),
             vote: inner.vote.clone(),
-            committed: inner.committed.clone(),
+            committed: inner.committed.clone().map(Bytes::from),
         }
     }
 
@@ -352,7 +359,7 @@ impl Inner {
         committed: Option<Bytes>,
         entries: impl Iterator<Item = (Position, Stored)>,
     ) -> Inner {
-        let mut inner = Inner { purged, vote, committed, ..Inner::default() };
+        let mut inner = Inner { purged, vote, committed: committed.map(Vec::from), ..Inner::default() };
         for (at, stored) in entries {
             inner.extend_runs(at);
             inner.slots.push_back(Slot::Stored(stored));
@@ -521,7 +528,7 @@ impl GroupLog {
     /// advance. Does not check for room on the disk. A proposer does that with [`Wal::admit`](super::Wal::admit), and
     /// the receiver of a leader's entries with [`GroupLog::can_follow`]. If the disk has no room nevertheless, the
     /// write waits for it.
-    pub fn append(&self, records: Vec<Record>, done: Done) {
+    pub fn append(&self, mut records: Vec<Record>, done: Done) {
         let bytes = records.iter().map(|record| frame::entry_bytes(&record.payload)).sum();
         if bytes > APPEND_BYTES_MAX {
             let text = format!("{bytes} bytes in one append, at most {APPEND_BYTES_MAX} are allowed");
@@ -539,14 +546,10 @@ impl GroupLog {
         }
         inner.stamp += 1;
         let stamp = inner.stamp;
-        let records: Vec<Record> = records
-            .into_iter()
-            .map(|record| {
-                let written = Record { local: None, ..record.clone() };
-                inner.push(record, stamp);
-                written
-            })
-            .collect();
+        for record in &mut records {
+            let local = record.local.take();
+            inner.push(Record { local, payload: record.payload.clone(), ..*record }, stamp);
+        }
         let request = self.request(&inner, Change::Append { records, stamp }, bytes, freed, Some(done));
         self.push(inner, Request { counted: true, ..request });
     }
@@ -562,9 +565,9 @@ impl GroupLog {
 
     /// Saves the committed position, without an acknowledgement. It is written later, behind the entries that are
     /// queued now.
-    pub fn save_committed(&self, committed: Bytes) {
+    pub fn save_committed(&self, committed: &[u8]) {
         let mut inner = self.group.inner.lock();
-        inner.committed = Some(committed.clone());
+        committed.clone_into(inner.committed.get_or_insert_default());
         self.shared.queue.set_committed(&self.group, committed);
     }
 
@@ -682,6 +685,11 @@ impl GroupLog {
                 }
             }
         }
+    }
+
+    /// The entry at `index`, if it is in memory. Does not allocate.
+    pub fn recent(&self, index: u64) -> Option<Record> {
+        self.group.inner.lock().tail_record(index).cloned()
     }
 
     /// Like [`GroupLog::read`], but only from memory. `None` when the first entry is only on disk.

@@ -94,6 +94,9 @@ impl LazySync {
 
     /// The result of a sync that has ended, if there is one.
     pub(super) fn poll(&mut self) -> io::Result<Option<Synced>> {
+        if !self.busy {
+            return Ok(None);
+        }
         match self.results.try_recv() {
             Ok(result) => {
                 self.busy = false;

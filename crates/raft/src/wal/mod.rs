@@ -19,6 +19,7 @@
 //! directory, which the owner of the data directory holds; snapshots (see [`GroupLog::pinned_bytes`] for when to take
 //! one).
 
+mod buffer;
 mod frame;
 mod group;
 mod handle;

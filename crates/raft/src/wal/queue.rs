@@ -6,7 +6,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,7 +18,7 @@ use parking_lot::{Condvar, Mutex};
 
 use tokio::sync::Notify;
 
-use super::{Done, GroupId, Position, Record, SyncMode, group::Group};
+use super::{Done, GroupId, Position, Record, SyncMode, frame::SMALL_RECORD_BYTES, group::Group};
 use crate::env::clock::Environment;
 
 /// Number of turns, of one group each, that a full frame has room for.
@@ -54,8 +57,8 @@ pub(super) struct Freed {
 
 /// The next task of the writer.
 pub(super) enum Next {
-    /// Write these requests.
-    Batch(Vec<Request>),
+    /// Write a batch of requests.
+    Batch,
     /// No request waits. The deadline has passed, or [`Queue::nudge`] was called.
     Idle,
     /// No request waits, and the queue is closed.
@@ -65,13 +68,6 @@ pub(super) enum Next {
 /// A frame takes a committed position along after this part of the longest delay.
 const COMMITTED_EARLY: u32 = 10;
 
-/// The kinds of [`Next`].
-enum Work {
-    Write,
-    LookAfter,
-    Close,
-}
-
 pub(super) struct Queue {
     state: Mutex<State>,
     work: Condvar,
@@ -79,8 +75,13 @@ pub(super) struct Queue {
     /// Wakes the writer in a simulation, where it is a task.
     wake: Notify,
     environment: Environment,
+    /// Bytes of counted requests that wait, or that were taken and not yet released. A caller checks it under the lock
+    /// before it waits for room, and a release from a full queue takes the lock afterwards, so no wake-up is lost.
+    bytes: AtomicUsize,
     limit_bytes: usize,
     committed_delay: Duration,
+    /// The delay after which a committed position joins a frame that is written anyway.
+    committed_early: Duration,
 }
 
 #[derive(Default)]
@@ -91,8 +92,6 @@ struct State {
     /// Groups with a committed position to be written.
     lagging: Vec<GroupId>,
     lagging_since: Option<Duration>,
-    /// Bytes of counted requests that wait, or that were taken and not yet released.
-    bytes: usize,
     wakers: Vec<Box<dyn FnOnce() + Send>>,
     nudged: bool,
     /// Time at which the idle writer wakes by itself.
@@ -104,13 +103,23 @@ struct State {
 struct Waiting {
     requests: VecDeque<Request>,
     credit_bytes: usize,
-    committed: Option<(Arc<Group>, Bytes)>,
+    committed: Option<(Arc<Group>, Vec<u8>)>,
 }
 
 impl Queue {
     pub(super) fn new(environment: Environment, limit_bytes: usize, committed_delay: Duration) -> Queue {
-        let (state, work, room) = Default::default();
-        Queue { state, work, room, wake: Notify::new(), environment, limit_bytes, committed_delay }
+        let (state, work, room, bytes) = Default::default();
+        Queue {
+            state,
+            work,
+            room,
+            wake: Notify::new(),
+            environment,
+            bytes,
+            limit_bytes,
+            committed_delay,
+            committed_early: committed_delay / COMMITTED_EARLY,
+        }
     }
 
     /// Wakes the writer, so that it looks for work.
@@ -124,22 +133,28 @@ impl Queue {
 
     /// Blocks until there is room for an append, or until the queue is closed.
     pub(super) fn wait_for_room(&self) {
+        if !self.is_full() {
+            return;
+        }
         let mut state = self.state.lock();
-        while state.bytes >= self.limit_bytes && !state.closed {
+        while self.is_full() && !state.closed {
             self.room.wait(&mut state);
         }
     }
 
     /// Whether there is room for an append.
     pub(super) fn has_room(&self) -> bool {
-        let state = self.state.lock();
-        state.bytes < self.limit_bytes || state.closed
+        !self.is_full() || self.is_closed()
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes() >= self.limit_bytes
     }
 
     /// Whether there is room for an append. If not, `wake` is called once there is.
     pub(super) fn when_room(&self, wake: Box<dyn FnOnce() + Send>) -> bool {
         let mut state = self.state.lock();
-        let room = state.bytes < self.limit_bytes || state.closed;
+        let room = !self.is_full() || state.closed;
         if !room {
             state.wakers.push(wake);
         }
@@ -149,12 +164,12 @@ impl Queue {
     /// Queues a request, or returns it if the queue is closed. Does not wake the writer.
     pub(super) fn push(&self, request: Request) -> Result<(), Request> {
         let mut state = self.state.lock();
-        let State { groups, ring, bytes, closed, .. } = &mut *state;
+        let State { groups, ring, closed, .. } = &mut *state;
         if *closed {
             return Err(request);
         }
         if request.counted {
-            *bytes += request.bytes;
+            self.bytes.fetch_add(request.bytes, Ordering::Relaxed);
         }
         let id = request.group.id;
         let waiting = groups.entry(id).or_default();
@@ -166,16 +181,18 @@ impl Queue {
     }
 
     /// Keeps a committed position until a frame takes it along.
-    pub(super) fn set_committed(&self, group: &Arc<Group>, committed: Bytes) {
+    pub(super) fn set_committed(&self, group: &Arc<Group>, committed: &[u8]) {
         let mut state = self.state.lock();
         let State { groups, lagging, lagging_since, closed, .. } = &mut *state;
         if *closed {
             return;
         }
         let waiting = groups.entry(group.id).or_default();
-        if waiting.committed.replace((group.clone(), committed)).is_none() {
+        let (_, pending) = waiting.committed.get_or_insert_with(|| {
             lagging.push(group.id);
-        }
+            (group.clone(), Vec::new())
+        });
+        committed.clone_into(pending);
         if lagging_since.is_none() {
             let now = self.environment.now();
             *lagging_since = Some(now);
@@ -199,11 +216,14 @@ impl Queue {
     /// Waits until [`Queue::next`] has a task, at most until `deadline` by the environment's clock.
     pub(super) fn wait(&self, deadline: Option<Duration>) {
         let mut state = self.state.lock();
-        while let Err(until) = self.look(&state, deadline) {
+        // A queued request needs no clock read.
+        while state.ring.is_empty() {
+            let now = self.environment.now();
+            let Err(until) = self.look(&state, deadline, now) else { return };
             state.sleeps_until = until;
             match until {
                 Duration::MAX => self.work.wait(&mut state),
-                _ => _ = self.work.wait_for(&mut state, until.saturating_sub(self.environment.now())),
+                _ => _ = self.work.wait_for(&mut state, until.saturating_sub(now)),
             }
         }
     }
@@ -213,7 +233,7 @@ impl Queue {
         loop {
             let until = {
                 let mut state = self.state.lock();
-                let Err(until) = self.look(&state, deadline) else { return };
+                let Err(until) = self.look(&state, deadline, self.environment.now()) else { return };
                 state.sleeps_until = until;
                 until
             };
@@ -226,56 +246,82 @@ impl Queue {
         }
     }
 
-    /// The next task, if there is one.
-    pub(super) fn next(&self, frame_bytes: usize, deadline: Option<Duration>) -> Option<Next> {
+    /// The next task, if there is one. The requests of [`Next::Batch`] are moved into the empty `batch`.
+    pub(super) fn next(
+        &self,
+        frame_bytes: usize,
+        deadline: Option<Duration>,
+        batch: &mut Vec<Request>,
+    ) -> Option<Next> {
         let mut state = self.state.lock();
-        let look = self.look(&state, deadline);
-        state.sleeps_until = look.as_ref().err().copied().unwrap_or_default();
-        Some(match look.ok()? {
-            Work::Write => Next::Batch(self.take(&mut state, frame_bytes)),
-            Work::Close => Next::Closed,
-            Work::LookAfter => {
-                state.nudged = false;
-                Next::Idle
-            }
-        })
-    }
-
-    /// Takes all queued requests, if there are any, none of them needs a sync, and their bytes fit.
-    pub(super) fn take_unsynced(&self, fits: impl FnOnce(usize) -> bool) -> Option<Vec<Request>> {
-        let mut state = self.state.lock();
-        let waiting = || state.ring.iter().filter_map(|id| state.groups.get(id)).flat_map(|w| &w.requests);
-        if waiting().any(|request| request.sync == SyncMode::Before) {
-            return None;
-        }
-        let bytes = waiting().map(|request| request.bytes).sum();
-        (!state.ring.is_empty() && fits(bytes)).then(|| self.take(&mut state, usize::MAX))
-    }
-
-    /// The next batch. It takes committed positions along if they have waited for some time, or if there is nothing else to write: with each
-    /// entry, they would cost a good part of its time.
-    fn take(&self, state: &mut State, frame_bytes: usize) -> Vec<Request> {
         let now = self.environment.now();
-        let mut batch = state.take(frame_bytes);
-        let is_due = |since| now >= since + self.committed_delay / COMMITTED_EARLY;
-        if batch.is_empty() || state.closed || state.lagging_since.is_some_and(is_due) {
-            state.take_committed(&mut batch, now);
+        let look = self.look(&state, deadline, now);
+        state.sleeps_until = look.as_ref().err().copied().unwrap_or_default();
+        let next = look.ok()?;
+        match next {
+            Next::Batch => {
+                state.take(frame_bytes, batch);
+                if batch.is_empty() || self.is_committed_due(&state, now) {
+                    state.take_committed(batch, now);
+                }
+            }
+            Next::Idle => state.nudged = false,
+            Next::Closed => {}
         }
-        batch
+        Some(next)
+    }
+
+    /// Moves all queued requests into the empty `batch`. Returns `false` and takes nothing if one of them needs a sync, or
+    /// if their bytes do not fit.
+    pub(super) fn take_unsynced(
+        &self,
+        now: Duration,
+        fits: impl FnOnce(usize) -> bool,
+        batch: &mut Vec<Request>,
+    ) -> bool {
+        let mut state = self.state.lock();
+        if state.ring.is_empty() {
+            return true;
+        }
+        let mut bytes = 0;
+        for waiting in state.ring.iter().filter_map(|id| state.groups.get(id)) {
+            for request in &waiting.requests {
+                if request.sync == SyncMode::Before {
+                    return false;
+                }
+                bytes += request.bytes;
+            }
+        }
+        let with_committed = self.is_committed_due(&state, now);
+        if with_committed {
+            bytes += state.committed_bytes();
+        }
+        if !fits(bytes) {
+            return false;
+        }
+        state.take(usize::MAX, batch);
+        if with_committed {
+            state.take_committed(batch, now);
+        }
+        true
+    }
+
+    /// Whether the next frame includes the committed positions. Writing them with every entry would cost too much.
+    fn is_committed_due(&self, state: &State, now: Duration) -> bool {
+        state.closed || state.lagging_since.is_some_and(|since| now >= since + self.committed_early)
     }
 
     /// The next task, or the time until which to wait for one.
-    fn look(&self, state: &State, deadline: Option<Duration>) -> Result<Work, Duration> {
-        let now = self.environment.now();
+    fn look(&self, state: &State, deadline: Option<Duration>, now: Duration) -> Result<Next, Duration> {
         let lagging_due = state.lagging_since.map(|since| since + self.committed_delay);
         if !state.ring.is_empty() || lagging_due.is_some_and(|due| due <= now || state.closed) {
-            return Ok(Work::Write);
+            return Ok(Next::Batch);
         }
         if state.closed {
-            return Ok(Work::Close);
+            return Ok(Next::Closed);
         }
         if state.nudged || deadline.is_some_and(|deadline| deadline <= now) {
-            return Ok(Work::LookAfter);
+            return Ok(Next::Idle);
         }
         Err(deadline.into_iter().chain(lagging_due).min().unwrap_or(Duration::MAX))
     }
@@ -295,13 +341,11 @@ impl Queue {
 
     /// Releases the room of requests that were written.
     pub(super) fn release(&self, bytes: usize) {
-        if bytes == 0 {
+        if self.bytes.fetch_sub(bytes, Ordering::Relaxed) < self.limit_bytes {
             return;
         }
         let mut state = self.state.lock();
-        state.bytes -= bytes;
-        let wakers =
-            if state.bytes < self.limit_bytes { std::mem::take(&mut state.wakers) } else { Vec::new() };
+        let wakers = if self.is_full() { Vec::new() } else { std::mem::take(&mut state.wakers) };
         drop(state);
         self.room.notify_all();
         wakers.into_iter().for_each(|wake| wake());
@@ -334,16 +378,15 @@ impl Queue {
 
     /// Bytes of counted requests that wait, or that were taken and not yet released.
     pub(super) fn bytes(&self) -> usize {
-        self.state.lock().bytes
+        self.bytes.load(Ordering::Relaxed)
     }
 }
 
 impl State {
     /// Deficit round robin: in each turn a group may take its credit of bytes. A larger request saves up credit over
     /// several turns. At least one request is taken if there is any.
-    fn take(&mut self, frame_bytes: usize) -> Vec<Request> {
+    fn take(&mut self, frame_bytes: usize, batch: &mut Vec<Request>) {
         let quantum = (frame_bytes / TURNS_PER_FRAME).max(1);
-        let mut batch = Vec::new();
         let mut total = 0;
         while let Some(id) = self.ring.pop_front() {
             let waiting = self.groups.entry(id).or_default();
@@ -367,7 +410,12 @@ impl State {
                 self.ring.push_back(id);
             }
         }
-        batch
+    }
+
+    /// Upper limit for the size of the records of all pending committed positions.
+    fn committed_bytes(&self) -> usize {
+        let pending = self.lagging.iter().filter_map(|id| self.groups.get(id)?.committed.as_ref());
+        pending.map(|(_, committed)| committed.len() + SMALL_RECORD_BYTES).sum()
     }
 
     fn take_committed(&mut self, batch: &mut Vec<Request>, now: Duration) {
@@ -377,7 +425,10 @@ impl State {
                 return true;
             };
             batch.extend(
-                waiting.committed.take().map(|(group, committed)| Request::committed(group, committed)),
+                waiting
+                    .committed
+                    .take()
+                    .map(|(group, committed)| Request::committed(group, committed.into())),
             );
             false
         });

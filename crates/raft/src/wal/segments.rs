@@ -5,7 +5,7 @@
 use super::names::file_name;
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use super::{group::WalState, reserve::allocate};
+use super::{frame, group::WalState, reserve::allocate};
 use crate::env::disk::{DiskFile, in_dir};
 
 /// A segment file of the log.
@@ -101,6 +101,12 @@ impl Segments {
         // The directory needs no sync: a name that comes back after a crash is below `oldest`, and is removed again.
         close(removed, shared.environment.is_simulated());
         Ok(count)
+    }
+
+    /// Whether a frame with a body of `body_bytes` fits in the active segment.
+    pub(super) fn fits(&self, body_bytes: usize) -> bool {
+        let capacity = self.active().map_or(0, |(_, segment)| segment.bytes);
+        frame::write_end(frame::frame_end(self.offset, body_bytes)) <= capacity
     }
 
     /// Bytes left in the active segment.

@@ -166,9 +166,11 @@ impl WalState {
         let space = &self.space;
         // A frame that does not fit leaves the end of a segment unused.
         let unused = (self.config.batch_bytes as u64).min(self.config.segment_bytes / 4);
-        let held = space.reserve.held_bytes() + space.active_bytes.load(Ordering::Relaxed);
+        let active = space.active_bytes.load(Ordering::Relaxed);
         let free = space.free_bytes().saturating_sub(space.snapshot_bytes.load(Ordering::Relaxed));
         let taken = left_bytes + unused + self.queue.bytes() as u64;
-        held.saturating_add(free) >= taken.saturating_add(bytes)
+        let missing = taken.saturating_add(bytes).saturating_sub(active.saturating_add(free));
+        // The reserve is checked last, because its lock is held while files are renamed or removed.
+        missing == 0 || space.reserve.held_bytes() >= missing
     }
 }

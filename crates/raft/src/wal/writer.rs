@@ -12,7 +12,7 @@
 use std::{
     cell::Cell,
     collections::{BTreeMap, VecDeque},
-    io,
+    io, mem,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 
 use super::{
     GroupId, Position, Record, SyncMode,
-    frame::{self, FrameBuilder, SMALL_RECORD_BYTES},
+    buffer::FrameBuffer,
+    frame::{self, FrameBuilder, SMALL_RECORD_BYTES, Salt},
     group::{Group, Stored, WalState},
     lazy::{LazySync, Synced},
     queue::{Change, Next, Request},
@@ -79,8 +80,15 @@ pub(super) struct Writer {
     look_at_oldest: bool,
     /// Time of the last check of the free space on the disk.
     looked_at_space: Duration,
-    /// A batch that waits for room on the disk, or, in a simulation, for the disk's delay.
-    held: Option<Vec<Request>>,
+    /// The requests of the next frame. Empty between steps, unless they wait for room on the disk, or, in a simulation,
+    /// for the disk's delay.
+    batch: Vec<Request>,
+    /// Where the entries of the last batch were stored, in order.
+    placed: Vec<Stored>,
+    /// The deadline of the writer thread's latest wait.
+    wakes_by: Duration,
+    /// The checksum salt of the active segment.
+    salt: Salt,
     /// The disk's delay for the last batch. It stands for the time of a sync, which is zero in a simulation.
     simulated_delay: Duration,
     /// An error while making room for a batch. The next write fails with it.
@@ -90,7 +98,7 @@ pub(super) struct Writer {
     slow_pause: Duration,
     /// The active segment has zeros from its last frame up to here.
     blank_until: u64,
-    buf: Vec<u8>,
+    buf: FrameBuffer,
 }
 
 /// A group's state without its entries, as of the last frame written.
@@ -101,13 +109,6 @@ struct Hard {
     committed: Option<Bytes>,
 }
 
-/// Where the records of a request were stored.
-struct Placed {
-    first: u64,
-    stamp: u64,
-    stored: Vec<Stored>,
-}
-
 impl Writer {
     /// Continues a recovered log, which is completely on disk, or begins a new one.
     pub(super) fn new(shared: Arc<WalState>, segments: Segments, sequence: u64) -> io::Result<Writer> {
@@ -115,6 +116,7 @@ impl Writer {
         let oldest = segments.files.keys().next().copied().unwrap_or(1);
         let lazy = LazySync::start(shared.clone())?;
         let last_write = shared.environment.now();
+        let salt = shared.head.salt(segments.active().map_or(0, |(id, _)| id));
         let mut writer = Writer {
             shared,
             covered: segments.offset,
@@ -130,13 +132,16 @@ impl Writer {
             copies: VecDeque::new(),
             look_at_oldest: true,
             looked_at_space: last_write,
-            held: None,
+            batch: Vec::new(),
+            placed: Vec::new(),
+            wakes_by: Duration::MAX,
+            salt,
             simulated_delay: Duration::ZERO,
             broken: None,
             slow_until: Duration::ZERO,
             slow_pause: SLOW_PAUSE,
             blank_until: 0,
-            buf: Vec::new(),
+            buf: FrameBuffer::default(),
         };
         if writer.segments.active().is_none() && !writer.segments.open_next(&writer.shared.clone(), 0)? {
             return Err(disk_full("not enough disk space for the first WAL segment".to_owned()));
@@ -156,50 +161,62 @@ impl Writer {
         if self.shared.has_failed() {
             return Step::End;
         }
-        let (batch, delay) = match self.held.take() {
-            Some(batch) => (batch, Duration::ZERO),
-            None => match self.shared.queue.next(self.shared.config.batch_bytes, self.deadline()) {
-                Some(Next::Batch(batch)) => {
-                    self.simulated_delay = self.shared.disk.delay();
-                    (batch, self.simulated_delay)
+        let mut delay = Duration::ZERO;
+        if self.batch.is_empty() {
+            let deadline = self.deadline();
+            match self.shared.queue.next(self.shared.config.batch_bytes, deadline, &mut self.batch) {
+                Some(Next::Batch) => {
+                    delay = self.shared.disk.delay();
+                    self.simulated_delay = delay;
                 }
                 Some(next) => return self.act(next),
-                None => return Step::Wait(self.deadline()),
-            },
-        };
-        let pause = if self.lacks_room(&batch) { ROOM_PAUSE } else { delay };
-        if pause.is_zero() {
-            return self.act(Next::Batch(batch));
+                None => {
+                    self.wakes_by = deadline.unwrap_or(Duration::MAX);
+                    return Step::Wait(deadline);
+                }
+            }
         }
-        self.held = Some(batch);
-        Step::Pause(pause)
+        let pause = if self.lacks_room() { ROOM_PAUSE } else { delay };
+        if pause.is_zero() { self.act(Next::Batch) } else { Step::Pause(pause) }
     }
 
     /// Writes the queued requests on the caller's thread, if that only copies them to the kernel. Returns `false` if it
     /// leaves them to the writer thread.
-    pub(super) fn write_unsynced(&mut self) -> bool {
-        let is_slow = self.now() < self.slow_until || !self.shared.disk.delay().is_zero();
-        if self.held.is_some() || self.broken.is_some() || is_slow {
+    pub(super) fn write_unsynced(&mut self, shared: &WalState) -> bool {
+        let now = self.now();
+        let is_slow = now < self.slow_until || !shared.disk.delay().is_zero();
+        if !self.batch.is_empty() || self.broken.is_some() || is_slow {
             return false;
         }
-        let Some(batch) = self.shared.queue.take_unsynced(|bytes| self.fits(bytes)) else { return false };
-        let _fails_with_us = PanicGuard { shared: self.shared.clone() };
-        match self.turn(batch) {
+        // The frame must fit, because opening the next segment waits for syncs.
+        if !shared.queue.take_unsynced(now, |bytes| self.segments.fits(bytes), &mut self.batch) {
+            return false;
+        }
+        if self.batch.is_empty() {
+            // Another thread has written them.
+            return true;
+        }
+        let _fails_with_us = PanicGuard { shared };
+        match self.turn() {
             // Dropping freed segments and the next lazy sync are work for the writer thread.
-            Ok(true) => self.shared.queue.nudge(),
-            Ok(false) => self.deadline().into_iter().for_each(|due| self.shared.queue.nudge_by(due)),
-            Err((error, batch)) => self.fail(error, batch),
+            Ok(true) => shared.queue.nudge(),
+            Ok(false) => {
+                if let Some(due) = self.deadline().filter(|due| *due < self.wakes_by) {
+                    shared.queue.nudge_by(due);
+                }
+            }
+            Err(error) => self.fail(error),
         }
         true
     }
 
     /// Whether the batch has to wait for room on the disk. Proposals that `Wal::admit` accepted do not have to.
-    fn lacks_room(&mut self, batch: &[Request]) -> bool {
+    fn lacks_room(&mut self) -> bool {
         if self.broken.is_some() {
             // Another sync would succeed without the data that the failed one has lost.
             return false;
         }
-        match self.make_room(batch.iter().map(|request| request.bytes).sum()) {
+        match self.make_room(self.batch.iter().map(|request| request.bytes).sum()) {
             Ok(room) => !room && !self.shared.queue.is_closed(),
             Err(error) => {
                 self.broken = Some(error);
@@ -210,19 +227,19 @@ impl Writer {
 
     fn act(&mut self, next: Next) -> Step {
         let outcome = match next {
-            Next::Batch(batch) => self.turn(batch).map(drop),
+            Next::Batch => self.turn().map(drop),
             Next::Idle => Ok(()),
             Next::Closed => {
                 if let Err(error) = self.finish() {
-                    self.fail(error, Vec::new());
+                    self.fail(error);
                 }
                 return Step::End;
             }
         };
-        match outcome.and_then(|()| self.housekeeping().map_err(|error| (error, Vec::new()))) {
+        match outcome.and_then(|()| self.housekeeping()) {
             Ok(()) => Step::On,
-            Err((error, batch)) => {
-                self.fail(error, batch);
+            Err(error) => {
+                self.fail(error);
                 Step::End
             }
         }
@@ -230,10 +247,6 @@ impl Writer {
 
     fn now(&self) -> Duration {
         self.shared.environment.now()
-    }
-
-    fn has_passed(&self, since: Duration, interval: Duration) -> bool {
-        self.now().saturating_sub(since) >= interval
     }
 
     /// Time of the next work that does not depend on a request.
@@ -261,33 +274,49 @@ impl Writer {
     }
 
     /// Writes a batch and acknowledges its requests. Returns whether any of them freed space.
-    fn turn(&mut self, mut batch: Vec<Request>) -> Result<bool, (io::Error, Vec<Request>)> {
+    fn turn(&mut self) -> io::Result<bool> {
         let _writing = Writing::begin();
-        let placed = match self.commit(&batch) {
-            Ok(placed) => placed,
-            Err(error) => return Err((error, batch)),
-        };
-        let counted = batch.iter().filter(|request| request.counted).map(|request| request.bytes).sum();
+        // Moved out, so that a panic drops the callbacks instead of leaving their callers waiting.
+        let mut batch = mem::take(&mut self.batch);
+        let outcome = self.commit(&batch).map(|()| self.acknowledge(&mut batch));
+        self.batch = batch;
+        outcome
+    }
+
+    /// Tells the groups where the entries of a written batch are, runs its callbacks and empties it. Returns whether any
+    /// request freed space.
+    fn acknowledge(&mut self, batch: &mut Vec<Request>) -> bool {
         let tail_share = self.shared.tail_share();
-        for (request, placed) in batch.iter().zip(placed) {
-            if let Some(Placed { first, stamp, stored }) = placed {
-                let live = request.group.store(first, stamp, &stored, tail_share);
-                stored.first().into_iter().for_each(|stored| self.segments.add_live(stored.segment, live));
+        let mut placed = self.placed.as_slice();
+        let mut counted = 0;
+        let mut has_freed = false;
+        for request in batch.iter() {
+            if let Change::Append { records, stamp } = &request.change
+                && let Some(first) = records.first()
+            {
+                let (stored, rest) = placed.split_at(records.len());
+                placed = rest;
+                let live = request.group.store(first.index, *stamp, stored, tail_share);
+                self.segments.add_live(stored[0].segment, live);
             }
-            request.freed.iter().for_each(|freed| self.segments.sub_live(freed.segment, freed.bytes));
+            for freed in &request.freed {
+                self.segments.sub_live(freed.segment, freed.bytes);
+                has_freed = true;
+            }
+            if request.counted {
+                counted += request.bytes;
+            }
         }
         self.shared.queue.release(counted);
-        let freed = batch.iter().any(|request| !request.freed.is_empty());
-        for request in &mut batch {
-            if let Some(done) = request.done.take() {
-                done(Ok(()));
-            }
+        for done in batch.iter_mut().filter_map(|request| request.done.take()) {
+            done(Ok(()));
         }
-        Ok(freed)
+        batch.clear();
+        has_freed
     }
 
     /// Writes a batch as one frame, and syncs it if any request needs that.
-    fn commit(&mut self, batch: &[Request]) -> io::Result<Vec<Option<Placed>>> {
+    fn commit(&mut self, batch: &[Request]) -> io::Result<()> {
         if let Some(error) = self.broken.take() {
             return Err(error);
         }
@@ -295,34 +324,28 @@ impl Writer {
             return Err(disk_full("the log was closed while waiting for disk space".to_owned()));
         }
         let (segment, offset) = self.position();
-        let mut builder = FrameBuilder::new(&mut self.buf, self.shared.head.salt(segment), offset);
-        let mut placed = Vec::with_capacity(batch.len());
-        let mut entries = 0;
+        let mut builder = FrameBuilder::new(&mut self.buf, self.salt, offset);
+        self.placed.clear();
         for request in batch {
             let group = request.group.id;
-            let hard = self.hard.entry(group).or_default();
-            placed.push(None);
             match &request.change {
-                Change::Append { records, stamp } => {
-                    let store = |record| stored(segment, builder.entry(group, record));
-                    let stored: Vec<_> = records.iter().map(store).collect();
-                    entries += records.len() as u64;
-                    let first = records.first().map(|record| record.index);
-                    *placed.last_mut().expect("just pushed") =
-                        first.map(|first| Placed { first, stamp: *stamp, stored });
+                Change::Append { records, .. } => {
+                    for record in records {
+                        self.placed.push(stored(segment, builder.entry(group, record)));
+                    }
                 }
                 Change::Vote(vote) => {
                     builder.vote(group, vote);
-                    hard.vote = Some(vote.clone());
+                    self.hard.entry(group).or_default().vote = Some(vote.clone());
                 }
                 Change::Committed(committed) => {
                     builder.committed(group, committed);
-                    hard.committed = Some(committed.clone());
+                    self.hard.entry(group).or_default().committed = Some(committed.clone());
                 }
                 Change::Truncate { keep } => builder.truncate(group, *keep),
                 Change::Purge(to) => {
                     builder.purge(group, *to);
-                    hard.purged = Some(*to);
+                    self.hard.entry(group).or_default().purged = Some(*to);
                 }
                 Change::Forget => {
                     builder.forget(group);
@@ -336,37 +359,38 @@ impl Writer {
         if sync
             && end - offset <= ahead / 4
             && frame::blank_end(end) > self.blank_until
-            && self.fits(2 * ahead as usize)
+            && self.segments.fits(2 * ahead as usize)
         {
             self.blank(end + ahead);
         }
         self.write(end)?;
-        self.shared.counters.entries.fetch_add(entries, Ordering::Relaxed);
+        self.shared.counters.entries.fetch_add(self.placed.len() as u64, Ordering::Relaxed);
         #[cfg(feature = "bugs")]
         let sync = sync && !kvorum_bugs::has(kvorum_bugs::Bug::AcknowledgeBeforeSync);
         if sync {
             self.sync()?;
         } else if batch.iter().any(|request| request.sync == SyncMode::Lazy) {
-            self.lazy_since = self.lazy_since.or(Some(self.now()));
+            self.lazy_since = self.lazy_since.or(Some(self.last_write));
         }
-        Ok(placed)
+        Ok(())
     }
 
     /// The work between batches. Each call does a limited amount.
     fn housekeeping(&mut self) -> io::Result<()> {
-        if self.has_passed(self.looked_at_space, SPACE_INTERVAL) {
+        let now = self.now();
+        if now >= self.looked_at_space + SPACE_INTERVAL {
             self.look_at_space();
         }
         let interval = self.shared.config.lazy_sync_interval;
         if let Some(synced) = self.lazy.poll().map_err(|error| self.shared.head.record_failed_sync(error))? {
             self.record_synced(&synced);
         }
-        if !self.lazy.is_busy() && self.lazy_due().is_some_and(|due| self.now() >= due) {
-            let (file, sequence) = (self.active_file()?, self.sequence);
-            self.lazy.begin(&self.shared, file, sequence)?;
+        if !self.lazy.is_busy() && self.lazy_due().is_some_and(|due| now >= due) {
+            let file = self.active_file()?.clone();
+            self.lazy.begin(&self.shared, file, self.sequence)?;
             (self.lazy_since, self.covered) = (None, self.segments.offset);
         }
-        if self.undeclared_since().is_some_and(|since| self.has_passed(since, interval)) {
+        if self.undeclared_since().is_some_and(|since| now >= since + interval) {
             self.write_mark()?;
         }
         if !self.copies.is_empty() {
@@ -388,8 +412,7 @@ impl Writer {
         if !self.make_room(SMALL_RECORD_BYTES)? {
             return Ok(());
         }
-        let (segment, offset) = self.position();
-        let mut builder = FrameBuilder::new(&mut self.buf, self.shared.head.salt(segment), offset);
+        let mut builder = FrameBuilder::new(&mut self.buf, self.salt, self.segments.offset);
         builder.oldest(needed);
         let end = builder.finish(self.sequence + 1, self.synced);
         self.write(end)?;
@@ -440,7 +463,7 @@ impl Writer {
             return Ok(());
         }
         let (segment, offset) = self.position();
-        let mut builder = FrameBuilder::new(&mut self.buf, self.shared.head.salt(segment), offset);
+        let mut builder = FrameBuilder::new(&mut self.buf, self.salt, offset);
         let places: Vec<_> =
             copies.iter().map(|(group, _, record)| stored(segment, builder.copy(group.id, record))).collect();
         let end = builder.finish(self.sequence + 1, self.synced);
@@ -455,16 +478,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether a frame with a body of `body_bytes` fits in the active segment.
-    fn fits(&self, body_bytes: usize) -> bool {
-        let capacity = self.segments.active().map_or(0, |(_, segment)| segment.bytes);
-        frame::write_end(frame::frame_end(self.segments.offset, body_bytes)) <= capacity
-    }
-
     /// Opens the next segment if a frame with a body of `body_bytes` does not fit in the active one. Returns `false` if
     /// the disk has no room for a segment; then the log has not changed.
     fn make_room(&mut self, body_bytes: usize) -> io::Result<bool> {
-        if self.fits(body_bytes) {
+        if self.segments.fits(body_bytes) {
             return Ok(true);
         }
         // Only the newest segment may hold frames that are not on disk.
@@ -488,7 +505,8 @@ impl Writer {
     /// Repeats the state of all groups without their entries, so that older segments are needed only for entries.
     fn write_first_frame(&mut self) -> io::Result<()> {
         let (segment, offset) = self.position();
-        let mut builder = FrameBuilder::new(&mut self.buf, self.shared.head.salt(segment), offset);
+        self.salt = self.shared.head.salt(segment);
+        let mut builder = FrameBuilder::new(&mut self.buf, self.salt, offset);
         builder.oldest(self.oldest);
         for (&group, Hard { purged, vote, committed }) in &self.hard {
             purged.iter().for_each(|to| builder.purge(group, *to));
@@ -513,7 +531,7 @@ impl Writer {
     /// Adds zeros to the frame in the buffer, to the end of the block in which a frame at `offset` would have its header.
     fn blank(&mut self, offset: u64) {
         self.blank_until = frame::write_end(offset);
-        self.buf.resize((self.blank_until - self.segments.offset) as usize, 0);
+        self.buf.pad_to((self.blank_until - self.segments.offset) as usize);
     }
 
     /// Writes the frame in the buffer, which ends at `end`.
@@ -522,7 +540,8 @@ impl Writer {
         if self.segments.offset == 0 || frame::blank_end(end) > self.blank_until {
             self.blank(end);
         }
-        self.active_file()?.write_at(&self.buf, self.segments.offset)?;
+        self.buf.write_to(self.active_file()?.as_ref(), self.segments.offset)?;
+        self.buf.clear();
         let counters = &self.shared.counters;
         counters.frames.fetch_add(1, Ordering::Relaxed);
         counters.bytes.fetch_add(end - self.segments.offset, Ordering::Relaxed);
@@ -571,9 +590,9 @@ impl Writer {
         counters.synced.store(self.synced, Ordering::Relaxed);
     }
 
-    fn active_file(&self) -> io::Result<Arc<dyn DiskFile>> {
+    fn active_file(&self) -> io::Result<&Arc<dyn DiskFile>> {
         let (_, segment) = self.segments.active().ok_or_else(|| io::Error::other("no segment is open"))?;
-        Ok(segment.file.clone())
+        Ok(&segment.file)
     }
 
     fn look_at_space(&mut self) {
@@ -599,21 +618,20 @@ impl Writer {
             self.last_write = self.now();
             return Ok(());
         }
-        let (segment, offset) = self.position();
-        let end = FrameBuilder::new(&mut self.buf, self.shared.head.salt(segment), offset)
+        let end = FrameBuilder::new(&mut self.buf, self.salt, self.segments.offset)
             .finish(self.sequence + 1, self.synced);
         self.write(end)
     }
 
     /// Ends the log: this batch, all queued requests and all later calls fail.
-    fn fail(&self, error: io::Error, batch: Vec<Request>) {
+    fn fail(&mut self, error: io::Error) {
         tracing::error!(%error, dir = %self.shared.dir.display(), "the WAL has failed");
         // A disk that fails may also lose what it had synced. The next start then sees that the log is shorter.
         if let Err(error) = self.shared.head.set_synced(self.synced) {
             tracing::error!(%error, "cannot record the synced position in the WAL head file");
         }
         self.shared.fail(error.kind(), error.to_string());
-        self.shared.refuse(batch);
+        self.shared.refuse(mem::take(&mut self.batch));
     }
 }
 
@@ -631,7 +649,7 @@ enum Step {
 
 /// Writes until the queue is closed and empty, or until an error.
 pub(super) fn run(shared: &Arc<WalState>, writer: &Mutex<Writer>) {
-    let _fails_with_us = PanicGuard { shared: shared.clone() };
+    let _fails_with_us = PanicGuard { shared };
     loop {
         // The writer is not locked while this thread waits, so that callers can write in its place.
         let step = writer.lock().step();
@@ -683,11 +701,11 @@ impl Drop for Writing {
 }
 
 /// If the thread or a callback on it panics, fails all queued requests, so that no caller waits for ever.
-struct PanicGuard {
-    shared: Arc<WalState>,
+struct PanicGuard<'a> {
+    shared: &'a WalState,
 }
 
-impl Drop for PanicGuard {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.shared.fail(io::ErrorKind::Other, "the writer thread panicked".to_owned());

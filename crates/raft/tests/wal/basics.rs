@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvorum_raft::{
-    disk::MemoryDisk,
-    wal::{GroupId, GroupState, Record, WalConfig},
+    disk::{MemoryDisk, StdDisk},
+    wal::{GroupId, GroupState, Record, Wal, WalConfig},
 };
 
 use crate::support::{Ack, Sync, at, open, open_with, plain, record, records, small};
@@ -22,7 +22,7 @@ fn saved_state_is_there_after_a_restart() {
         one.append_now(records(7..12, 2, 50)).unwrap();
         two.truncate_now(Some(2)).unwrap();
         one.purge_now(at(3, 1)).unwrap();
-        one.save_committed(Bytes::from_static(b"11"));
+        one.save_committed(b"11");
         (one.state(), one.all(), two.state(), two.all())
     };
     let wal = open(&disk);
@@ -198,4 +198,26 @@ fn entries_that_a_follower_lacks_stay_in_memory_up_to_eight_shares() {
     group.set_lacking(None);
     append(200..201);
     assert!((185..=188).contains(&first_in_memory()), "{}", first_in_memory());
+}
+
+#[test]
+fn a_frame_with_more_parts_than_iov_max_is_written_completely() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Wal::open(Arc::new(StdDisk), dir.path().to_owned(), small()).unwrap().0;
+    let appended = records(0..600, 1, 2049);
+    let wal = open();
+    wal.group(GroupId(1)).append_now(appended.clone()).unwrap();
+    drop(wal);
+    let read = open().group(GroupId(1)).all();
+    assert!(appended.iter().map(plain).eq(read.iter().map(plain)));
+}
+
+#[test]
+fn only_entries_in_memory_are_recent() {
+    let wal = open(&MemoryDisk::default());
+    let group = wal.group(GroupId(1));
+    group.append_now(records(0..50, 1, 100)).unwrap();
+    assert_eq!(plain(&group.recent(49).unwrap()), plain(&record(49, 1, 100)));
+    assert!(group.recent(0).is_none());
+    assert!(group.recent(50).is_none());
 }

@@ -149,7 +149,7 @@ fn lazy_appends_are_synced_by_themselves() {
     let log = wal.group(ONE);
     log.set_sync(SyncMode::Lazy);
     log.append_now(records(0..3, 1, 10)).unwrap();
-    log.save_committed(Bytes::from_static(b"2"));
+    log.save_committed(b"2");
     wait::blocking("the append is synced", || {
         open(&disk.power_cut(0)).group(ONE).state().last == Some(at(2, 1))
     })

@@ -97,7 +97,7 @@ async fn the_format_is_the_documented_one() {
     acked(|done| log.truncate_after(Some(0), done)).await;
     acked(|done| log.truncate_after(None, done)).await;
     acked(|done| log.purge_to(at(7, 2), done)).await;
-    log.save_committed(Bytes::from_static(b"committed"));
+    log.save_committed(b"committed");
     acked(|done| log.append(vec![record(8, 3, 2)], done)).await;
     sleep(INTERVAL / 9).await;
     acked(|done| log.append(vec![record(9, 3, 2)], done)).await;
@@ -167,7 +167,7 @@ async fn a_new_segment_begins_with_all_there_is_beside_entries() {
     acked(|done| one.save_vote(Bytes::from_static(b"v1"), done)).await;
     acked(|done| two.append(records(0..4, 1, 1000), done)).await;
     acked(|done| two.purge_to(at(1, 1), done)).await;
-    two.save_committed(Bytes::from_static(b"c"));
+    two.save_committed(b"c");
     sleep(INTERVAL / 9).await;
     acked(|done| two.append(records(4..6, 1, 1000), done)).await;
     acked(|done| two.append(records(6..9, 1, 1000), done)).await;
@@ -239,4 +239,36 @@ fn stale_frames_behind_a_cut_are_destroyed() {
         let (_, recovery) = open_with(&disk.power_cut(0), config.clone()).unwrap();
         assert_eq!(recovery.forgot, None, "until the owner has noted it");
     }
+}
+
+#[test]
+fn large_payloads_are_part_of_their_frames_single_write() {
+    let disk = MemoryDisk::default();
+    let (wal, _) = open_with(&disk, WalConfig { segment_bytes: 64 << 10, ..small() }).unwrap();
+    let sizes = [5001, 0, 2047, 2048, 10, 3003];
+    let appended: Vec<_> = (0..).zip(sizes).map(|(index, bytes)| record(index, 1, bytes)).collect();
+    let before = disk.operations();
+    wal.group(GroupId(1)).append_now(appended.clone()).unwrap();
+    assert_eq!(disk.operations() - before, 2, "one write and one sync");
+    let (_, _, stored) = frames(salt(&disk, 1), &content(&disk, 0)).pop().unwrap();
+    let payloads = stored.iter().map(|(_, _, content)| &content[24..]);
+    assert!(payloads.eq(appended.iter().map(|record| &record.payload[..])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_committed_position_that_overflows_the_segment_does_not_make_the_caller_sync() {
+    let disk = MemoryDisk::default();
+    let wal = open_simulated(&disk);
+    let log = wal.group(GroupId(1));
+    log.set_sync(SyncMode::Never);
+    acked(|done| log.append(vec![record(0, 1, 7000)], done)).await;
+    log.save_committed(&[1; 2000]);
+    sleep(INTERVAL / 9).await;
+    let before = disk.syncs();
+    acked(|done| {
+        log.append(vec![record(1, 1, 10)], done);
+        assert_eq!(disk.syncs(), before);
+    })
+    .await;
+    assert_eq!(wal.stats().segments, 2);
 }

@@ -76,7 +76,7 @@ impl Model {
             }
             Call::Committed => {
                 self.committed = Some(self.calls);
-                log.save_committed(opaque);
+                log.save_committed(&opaque);
                 done(Ok(()));
             }
             Call::Truncate { keep } => {
@@ -131,7 +131,8 @@ impl Model {
 pub(crate) fn any_call() -> impl Strategy<Value = Call> {
     prop_oneof![
         10 => (0..3_u64, 0..4_u64, 0..900_usize).prop_map(|(back, count, bytes)| Call::Append { back, count, bytes }),
-        3 => (0..1_u64, 1..3_u64, 0..900_usize).prop_map(|(back, count, bytes)| Call::Append { back, count, bytes }),
+        // Includes payloads that are too large to be copied into the frame buffer.
+        3 => (0..1_u64, 1..3_u64, 0..3000_usize).prop_map(|(back, count, bytes)| Call::Append { back, count, bytes }),
         2 => Just(Call::Vote),
         2 => Just(Call::Committed),
         1 => (0..6_u64).prop_map(|keep| Call::Truncate { keep }),

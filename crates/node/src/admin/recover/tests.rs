@@ -118,7 +118,7 @@ async fn leave_with(
         let log = wal.group(GroupId(shard.group));
         if let Some(last) = log.last().filter(|_| are_committed) {
             log.save_committed(
-                wire::LogId { term: last.term, index: last.index, election: 0 }.encode_to_vec().into(),
+                &wire::LogId { term: last.term, index: last.index, election: 0 }.encode_to_vec(),
             );
         }
     }

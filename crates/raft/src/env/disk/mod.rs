@@ -12,7 +12,7 @@ mod memory;
 mod real;
 
 use std::{
-    io,
+    io::{self, IoSlice},
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -68,6 +68,12 @@ pub trait DiskFile: Send + Sync {
 
     /// Writes all of `buf` at `offset`, growing the file when needed.
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Like one [`DiskFile::write_at`] of the concatenated `parts`, whose slices it may advance.
+    fn write_vectored_at(&self, parts: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
+        self.write_at(&parts.concat(), offset)
+    }
 
     /// Makes the content durable, and the length when it changed (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, IoSlice},
     ops::Range,
     os::unix::fs::FileExt,
     path::Path,
@@ -142,6 +142,10 @@ impl DiskFile for File {
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(buf, offset)
+    }
+
+    fn write_vectored_at(&self, parts: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        kvorum_platform::fs::write_all_vectored_at(self, parts, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
