@@ -54,6 +54,19 @@ impl BatchOptions {
     }
 }
 
+impl Open {
+    /// Whether the batch consists only of reads that this replica serves.
+    fn is_local_read(&self) -> bool {
+        let is_read = match self.options.executor {
+            Executor::Leads => self.batch.writes() == 0,
+            // The writes that a follower takes are scripts, which run until they write.
+            Executor::Stale => true,
+            Executor::Forward => false,
+        };
+        is_read && !self.batch.is_empty() && self.between.is_empty()
+    }
+}
+
 impl Commands {
     pub(super) fn push(&mut self, command: &'static Command) {
         match self.0.last_mut() {
@@ -192,34 +205,38 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.await_announcements().await;
             poll_fn(|cx| Poll::Ready(self.poll_round(cx))).await;
         }
-        let Some(open) = self.pipeline.take_open_batch() else { return };
+        let Some(open) = self.pipeline.open_batch() else { return };
         // `arrived` already belongs to a later request.
         let arrived = std::mem::replace(&mut self.arrived, open.arrived);
-        self.dispatch(open).await;
+        if open.is_local_read() && !self.pipeline.has_dispatched() {
+            // Boxed, because it would enlarge the future of every request.
+            Box::pin(self.read()).await;
+        } else if poll_fn(|cx| Poll::Ready(self.dispatch(cx))).await {
+            // Clients that waited for a key get their replies before the one that served them, as in Redis.
+            tokio::task::yield_now().await;
+        }
         self.arrived = arrived;
     }
 
-    async fn dispatch(&mut self, Open { options, arrived, mut batch, commands, between }: Open) {
+    /// Submits, forwards, defers or rejects the open batch. Returns whether blocked clients were served meanwhile.
+    fn dispatch(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(Open { options, arrived, mut batch, commands, between }) = self.pipeline.take_open_batch()
+        else {
+            return false;
+        };
         if batch.is_empty() {
-            return self.reply(|_, _, out| between.merge(&[], out));
-        }
-        let Some(replica) = self.replica.clone() else { return };
-        // The writes that a follower takes are scripts, which run until they write.
-        let is_read = batch.writes() == 0 || options.executor == Executor::Stale;
-        if is_read
-            && !self.pipeline.has_dispatched()
-            && options.executor != Executor::Forward
-            && between.is_empty()
-        {
-            return self.read(&replica, batch, commands, options).await;
+            self.reply(|_, _, out| between.merge(&[], out));
+            return false;
         }
         if options.executor != Executor::Leads && self.pipeline.has_dispatched() {
             // Waits for its turn, because the leader could not tell in which order this server sent the batches.
-            return self.defer_batch(batch, between, options);
+            self.defer_batch(batch, between, options);
+            return false;
         }
         if self.pipeline.has_lost_order() && batch.writes() > 0 {
             let out = self.refuse(&batch, &between, options);
-            return self.pipeline.push_reply(out);
+            self.pipeline.push_reply(out);
+            return false;
         }
         if self.pipeline.is_settled() {
             batch.comes_next();
@@ -227,6 +244,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let resumable = self.copy_if_resumable(&batch, &commands);
         let bytes = batch.size_bytes() + between.len();
         let out = self.sink(options.protocol);
+        let Some(replica) = &self.replica else { return false };
         let mut work: Pin<Box<dyn Future<Output = _> + Send>> = match options.executor {
             Executor::Forward => Box::pin(replica.forward(options.db, batch, out)),
             Executor::Leads | Executor::Stale => Box::pin(replica.submit(batch, out)),
@@ -234,11 +252,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let since = clock::now();
         let served = replica.served_waiters();
         // The first poll decides the batch's place in the order.
-        let first = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await;
-        if replica.served_waiters() != served {
-            // Clients that waited for a key get their replies before the one that served them, as in Redis.
-            tokio::task::yield_now().await;
-        }
+        let first = work.as_mut().poll(cx);
+        let has_served_waiters = replica.served_waiters() != served;
         let running = Running {
             work: Work::Batch(work),
             commands,
@@ -255,16 +270,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Poll::Ready(outcome) => self.settle(running, outcome),
         };
         self.pipeline.push(dispatched);
+        has_served_waiters
     }
 
-    /// Runs a batch of reads directly. No earlier request is pending, so the replies go right behind the others.
-    pub(super) async fn read(
-        &mut self,
-        replica: &R,
-        batch: Batch,
-        commands: Commands,
-        options: BatchOptions,
-    ) {
+    /// Runs the open batch of reads directly. No earlier request is pending, so the replies go right behind the others.
+    async fn read(&mut self) {
+        let Some(Open { options, batch, mut commands, .. }) = self.pipeline.take_open_batch() else { return };
+        let Some(replica) = &self.replica else { return };
         let since = clock::now();
         self.out.set_protocol(options.protocol);
         self.out.watch_for_slow(self.shared.port.settings.slow_after());
@@ -279,7 +291,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             replica.read(&batch, &mut self.out).await
         };
         self.out.take_at_most(None);
-        let mut commands = commands;
         match read {
             Ok(()) => {
                 self.has_leader();

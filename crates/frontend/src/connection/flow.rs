@@ -43,15 +43,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
-        let allowed = if self.has_unsent() { self.unread_allowed() } else { self.read_ahead_bytes() };
-        let ahead = !self.may_handle_request() && self.unread < allowed;
-        if self.read_closed || self.finishing || !(self.wants_bytes || ahead) || self.waits_for_memory() {
+        if self.read_closed
+            || self.finishing
+            || !(self.wants_bytes || self.may_read_ahead())
+            || self.waits_for_memory()
+        {
             if self.decoder.capacity() > kvorum_node::CHUNK_BYTES {
                 self.decoder.shrink();
             }
             return Ok(false);
         }
         if self.waits_for_turn(cx) {
+            return Ok(false);
+        }
+        // Most polls find nothing to read. Unless there is a buffer to release, they end here.
+        if self.decoder.capacity() == 0 && self.wire.socket().poll_readable(cx).is_pending() {
+            drop(self.permit.take_place());
             return Ok(false);
         }
         let now = clock::now();
@@ -81,6 +88,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.client.record_active(now);
         self.permit.heard(now);
         Ok(true)
+    }
+
+    fn may_read_ahead(&self) -> bool {
+        let allowed = if self.has_unsent() { self.unread_allowed() } else { self.read_ahead_bytes() };
+        !self.may_handle_request() && self.unread < allowed
     }
 
     /// Rounds do not overlap, so the whole next one should arrive while the current one runs.

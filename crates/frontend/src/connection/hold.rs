@@ -34,10 +34,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.pipeline.can_resume() && self.retry.is_none() && self.may_take_replies()
     }
 
-    /// Routes the deferred entries when all earlier requests are answered and the hold is over.
+    /// Routes the deferred entries. Requires [`Self::may_take_up_deferred`].
     pub(super) async fn take_up_deferred(&mut self) {
         // The user of a killed client may have been deleted since its commands were admitted.
-        if !self.may_take_up_deferred() || self.client.is_killed() {
+        if self.client.is_killed() {
             return;
         }
         if !self.draining && self.has_timed_out() {

@@ -16,6 +16,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.session.checkpoint.is_some() {
             return;
         }
+        let has_new_replies = std::mem::take(&mut self.has_new_replies);
+        if self.client.outbox.len() == 0 && self.shared.port.tracking.is_empty() {
+            return;
+        }
         // Messages precede requests that were not handled yet: one of them may end the subscription.
         let mut handled = self.pipeline.handled_deferred();
         let is_settled = !self.pipeline.has_dispatched() && handled == 0;
@@ -32,7 +36,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         };
         let is_next = !self.pipeline.has_dispatched() && handled == 0 || is_blocked;
 
-        let has_new_replies = std::mem::take(&mut self.has_new_replies);
         let mut own_invalidations = Vec::new();
         if !self.shared.port.tracking.is_empty() {
             if is_settled {

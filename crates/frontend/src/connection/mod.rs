@@ -322,6 +322,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Runs one turn. The next new or long idle connection may start its turn as soon as this one ends or waits for something.
     async fn take_turn(&mut self) -> bool {
         let mut place = self.permit.take_place();
+        if self.is_idle() {
+            self.idle_turn();
+            return false;
+        }
         // On the heap, because the state of a turn is larger than all that an idle connection needs.
         let mut turn = Box::pin(self.turn());
         poll_fn(|cx| throttle::step(place.take(), || turn.as_mut().poll(cx))).await
@@ -350,8 +354,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             progress = true;
         }
         // Written replies matter only to requests that waited for room, and to a connection that ends with the last reply.
-        let waits = !self.may_handle_request() || self.read_closed || self.client.outbox.len() > 0;
-        let full = !self.may_take_replies();
+        let waits = self.has_unsent()
+            && (!self.may_handle_request() || self.read_closed || self.client.outbox.len() > 0);
+        let full = waits && !self.may_take_replies();
         if self.poll_write(cx) && waits {
             progress = true;
             if full {
@@ -375,11 +380,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }
-        let most_bytes = self.wire.sent().saturating_add(self.reply_limit());
-        self.out.limit(most_bytes, || self.shared.port.server.allowance.meter());
+        self.limit_replies();
         self.refresh_view();
         self.advance();
-        self.take_up_deferred().await;
+        if self.may_take_up_deferred() {
+            Box::pin(self.take_up_deferred()).await;
+        }
         if self.pipeline.is_empty() {
             self.held = None;
         }
@@ -435,6 +441,30 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         self.take_outbox();
         !self.wants_bytes && self.may_handle_request() || self.may_take_up_deferred()
+    }
+
+    /// Whether the next turn has no request to handle and nothing to wait for, as after the last reply.
+    fn is_idle(&self) -> bool {
+        self.is_at_rest()
+            && !self.publishes
+            && !self.client.has_unannounced.is_on()
+            && self.session.checkpoint.is_none()
+            && self.session.penalty.is_zero()
+    }
+
+    /// The steps of a [turn](Self::turn) that apply to an idle connection. They need no future.
+    fn idle_turn(&mut self) {
+        self.replica = self.shared.replica();
+        self.limit_replies();
+        self.refresh_view();
+        self.held = None;
+        self.unread = 0;
+        self.take_outbox();
+    }
+
+    fn limit_replies(&mut self) {
+        let most_bytes = self.wire.sent().saturating_add(self.reply_limit());
+        self.out.limit(most_bytes, || self.shared.port.server.allowance.meter());
     }
 
     /// Waits until the other servers know the client's subscriptions.
@@ -500,7 +530,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Whether the next request may produce replies: there is room, replies are small, or too many requests wait.
     fn may_take_replies(&self) -> bool {
-        self.has_room() || self.reply_bytes <= SMALL_REPLY_BYTES || self.unread >= self.unread_allowed()
+        self.reply_bytes <= SMALL_REPLY_BYTES || self.has_room() || self.unread >= self.unread_allowed()
     }
 
     /// Whether few enough replies wait for the client.
@@ -590,7 +620,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             || self.pipeline.waiting_commands().next().is_some()
             || matches!(self.held, Some(Hold::Pause));
         let meters = &self.client.meters;
-        meters.commands.fetch_add(commands, Ordering::Relaxed);
+        if commands > 0 {
+            meters.commands.fetch_add(commands, Ordering::Relaxed);
+        }
         meters.argument_bytes.store(deferred + self.pipeline.bytes_in_flight(), Ordering::Relaxed);
         let multi = self.session.multi.as_ref();
         meters.queued.store(multi.map_or(0, |multi| multi.commands.len() + 1), Ordering::Relaxed);

@@ -131,7 +131,9 @@ impl<S: Socket> Wire<S> {
         meters.input_free.store(decoder.capacity().saturating_sub(input), Ordering::Relaxed);
         meters.output_bytes.store(unsent, Ordering::Relaxed);
         meters.output_capacity.store(out.capacity(), Ordering::Relaxed);
-        meters.output_peak.fetch_max(unsent, Ordering::Relaxed);
+        if unsent > 0 {
+            meters.output_peak.fetch_max(unsent, Ordering::Relaxed);
+        }
     }
 
     /// Writes the last replies and closes the sending half.

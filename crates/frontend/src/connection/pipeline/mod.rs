@@ -264,6 +264,10 @@ impl Pipeline {
             "an entry would overtake earlier requests"
         );
         self.count(&dispatched);
+        if self.queue.capacity() == 0 {
+            // One entry is usually enough, and the default of four misses the allocator's fast path.
+            self.queue = VecDeque::with_capacity(1);
+        }
         self.queue.push_back(dispatched);
         self.check_counters();
     }

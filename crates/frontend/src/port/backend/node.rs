@@ -1,7 +1,7 @@
 //! The backend of a port that has one of the node's replicas.
 
 use super::admin::{RaftStatus, ReplicaAdmin, Saver};
-use super::{Backend, Failure, submit};
+use super::{Backend, Failure, own};
 use crate::auth::change::{UserStore, store_of};
 use crate::port::moves::await_owners;
 use crate::port::outcome::BatchOutcome;
@@ -79,10 +79,9 @@ impl Backend for NodeBackend {
         batch: Batch,
         out: Box<BatchOutcome>,
     ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
-        let (submitted, node, shard) =
-            (submit(self.shard.clone(), batch, out), self.node.clone(), self.shard.clone());
+        let (node, shard) = (self.node.clone(), self.shard.clone());
         async move {
-            let out = submitted.await?;
+            let out = own(shard.submit(batch, out).await?);
             if out.has_unserved() {
                 Box::pin(await_owners(&node, &shard, out.unserved_slots())).await;
             }
