@@ -197,7 +197,7 @@ impl Shard {
 
     /// Raft's view of this replica.
     pub fn status(&self) -> Arc<Status> {
-        self.0.group.status().borrow().clone()
+        self.0.group.borrow_status().clone()
     }
 
     /// The same, as a channel that reports changes.
@@ -217,7 +217,7 @@ impl Shard {
 
     /// A leader answered that it leads and had applied `index`. The question was sent at `asked`.
     pub(crate) fn leader_had(&self, asked: Duration, index: u64) {
-        let applied = self.0.group.status().borrow().applied;
+        let applied = self.0.group.borrow_status().applied;
         self.0.freshness.lock().learn(asked, index, applied);
     }
 
@@ -250,7 +250,7 @@ impl Shard {
     /// Whether this replica leads, has applied its term's first entry and knows the shard's configuration.
     pub fn serves(&self) -> bool {
         let replica = &self.0.replica;
-        replica.is_configured() && self.0.group.status().borrow().ready && replica.clock.is_set()
+        replica.is_configured() && self.0.group.borrow_status().ready && replica.clock.is_set()
     }
 
     /// Waits until this replica has applied the settings of the whole cluster that this topology has.
@@ -409,7 +409,7 @@ impl Shard {
     }
 
     fn term(&self) -> u64 {
-        self.0.group.status().borrow().term
+        self.0.group.borrow_status().term
     }
 
     pub(crate) async fn confirm_leadership(&self) -> Result<(), ReadError> {
