@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers beside the test functions unwrap as well")]
 
+mod apply_ahead;
 mod cluster;
 mod election;
 mod history;
