@@ -1,6 +1,8 @@
 //! A sole replica: appends, votes, snapshots, purges, dropped segments and restarts, while power fails at each
 //! kind of disk operation.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kvorum_raft::{
     LocalNetwork,
@@ -11,6 +13,8 @@ use kvorum_testkit::repetitions;
 use crate::support::{Points, Server, Settings, Watched, entry, files, members, remains, simulate};
 
 const SETTINGS: Settings = Settings { keep_entries: 0, block_bytes: 700 };
+/// The purge after a snapshot waits for a timer, and the paused clock advances only while the test sleeps.
+const PURGE_DELAY: Duration = Duration::from_millis(50);
 
 /// The proposed entries, and how many of them were acknowledged.
 #[derive(Default)]
@@ -44,6 +48,7 @@ async fn live(disk: &Watched, past: &mut Past) -> Option<()> {
         for _ in 0..3 {
             past.put(&server, 12).await.then_some(())?;
             server.group.snapshot().await.ok()?;
+            tokio::time::sleep(PURGE_DELAY).await;
             past.put(&server, 3).await.then_some(())?;
         }
         Some(())
@@ -61,6 +66,7 @@ async fn live(disk: &Watched, past: &mut Past) -> Option<()> {
         server.leads().await.then_some(())?;
         past.put(&server, 5).await.then_some(())?;
         server.group.snapshot().await.ok()?;
+        tokio::time::sleep(PURGE_DELAY).await;
         past.put(&server, 5).await.then_some(())?;
         Some(())
     };
