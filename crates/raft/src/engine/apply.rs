@@ -68,8 +68,8 @@ pub(super) async fn apply_ahead(shared: Arc<ReplicaContext>, mut next: u64) {
         }
         tokio::select! {
             biased;
-            () = shared.commit_changed.notified() => {}
             () = &mut timer => return,
+            () = shared.commit_changed.notified() => {}
         }
     }
 }

@@ -49,7 +49,7 @@ const RELEASE_CHECK: Duration = Duration::from_millis(500);
 const RENEWAL: Duration = Duration::from_millis(50);
 
 /// Most acknowledgements in a row that are not passed to openraft.
-const MAX_UNREPORTED: u8 = 15;
+const MAX_UNREPORTED: usize = 15;
 
 type Answered = Result<AppendResult<Types>, RPCError<Types>>;
 
@@ -69,8 +69,10 @@ pub(super) struct Pipeline<S> {
     departure: Option<Departure>,
     /// The follower has accepted a request of this stream.
     is_steady: bool,
-    /// Acknowledgements since the last one that openraft got.
-    unreported: u8,
+    /// The previous and last entry of each acknowledged request since openraft's last answer.
+    unreported: Vec<(Position, Position)>,
+    /// A failure that waits until those are reported.
+    failure: Option<Answered>,
     /// When the follower last answered, or the first request after that was sent.
     heard: Duration,
     /// When the request was sent whose answer last renewed the lease.
@@ -102,7 +104,8 @@ impl<S> Pipeline<S> {
             bytes_in_flight: 0,
             departure: None,
             is_steady: false,
-            unreported: 0,
+            unreported: Vec::new(),
+            failure: None,
             heard: Duration::ZERO,
             renewed: None,
             alarm: Alarm::default(),
@@ -113,7 +116,26 @@ impl<S> Pipeline<S> {
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
     /// Sends requests until there is an answer for openraft. `None` when all are answered.
     pub(super) async fn next_answer(&mut self) -> Option<Answered> {
+        if self.failure.is_some() {
+            return self.failure.take();
+        }
+        let answer = self.exchange().await;
+        match self.unreported.drain(..).next_back() {
+            Some((_, last)) if !matches!(answer, Some(Ok(Ok(_)))) => {
+                self.failure = answer;
+                Some(Ok(Ok(Some(log_id(last)))))
+            }
+            _ => answer,
+        }
+    }
+
+    /// Like [`Pipeline::next_answer`], but also returns `None` when unreported acknowledgements hold up a purge.
+    async fn exchange(&mut self) -> Option<Answered> {
         loop {
+            let released = self.client.shared.released.load(Ordering::Relaxed);
+            if self.unreported.first().is_some_and(|(previous, _)| previous.index < released) {
+                return None;
+            }
             let now = self.client.shared.environment.now();
             let window = if self.is_steady { WINDOW } else { 1 };
             let may_send = self.in_flight.len() < window
@@ -126,7 +148,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                     Err(error) => return Some(Err(error)),
                 }
             }
-            if self.pins_log() {
+            if self.pins_log(released) {
                 return Some(Err(unreachable("the follower needs entries that are being purged")));
             }
             // No answer is due for a request that has not left.
@@ -151,67 +173,60 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 (self.requests.as_mut().filter(|_| may_send && quiet.is_none()), self.in_flight.front_mut());
             let departure = self.departure.as_mut();
             tokio::select! {
-                biased;
-                Some(()) = OptionFuture::from(departure) => {
-                    self.departure = None;
-                    if !awaits_answer {
-                        self.heard = self.client.shared.environment.now();
-                    }
-                }
-                Some(request) = async { Some(requests?.next().await) } => match request {
-                    None => self.requests = None,
-                    Some(request) if request.entries.is_empty() => {
-                        let due = held.or(quiet_end).unwrap_or_else(|| self.client.shared.environment.now() + COMMIT_HOLD);
-                        self.held = Some((request, due));
-                    }
-                    Some(request) => {
-                        self.held = None;
-                        if let Err(error) = self.send(request) {
-                            return Some(Err(error));
+                            biased;
+                            Some(()) = OptionFuture::from(departure) => {
+                                self.departure = None;
+                                if !awaits_answer {
+                                    self.heard = self.client.shared.environment.now();
+                                }
+                            }
+                            Some(request) = async { Some(requests?.next().await) } => match request {
+                                None => self.requests = None,
+                                Some(request) if request.entries.is_empty() => {
+                                    let due = held.or(quiet_end).unwrap_or_else(|| self.client.shared.environment.now() + COMMIT_HOLD);
+                                    self.held = Some((request, due));
+                                }
+                                Some(request) => {
+                                    self.held = None;
+                                    if let Err(error) = self.send(request) {
+                                        return Some(Err(error));
+                                    }
+                                }
+                            },
+                            Some(answer) = async { Some((&mut oldest?.answer).await) } => {
+                                let sent = self.in_flight.pop_front()?;
+                                let reply = answer.unwrap_or_else(|_| Err(LinkError::interrupted("the request was dropped")));
+                                self.bytes_in_flight -= sent.bytes;
+                                let is_redundant = self.is_redundant(&sent);
+                                match reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)) {
+                                    Ok(Ok(_)) if is_redundant => self.unreported.extend(sent.previous.zip(sent.last)),
+            answered => return Some(answered),
+                                }
+                            }
+                            () = appended, if quiet.is_some() => {}
+                            () = self.client.shared.wants_commit(self.client.to), if held.or(quiet).is_some() => {
+                                self.quiet = None;
+                                if let Some((_, due)) = &mut self.held {
+                                    *due = now;
+                                }
+                            }
+                            () = self.alarm.rings() => {}
                         }
-                    }
-                },
-                Some(answer) = async { Some((&mut oldest?.answer).await) } => {
-                    let (sent, reply) = (self.in_flight.pop_front()?, answer.ok()?);
-                    self.bytes_in_flight -= sent.bytes;
-                    let is_redundant = self.is_redundant(&sent);
-                    match reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)) {
-                        Ok(Ok(_)) if is_redundant => self.unreported += 1,
-                        answered => {
-                            self.unreported = 0;
-                            return Some(answered);
-                        }
-                    }
-                }
-                () = appended, if quiet.is_some() => {}
-                () = self.client.shared.wants_commit(self.client.to), if held.or(quiet).is_some() => {
-                    self.quiet = None;
-                    if let Some((_, due)) = &mut self.held {
-                        *due = now;
-                    }
-                }
-                () = self.alarm.rings() => {}
-            }
         }
     }
 
-    /// Whether openraft can do without the acknowledgement of this request: it would commit and release nothing, and that of a
+    /// Whether openraft can do without the acknowledgement of this request: it would commit nothing, and that of a
     /// later request will cover it.
     fn is_redundant(&self, sent: &Sent) -> bool {
-        let shared = &self.client.shared;
-        let kept_and_committed =
-            shared.released.load(Ordering::Relaxed)..shared.committed.load(Ordering::Relaxed);
+        let committed = self.client.shared.committed.load(Ordering::Relaxed);
         let commit_follows = self.quiet.is_some() && log_order(sent.committed) < log_order(sent.last);
-        self.unreported < MAX_UNREPORTED
+        self.unreported.len() < MAX_UNREPORTED
             && (commit_follows || self.held.is_some() || !self.in_flight.is_empty())
-            && [sent.previous, sent.last]
-                .iter()
-                .all(|at| at.is_some_and(|at| kept_and_committed.contains(&at.index)))
+            && sent.previous.and(sent.last).is_some_and(|last| last.index < committed)
     }
 
     /// Whether the follower has yet to acknowledge an entry that the log has to release.
-    fn pins_log(&self) -> bool {
-        let released = self.client.shared.released.load(Ordering::Relaxed);
+    fn pins_log(&self, released: u64) -> bool {
         let oldest = self.in_flight.iter().find(|sent| sent.last != sent.previous);
         oldest.is_some_and(|sent| sent.previous.map_or(0, |previous| previous.index + 1) < released)
     }

@@ -185,6 +185,7 @@ impl RaftNode {
             Some(SnapshotVerdict::Contained(own) | SnapshotVerdict::HigherVote(own)) => own,
             None => {
                 self.shared.offered_snapshot_end.fetch_max(file.header.last.index + 1, Ordering::AcqRel);
+                self.shared.commit_changed.notify_one();
                 let snapshot = snapshot(file)?;
                 let answer = self.raft.install_full_snapshot(to_engine(*vote), snapshot).await;
                 from_engine(&answer.map_err(|error| self.failure(error))?.vote)

@@ -96,7 +96,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) progress: Notify,
     /// Notified when this leader has appended entries.
     pub(crate) appended: Notify,
-    /// Notified when the commit index has advanced, or the replica has stopped.
+    /// Notified when the commit index has advanced, a snapshot is about to replace it, or the replica has stopped.
     pub(crate) commit_changed: Notify,
     /// The index after the newest snapshot that openraft was asked to install.
     pub(crate) offered_snapshot_end: AtomicU64,
