@@ -11,6 +11,7 @@ mod release;
 mod scenario;
 mod soak;
 mod throughput;
+mod train;
 mod upgrade;
 
 use std::process::ExitCode;
@@ -31,6 +32,9 @@ struct Cli {
 enum Task {
     /// Builds the static program and its container image, for deploy/docker/docker-compose.yml
     Image(ImageArgs),
+    /// The training step of `cargo xtask pgo`
+    #[command(hide = true)]
+    Train(train::Args),
     /// Performance measurements
     #[command(subcommand)]
     Bench(Bench),
@@ -57,6 +61,9 @@ struct ImageArgs {
     /// Cargo profile to build the program with
     #[arg(long, default_value = "dist")]
     profile: String,
+    /// Build with profile-guided optimisation, as for the packages
+    #[arg(long)]
+    pgo: bool,
     /// Base image; scratch is empty
     #[arg(long, default_value = "scratch")]
     base: String,
@@ -64,6 +71,10 @@ struct ImageArgs {
 
 #[derive(Debug, Subcommand)]
 enum Bench {
+    /// Eleven redis-benchmark workloads on one shard, as ratios to Valkey (`KVORUM_VALKEY`) or Redis in the same run
+    Peers(throughput::peers::Args),
+    /// Instructions, allocations, task wake-ups, system calls and copied bytes per log entry; needs Valgrind
+    Entry(throughput::entry::Args),
     /// SET and GET on a cluster of three servers, as ratios to a single redis-server in the same run
     Cluster(throughput::cluster::Args),
     /// SET and GET over 1 to 1,000 connections, compared with a redis-server and a Redis Cluster in the same run
@@ -169,6 +180,9 @@ fn main() -> ExitCode {
 fn run(task: Task) -> Result<()> {
     match task {
         Task::Image(args) => image(&args),
+        Task::Train(args) => block_on(train::run(&args)),
+        Task::Bench(Bench::Peers(args)) => block_on(throughput::peers::run(&args)),
+        Task::Bench(Bench::Entry(args)) => block_on(throughput::entry::run(&args)),
         Task::Bench(Bench::Cluster(args)) => block_on(throughput::cluster::run(&args)),
         Task::Bench(Bench::Connections(args)) => block_on(throughput::scaling::connections(&args)),
         Task::Bench(Bench::Shards(args)) => block_on(throughput::scaling::shards(&args)),
@@ -215,7 +229,11 @@ fn run(task: Task) -> Result<()> {
 }
 
 fn image(args: &ImageArgs) -> Result<()> {
-    let program = image::build_static(&args.profile)?;
+    let program = if args.pgo {
+        kvorum_xtask::pgo::build(&args.profile, None)?
+    } else {
+        image::build_static(&args.profile)?
+    };
     image::make(&program, &args.tag, &args.base)?;
     println!("made the image {}", args.tag);
     Ok(())

@@ -19,6 +19,7 @@ use kvorum_testkit::random::Random;
 use self::availability::Curve;
 use self::systems::{Harm, System};
 use self::workers::{Evidence, Workers};
+use crate::harness::figures::Spread;
 use crate::harness::median;
 use crate::harness::program::{Program, durability};
 
@@ -201,17 +202,14 @@ fn ms(duration: Duration) -> f64 {
 }
 
 fn table(harms: &[Harm], systems: &[System], rows: &[Vec<Row>]) -> String {
-    let mut text = "| | | another leads, ms: median (worst) | writes resume | other shards' longest gap | without harm | acknowledged | \
+    let mut text = "| | | another leads, ms: median (best–worst) | writes resume | other shards' longest gap | without harm | acknowledged | \
                     lost | counters gone back | stale reads | errors |\n|---|---|---|---|---|---|---|---|---|---|---|\n"
         .to_owned();
     for (harm, of_harm) in harms.iter().zip(rows) {
         for (system, row) in systems.iter().zip(of_harm) {
             let cell = |numbers: &[f64]| match numbers {
                 [] => "–".to_owned(),
-                numbers => {
-                    let (_, middle, worst) = median(&mut numbers.to_vec());
-                    format!("{middle:.0} ({worst:.0})")
-                }
+                numbers => Spread::of(numbers).shown(|ms| format!("{ms:.0}")),
             };
             let errors: Vec<String> =
                 row.errors.iter().map(|(kind, times)| format!("{kind} {times}")).collect();

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
-use crate::harness::figures::Busy;
+use crate::harness::figures::{Busy, Rounds};
 use crate::harness::program::Program;
 use crate::harness::report::Table;
 
@@ -19,8 +19,11 @@ const BARS: [(u16, f64); 2] = [(3, 1.0), (64, 2.0)];
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 10)]
     seconds: u64,
+    /// Number of rounds; the result is their median
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
     #[command(flatten)]
     program: Program,
 }
@@ -37,17 +40,24 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         let servers = cluster.numbers().map(|number| cluster.pid(number).context("a server runs"));
         let pids = std::iter::once(Ok(redis.pid())).chain(servers).collect::<Result<Vec<_>>>()?;
         tokio::time::sleep(SETTLE).await;
-        let busy = Busy::since_now(&pids)?;
-        tokio::time::sleep(Duration::from_secs(args.seconds)).await;
-        let mut servers = busy.percents()?;
+        let mut percents = Rounds::new(1, pids.len());
+        for _ in 0..args.rounds {
+            let busy = Busy::since_now(&pids)?;
+            tokio::time::sleep(Duration::from_secs(args.seconds)).await;
+            percents.push_row(0, busy.percents()?);
+        }
+        let mut servers = percents.spreads(0);
         let redis = servers.remove(0);
-        let shown: Vec<String> = servers.iter().map(|percent| format!("{percent:.2}")).collect();
-        table.row([format!("{shards} shards"), shown.join(", "), format!("{redis:.2}")]);
-        if servers.iter().any(|percent| *percent > bar) {
+        let shown: Vec<String> = servers.iter().map(ToString::to_string).collect();
+        table.row([format!("{shards} shards"), shown.join(", "), redis.to_string()]);
+        if servers.iter().any(|percent| percent.middle > bar) {
             misses.push(format!("more than {bar} % with {shards} shards"));
         }
     }
-    println!("No clients, {} s for each; {}\n", args.seconds, args.program);
+    println!(
+        "No clients, median of {} rounds of {} s (lowest–highest); {}\n",
+        args.rounds, args.seconds, args.program
+    );
     println!("{table}");
     ensure!(misses.is_empty(), "idle servers take {}", misses.join(", and "));
     Ok(())

@@ -1,5 +1,6 @@
 //! Medians with their spread, processor time, and numbers in a readable form.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -39,6 +40,12 @@ impl Spread {
     }
 }
 
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown(digits))
+    }
+}
+
 /// The numbers of each cell of a table, round by round.
 #[derive(Clone, Debug)]
 pub(crate) struct Rounds {
@@ -72,18 +79,27 @@ impl Rounds {
     /// The median of the ratios of two columns. The numbers of one round are measured right after each other, so their ratio changes less
     /// than the speed of the machine.
     pub(crate) fn ratio(&self, row: usize, column: usize, to: usize) -> f64 {
-        self.ratio_interval(row, column, to).middle
+        self.ratios(row, column, to).middle
+    }
+
+    /// The same median, with the lowest and the highest ratio.
+    pub(crate) fn ratios(&self, row: usize, column: usize, to: usize) -> Spread {
+        Spread::of(&self.ratio_per_round(row, column, to))
     }
 
     /// The same median, with its confidence interval: at least 95 % from six rounds on.
     pub(crate) fn ratio_interval(&self, row: usize, column: usize, to: usize) -> Spread {
-        let [numbers, others] = [column, to].map(|column| &self.cells[row * self.columns + column]);
-        let mut ratios: Vec<f64> = numbers.iter().zip(others).map(|(number, other)| number / other).collect();
+        let mut ratios = self.ratio_per_round(row, column, to);
         ratios.sort_by(f64::total_cmp);
         // The number of rounds below the true median is binomial, with a standard deviation of √n / 2.
         let n = ratios.len() as f64;
         let outliers = ((n - 1.0) / 2.0 - n.sqrt()) as usize;
         Spread::of(&ratios[outliers..ratios.len() - outliers])
+    }
+
+    fn ratio_per_round(&self, row: usize, column: usize, to: usize) -> Vec<f64> {
+        let [numbers, others] = [column, to].map(|column| &self.cells[row * self.columns + column]);
+        numbers.iter().zip(others).map(|(number, other)| number / other).collect()
     }
 }
 

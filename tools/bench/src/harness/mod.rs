@@ -6,10 +6,12 @@
 pub(crate) mod figures;
 pub(crate) mod plot;
 pub(crate) mod program;
+pub(crate) mod redis_benchmark;
 pub(crate) mod report;
 pub(crate) mod workload;
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
@@ -40,6 +42,38 @@ impl Run {
         kvorum_xtask::prepare::require(&[kvorum_xtask::tools::Tool::Redis])?;
         Ok((self.program.get()?, Conditions::now()?))
     }
+}
+
+/// The `--seconds` option. Its default is long enough to include periodic work, such as snapshots.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct RoundLength {
+    /// Minimum duration of each measurement, in seconds
+    #[arg(long, default_value_t = 5.0, value_parser = parse_seconds)]
+    pub(crate) seconds: f64,
+}
+
+impl RoundLength {
+    pub(crate) fn duration(self) -> Duration {
+        Duration::from_secs_f64(self.seconds)
+    }
+
+    /// Repeats an operation for one round, and returns the milliseconds of each repetition.
+    pub(crate) async fn sample_ms(self, mut operation: impl AsyncFnMut() -> Result<()>) -> Result<Vec<f64>> {
+        let end = Instant::now() + self.duration();
+        let mut samples = Vec::new();
+        while samples.is_empty() || Instant::now() < end {
+            let began = Instant::now();
+            operation().await?;
+            samples.push(began.elapsed().as_secs_f64() * 1e3);
+        }
+        Ok(samples)
+    }
+}
+
+fn parse_seconds(text: &str) -> Result<f64> {
+    let seconds = text.parse()?;
+    check_seconds(seconds)?;
+    Ok(seconds)
 }
 
 /// Checks the length of one measurement: long enough for a meaningful result, and not too long.

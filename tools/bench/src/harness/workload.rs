@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_platform::cpu::children_usage;
 use kvorum_testkit::client::cluster_slots;
 use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::loadgen::template::Template;
 use kvorum_testkit::loadgen::{self, Measured, Pace, Plan, Target, single, spread};
 use kvorum_testkit::os::process::cpu_time;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Connection, Shape, os::binary};
+
+use super::redis_benchmark::RedisBenchmark;
 
 /// Number of keys of each size that are loaded before the measurement.
 pub(crate) const KEYS: u32 = 100_000;
@@ -100,6 +102,11 @@ impl Subject {
         Ok(Subject { name: name.to_owned(), addr: cluster.addr(1, 0).parse()?, cluster: !standalone, pids })
     }
 
+    /// A Kvorum cluster whose requests all go to the current leader of shard 0.
+    pub(crate) async fn leader(name: &str, cluster: &Cluster) -> Result<Subject> {
+        Subject::ours(name, cluster)?.through(&cluster.leader(0).await?, None)
+    }
+
     /// Sends all requests to the first address, whatever their keys are.
     pub(crate) fn first_shard(self) -> Subject {
         Subject { cluster: false, ..self }
@@ -146,8 +153,14 @@ impl Subject {
     }
 
     /// Processor time of all servers so far.
-    fn cpu_time(&self) -> Result<Duration> {
+    pub(super) fn cpu_time(&self) -> Result<Duration> {
         self.pids.iter().map(|pid| cpu_time(*pid)).sum()
+    }
+
+    /// Reads a numeric field of INFO.
+    pub(crate) async fn info(&self, field: &str) -> Result<u64> {
+        let reply = Connection::open(&self.addr.to_string()).await?.call(&["INFO", "everything"]).await?;
+        Ok(info_fields(&reply).get(field).with_context(|| format!("INFO lacks {field}"))?.parse()?)
     }
 
     /// Sets keys `0..count`.
@@ -233,7 +246,8 @@ pub(crate) async fn calibrate(redis: &Redis) -> Result<String> {
     // Enough requests to keep redis-benchmark busy for about the same time.
     let requests = ((ours.rate() * 1.5) as u64).max(16_000);
     let before = children_usage().total();
-    let theirs = redis_benchmark(redis.port(), 16, requests)?;
+    let load = RedisBenchmark { connections: CONNECTIONS, depth: 16, arguments: &["-t", "ping_mbulk"] };
+    let theirs = requests as f64 / load.send(&subject, requests).await?;
     let cpu = (children_usage().total() - before).as_nanos() as f64 / requests as f64;
     Ok(format!(
         "The generator on the same Redis, PING P16: {:.0} k/s and {:.0} ns of processor time for a request; redis-benchmark: \
@@ -242,20 +256,4 @@ pub(crate) async fn calibrate(redis: &Redis) -> Result<String> {
         ours.cpu_ns(),
         theirs / 1e3
     ))
-}
-
-/// Runs redis-benchmark; returns requests per second.
-fn redis_benchmark(port: u16, depth: usize, requests: u64) -> Result<f64> {
-    let mut benchmark = Command::new("timeout");
-    benchmark.args(["60", "redis-benchmark", "-p", &port.to_string(), "--csv", "-t", "ping_mbulk"]);
-    benchmark.args(["-c", &CONNECTIONS.to_string(), "-P", &depth.to_string(), "-n", &requests.to_string()]);
-    let output = benchmark.stdin(Stdio::null()).output().context("starting redis-benchmark")?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.success(), "{benchmark:?} failed ({}): {said}", output.status);
-    // "test","rps","avg","min","p50","p95","p99","max"
-    let rate = said.lines().find(|line| line.starts_with("\"PING_MBULK\"")).and_then(|line| {
-        let second = line.split(',').nth(1)?;
-        second.trim_matches('"').parse().ok()
-    });
-    rate.with_context(|| format!("redis-benchmark said: {said}"))
 }

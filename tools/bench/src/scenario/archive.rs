@@ -19,8 +19,8 @@ const LOWEST_SPEEDUP: f64 = 5.0;
 /// Uploads lag the writes by one mark. After this time they are at full size, and those of the other cluster are over.
 const WARM_UP: Duration = Duration::from_secs(2);
 
-/// Two intervals between marks.
-const LENGTH: Duration = Duration::from_secs(4);
+/// Three intervals between marks.
+const LENGTH: Duration = Duration::from_secs(6);
 
 const PLAIN: usize = 0;
 const ARCHIVING: usize = 1;
@@ -28,7 +28,7 @@ const ARCHIVING: usize = 1;
 /// Arguments of `cargo xtask bench archive`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Rounds of 12 seconds for each pipeline depth; the result is their median
+    /// Rounds of 16 seconds for each pipeline depth; the result is their median
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
     /// Pipeline depths
@@ -118,11 +118,7 @@ async fn measure(args: &Args, program: &Path, depth: usize) -> Result<bool> {
     println!("pipeline depth {depth}");
     for (column, subject) in subjects.iter().enumerate() {
         let rate = rates.spread(0, column).shown(thousands);
-        println!(
-            "  {}: {rate} SET/s, {:.2} µs of CPU time each",
-            subject.name,
-            cpu_us.spread(0, column).middle
-        );
+        println!("  {}: {rate} SET/s, {} µs of CPU time each", subject.name, cpu_us.spread(0, column));
     }
     println!(
         "  archiving costs {:.1} % of the throughput (confidence interval: {:.1} to {:.1} %)",

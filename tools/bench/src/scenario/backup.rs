@@ -7,6 +7,7 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, Shape};
 
+use crate::harness::figures::Rounds;
 use crate::harness::program::Program;
 
 /// A hash tag in each of three shards.
@@ -50,29 +51,29 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     }
     cluster.caught_up().await?;
     let place = cluster.dir().join("backups");
-    let (mut held_ms, mut beside, mut without, mut took) =
-        (0.0_f64, Duration::ZERO, Duration::ZERO, Duration::ZERO);
+    let mut ms = Rounds::new(1, 4);
     for _ in 0..args.rounds {
         let mut command =
             cluster.kvorum(&["backup", "--keep", "1", "--server", &cluster.peer_addr(1), "--to"]);
         command.arg(&place);
         let (began, running) = (Instant::now(), tokio::task::spawn_blocking(move || succeed(&mut command)));
-        beside = beside.max(longest_write(&cluster, || running.is_finished()).await);
+        let beside = longest_write(&cluster, || running.is_finished()).await;
         let (said, lasted) = (running.await??, began.elapsed());
         let held = said
             .split_once("held for ")
             .and_then(|(_, rest)| rest.split(' ').next())
             .context("the time of the hold")?;
-        (held_ms, took) = (held_ms.max(held.parse()?), took + lasted / args.rounds);
-        without = without.max(longest_write(&cluster, || began.elapsed() > 2 * lasted).await);
+        let without = longest_write(&cluster, || began.elapsed() > 2 * lasted).await;
+        let [lasted, beside, without] = [lasted, beside, without].map(|time| time.as_secs_f64() * 1e3);
+        ms.push_row(0, [lasted, held.parse()?, beside, without]);
     }
     let began = Instant::now();
     succeed(cluster.kvorum(&["restore", "--verify", "--from"]).arg(&place))?;
     println!("{} backups of 3 × {} keys; {}", args.rounds, args.keys, args.program);
-    println!("a backup takes {took:.1?}, and its proof {:.1?}", began.elapsed());
-    println!(
-        "longest hold: {held_ms} ms; longest write beside the backups: {beside:.1?}, and without them: {without:.1?}"
-    );
-    ensure!(held_ms <= MOST_HELD_MS, "a backup has held writes for more than {MOST_HELD_MS} ms");
+    let [took, held, beside, without] = [0, 1, 2, 3].map(|column| ms.spread(0, column));
+    println!("median (lowest–highest): a backup takes {took} ms and pauses writes for {held} ms");
+    println!("slowest write: {beside} ms during a backup, {without} ms otherwise");
+    println!("verifying the last backup takes {:.1?}", began.elapsed());
+    ensure!(held.high <= MOST_HELD_MS, "a backup has held writes for more than {MOST_HELD_MS} ms");
     Ok(())
 }

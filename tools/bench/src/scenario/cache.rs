@@ -2,20 +2,23 @@
 //!
 //! The load has a fixed rate, because both servers measure the time of a use in seconds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
-use kvorum_testkit::cluster::{info_fields, succeed};
+use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::os::process::peak_resident_bytes;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 use crate::footprint::memory::settled;
+use crate::harness::RoundLength;
 use crate::harness::figures::{Rounds, thousands};
 use crate::harness::program::Program;
+use crate::harness::redis_benchmark::RedisBenchmark;
 use crate::harness::report::Table;
+use crate::harness::workload::{CONNECTIONS, Subject};
 
 /// Keys that are asked for, and those of them that fit.
 const KEYS: usize = 1_000_000;
@@ -29,12 +32,21 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// The least rate of SET with eviction, as a part of that without.
 const SET_BAR: f64 = 0.75;
 
+/// SETs of new keys, with values of [`VALUE_BYTES`].
+const NEW_KEYS: RedisBenchmark = RedisBenchmark {
+    connections: CONNECTIONS,
+    depth: 16,
+    arguments: &["-t", "set", "-r", "1000000000", "-d", "64"],
+};
+
 /// Arguments of `cargo xtask bench cache`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Seconds of load before the hit rate is measured
     #[arg(long, default_value_t = 40)]
     warm_seconds: u64,
+    #[command(flatten)]
+    length: RoundLength,
     #[command(flatten)]
     program: Program,
 }
@@ -126,34 +138,27 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Sends SETs of new keys.
-fn write(addr: &str, sets: usize) -> Result<()> {
-    let (mut command, port) = (std::process::Command::new("redis-benchmark"), addr.rsplit(':').next());
-    command.args(["-q", "-t", "set", "-P", "16", "-r", "1000000000", "-p", port.unwrap_or_default()]);
-    succeed(command.args(["-d", &VALUE_BYTES.to_string(), "-n", &sets.to_string()])).map(drop)
-}
-
 /// How many times as many keys as Redis Kvorum has in the same resident memory, in a full cache whose keys were all replaced.
 async fn density(args: &Args) -> Result<f64> {
     let (redis, load) = (Redis::start(&[])?, Load::new());
     let ours = Cluster::start_program(&args.program.get()?, Shape::standalone(1, "none")).await?;
     let subjects = [
-        ("Redis", redis.addr(), redis.pid(), "used_memory"),
-        ("Kvorum", ours.addr(1, 0), ours.pid(1).context("it runs")?, "used_memory_dataset"),
+        (Subject::redis("Redis", &redis)?, redis.pid(), "used_memory"),
+        (Subject::ours("Kvorum", &ours)?, ours.pid(1).context("it runs")?, "used_memory_dataset"),
     ];
     let (mut table, mut bytes) =
         (Table::new(["resident bytes for a key", "keys", "at rest", "peak"]), Vec::new());
-    for (name, addr, pid, field) in subjects {
-        let mut connection = Connection::open(&addr).await?;
+    for (subject, pid, field) in subjects {
+        let mut connection = Connection::open(&subject.addr.to_string()).await?;
         load.limit(&mut connection, KEYS, ("allkeys-lru", field)).await?;
-        write(&addr, 3 * KEYS)?;
+        NEW_KEYS.send(&subject, 3 * KEYS as u64).await?;
         // SAVE waits for a snapshot that has begun.
         connection.call_within(Duration::from_secs(120), &["SAVE"]).await?;
         tokio::time::sleep(Duration::from_secs(3)).await;
         let keys = connection.call(&["DBSIZE"]).await?.integer().context("a number")?;
         let [rest, peak] =
             [settled(pid).await?, peak_resident_bytes(pid)? as f64].map(|bytes| bytes / keys as f64);
-        table.row([name.to_owned(), keys.to_string(), format!("{rest:.0}"), format!("{peak:.0}")]);
+        table.row([subject.name, keys.to_string(), format!("{rest:.0}"), format!("{peak:.0}")]);
         bytes.push(rest);
     }
     println!("{table}");
@@ -214,14 +219,15 @@ async fn hit_rates(
 
 /// Pipelined SETs of new keys, without a limit and at one. Returns Kvorum's ratio.
 async fn sets(args: &Args) -> Result<f64> {
-    const SETS: usize = 4 * ROOM;
     let redis = Redis::start(&[])?;
     let ours = Cluster::start_program(&args.program.get()?, Shape::standalone(3, "quorum-fsync")).await?;
-    let subjects =
-        [("Redis", redis.addr(), "used_memory"), ("Kvorum", ours.leader(0).await?, "used_memory_dataset")];
+    let subjects = [
+        (Subject::redis("Redis", &redis)?, "used_memory"),
+        (Subject::leader("Kvorum", &ours).await?, "used_memory_dataset"),
+    ];
     let (mut rates, load) = (Rounds::new(subjects.len(), 2), Load::new());
-    for (row, (_, addr, field)) in subjects.iter().enumerate().cycle().take(5 * subjects.len()) {
-        let mut connection = Connection::open(addr).await?;
+    for (row, (subject, field)) in subjects.iter().enumerate().cycle().take(3 * subjects.len()) {
+        let mut connection = Connection::open(&subject.addr.to_string()).await?;
         for column in 0..2 {
             connection
                 .pipeline(&["FLUSHALL", "CONFIG SET maxmemory 0 maxmemory-policy noeviction"].map(words))
@@ -229,10 +235,8 @@ async fn sets(args: &Args) -> Result<f64> {
             if column == 1 {
                 load.limit(&mut connection, ROOM, ("allkeys-lru", field)).await?;
             }
-            write(addr, ROOM)?;
-            let began = Instant::now();
-            write(addr, SETS)?;
-            rates.push(row, column, SETS as f64 / began.elapsed().as_secs_f64());
+            NEW_KEYS.send(subject, ROOM as u64).await?;
+            rates.push(row, column, NEW_KEYS.measure(subject, args.length.seconds).await?.rate);
         }
     }
     let mut table = Table::new([
@@ -242,9 +246,9 @@ async fn sets(args: &Args) -> Result<f64> {
         "ratio",
     ]);
     let ratio = |row| rates.spread(row, 1).middle / rates.spread(row, 0).middle;
-    for (row, (name, ..)) in subjects.iter().enumerate() {
+    for (row, (subject, _)) in subjects.iter().enumerate() {
         let [without, with] = [0, 1].map(|column| rates.spread(row, column).shown(thousands));
-        table.row([(*name).to_owned(), without, with, format!("{:.2}", ratio(row))]);
+        table.row([subject.name.clone(), without, with, format!("{:.2}", ratio(row))]);
     }
     println!("{table}");
     Ok(ratio(1))

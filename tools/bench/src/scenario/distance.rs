@@ -15,17 +15,15 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::reshard::{leaders, move_slots};
-use crate::harness::Run;
-use crate::harness::figures::{Rounds, Spread, digits};
+use crate::harness::figures::{Rounds, Spread};
 use crate::harness::report::Table;
+use crate::harness::{RoundLength, Run};
 
 /// The hash tag of all keys.
 const TAG: &str = "{bulk}";
 /// Both rates must reach this many MB/s, at round trips up to [`ZONES_MS`].
 const LEAST_RATE: f64 = 25.0;
 const ZONES_MS: u64 = 30;
-/// SETs of each client in a measurement of the latency.
-const SAMPLES: usize = 30;
 
 /// Arguments of `cargo xtask bench distance`.
 #[derive(Debug, clap::Args)]
@@ -33,12 +31,14 @@ pub(crate) struct Args {
     /// Round trips between the servers, separated by commas
     #[arg(long, default_value = "30", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(0..=200))]
     round_trip_ms: Vec<u64>,
-    /// Data that each round writes and migrates
+    /// Data that each round writes repeatedly and then migrates
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1000))]
     megabytes: u64,
     /// Size of a value
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
     value_bytes: u64,
+    #[command(flatten)]
+    length: RoundLength,
     #[command(flatten)]
     run: Run,
 }
@@ -71,19 +71,24 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
             // The last migration's source deletes its keys meanwhile.
             tokio::time::sleep(Duration::from_secs(2)).await;
             let (leader, _) = leaders(&cluster.addr(1, 0), slot).await?;
-            let mut results = vec![set_latency_ms(&leader, 1).await?, set_latency_ms(&leader, 16).await?];
+            let mut results = vec![
+                set_latency_ms(&leader, 1, args.length).await?,
+                set_latency_ms(&leader, 16, args.length).await?,
+            ];
             let began = Instant::now();
-            write_pipelined(&leader, &requests, keys).await?;
-            results.push(rate(began));
+            let passes =
+                args.length.sample_ms(async || write_pipelined(&leader, &requests, keys).await).await?;
+            results.push(passes.len() as f64 * rate(began));
             let began = Instant::now();
             move_slots(&leader, (slot, slot)).await?;
             results.push(rate(began));
             eprintln!("{round_trip_ms} ms: {results:.1?}");
             rounds.push_row(0, results);
         }
-        let medians: Vec<f64> = rounds.spreads(0).iter().map(|spread| spread.middle).collect();
-        is_fast_enough &= round_trip_ms > ZONES_MS || medians[2..].iter().all(|rate| *rate >= LEAST_RATE);
-        table.row([round_trip_ms.to_string()].into_iter().chain(medians.into_iter().map(digits)));
+        let spreads = rounds.spreads(0);
+        is_fast_enough &=
+            round_trip_ms > ZONES_MS || spreads[2..].iter().all(|rate| rate.middle >= LEAST_RATE);
+        table.row([round_trip_ms.to_string()].into_iter().chain(spreads.iter().map(Spread::to_string)));
     }
     println!("{table}");
     ensure!(is_fast_enough, "a rate is below {LEAST_RATE} MB/s at a round trip of at most {ZONES_MS} ms");
@@ -91,20 +96,15 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
 }
 
 /// The median latency of small SETs, from clients that wait for each reply.
-async fn set_latency_ms(leader: &str, clients: usize) -> Result<f64> {
+async fn set_latency_ms(leader: &str, clients: usize, length: RoundLength) -> Result<f64> {
     let mut running = tokio::task::JoinSet::new();
     for _ in 0..clients {
         let mut connection = Connection::open(leader).await?;
-        running.spawn(async move {
-            let mut samples = Vec::new();
-            for _ in 0..SAMPLES {
-                let began = Instant::now();
-                let reply = connection.call(&["SET", TAG, "x"]).await?;
-                ensure!(reply == Value::ok(), "SET: {reply}");
-                samples.push(began.elapsed().as_secs_f64() * 1e3);
-            }
-            Ok(samples)
-        });
+        running.spawn(length.sample_ms(async move || {
+            let reply = connection.call(&["SET", TAG, "x"]).await?;
+            ensure!(reply == Value::ok(), "SET: {reply}");
+            Ok(())
+        }));
     }
     let samples: Result<Vec<_>> = running.join_all().await.into_iter().collect();
     Ok(Spread::of(&samples?.concat()).middle)

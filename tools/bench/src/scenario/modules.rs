@@ -7,10 +7,10 @@ use kvorum_testkit::loadgen::template::{Arg, Template};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
-use crate::harness::Run;
 use crate::harness::figures::Rounds;
 use crate::harness::report::Table;
 use crate::harness::workload::{DEPTHS, Load, Subject, closed, without_snapshots};
+use crate::harness::{RoundLength, Run};
 
 /// A document, and its memory in Redis 8.8.0 with RedisJSON 8.8.0.
 struct Document {
@@ -62,6 +62,12 @@ const DOCUMENTS: [Document; 5] = [
 /// Number of keys of each kind that get writes.
 const KEYS: u32 = 3000;
 
+/// The key prefix of each kind of Bloom filter, and the requests that delete and create one.
+const FILTERS: [(&str, &str, &str); 2] = [
+    ("blm:", "DEL @blm:", "BF.RESERVE @blm: 0.01 1000"),
+    ("BLM:", "DEL @BLM:", "BF.RESERVE @BLM: 0.01 10000"),
+];
+
 /// The name, key prefix and request of each write, and the most SETs that it may cost. `@1` is a random number.
 const WRITES: [(&str, &str, &str, f64); 7] = [
     ("SET", "key:", "SET @key: @1", 1.0),
@@ -80,6 +86,8 @@ pub(crate) struct Args {
     #[arg(long)]
     single: bool,
     #[command(flatten)]
+    length: RoundLength,
+    #[command(flatten)]
     run: Run,
 }
 
@@ -90,7 +98,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let single = without_snapshots();
     let mut misses = memory(&Cluster::start_program(&program, single.clone()).await?).await?;
     let shape = if args.single { single } else { Shape { settings: single.settings, ..Shape::default() } };
-    misses.extend(cpu_time(&Cluster::start_program(&program, shape).await?, args.run.rounds).await?);
+    misses.extend(cpu_time(&Cluster::start_program(&program, shape).await?, args).await?);
     ensure!(misses.is_empty(), "{}", misses.join("; "));
     Ok(())
 }
@@ -138,31 +146,34 @@ async fn used_memory(client: &mut Connection) -> Result<i64> {
 }
 
 /// Prints the CPU time of all servers per write, and returns the results that exceed their limits.
-async fn cpu_time(cluster: &Cluster, rounds: u32) -> Result<Vec<String>> {
+async fn cpu_time(cluster: &Cluster, args: &Args) -> Result<Vec<String>> {
     let subject = Subject::ours("Kvorum", cluster)?;
     for (prefix, scale) in [("doc:", 1), ("DOC:", 10)] {
         let request =
             [Arg::Text("JSON.SET"), Arg::Key(prefix), Arg::Text("$"), Arg::Text(order(scale).leak())];
         subject.fill(Template::new(&request), prefix, KEYS).await?;
     }
-    subject.fill(Template::parse("BF.RESERVE @blm: 0.01 1000"), "blm:", KEYS).await?;
-    subject.fill(Template::parse("BF.RESERVE @BLM: 0.01 10000"), "BLM:", KEYS).await?;
 
     let mut us = Rounds::new(DEPTHS.len(), WRITES.len());
     let mut table = Table::new(["Command", "Pipeline", "CPU time (µs)", "Relative to SET"]);
     let mut misses = Vec::new();
     for (row, depth) in DEPTHS.into_iter().enumerate() {
-        for _ in 0..rounds {
+        for _ in 0..args.run.rounds {
+            // In filters that earlier rounds have filled, most additions would change nothing.
+            for (prefix, delete, create) in FILTERS {
+                subject.fill(Template::parse(delete), prefix, KEYS).await?;
+                subject.fill(Template::parse(create), prefix, KEYS).await?;
+            }
             for (column, (_, prefix, line, _)) in WRITES.into_iter().enumerate() {
-                let load = Load { keys: KEYS, ..Load::new(depth, closed(0.6)) };
+                let load = Load { keys: KEYS, ..Load::new(depth, closed(args.length.seconds)) };
                 us.push(row, column, subject.measure(&Template::parse(line), prefix, load).await?.server_us);
             }
         }
         for (column, (name, _, _, limit)) in WRITES.into_iter().enumerate() {
-            let median = us.spread(row, column).middle;
-            let ratio = us.ratio(row, column, 0);
-            table.row([name.to_owned(), depth.to_string(), format!("{median:.1}"), format!("{ratio:.2}")]);
-            if ratio > limit {
+            let time = us.spread(row, column);
+            let ratio = us.ratios(row, column, 0);
+            table.row([name.to_owned(), depth.to_string(), time.to_string(), ratio.to_string()]);
+            if ratio.middle > limit {
                 misses.push(format!("{name} costs more than {limit} SETs in pipelines of {depth}"));
             }
         }

@@ -1,17 +1,16 @@
 //! `bench multiplexed`: what an application pays that sends all its commands over one connection, to one plain address.
 
-use std::time::{Duration, Instant};
-
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use kvorum_testkit::client::connection::words;
-use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::os::process::cpu_time;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Connection, Shape};
 
-use crate::harness::figures::{Rounds, digits};
+use crate::harness::RoundLength;
+use crate::harness::figures::{Rounds, Spread, digits};
 use crate::harness::program::Program;
+use crate::harness::redis_benchmark::RedisBenchmark;
 use crate::harness::report::Table;
+use crate::harness::workload::Subject;
 
 /// Each is sent `REPEATS` times in one pipeline. The others may take `PIPELINE_BAR` times as long as the first.
 const PIPELINES: [&str; 5] = [
@@ -25,7 +24,6 @@ const REPEATS: usize = 200;
 const PIPELINE_BAR: f64 = 3.0;
 /// The highest ratio of the processor time of a GET through a follower's leader port to that of a direct one.
 const RELAY_BAR: f64 = 2.0;
-const GETS: u32 = 100_000;
 
 /// Arguments of `cargo xtask bench multiplexed`.
 #[derive(Debug, clap::Args)]
@@ -33,6 +31,8 @@ pub(crate) struct Args {
     /// Number of rounds; the result is their median
     #[arg(long, default_value_t = 5)]
     rounds: u32,
+    #[command(flatten)]
+    length: RoundLength,
     #[command(flatten)]
     program: Program,
 }
@@ -48,24 +48,26 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let leader = ours.leader(0).await?;
     let relay = ours.leader_port(ours.server_of(&leader) % 3 + 1);
     println!("median of {} interleaved rounds (lowest–highest); {}\n", args.rounds, args.program);
-    let pipelines = pipelines([&leader, &relay, &redis.addr()], args.rounds).await?;
-    let relayed = gets(&ours, [&leader, &relay], args.rounds)?;
+    let pipelines = pipelines([&leader, &relay, &redis.addr()], args).await?;
+    let relayed = gets(&ours, [&leader, &relay], args).await?;
     ensure!(pipelines <= PIPELINE_BAR, "a pipeline takes {pipelines:.2} times as long as plain INCR");
     ensure!(relayed <= RELAY_BAR, "a relayed GET takes {relayed:.2} times the processor time");
     Ok(())
 }
 
 /// Returns the highest ratio to the first pipeline, at the first address.
-async fn pipelines(addrs: [&str; 3], rounds: u32) -> Result<f64> {
+async fn pipelines(addrs: [&str; 3], args: &Args) -> Result<f64> {
     let mut times = Rounds::new(PIPELINES.len(), addrs.len());
-    for (column, addr) in addrs.iter().enumerate().cycle().take(addrs.len() * rounds as usize) {
+    for (column, addr) in addrs.iter().enumerate().cycle().take(addrs.len() * args.rounds as usize) {
         let mut connection = Connection::open(addr).await?;
-        for (row, pipeline) in PIPELINES.iter().enumerate().cycle().take(10 * PIPELINES.len()) {
+        for (row, pipeline) in PIPELINES.iter().enumerate() {
             let requests: Vec<_> = (0..REPEATS).flat_map(|_| pipeline.split(", ").map(words)).collect();
-            let began = Instant::now();
-            let replies = connection.pipeline(&requests).await?;
-            times.push(row, column, began.elapsed().as_secs_f64() * 1e3);
-            ensure!(replies.iter().all(|reply| reply.error().is_none()), "{pipeline} fails at {addr}");
+            let samples = args.length.sample_ms(async || {
+                let replies = connection.pipeline(&requests).await?;
+                ensure!(replies.iter().all(|reply| reply.error().is_none()), "{pipeline} fails at {addr}");
+                Ok(())
+            });
+            times.push(row, column, Spread::of(&samples.await?).middle);
         }
     }
     let first = format!("{REPEATS} times in one pipeline, ms");
@@ -81,21 +83,16 @@ async fn pipelines(addrs: [&str; 3], rounds: u32) -> Result<f64> {
 }
 
 /// Returns the highest ratio of the processor time at the second address to that at the first.
-fn gets(cluster: &Cluster, addrs: [&str; 2], rounds: u32) -> Result<f64> {
-    let used = || -> Result<Duration> {
-        cluster.numbers().map(|number| cpu_time(cluster.pid(number).context("the server runs")?)).sum()
-    };
-    let loads = [("50 connections", "50", 1), ("one connection, 16 at a time", "1", 16)];
+async fn gets(cluster: &Cluster, addrs: [&str; 2], args: &Args) -> Result<f64> {
+    let loads = [("50 connections", 50, 1), ("one connection, 16 at a time", 1, 16)];
     let mut times = Rounds::new(loads.len(), addrs.len());
-    for (row, (_, connections, depth)) in loads.iter().enumerate().cycle().take(loads.len() * rounds as usize)
+    for (row, &(_, connections, depth)) in
+        loads.iter().enumerate().cycle().take(loads.len() * args.rounds as usize)
     {
         for (column, addr) in addrs.iter().enumerate() {
-            let (port, gets) = (addr.rsplit(':').next().unwrap_or_default(), GETS * (*depth).min(5));
-            let mut load = std::process::Command::new("redis-benchmark");
-            load.args(["-q", "-t", "get", "-p", port, "-c", connections]);
-            let before = used()?;
-            succeed(load.args(["-P", &depth.to_string(), "-n", &gets.to_string()]))?;
-            times.push(row, column, used()?.saturating_sub(before).as_secs_f64() * 1e6 / f64::from(gets));
+            let subject = Subject::ours("Kvorum", cluster)?.through(addr, None)?;
+            let load = RedisBenchmark { connections, depth, arguments: &["-t", "get"] };
+            times.push(row, column, load.measure(&subject, args.length.seconds).await?.server_us);
         }
     }
     let mut table = Table::new(["µs of all servers for a GET", "direct", "endpoint", "ratio"]);

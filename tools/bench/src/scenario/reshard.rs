@@ -14,7 +14,7 @@ use kvorum_testkit::{Client, Cluster, Connection, Shape, Value};
 
 use super::snapshot::add_members;
 use crate::harness::Run;
-use crate::harness::figures::{Rounds, digits};
+use crate::harness::figures::Rounds;
 use crate::harness::report::Table;
 
 const SLOTS: u16 = 1000;
@@ -96,9 +96,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         "without a move",
     ]);
     for (row, case) in cases.iter().enumerate() {
-        table.row(
-            [case.name.to_owned()].into_iter().chain(ms.spreads(row).iter().map(|it| digits(it.middle))),
-        );
+        table.row([case.name.to_owned()].into_iter().chain(ms.spreads(row).iter().map(ToString::to_string)));
     }
     println!("{table}");
     let ratio = ms.ratio(0, 3, 0);

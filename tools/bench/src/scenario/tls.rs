@@ -1,23 +1,24 @@
 //! `bench tls`: the share of their plain speed that GET and SET keep with TLS and with a restricted user, beside Redis, and a burst of handshakes.
 
-use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use kvorum_testkit::client::connection::words;
-use kvorum_testkit::cluster::{info_fields, succeed, tls};
-use kvorum_testkit::os::{ports::PortBlock, process::cpu_time};
+use kvorum_testkit::cluster::tls;
+use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
-use crate::harness::figures::{Rounds, thousands};
+use crate::harness::RoundLength;
+use crate::harness::figures::{Rounds, Spread, thousands};
 use crate::harness::program::Program;
+use crate::harness::redis_benchmark::RedisBenchmark;
 use crate::harness::report::Table;
+use crate::harness::workload::{CONNECTIONS, Subject};
 
-/// The command, its pipeline, and the number of requests of a round.
-const LOADS: [(&str, u32, u32); 4] =
-    [("get", 1, 50_000), ("get", 16, 400_000), ("set", 1, 30_000), ("set", 16, 200_000)];
+/// The command and its pipeline depth.
+const LOADS: [(&str, usize); 4] = [("get", 1), ("get", 16), ("set", 1), ("set", 16)];
 /// Clients that connect again and again, and how often each does. None resumes a session.
 const HANDSHAKES: (u32, u32) = (20, 500);
 
@@ -28,26 +29,14 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 5)]
     rounds: u32,
     #[command(flatten)]
+    length: RoundLength,
+    #[command(flatten)]
     program: Program,
 }
 
-/// Requests a second of redis-benchmark with these flags; by default it has 50 connections.
-pub(super) fn rate(addr: &str, flags: &str, requests: u32) -> Result<f64> {
-    let (mut load, began) = (Command::new("redis-benchmark"), Instant::now());
-    load.args(["-p", addr.rsplit(':').next().unwrap_or_default(), "-q", "-n", &requests.to_string()]);
-    succeed(load.args(flags.split_ascii_whitespace()))?;
-    Ok(f64::from(requests) / began.elapsed().as_secs_f64())
-}
-
-async fn term(leader: &str) -> Result<String> {
-    info_fields(&Connection::open(leader).await?.call(&["INFO", "everything"]).await?)
-        .remove("raft_term")
-        .context("a term")
-}
-
 /// The share of the plain rate of the same server that a column has.
-fn share(rates: &Rounds, row: usize, column: usize) -> f64 {
-    rates.spread(row, column).middle / rates.spread(row, column / 3 * 3).middle
+fn share(rates: &Rounds, row: usize, column: usize) -> Spread {
+    rates.ratios(row, column, column / 3 * 3)
 }
 
 fn table(unit: &'static str, rates: &Rounds) -> Table {
@@ -60,10 +49,10 @@ fn table(unit: &'static str, rates: &Rounds) -> Table {
         "with TLS",
         "as a restricted user",
     ]);
-    for (row, (command, depth, _)) in LOADS.iter().enumerate() {
+    for (row, (command, depth)) in LOADS.iter().enumerate() {
         let cell = |column| match column % 3 {
             0 => rates.spread(row, column).shown(thousands),
-            _ => format!("{:.2}", share(rates, row, column)),
+            _ => share(rates, row, column).to_string(),
         };
         table.row([
             format!("{}, {depth} at a time", command.to_uppercase()),
@@ -119,28 +108,29 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
                 == Value::ok()
         );
     }
-    let (with_tls, as_user) = ("--tls --insecure", "--user app -a pw");
-    let subjects = [
-        (&plain_leader, ""),
-        (&secure_leader, with_tls),
-        (&plain_leader, as_user),
-        (&of_redis, ""),
-        (&port, with_tls),
-        (&of_redis, as_user),
+    let with_tls = ["--tls", "--insecure"];
+    let as_user = ["--user", "app", "-a", "pw"];
+    let ours = Subject::leader("Kvorum", &plain).await?;
+    let ours_tls = Subject::leader("Kvorum with TLS", &secure).await?;
+    let peer = Subject::redis("Redis", &redis)?;
+    let peer_tls = Subject::redis("Redis with TLS", &redis)?.through(&format!("127.0.0.1:{port}"), None)?;
+    let subjects: [(&Subject, &[&str]); 6] = [
+        (&ours, &[]),
+        (&ours_tls, &with_tls),
+        (&ours, &as_user),
+        (&peer, &[]),
+        (&peer_tls, &with_tls),
+        (&peer, &as_user),
     ];
-    let pids =
-        |cluster: &Cluster| cluster.numbers().filter_map(|number| cluster.pid(number)).collect::<Vec<_>>();
-    let servers =
-        [pids(&plain), pids(&secure), pids(&plain), vec![redis.pid()], vec![redis.pid()], vec![redis.pid()]];
-    let spent = |column: usize| servers[column].iter().map(|pid| cpu_time(*pid)).sum::<Result<Duration>>();
     let [mut rates, mut by_processor] = [(); 2].map(|()| Rounds::new(LOADS.len(), subjects.len()));
-    for (row, (command, depth, requests)) in
-        LOADS.iter().enumerate().cycle().take(LOADS.len() * args.rounds as usize)
+    for (row, &(command, depth)) in LOADS.iter().enumerate().cycle().take(LOADS.len() * args.rounds as usize)
     {
-        for (column, (addr, flags)) in subjects.iter().enumerate() {
-            let before = spent(column)?;
-            rates.push(row, column, rate(addr, &format!("-t {command} -P {depth} {flags}"), *requests)?);
-            by_processor.push(row, column, f64::from(*requests) / (spent(column)? - before).as_secs_f64());
+        for (column, &(subject, flags)) in subjects.iter().enumerate() {
+            let arguments = &[&["-t", command], flags].concat();
+            let load = RedisBenchmark { connections: CONNECTIONS, depth, arguments };
+            let result = load.measure(subject, args.length.seconds).await?;
+            rates.push(row, column, result.rate);
+            by_processor.push(row, column, 1e6 / result.server_us);
         }
     }
     println!("median of {} interleaved rounds (lowest–highest); {}\n", args.rounds, args.program);
@@ -150,7 +140,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         table("requests in a second of the servers' processor time", &by_processor)
     );
 
-    let (before, secure, began) = (term(&secure_leader).await?, Arc::new(secure), Instant::now());
+    let (before, secure, began) = (ours_tls.info("raft_term").await?, Arc::new(secure), Instant::now());
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..HANDSHAKES.0 {
         let (secure, leader) = (Arc::clone(&secure), secure_leader.clone());
@@ -166,9 +156,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         "{:.0} handshakes a second",
         f64::from(HANDSHAKES.0 * HANDSHAKES.1) / began.elapsed().as_secs_f64()
     );
-    ensure!(term(&secure_leader).await? == before, "the handshakes have caused an election");
+    ensure!(ours_tls.info("raft_term").await? == before, "the handshakes have caused an election");
     ensure!(
-        (0..LOADS.len()).all(|row| share(&rates, row, 1) >= share(&rates, row, 4)),
+        (0..LOADS.len()).all(|row| share(&rates, row, 1).middle >= share(&rates, row, 4).middle),
         "Redis keeps more of its speed with TLS"
     );
     Ok(())

@@ -11,13 +11,13 @@ use kvorum_testkit::loadgen::template::Template;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
-use crate::harness::figures::{Rounds, digits, thousands};
+use crate::harness::figures::{Rounds, thousands};
 use crate::harness::plot::Bars;
 use crate::harness::report::{Report, Table};
 use crate::harness::workload::{
     CONNECTIONS, DEPTHS, KEYS, Load, Outcome, Subject, VALUES, Values, calibrate, closed, disk,
 };
-use crate::harness::{Run, check_seconds};
+use crate::harness::{RoundLength, Run};
 
 const COMMANDS: [&str; 2] = ["SET", "GET"];
 const REDIS_CLUSTER: &str = "Redis Cluster 3 + 3";
@@ -28,9 +28,8 @@ type Peer = (&'static str, Vec<Redis>, Option<&'static str>);
 /// Arguments of `cargo xtask bench cluster`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 2.0)]
-    seconds: f64,
+    #[command(flatten)]
+    length: RoundLength,
     /// Threads of the generator
     #[arg(long, default_value_t = 1)]
     threads: usize,
@@ -85,7 +84,6 @@ fn start_peers() -> Result<Vec<Peer>> {
 /// Runs the measurements and prints the result.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     args.run.check()?;
-    check_seconds(args.seconds)?;
     ensure!((1..=8).contains(&args.threads), "--threads must be in 1..=8");
     let (program, mut conditions) = args.run.begin()?;
 
@@ -128,7 +126,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
             for (column, subject) in subjects.iter().enumerate() {
                 let barrier = barriers[column].filter(|_| *command == "SET");
                 let template = barrier.into_iter().fold(template.clone(), Template::with_barrier);
-                let load = Load { threads: args.threads, ..Load::new(*depth, closed(args.seconds)) };
+                let load = Load { threads: args.threads, ..Load::new(*depth, closed(args.length.seconds)) };
                 let Outcome { load: measured, server_us } =
                     subject.measure(&template, values.prefix, load).await?;
                 let ms = |percent| measured.latency.percentile(percent).as_secs_f64() * 1e3;
@@ -163,7 +161,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
                 thousands(rate.high),
                 p50.spread(row, column).middle,
                 p99.spread(row, column).middle,
-                digits(servers.spread(row, column).middle)
+                servers.spread(row, column)
             )
         });
         table.row([name.clone()].into_iter().chain(cells));
@@ -184,7 +182,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         legend: format!(
             "Requests a second, median of {} interleaved rounds of {} s [ratio to Redis] (lowest–highest), p50 / p99 in ms, processor time of all servers for a request; \
              {KEYS} keys of each size, {CONNECTIONS} connections, {} thread(s) of the generator",
-            args.run.rounds, args.seconds, args.threads
+            args.run.rounds, args.length.seconds, args.threads
         ),
         table,
         notes: vec![generator],

@@ -2,6 +2,8 @@
 
 pub(crate) mod cluster;
 pub(crate) mod commands;
+pub(crate) mod entry;
 pub(crate) mod latency;
+pub(crate) mod peers;
 pub(crate) mod scaling;
 pub(crate) mod server;

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use kvorum_testkit::loadgen::template::Template;
 use kvorum_testkit::{Cluster, Proxy, Shape};
 
-use crate::harness::check_seconds;
+use crate::harness::RoundLength;
 use crate::harness::figures::{Rounds, digits, geometric_mean};
 use crate::harness::program::Program;
 use crate::harness::report::Table;
@@ -47,11 +47,10 @@ const CASES: [Case; 5] = [
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Number of rounds; the result is their median
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 0.5)]
-    seconds: f64,
+    #[command(flatten)]
+    length: RoundLength,
     /// Also compare the data port with that of this earlier binary
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
@@ -61,7 +60,6 @@ pub(crate) struct Args {
 
 /// Runs the measurement and prints the result.
 pub(crate) async fn run(args: &Args) -> Result<()> {
-    check_seconds(args.seconds)?;
     let program = args.program.get()?;
     println!("{CONNECTIONS} clients, quorum-fsync, median of {} rounds; {}\n", args.rounds, args.program);
     let mut exceeded = compare_paths(args, &program).await?;
@@ -69,7 +67,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         exceeded.extend(compare_binaries(args, baseline, &program).await?);
     }
     println!("{}", overheads::session_log_bytes(&start(&program, standalone()).await?).await?);
-    println!("{}", overheads::round_latency(&start(&program, Shape::default()).await?).await?);
+    println!("{}", overheads::round_latency(&start(&program, Shape::default()).await?, args).await?);
     ensure!(exceeded.is_empty(), "too much CPU time:\n{}", exceeded.join("\n"));
     Ok(())
 }
@@ -131,7 +129,7 @@ async fn measure(args: &Args, subjects: &[Subject], schedule: Schedule) -> Resul
             for group in order.chunks(schedule as usize) {
                 let run = async |index: usize| {
                     let Some(&(column, subject)) = group.get(index) else { return anyhow::Ok(None) };
-                    let load = Load::new(case.depth, closed(args.seconds));
+                    let load = Load::new(case.depth, closed(args.length.seconds));
                     Ok(Some((column, subject.measure(&template, "", load).await?)))
                 };
                 let (first, second) = tokio::try_join!(run(0), run(1))?;
@@ -154,7 +152,7 @@ fn table(title: &str, subjects: &[Subject], cpu_us: &Rounds) -> Table {
         Table::new([title].into_iter().chain(subjects.iter().map(|subject| subject.name.as_str())));
     for (row, case) in CASES.iter().enumerate() {
         let direct = format!("{} µs", cpu_us.spread(row, DIRECT).shown(digits));
-        let ratios = (1..subjects.len()).map(|column| format!("{:.2}×", cpu_us.ratio(row, column, DIRECT)));
+        let ratios = (1..subjects.len()).map(|column| format!("{}×", cpu_us.ratios(row, column, DIRECT)));
         table.row([case.name.to_owned(), direct].into_iter().chain(ratios));
     }
     table

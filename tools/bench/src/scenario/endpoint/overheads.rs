@@ -1,7 +1,5 @@
 //! The costs of an endpoint other than CPU time: log bytes for replies, and latency for ordered rounds.
 
-use std::time::Instant;
-
 use anyhow::{Result, bail};
 use kvorum_testkit::client::Request;
 use kvorum_testkit::client::connection::words;
@@ -9,8 +7,8 @@ use kvorum_testkit::client::http::{self, Exposition};
 use kvorum_testkit::workload::session_store::WebSession;
 use kvorum_testkit::{Cluster, Connection, Value};
 
-use super::LEADER;
-use crate::harness::figures::{Rounds, digits};
+use super::{Args, LEADER};
+use crate::harness::figures::{Rounds, Spread, digits};
 use crate::harness::report::Table;
 
 const REPETITIONS: u32 = 300;
@@ -35,7 +33,7 @@ pub(super) async fn session_log_bytes(cluster: &Cluster) -> Result<Table> {
 }
 
 /// The latency of two pipelined writes. A push that follows a write to another shard needs a second round.
-pub(super) async fn round_latency(cluster: &Cluster) -> Result<Table> {
+pub(super) async fn round_latency(cluster: &Cluster, args: &Args) -> Result<Table> {
     let set = format!("SET {} x", cluster.key_on(0, "data").await?);
     let cases = [
         ("SET and LPUSH on one shard", format!("LPUSH {} x", cluster.key_on(0, "queue").await?)),
@@ -44,16 +42,16 @@ pub(super) async fn round_latency(cluster: &Cluster) -> Result<Table> {
     ];
     let mut client = cluster.connect_endpoint(LEADER).await?;
     let mut latency_ms = Rounds::new(cases.len(), 1);
-    for _ in 0..REPETITIONS {
+    for _ in 0..args.rounds {
         for (row, (_, second)) in cases.iter().enumerate() {
-            let began = Instant::now();
-            exchange(&mut client, &[words(&set), words(second)]).await?;
-            latency_ms.push(row, 0, began.elapsed().as_secs_f64() * 1e3);
+            let requests = [words(&set), words(second)];
+            let samples = args.length.sample_ms(async || exchange(&mut client, &requests).await).await?;
+            latency_ms.push(row, 0, Spread::of(&samples).middle);
         }
     }
     let mut table = Table::new(["Pipeline of one client", "median latency, ms"]);
     for (row, (name, _)) in cases.iter().enumerate() {
-        table.row([(*name).to_owned(), digits(latency_ms.spread(row, 0).middle)]);
+        table.row([(*name).to_owned(), latency_ms.spread(row, 0).to_string()]);
     }
     Ok(table)
 }

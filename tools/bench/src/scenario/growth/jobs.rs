@@ -43,8 +43,8 @@ const LATE_SAMPLE: Job = Job {
     size: 86_400,
     unit: "samples",
     setup: |size| [one_day(size), vec![format!("TS.ADD s {DAY_MS} 1")]].concat(),
-    // A prime step spreads the samples over the day.
-    request: |_, n| format!("TS.ADD s {} 1 ON_DUPLICATE SUM", n * 1_000_003 % DAY_MS),
+    // A prime step spreads the samples over the day. Timestamps repeat, so that long rounds do not even out the sizes.
+    request: |_, n| format!("TS.ADD s {} 1 ON_DUPLICATE SUM", n % 20_000 * 1_000_003 % DAY_MS),
     accepts: succeeds,
     ..LABEL_QUERY
 };

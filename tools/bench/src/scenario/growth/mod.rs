@@ -16,7 +16,7 @@ use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use self::jobs::{JOBS, Job};
 use crate::harness::figures::{Rounds, digits};
 use crate::harness::report::Table;
-use crate::harness::{Run, check_seconds};
+use crate::harness::{RoundLength, Run};
 
 /// The ratio of the two sizes.
 const GROWTH: u64 = 10;
@@ -31,9 +31,8 @@ const BLOCKING_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Args {
     #[command(flatten)]
     run: Run,
-    /// Duration of one measurement, in seconds
-    #[arg(long, default_value_t = 0.5)]
-    seconds: f64,
+    #[command(flatten)]
+    length: RoundLength,
     /// Run only the jobs whose name contains this text
     #[arg(long, default_value = "", hide_default_value = true)]
     only: String,
@@ -45,7 +44,6 @@ pub(crate) struct Args {
 /// Runs the jobs, prints the results, and fails if a ratio is too high.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     args.run.check()?;
-    check_seconds(args.seconds)?;
     let jobs: Vec<&Job> = JOBS.iter().filter(|job| job.name.contains(&args.only)).collect();
     ensure!(!jobs.is_empty(), "no job matches --only {}", args.only);
     kvorum_platform::process::raise_open_file_limit()?;
@@ -55,11 +53,11 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     for job in jobs {
         let size = job.size / args.shrink;
         let us = compare(&program, job, size, args).await.context(job.name)?;
-        let ratio = us.ratio(0, 1, 0);
-        eprintln!("{}: {ratio:.2}", job.name);
+        let ratio = us.ratios(0, 1, 0);
+        eprintln!("{}: {ratio}", job.name);
         let [small, large] = [0, 1].map(|column| digits(us.spread(0, column).middle));
-        table.row([job.name.to_owned(), format!("{size} {}", job.unit), small, large, format!("{ratio:.2}")]);
-        failed.extend((ratio > MAX_RATIO).then_some(job.name));
+        table.row([job.name.to_owned(), format!("{size} {}", job.unit), small, large, ratio.to_string()]);
+        failed.extend((ratio.middle > MAX_RATIO).then_some(job.name));
     }
     println!("\nServer CPU time per operation.\n\n{table}");
     ensure!(failed.is_empty(), "ratio above {MAX_RATIO}: {}", failed.join("; "));
@@ -70,7 +68,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
 async fn compare(program: &Path, job: &'static Job, size: u64, args: &Args) -> Result<Rounds> {
     let (mut small, mut large) =
         tokio::try_join!(Server::start(program, job, size), Server::start(program, job, GROWTH * size))?;
-    let duration = Duration::from_secs_f64(args.seconds);
+    let duration = args.length.duration();
     let mut us = Rounds::new(1, 2);
     for _ in 0..args.run.rounds {
         us.push_row(0, [small.measure(duration).await?, large.measure(duration).await?]);
