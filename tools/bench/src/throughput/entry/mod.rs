@@ -32,9 +32,9 @@ struct Workload {
 }
 
 const WORKLOADS: [Workload; 3] = [
-    Workload { name: "set", value_bytes: 3, depth: 1, pipelines: 300 },
-    Workload { name: "set-1k-p16", value_bytes: 1 << 10, depth: 16, pipelines: 100 },
-    Workload { name: "set-100k", value_bytes: 100 << 10, depth: 1, pipelines: 50 },
+    Workload { name: "set", value_bytes: 3, depth: 1, pipelines: 1000 },
+    Workload { name: "set-1k-p16", value_bytes: 1 << 10, depth: 16, pipelines: 300 },
+    Workload { name: "set-100k", value_bytes: 100 << 10, depth: 1, pipelines: 300 },
 ];
 const KEYS: u32 = 16;
 const ROLES: [&str; 3] = ["leader", "follower-1", "follower-2"];
@@ -137,8 +137,10 @@ impl Case<'_> {
             let elapsed = began.elapsed();
             valgrind.control(&pids, "dump")?;
             // The idle period has the same INFO commands as the round.
+            valgrind.control(&pids, "zero")?;
+            let end = Instant::now() + elapsed;
             self.write(&leader, 0).await?;
-            tokio::time::sleep(elapsed).await;
+            tokio::time::sleep_until(end.into()).await;
             valgrind.control(&pids, "dump")?;
             for (row, pid) in pids.iter().enumerate() {
                 let profile = valgrind.profile(&format!("{pid}.{}", 2 * round + 1))?;
