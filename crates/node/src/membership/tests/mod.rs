@@ -677,6 +677,9 @@ async fn a_replica_whose_snapshot_is_damaged_is_replaced() {
         let (shard, (_, environment)) = (town.shard(server).unwrap(), town.process(server));
         environment.spawn(async move { shard.group().snapshot().await }).await.unwrap().unwrap();
     }
+    // With its whole log, the replica could start without the snapshot.
+    eventually("the log is purged", || town.shard(lost)?.snapshot_stats().purged).await;
+    town.must_set(0).await;
     town.kill(lost);
     let dir = PathBuf::from("/data/snapshots/group-0000000000000001");
     let disk = town.machines[&lost].disk.clone();
