@@ -173,45 +173,45 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 (self.requests.as_mut().filter(|_| may_send && quiet.is_none()), self.in_flight.front_mut());
             let departure = self.departure.as_mut();
             tokio::select! {
-                            biased;
-                            Some(()) = OptionFuture::from(departure) => {
-                                self.departure = None;
-                                if !awaits_answer {
-                                    self.heard = self.client.shared.environment.now();
-                                }
-                            }
-                            Some(request) = async { Some(requests?.next().await) } => match request {
-                                None => self.requests = None,
-                                Some(request) if request.entries.is_empty() => {
-                                    let due = held.or(quiet_end).unwrap_or_else(|| self.client.shared.environment.now() + COMMIT_HOLD);
-                                    self.held = Some((request, due));
-                                }
-                                Some(request) => {
-                                    self.held = None;
-                                    if let Err(error) = self.send(request) {
-                                        return Some(Err(error));
-                                    }
-                                }
-                            },
-                            Some(answer) = async { Some((&mut oldest?.answer).await) } => {
-                                let sent = self.in_flight.pop_front()?;
-                                let reply = answer.unwrap_or_else(|_| Err(LinkError::interrupted("the request was dropped")));
-                                self.bytes_in_flight -= sent.bytes;
-                                let is_redundant = self.is_redundant(&sent);
-                                match reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)) {
-                                    Ok(Ok(_)) if is_redundant => self.unreported.extend(sent.previous.zip(sent.last)),
-            answered => return Some(answered),
-                                }
-                            }
-                            () = appended, if quiet.is_some() => {}
-                            () = self.client.shared.wants_commit(self.client.to), if held.or(quiet).is_some() => {
-                                self.quiet = None;
-                                if let Some((_, due)) = &mut self.held {
-                                    *due = now;
-                                }
-                            }
-                            () = self.alarm.rings() => {}
+                biased;
+                Some(()) = OptionFuture::from(departure) => {
+                    self.departure = None;
+                    if !awaits_answer {
+                        self.heard = self.client.shared.environment.now();
+                    }
+                }
+                Some(request) = async { Some(requests?.next().await) } => match request {
+                    None => self.requests = None,
+                    Some(request) if request.entries.is_empty() => {
+                        let due = held.or(quiet_end).unwrap_or_else(|| self.client.shared.environment.now() + COMMIT_HOLD);
+                        self.held = Some((request, due));
+                    }
+                    Some(request) => {
+                        self.held = None;
+                        if let Err(error) = self.send(request) {
+                            return Some(Err(error));
                         }
+                    }
+                },
+                Some(answer) = async { Some((&mut oldest?.answer).await) } => {
+                    let sent = self.in_flight.pop_front()?;
+                    let reply = answer.unwrap_or_else(|_| Err(LinkError::interrupted("the request was dropped")));
+                    self.bytes_in_flight -= sent.bytes;
+                    let is_redundant = self.is_redundant(&sent);
+                    match reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)) {
+                        Ok(Ok(_)) if is_redundant => self.unreported.extend(sent.previous.zip(sent.last)),
+                        answered => return Some(answered),
+                    }
+                }
+                () = appended, if quiet.is_some() => {}
+                () = self.client.shared.wants_commit(self.client.to), if held.or(quiet).is_some() => {
+                    self.quiet = None;
+                    if let Some((_, due)) = &mut self.held {
+                        *due = now;
+                    }
+                }
+                () = self.alarm.rings() => {}
+            }
         }
     }
 
