@@ -11,6 +11,7 @@ pub mod checks;
 pub mod entry;
 mod history;
 pub(crate) mod moves;
+mod prefetch;
 mod recovered;
 pub(crate) mod sessions;
 pub(crate) mod settle;
@@ -36,6 +37,7 @@ use kvorum_keyspace::{
 };
 use kvorum_keyspace::{DefragStep, Defragment};
 use moves::MoveState;
+use prefetch::RecordPrefetcher;
 use sessions::{BatchRejection, BatchTag, LoggedReply, SessionClients, Sessions};
 pub use snapshot::{Loading, RestoreError, ShardSnapshot};
 use std::collections::VecDeque;
@@ -107,6 +109,11 @@ pub trait ApplyObserver: Clients {
     fn redone(&mut self, _after: &ShardMachine) {}
     /// Called before each record of a script's effects, and after the last one.
     fn between_records(&mut self, _: &ShardMachine) {}
+
+    /// Whether this server has just run the entry's scripts, so that their keys are in the CPU cache.
+    fn has_run_scripts(&self) -> bool {
+        false
+    }
 
     /// The [guard](Part::Guard) of the entry has failed: none of its commands runs, and no other method is called.
     fn skipped(&mut self) {}
@@ -618,6 +625,7 @@ impl ShardMachine {
         let (mut n, mut work) = (0, 0);
         let mut parts = entry.parts();
         let mut batch = None;
+        let mut prefetcher = None;
         let mut group = Vec::with_capacity(FETCHED);
         loop {
             group.extend(parts.by_ref().take(FETCHED));
@@ -702,7 +710,9 @@ impl ShardMachine {
                         }
                     }
                     Part::Effects(records) => {
-                        self.redo((n, &mut work), records, seeds.draw(), witness)?;
+                        let prefetcher = (!witness.has_run_scripts())
+                            .then(|| prefetcher.get_or_insert_with(|| RecordPrefetcher::new(entry)));
+                        self.redo((n, &mut work), records, seeds.draw(), prefetcher, witness)?;
                         n += 1;
                     }
                 }

@@ -3,12 +3,14 @@
 //! Contract: the entry has the effect of the trial if it is applied to the state that the trial began with. Its [guard](Part::Guard) makes all
 //! replicas skip it anywhere else. Other writes stand in the entry as they are, and are tried only if a script follows them.
 
-use super::{ApplyObserver, ReadTerms, Refusal, ShardMachine, Unobserved, owned_slots};
+use super::{ApplyObserver, ReadTerms, RecordPrefetcher, Refusal, ShardMachine, Unobserved, owned_slots};
 use crate::{
     BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, SessionPart, Sessions,
     SplitMix64,
 };
-use kvorum_keyspace::{Args, Budget, Clients, Command, Context, Recorded, Run, Sink, Supervisor, records};
+use kvorum_keyspace::{
+    Args, Budget, Clients, Command, Context, Key, Recorded, Run, Sink, Supervisor, records,
+};
 use std::rc::Rc;
 
 /// More records than this many bytes take long, whatever their commands are.
@@ -71,6 +73,7 @@ impl ShardMachine {
         (n, work): (usize, &mut usize),
         effects: &[u8],
         seed: u64,
+        mut prefetcher: Option<&mut RecordPrefetcher<'_>>,
         witness: &mut dyn ApplyObserver,
     ) -> Result<(), EntryError> {
         let author = witness.sink(n, self).author();
@@ -81,7 +84,8 @@ impl ShardMachine {
             records.try_for_each(|record| {
                 witness.between_records(self);
                 let before = self.keyspace.garbage();
-                self.redo_record(record.map_err(|_| EntryError::NoEffects)?, work, witness)?;
+                let key = prefetcher.as_mut().and_then(|prefetcher| prefetcher.next_key(&self.keyspace));
+                self.redo_record(record.map_err(|_| EntryError::NoEffects)?, key, work, witness)?;
                 garbage += usize::from(self.keyspace.garbage() > before);
                 if garbage > GARBAGE_RECORDS {
                     garbage = 0;
@@ -100,6 +104,7 @@ impl ShardMachine {
     fn redo_record(
         &mut self,
         record: Recorded<'_>,
+        key: Option<Key<'_>>,
         work: &mut usize,
         witness: &mut dyn ApplyObserver,
     ) -> Result<(), EntryError> {
@@ -111,12 +116,13 @@ impl ShardMachine {
         if db >= self.keyspace.databases() {
             return Err(EntryError::UnknownDatabase(db));
         }
-        let is_long = self.is_long(command, db, (&argv, None), work);
+        let is_long = self.is_long(command, db, (&argv, key), work);
         witness.begins(command, is_long);
         let owns = owned_slots(self.configuration.as_ref());
         let context = Context {
             owns: owns.as_ref().map(|owns| owns as _),
             runner: witness.runner(),
+            key,
             ..Context::default()
         };
         let clock_ms = self.clock_ms;

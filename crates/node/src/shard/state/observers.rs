@@ -261,6 +261,10 @@ impl ApplyObserver for Replies<'_, '_> {
         self.post.sink(waiter, Some(tag))
     }
 
+    fn has_run_scripts(&self) -> bool {
+        true
+    }
+
     fn skipped(&mut self) {
         self.verdict = Verdict::Skipped;
     }

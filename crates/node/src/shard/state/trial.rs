@@ -3,13 +3,13 @@
 use super::ShardState;
 use super::read::{read_between, refuse};
 use crate::copies::CopyKind;
-use crate::shard::batch::ReplySink;
+use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::sessions::BatchLog;
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{EntryBuilder, Header, Refusal, ShardMachine, Trial};
-use kvorum_keyspace::Halt;
+use kvorum_keyspace::{Flags, Halt, Keyspace, argv};
 use kvorum_raft::block_in_place;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,6 +20,9 @@ const TRIAL_BYTES: usize = 256 << 10;
 
 /// How long all scripts of a trial may hold the lock.
 const LOCK_TIME: Duration = Duration::from_millis(50);
+
+/// The keys of this many pipelined scripts are prefetched together.
+const PREFETCHED_SCRIPTS: usize = 16;
 
 /// The reply of a command that has run in a trial.
 pub(crate) struct Draft {
@@ -130,6 +133,9 @@ impl ShardState {
             trial.session(part);
         }
         for (n, item) in batch.iter().enumerate() {
+            if n.is_multiple_of(PREFETCHED_SCRIPTS) && n + 1 < batch.len() {
+                prefetch_first_keys(trial.machine().keyspace(), batch, n);
+            }
             if !batch.logs(n) {
                 if let Some(part) = log.as_ref().and_then(|log| log.instead_of(n)) {
                     trial.session(part);
@@ -188,6 +194,15 @@ impl ShardState {
             pause.await;
         }
     }
+}
+
+/// Prefetches `KEYS[1]` of the scripts from command `from` on.
+fn prefetch_first_keys(keyspace: &Keyspace, batch: &Batch, from: usize) {
+    let items = (from..batch.len()).take(PREFETCHED_SCRIPTS).map(|n| batch.item(n));
+    let scripts = items.filter(|item| {
+        item.command.flags.has(Flags::RUNS_SCRIPT) && argv::argument(item.packed, 2) != Some(b"0")
+    });
+    keyspace.fetch(scripts.map(|item| Some((item.db, argv::argument(item.packed, 3)?))), true, |_, _| &[]);
 }
 
 pub(crate) fn longest_string_bytes(machine: &ShardMachine) -> u64 {
