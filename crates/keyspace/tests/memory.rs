@@ -92,6 +92,7 @@ fn copies_count_what_they_retain() {
         ("SET {slot}# $ EX 100", "EXPIRE {slot}# 200"),
         ("SET {slot}# $", "DEL {slot}#"),
         ("SET {slot}# $$$$$", "SET {slot}# $$$$"),
+        ("SET {slot}# $$$$$$$$$$", "EXPIRE {slot}# 200;SET {slot}# $$$$;SET {slot}# $$$"),
         ("SET {slot}# $$$$$", "APPEND {slot}# x"),
         ("HSET {slot}# a $$$$$ b 1", "HSET {slot}# b 2"),
         ("HSET large # $", "HDEL large #"),
@@ -104,8 +105,9 @@ fn copies_count_what_they_retain() {
     ];
     let run = |bare: &mut Bare, pattern: &str, step: usize| {
         for n in (0..4000).step_by(step) {
-            let line = pattern.replace('#', &n.to_string());
-            bare.line(&line.replace('$', &"v".repeat(200)));
+            for line in pattern.replace('#', &n.to_string()).split(';') {
+                bare.line(&line.replace('$', &"v".repeat(200)));
+            }
         }
     };
     for ((fill, change), is_stream) in loads.into_iter().flat_map(|load| [(load, true), (load, false)]) {

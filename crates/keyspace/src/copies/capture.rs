@@ -8,7 +8,7 @@ use crate::{
         journal::is_long_string,
         table::Part,
     },
-    value::{Content, tree::seek},
+    value::{Big, Content, tree::seek},
 };
 use smallvec::SmallVec;
 use std::{
@@ -202,10 +202,31 @@ impl Capture {
             && (self.kind != Kind::Stream || has_keys())
     }
 
+    /// Whether a record is newer than the copy, and is known to share no memory with its preimage.
+    fn is_independent(&self, record: &Record<'_>) -> bool {
+        record.sequence > self.sequence
+            && match record.big {
+                None => true,
+                Some(Big::Flat(bytes, _)) => !record.form.is_collection() && bytes.is_unique(),
+                Some(_) => false,
+            }
+    }
+
     /// A key is about to change.
     pub(super) fn preserve(&self, database: &Database, key: Key<'_>, mutation: Mutation) {
         let Some(state) = &mut *lock(&self.state) else { return };
         let position = state.position(database, key.at);
+        if position < state.done {
+            return;
+        }
+        let record = database.tables().get(key.bytes, key.at);
+        // Most writes end here, without the cache misses of searching the slots and the preimages.
+        if self.kind == Kind::Stream
+            && position >= state.fed
+            && record.is_none_or(|record| self.is_independent(&record))
+        {
+            return;
+        }
         if !self.needs(state, position) {
             return;
         }
@@ -218,7 +239,7 @@ impl Capture {
                 meter.add(Charge::small(bytes));
             }
         }
-        let Some(record) = database.tables().get(key.bytes, key.at) else { return };
+        let Some(record) = record else { return };
         let is_old = record.sequence <= self.sequence;
         let is_fed = position < state.fed;
         let is_in_place =
