@@ -121,6 +121,7 @@ fn counts(deadline_ms: Option<u64>, content: Content<'_>) -> Counts {
 }
 
 /// The share of a key in the totals of its database.
+#[derive(Default)]
 struct Removal {
     old: Tally,
     old_due: Option<u64>,
@@ -257,29 +258,31 @@ impl Database {
     /// Stores a key, whether it exists or not. Returns the deadline that it had.
     pub(crate) fn put(&mut self, key: &[u8], at: Locator, record: NewRecord<'_>) -> Option<u64> {
         let deadline_ms = record.deadline_ms;
-        let new = Tally::of_parts(key, record.value.content(), deadline_ms);
-        let new_due = earliest(deadline_ms, record.value.content());
         let hash = self.tables.hash;
-        let slot = self.tables.slot_mut(at.slot);
-        let (garbage, new_counts) = (&mut self.garbage, counts(deadline_ms, record.value.content()));
-        let (mut old_labels, labels) = (None, labels_of(record.value.content()));
-        let class = SizeClass::of(record.form, record.value.content());
-        let mut old_class = None;
-        let (old, old_deadline, old_due, old_counts) =
-            slot.table.put(&hash, key, at.hash, record, |before| match before {
-                Some(before) => {
-                    garbage.extend(remains(&before, &mut self.garbage_bytes));
-                    old_labels = labels_of(before.content);
-                    old_class = SizeClass::of(before.form, before.content);
-                    (
-                        Tally::of(key, &before),
-                        before.deadline_ms,
-                        before.next_due(),
-                        counts(before.deadline_ms, before.content),
-                    )
-                }
-                None => (Tally::default(), None, None, Counts::default()),
-            });
+        let table = &mut self.tables.slot_mut(at.slot).table;
+        let mut entry = table.entry(&hash, key, at.hash);
+        // No total or index changes in this case.
+        if entry.as_mut().is_some_and(|entry| entry.overwrite(&record)) {
+            return deadline_ms;
+        }
+        let content = record.value.content();
+        let new = Tally::of_parts(key, content, deadline_ms);
+        let new_due = earliest(deadline_ms, content);
+        let new_counts = counts(deadline_ms, content);
+        let labels = labels_of(content);
+        let class = SizeClass::of(record.form, content);
+        let mut removal = Removal::default();
+        let mut old_deadline = None;
+        if let Some(entry) = entry {
+            let before = entry.record();
+            removal = Removal::of(key, &before);
+            old_deadline = before.deadline_ms;
+            self.garbage.extend(remains(&before, &mut self.garbage_bytes));
+            entry.replace(record);
+        } else {
+            table.insert(&hash, key, at.hash, record);
+        }
+        let Removal { old, old_due, old_counts, class: old_class, labels: old_labels } = removal;
         self.account(at.slot, old, new);
         self.resized(key, old.nominal, new.nominal);
         self.deadlines.count(at.slot, old_counts, new_counts);
@@ -687,7 +690,7 @@ impl Loader {
         self.database.key_sizes.change(at.slot, None, SizeClass::of(record.form, record.value.content()));
         let hash = self.database.tables.hash;
         let slot = self.database.tables.slot_mut(at.slot);
-        slot.table.put(&hash, key, at.hash, record, |_| ());
+        slot.table.insert(&hash, key, at.hash, record);
         self.database.tables.account(at.slot, Tally::default(), totals);
         self.database.resized(key, 0, totals.nominal);
         if let Some(due) = due {

@@ -5,7 +5,7 @@ use crate::{
     keyspace::database::Locator,
     value::{
         prefetch,
-        tree::{At, Edit, Tree},
+        tree::{At, Edit, Pack, Tree},
     },
 };
 use kvorum_value::{DefragStep, Defragment, defragment_fields};
@@ -137,7 +137,11 @@ impl Deadlines {
         let slot = self.slot_mut(at.slot);
         let first = slot.first(at.slot);
         let hash = at.hash.to_be_bytes();
-        slot.due.edit(At::Key(deadline_ms, &hash), Edit::Put(&hash), |_| ());
+        // With few TTLs, slots alternate between none and one. A tree would allocate several times for that.
+        match first {
+            None => slot.due = Pack::of(&[(deadline_ms, &hash)]).into(),
+            Some(_) => slot.due.edit(At::Key(deadline_ms, &hash), Edit::Put(&hash), |_| ()),
+        }
         if first.is_none_or(|first| (deadline_ms, at) < first) {
             first.inspect(|first| _ = self.firsts.remove(first));
             self.firsts.insert((deadline_ms, at));
@@ -146,9 +150,13 @@ impl Deadlines {
 
     pub(crate) fn remove(&mut self, deadline_ms: u64, at: Locator) {
         let slot = self.slot_mut(at.slot);
-        let first = slot.first(at.slot);
-        slot.due.edit(At::Key(deadline_ms, &at.hash.to_be_bytes()), Edit::Remove, |_| ());
-        if first != Some((deadline_ms, at)) {
+        let is_first = slot.first(at.slot) == Some((deadline_ms, at));
+        if is_first && slot.due.len() == 1 {
+            slot.due = Tree::EMPTY;
+        } else {
+            slot.due.edit(At::Key(deadline_ms, &at.hash.to_be_bytes()), Edit::Remove, |_| ());
+        }
+        if !is_first {
             return;
         }
         let next = slot.first(at.slot);

@@ -577,7 +577,7 @@ impl Keyspace {
             let (table, hash) = self.databases.get(usize::from(db))?.tables().table(key.at)?;
             Some((n, table, hash))
         });
-        Table::fetch(located, |n, big| {
+        Table::fetch(located, are_writes, |n, big| {
             if let Content::Large(value) = big.content()
                 && let Some((names, is_last)) = value.names()
                 && names.bytes() > CACHED_BYTES

@@ -65,7 +65,7 @@ impl Keyspace {
 
     fn fetch_marks(&self, marks: &[Mark]) {
         let tables = marks.iter().filter_map(|mark| self.tables(mark.db).table(mark.at));
-        Table::fetch(tables.map(|(table, hash)| (0, table, hash)), |_, _| {});
+        Table::fetch(tables.map(|(table, hash)| (0, table, hash)), false, |_, _| {});
     }
 
     /// Removes the [victims](Choice::victims) that have not changed. All of them have the same change sequence.

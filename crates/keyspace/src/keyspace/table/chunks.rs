@@ -5,8 +5,10 @@
 //! about one chunk.
 
 use super::segment::Cell;
+use crate::value::tree::CACHE_LINE;
 use kvorum_value::allocation::block;
 use kvorum_value::defragment_fields;
+use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
 /// The place of a record: number of the chunk, and offset in it.
@@ -111,9 +113,19 @@ impl Chunks {
     /// Reads one byte of each cache line. A caller that is about to read all records then waits for memory once, not for
     /// each chunk.
     pub(super) fn fetch(&self) {
-        const CACHE_LINE: usize = 64;
         let bytes = self.chunks.iter().flat_map(|chunk| chunk.iter().step_by(CACHE_LINE));
         std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
+    }
+
+    /// Prefetches the last chunk, unless finding it would itself miss the cache.
+    pub(super) fn prefetch_last(&self) {
+        if self.chunks.spilled() {
+            prefetch_index(&self.chunks[..], self.chunks.len().saturating_sub(1));
+        } else if let Some(last) = self.chunks.last() {
+            for at in (0..last.len()).step_by(CACHE_LINE) {
+                prefetch_index(&last[..], at);
+            }
+        }
     }
 
     /// Allocated bytes of all chunks.

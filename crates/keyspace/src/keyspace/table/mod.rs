@@ -69,6 +69,16 @@ impl Entry<'_> {
         self.segment.open(self.cell, now_ms)
     }
 
+    pub(crate) fn record(&self) -> Record<'_> {
+        self.segment.record(self.cell)
+    }
+
+    /// See [`Segment::overwrite`].
+    #[inline]
+    pub(crate) fn overwrite(&mut self, record: &NewRecord<'_>) -> bool {
+        self.segment.overwrite(self.cell, record)
+    }
+
     /// Gives the key another record.
     pub(crate) fn replace(self, record: NewRecord<'_>) {
         self.segment.replace(self.cell, record);
@@ -170,26 +180,13 @@ impl Table {
         })
     }
 
-    /// Stores a record, whether the key exists or not. `before` gets the record that the key had.
-    pub(crate) fn put<T>(
-        &mut self,
-        keys: &Hash,
-        key: &[u8],
-        hash: u64,
-        record: NewRecord<'_>,
-        before: impl FnOnce(Option<Record<'_>>) -> T,
-    ) -> T {
+    /// Adds a key that does not exist yet.
+    pub(crate) fn insert(&mut self, keys: &Hash, key: &[u8], hash: u64, record: NewRecord<'_>) {
         let mut segment = self.root.segment_mut(keys, hash, 0, false);
-        if let Some(cell) = segment.find(key, hash) {
-            let seen = before(Some(segment.record(cell)));
-            segment.replace(cell, record);
-            return seen;
-        }
         if segment.is_full() {
             segment = self.root.segment_mut(keys, hash, 0, true);
         }
         segment.insert(key, hash, record);
-        before(None)
     }
 
     /// Gives an existing key another sequence and deadline.

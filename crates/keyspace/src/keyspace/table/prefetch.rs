@@ -15,8 +15,10 @@ type Group<T> = SmallVec<[T; 16]>;
 
 impl Table {
     /// Prefetches the records of these hashes. Each look-up has a number. `see` gets the values that do not lie in the tables.
+    /// With `may_insert`, also prefetches where missing keys would be stored.
     pub(crate) fn fetch<'a>(
         tables: impl Iterator<Item = (usize, &'a Table, u64)>,
+        may_insert: bool,
         mut see: impl FnMut(usize, &'a Big),
     ) {
         let tables: Group<_> = tables.inspect(|(_, table, _)| prefetch(*table)).collect();
@@ -34,6 +36,8 @@ impl Table {
             if let Some(cell) = segment.candidates(hash).next() {
                 prefetch(segment.used(cell));
                 cells.push((n, segment, cell));
+            } else if may_insert {
+                segment.prefetch_end();
             }
         }
         cells.iter().for_each(|(_, segment, cell)| segment.prefetch_record(*cell));

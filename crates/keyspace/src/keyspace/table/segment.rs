@@ -342,6 +342,22 @@ impl Segment {
         }
     }
 
+    /// Overwrites a plain string in place if the new record has the same length and TTL. Returns whether it did.
+    #[inline]
+    pub(super) fn overwrite(&mut self, cell: usize, record: &NewRecord<'_>) -> bool {
+        let (NewValue::Bytes(text), Encoding::Whole) = (&record.value, record.form) else { return false };
+        let bytes = self.chunks.at_mut(self.cells[cell].place());
+        let (Encoding::Whole, deadline_ms, old, None) = read(bytes) else { return false };
+        if old.len() != text.len() || deadline_ms != record.deadline_ms {
+            return false;
+        }
+        let value_at = KEY_AT + usize::from(bytes[KEY_LEN_AT]);
+        bytes[value_at..][..text.len()].copy_from_slice(text);
+        write_sequence(bytes, record.sequence);
+        self.cells[cell].used.touch(record.now_ms);
+        true
+    }
+
     /// Takes the outside value of a key and writes these bytes over it, if they fill its memory and no copy of the data shares that.
     #[inline]
     fn overwritten(&mut self, cell: usize, bytes: &[u8]) -> Option<Big> {
@@ -404,6 +420,15 @@ impl Segment {
     #[inline]
     pub(super) fn prefetch_tags(&self) {
         (0..self.len()).step_by(64).for_each(|cell| prefetch_index(&self.tags, cell));
+        // In a small segment, this saves the next step its wait.
+        prefetch_index(&self.cells, self.len() / 2);
+    }
+
+    /// Prefetches the memory that an insertion changes.
+    pub(super) fn prefetch_end(&self) {
+        prefetch_index(&self.cells, 0);
+        prefetch_index(&self.cells, self.len());
+        self.chunks.prefetch_last();
     }
 
     /// Prefetches the beginning of a record, with a short key.
