@@ -24,6 +24,13 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
+/// An argument in lower case. Option names are short enough to need no allocation.
+pub(crate) fn lowercase(argument: &[u8]) -> SmallVec<[u8; 24]> {
+    let mut lower = SmallVec::from_slice(argument);
+    lower.make_ascii_lowercase();
+    lower
+}
+
 /// Usual bytes of a number in a packed command, to reserve enough at once.
 const NUMBER_BYTES: usize = 2;
 

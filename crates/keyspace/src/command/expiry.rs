@@ -1,6 +1,7 @@
 //! Times in arguments: in seconds or milliseconds, from now or from the epoch.
 
 use super::number;
+use crate::argv::lowercase;
 use crate::{Args, Error};
 
 /// The way in which an argument gives a deadline.
@@ -89,7 +90,7 @@ impl Conditions {
 
     /// Adds the condition with this name. Returns false if there is none.
     pub(super) fn add(&mut self, name: &[u8]) -> bool {
-        match name.to_ascii_lowercase().as_slice() {
+        match lowercase(name).as_slice() {
             b"nx" => self.nx = true,
             b"xx" => self.xx = true,
             b"gt" => self.gt = true,

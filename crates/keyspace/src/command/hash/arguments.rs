@@ -4,6 +4,7 @@
 //! or LT, and times after the year 4199.
 
 use super::level_2;
+use crate::argv::lowercase;
 use crate::{
     Args, Error, Outcome,
     command::{
@@ -95,7 +96,7 @@ impl<'a> Arguments<'a> {
         // The other command's option out of PERSIST and KEEPTTL. Redis rejects it only after all other checks.
         let mut has_foreign = false;
         while let Some(word) = rest.split_off_first() {
-            match word.to_ascii_lowercase().as_slice() {
+            match lowercase(word).as_slice() {
                 b"fields" if !self.fields.is_empty() => return Err(REPEATED_FIELDS),
                 b"fields" if rest.is_empty() => return Err(Error::wrong_arity(command)),
                 b"fields" => self.fields = take_fields(&mut rest, words, "ERR invalid number of fields")?,

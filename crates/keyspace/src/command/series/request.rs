@@ -2,6 +2,7 @@
 
 use super::reply::Room;
 use super::{WRONG_PARAMETERS, named, next, number, rules, unknown_word, unsigned, until};
+use crate::argv::lowercase;
 use crate::value::double;
 use crate::value::series::aggregate::{Aggregator, Grid};
 use crate::value::series::query::{Buckets, Query, Rows};
@@ -54,7 +55,7 @@ impl Request {
         let (mut bucket_ms, mut align, mut place, mut with_empty, mut with_latest) =
             (None, None, None, false, false);
         while let Some(word) = next(rest) {
-            match word.to_ascii_lowercase().as_slice() {
+            match lowercase(word).as_slice() {
                 b"latest" => with_latest = true,
                 b"empty" => with_empty = true,
                 b"count" => query.count = count(rest)?,
@@ -198,7 +199,7 @@ fn values(rest: &mut Args<'_>) -> Result<std::ops::RangeInclusive<f64>, Error> {
 }
 
 fn alignment(word: &[u8], start: &[u8], end: &[u8]) -> Result<u64, Error> {
-    let (time, error) = match word.to_ascii_lowercase().as_slice() {
+    let (time, error) = match lowercase(word).as_slice() {
         b"-" | b"start" => {
             (start, "ERR TSDB: start alignment can only be used with explicit start timestamp")
         }
@@ -209,7 +210,7 @@ fn alignment(word: &[u8], start: &[u8], end: &[u8]) -> Result<u64, Error> {
 }
 
 fn before_end(place: &[u8], duration: u64) -> Result<u64, Error> {
-    match place.to_ascii_lowercase().as_slice() {
+    match lowercase(place).as_slice() {
         b"-" | b"start" | b"low" => Ok(duration),
         b"~" | b"mid" => Ok(duration.div_ceil(2)),
         b"+" | b"end" | b"high" => Ok(0),

@@ -9,6 +9,7 @@ use super::{
     generic::{Scanned, scan_elements},
     key, keys, number, random, read, write,
 };
+use crate::argv::lowercase;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -320,7 +321,7 @@ fn add_command(
     let (mut counts_changed, mut pairs) = (false, &args[2..]);
     // Most scores are seen to be no option without a copy.
     while let [option @ [b'A'..=b'z', ..], rest @ ..] = pairs {
-        match option.to_ascii_lowercase().as_slice() {
+        match lowercase(option).as_slice() {
             b"nx" => conditions.only_new = true,
             b"xx" => conditions.only_existing = true,
             b"gt" => conditions.only_greater = true,
@@ -581,7 +582,7 @@ fn pop_or_wait(writer: &mut Writer<'_>, args: Args<'_>, end: End, out: &mut dyn 
 fn pop_several(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Result<bool, Error> {
     let (keys, options) = number::keys(args)?;
     let [end, options @ ..] = options else { return Err(Error::SYNTAX) };
-    let end = match end.to_ascii_lowercase().as_slice() {
+    let end = match lowercase(end).as_slice() {
         b"min" => End::Lowest,
         b"max" => End::Highest,
         _ => return Err(Error::SYNTAX),

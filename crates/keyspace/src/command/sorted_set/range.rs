@@ -3,6 +3,7 @@
 //! Every range becomes a range of ranks first, in logarithmic time; the commands differ only in what they do with that.
 
 use super::{read_sorted_set, remove, reply};
+use crate::argv::lowercase;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -152,7 +153,7 @@ impl<'a> Selection<'a> {
         let mut options = &args[2..];
         while let [option, rest @ ..] = options {
             options = rest;
-            match (option.to_ascii_lowercase().as_slice(), rest) {
+            match (lowercase(option).as_slice(), rest) {
                 (b"withscores", _) if !fixed.stores => with_scores = true,
                 (b"limit", [offset, count, rest @ ..]) => {
                     limit = Some((number::integer(offset)?, number::integer(count)?));

@@ -14,6 +14,7 @@ use super::{
     listing::reply_items,
     number, read as reading, write,
 };
+use crate::argv::lowercase;
 use crate::{
     Args, Error, Feature, FeatureLevel, Outcome, Reader, Record, Sink, Writer,
     argv::ArgVec,
@@ -251,7 +252,16 @@ fn end_id(text: &[u8]) -> Result<Id, Error> {
 }
 
 fn reply_id(id: Id, out: &mut dyn Sink) {
-    out.bulk(id.to_string().as_bytes());
+    const MAX_DIGITS: usize = 20;
+    let mut text = [b'-'; 2 * MAX_DIGITS + 1];
+    let mut len = 0;
+    for number in [id.ms, id.seq] {
+        let mut digits = itoa::Buffer::new();
+        let digits = digits.format(number).as_bytes();
+        text[len..][..digits.len()].copy_from_slice(digits);
+        len += digits.len() + 1;
+    }
+    out.bulk(&text[..len - 1]);
 }
 
 fn reply_entry(entry: Entry<'_>, out: &mut dyn Sink) {
@@ -334,7 +344,7 @@ impl<'a> Options<'a> {
         let (mut options, mut limit, mut is_rough, mut at) = (Options::default(), None, false, 2);
         while let Some(option) = args.get(at) {
             let rest = &args[at + 1..];
-            match (option.to_ascii_lowercase().as_slice(), rest) {
+            match (lowercase(option).as_slice(), rest) {
                 (b"*", _) if is_add => {
                     at += 1;
                     break;
@@ -575,7 +585,7 @@ fn xsetid(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     let last = exact_id(args[2], 0)?;
     let (mut added, mut deleted, mut options) = (None, Id::MIN, &args[3..]);
     while let [option, rest @ ..] = options {
-        options = match (option.to_ascii_lowercase().as_slice(), rest) {
+        options = match (lowercase(option).as_slice(), rest) {
             (b"entriesadded", [count, rest @ ..]) => {
                 let count = u64::try_from(number::integer(count)?);
                 added = Some(count.map_err(|_| Error::new("ERR entries_added must be positive"))?);

@@ -3,6 +3,7 @@
 use super::{
     change, exact_id, idle, no_group, of_record, reply_entries, reply_entry, reply_id, see_consumer,
 };
+use crate::argv::lowercase;
 use crate::{
     ArgVec, Args, Error, FEATURE_LEVEL, Feature, FeatureLevel, Outcome, Reader, Sink, Writer,
     command::number,
@@ -35,7 +36,7 @@ impl<'a> Request<'a> {
         let mut options = &args[1..];
         let (keys, ids) = loop {
             let [option, rest @ ..] = options else { return Err(Error::SYNTAX) };
-            options = match (option.to_ascii_lowercase().as_slice(), rest) {
+            options = match (lowercase(option).as_slice(), rest) {
                 (b"block", [timeout, rest @ ..]) => {
                     let timeout = number::parse(timeout)
                         .ok_or(Error::new("ERR timeout is not an integer or out of range"))?;

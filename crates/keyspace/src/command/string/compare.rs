@@ -2,6 +2,7 @@
 //!
 //! DELIFEQ comes from Valkey 9, the others from Redis 8.4.
 
+use crate::argv::lowercase;
 use crate::{Args, Error, Outcome, Reader, Record, Sink, Writer};
 use twox_hash::XxHash3_64;
 
@@ -21,7 +22,7 @@ impl<'a> Comparison<'a> {
 
     /// The comparison that an option asks for.
     pub(super) fn of_option(name: &[u8], with: &'a [u8]) -> Option<Comparison<'a>> {
-        let (digest, negated) = match name.to_ascii_lowercase().as_slice() {
+        let (digest, negated) = match lowercase(name).as_slice() {
             b"ifeq" => (false, false),
             b"ifne" => (false, true),
             b"ifdeq" => (true, false),

@@ -127,7 +127,9 @@ impl<'a> Block<'a> {
     /// Whether a listpack has room for an entry with so many bytes of fields and values.
     pub(super) fn has_room(self, bytes: usize, limits: &EncodingLimits) -> bool {
         let or_any = |limit: usize| if limit == 0 { usize::MAX } else { limit };
-        let entries = self.head().map_or(usize::MAX, |head| head.entries + head.deleted);
+        let mut at = self.begin();
+        let counts = self.count(&mut at).zip(self.count(&mut at));
+        let entries = counts.map_or(usize::MAX, |(live, deleted)| live + deleted);
         self.bytes.len() + bytes < or_any(limits.stream_bytes).min(MOST_BYTES)
             && entries < or_any(limits.stream_entries)
     }

@@ -80,6 +80,15 @@ impl Blocks {
         }
     }
 
+    /// Removes the first block without decoding it.
+    pub(super) fn remove_first(&mut self) {
+        let Some((_, bare)) = self.before.get(At::Index(0)).and_then(split) else {
+            return self.edit(0, |_, _| false);
+        };
+        self.bytes -= ID_BYTES + bare.len();
+        self.before.edit(At::Index(0), Edit::Remove, |_| ());
+    }
+
     /// Changes a block. Removes it when `edit` returns false.
     pub(super) fn edit(&mut self, index: usize, edit: impl FnOnce(Id, &mut Vec<u8>) -> bool) {
         if index == self.before.len() {

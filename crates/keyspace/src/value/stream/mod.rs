@@ -191,7 +191,7 @@ impl Entries {
                 Kept::From(from) => block.iter_back().next().is_some_and(|last| last.id < from),
             };
             if is_whole {
-                self.blocks.edit(0, |_, _| false);
+                self.blocks.remove_first();
                 self.len -= entries;
                 continue;
             }
