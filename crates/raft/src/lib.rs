@@ -55,9 +55,9 @@ pub use transport::{
     NetworkFaults, NoteError, NoteTaker, PeerIncoming, PeerService, RELAY_TAKEN, TcpConfig, TcpTransport,
     Transport, WrongServer, open_relay, peer_port_files,
 };
-pub use types::Member;
 pub use types::status::{GroupStats, Position, ProposeError, Role, Status};
 pub use types::timing::RaftTiming;
+pub use types::{EntryPayload, Member};
 pub use wal::{GroupId, Local, SyncMode};
 
 pub use env::disk;

@@ -186,9 +186,13 @@ impl EntryBuilder {
     /// Adds one write, packed by [`argv::pack`]. The caller has checked its name, arity and database.
     pub fn command(&mut self, db: u16, packed: &[u8]) -> &mut EntryBuilder {
         debug_assert!(is_one_command(packed), "exactly one packed command");
+        self.command_prefix(db).extend(packed)
+    }
+
+    /// Starts a [command](Self::command), whose packed bytes must follow.
+    pub fn command_prefix(&mut self, db: u16) -> &mut EntryBuilder {
         self.bytes.push(COMMAND);
         argv::put_varint(&mut self.bytes, u64::from(db));
-        self.bytes.extend_from_slice(packed);
         self
     }
 

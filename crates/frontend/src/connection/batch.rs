@@ -6,7 +6,7 @@ use super::*;
 pub(super) const BATCH_COMMANDS: usize = 256;
 /// A batch takes commands until it is this large.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
-/// Most bytes that are reserved for a new batch, whatever the client has already sent.
+/// Most bytes that are reserved for a new batch of small commands. Large ones get more, because growing would copy them.
 const RESERVED_BYTES: usize = 32 * 1024;
 /// Sinks kept for later batches.
 pub(super) const SPARE_SINKS: usize = 4;
@@ -166,7 +166,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let open = self.pipeline.open_batch_or_insert_with(|| {
             let mut batch = options.batch();
-            batch.reserve(self.unread.min(RESERVED_BYTES));
+            batch.reserve(self.unread.min(bytes.saturating_mul(limit).clamp(RESERVED_BYTES, BATCH_BYTES)));
             Open {
                 options,
                 arrived: self.arrived,

@@ -1,14 +1,21 @@
 //! The commands from one client read that travel together to one shard, and the sink for their replies.
 
+use crate::shard::batch_buffer::BatchBuffer;
 use crate::shard::blocked::Waiter;
 use crate::shard::sessions::{Closure, SinkContents};
 use kvorum_cluster::{BASE_LEVEL, BatchTag, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, Sink, Slot, lookup};
-use kvorum_raft::copying;
+use kvorum_raft::{EntryPayload, copying};
 use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Reserved for the length prefix of an argument.
+const LENGTH_BYTES: usize = 3;
+
+/// Redis does not flag SET as fast, but up to this size it is: large old values are freed in the background.
+const FAST_SET_BYTES: usize = 4 << 10;
 
 /// Receives the replies of a [`Batch`], one per command and in order.
 pub trait ReplySink: Sink + Any + Send {
@@ -85,7 +92,7 @@ impl ReplySink for NullSink {
 /// The arguments of all commands are packed in one buffer, in the format of the log.
 #[derive(Default, Debug)]
 pub struct Batch {
-    packed: Vec<u8>,
+    packed: BatchBuffer,
     items: Vec<Item>,
     writes: usize,
     /// Writes that may grow the data.
@@ -111,6 +118,7 @@ struct Item {
     command: &'static Command,
     db: u16,
     runs_lua: bool,
+    is_fast: bool,
     end: usize,
 }
 
@@ -197,14 +205,14 @@ impl Batch {
 
     /// Appends a command; `argv[0]` is its name. The command must be a read or a write of the keyspace.
     pub fn push(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
-        let bytes = argv.iter().map(|arg| arg.len()).sum();
-        copying(bytes, || argv::pack(&mut self.packed, argv.iter().copied()));
+        let bytes = argv.iter().map(|arg| arg.len() + LENGTH_BYTES).sum();
+        copying(bytes, || argv::pack(self.packed.reserve(bytes), argv.iter().copied()));
         self.add_item(command, db, argv);
     }
 
     /// Like [`push`](Batch::push), for exactly one valid command in the format of the log.
     pub fn push_packed(&mut self, command: &'static Command, db: u16, packed: &[u8]) {
-        copying(packed.len(), || self.packed.extend_from_slice(packed));
+        copying(packed.len(), || self.packed.reserve(packed.len()).extend_from_slice(packed));
         if command.transaction {
             self.add_item(command, db, &argv::unpack(&mut { packed }).expect("the caller has validated it"));
         } else {
@@ -224,7 +232,10 @@ impl Batch {
             self.needing_keys += usize::from(command.needs_keys());
         }
         self.growing += usize::from(may_grow(command));
-        self.items.push(Item { command, db, runs_lua, end: self.packed.len() });
+        let end = self.packed.len();
+        let bytes = end - self.items.last().map_or(0, |item| item.end);
+        let is_fast = command.flags.has(Flags::FAST) || bytes <= FAST_SET_BYTES && command.name == "set";
+        self.items.push(Item { command, db, runs_lua, is_fast, end });
     }
 
     /// Keeps the first `len` commands of a batch that has not been submitted.
@@ -259,6 +270,16 @@ impl Batch {
     /// All commands in the format of the log, one after the other.
     pub(crate) fn packed(&self) -> &[u8] {
         &self.packed
+    }
+
+    /// Whether the batch is one large write whose buffer can be [shared](Self::share_as_entry) with the log.
+    pub(crate) fn can_become_entry(&self) -> bool {
+        self.packed.can_become_entry() && self.len() == 1 && self.logs(0)
+    }
+
+    /// Returns an entry that consists of `prefix` and the command. The batch keeps its content.
+    pub(crate) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryPayload {
+        self.packed.share_as_entry(prefix)
     }
 
     /// Rebuilds a batch from [`Batch::packed`]. All its commands are for one database.
@@ -332,9 +353,14 @@ impl Batch {
         self.items[n].command
     }
 
+    /// Whether a command is too short to be worth timing on its own.
+    pub(crate) fn is_fast(&self, n: usize) -> bool {
+        self.items[n].is_fast
+    }
+
     pub(crate) fn item(&self, n: usize) -> BatchItem<'_> {
         let start = if n == 0 { 0 } else { self.items[n - 1].end };
-        let Item { command, db, runs_lua, end } = self.items[n];
+        let Item { command, db, runs_lua, end, .. } = self.items[n];
         let refused = self.refuses_growth && may_grow(command);
         BatchItem { command, db, packed: &self.packed[start..end], refused, runs_lua }
     }

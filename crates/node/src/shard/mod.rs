@@ -1,6 +1,7 @@
 //! The handle of a shard's replica on this server. Connections read from it and submit writes to it.
 
 pub(crate) mod batch;
+mod batch_buffer;
 pub(crate) mod blocked;
 pub(crate) mod clock;
 pub(crate) mod copy;

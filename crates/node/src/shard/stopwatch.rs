@@ -1,7 +1,6 @@
 //! Measures how long commands run, for the slow log and for cost statistics. The time for the log, the majority and the network does not count.
 
 use crate::shard::batch::{Batch, ReplySink};
-use kvorum_keyspace::Flags;
 use std::time::{Duration, Instant};
 
 /// Times the commands of one batch after the other.
@@ -47,8 +46,7 @@ impl Stopwatch {
     /// Command `n` has run. `last` says that no other command of the batch follows at once.
     pub(crate) fn ran(&mut self, batch: &Batch, n: usize, last: bool, out: &mut dyn ReplySink) {
         let Some(since) = self.since else { return };
-        let fast = |n| batch.command(n).flags.has(Flags::FAST);
-        if !self.exact && !last && fast(n) && fast(n + 1) {
+        if !self.exact && !last && batch.is_fast(n) && batch.is_fast(n + 1) {
             self.waiting += 1;
             return;
         }
@@ -133,6 +131,13 @@ mod tests {
             watch.ran(&batch, n, n == 3, &mut out);
         }
         out.noted
+    }
+
+    #[test]
+    fn only_a_small_set_counts_as_fast() {
+        let set = |bytes| crate::shard::testing::batch(&format!("SET key {}", "x".repeat(bytes)));
+        assert!(set(4000).is_fast(0));
+        assert!(!set(5000).is_fast(0));
     }
 
     #[test]

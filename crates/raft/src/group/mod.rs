@@ -25,7 +25,7 @@ use crate::{
     replica::{RaftNode, State, heartbeats},
     snapshot::{Managed, SnapshotError, SnapshotStats, Snapshots},
     transport::{ENTRY_BYTES, Inbound},
-    types::{Member, data_payload},
+    types::{EntryPayload, Member},
     wal::{GroupId, Local, SyncMode},
 };
 
@@ -162,14 +162,22 @@ impl Group {
     }
 
     /// Proposes an entry. Waits only for room in the group's queue, which determines the order of the proposals. In this process,
-    /// [`Machine::apply`](crate::Machine::apply) gets `local` together with the entry. `data` is not copied if it has a spare
-    /// byte of capacity and no other owner.
+    /// [`Machine::apply`](crate::Machine::apply) gets `local` together with the entry.
     pub async fn propose(&self, data: Bytes, local: Option<Local>) -> Result<Proposal, ProposeError> {
-        if data.len() >= ENTRY_BYTES {
-            return Err(ProposeError::TooLarge { bytes: data.len() });
+        self.propose_payload(EntryPayload::new(data), local).await
+    }
+
+    /// Like [`Group::propose`], for content that is already encoded.
+    pub async fn propose_payload(
+        &self,
+        payload: EntryPayload,
+        local: Option<Local>,
+    ) -> Result<Proposal, ProposeError> {
+        if payload.content_len() >= ENTRY_BYTES {
+            return Err(ProposeError::TooLarge { bytes: payload.content_len() });
         }
         let ticket = Arc::default();
-        let data = Data { payload: data_payload(data), local, ticket: Some(Arc::clone(&ticket)) };
+        let data = Data { payload: payload.0, local, ticket: Some(Arc::clone(&ticket)) };
         Ok(Proposal::new(self.inner().propose(data).await, ticket, &self.inner().shared))
     }
 

@@ -159,6 +159,26 @@ impl From<Malformed> for io::Error {
     }
 }
 
+/// The caller's content, encoded for the log. Once encoded, it can be shared without forcing a copy.
+#[derive(Debug)]
+pub struct EntryPayload(pub(crate) Bytes);
+
+impl EntryPayload {
+    /// `content` is not copied if it has a spare byte of capacity and no other owner.
+    pub fn new(content: Bytes) -> EntryPayload {
+        EntryPayload(data_payload(content))
+    }
+
+    /// The content, in the same memory.
+    pub fn content(&self) -> Bytes {
+        self.0.slice(..self.content_len())
+    }
+
+    pub(crate) fn content_len(&self) -> usize {
+        self.0.len() - 1
+    }
+}
+
 /// Encodes content of the caller, in place if it has a spare byte of capacity and no other owner.
 pub(crate) fn data_payload(content: Bytes) -> Bytes {
     let mut payload = content.try_into_mut().unwrap_or_else(|shared| {

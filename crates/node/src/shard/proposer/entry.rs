@@ -4,11 +4,10 @@ use super::submission::Submission;
 use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE};
 use crate::shard::sessions::BatchLog;
 use crate::shard::state::{Pending, local};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{EntryBuilder, Header};
-use kvorum_raft::ProposeError;
 use kvorum_raft::wal::Purpose;
+use kvorum_raft::{EntryPayload, ProposeError};
 use std::sync::Arc;
 
 /// Overhead of a command in an entry: one byte for its kind, and one for a database number below 128.
@@ -30,7 +29,7 @@ impl Proposer {
         &self,
         submissions: Vec<Submission>,
         is_alone: bool,
-    ) -> Option<(Bytes, Arc<Pending>)> {
+    ) -> Option<(EntryPayload, Arc<Pending>)> {
         let mut submissions = self.admit(submissions);
         submissions.retain(|submission| submission.cancellation.start());
         if submissions.is_empty() {
@@ -42,29 +41,37 @@ impl Proposer {
         }
         let eviction = self.eviction(is_alone, true);
         let header = self.header_for(&mut submissions);
+        let is_in_place = eviction.len_bytes() == 0
+            && matches!(&submissions[..], [only] if only.batch.can_become_entry() && !only.is_uploaded());
+        let shared_bytes = if is_in_place { submissions[0].batch.size_bytes() } else { 0 };
         // Allocate the exact size: the log keeps the last entries in memory with their whole capacity.
         let items = submissions.iter().flat_map(Submission::writes);
         let bytes: usize = items.map(|item| item.packed.len() + PART_BYTES).sum();
-        let bytes = bytes + submissions.iter().map(Submission::session_bytes).sum::<usize>();
+        let bytes = bytes + submissions.iter().map(Submission::session_bytes).sum::<usize>() - shared_bytes;
         let mut builder = EntryBuilder::with_capacity(header, OVERHEAD_BYTES + bytes + eviction.len_bytes());
         if self.replica.is_due(header.clock_ms) {
             let writes: usize = submissions.iter().map(|submission| submission.batch.writes()).sum();
             builder.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
         }
         for submission in &submissions {
-            add_batch(&mut builder, submission);
+            add_batch(&mut builder, submission, is_in_place);
         }
         eviction.add_to(&mut builder);
         // Writes that may grow the data have already been rejected individually.
-        if self.wal.admit(Purpose::Upkeep, builder.len_bytes() as u64).is_err() {
+        if self.wal.admit(Purpose::Upkeep, (builder.len_bytes() + shared_bytes) as u64).is_err() {
             submissions.into_iter().for_each(Submission::no_space);
             return None;
         }
-        Some((builder.finish().into(), Pending::new(submissions)))
+        let entry = if is_in_place {
+            submissions[0].batch.share_as_entry(&builder.finish())
+        } else {
+            EntryPayload::new(builder.finish().into())
+        };
+        Some((entry, Pending::new(submissions)))
     }
 
-    pub(super) async fn propose_client_entry(&self, entry: Bytes, pending: Arc<Pending>) -> InFlight {
-        let proposal = self.group.propose(entry, Some(local(&pending))).await;
+    pub(super) async fn propose_client_entry(&self, entry: EntryPayload, pending: Arc<Pending>) -> InFlight {
+        let proposal = self.group.propose_payload(entry, Some(local(&pending))).await;
         Box::pin(async move { Completion::Client(pending, async { proposal?.await.map(|_| ()) }.await) })
     }
 
@@ -94,7 +101,8 @@ impl Proposer {
     }
 }
 
-fn add_batch(builder: &mut EntryBuilder, submission: &Submission) {
+/// With `is_in_place`, leaves out the bytes of the batch's only command.
+fn add_batch(builder: &mut EntryBuilder, submission: &Submission, is_in_place: bool) {
     let batch = &submission.batch;
     let log = BatchLog::of(batch);
     if let Some(log) = &log {
@@ -105,6 +113,8 @@ fn add_batch(builder: &mut EntryBuilder, submission: &Submission) {
     for (n, item) in batch.iter().enumerate() {
         if n + 1 == batch.len() && submission.is_uploaded() {
             builder.assembled(item.db, item.packed.len() as u64);
+        } else if is_in_place {
+            builder.command_prefix(item.db);
         } else if batch.logs(n) {
             builder.command(item.db, item.packed);
         } else if let Some(part) = log.as_ref().and_then(|log| log.instead_of(n)) {
