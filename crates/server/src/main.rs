@@ -2,10 +2,8 @@
 
 mod cli;
 
+use kvorum_global_allocator as _;
 use std::process::ExitCode;
-
-#[global_allocator]
-static ALLOCATOR: kvorum_allocator::Allocator = kvorum_allocator::Allocator;
 
 fn main() -> ExitCode {
     kvorum_allocator::configure();

@@ -16,6 +16,7 @@ fn dist_resets_every_override_that_it_inherits() {
     assert!(!inherited.is_empty(), "the overrides of `release` were not found");
     let expected: BTreeMap<_, _> = inherited.into_keys().map(|key| (key, "3")).collect();
     assert_eq!(table("[profile.dist.package]"), expected);
+    assert_eq!(table("[profile.dist]")["opt-level"], "3");
 }
 
 #[test]
