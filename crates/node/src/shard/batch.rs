@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Reserved for the length prefix of an argument.
 const LENGTH_BYTES: usize = 3;
 
-/// Redis does not flag SET as fast, but up to this size it is: large old values are freed in the background.
+/// The largest key and value, together, of a SET that counts as fast.
 const FAST_SET_BYTES: usize = 4 << 10;
 
 /// Receives the replies of a [`Batch`], one per command and in order.
@@ -142,8 +142,18 @@ impl<'a> BatchItem<'a> {
 }
 
 /// Whether Redis refuses the command when memory is full (flag `DENYOOM`).
+#[inline]
 fn may_grow(command: &Command) -> bool {
     command.is_write() && command.flags.has(Flags::DENYOOM)
+}
+
+/// Redis does not flag SET as fast. It is if the new value is small, and no option reads the old one.
+#[inline]
+fn is_fast_set(command: &Command, argv: Args<'_>) -> bool {
+    let ("set", [_, key, value, options @ ..]) = (command.name, argv) else { return false };
+    // GET, IFEQ, IFNE, IFDEQ and IFDNE.
+    let reads_old_value = |option: &&[u8]| matches!(option, [b'g' | b'G' | b'i' | b'I', ..]);
+    key.len() + value.len() <= FAST_SET_BYTES && !options.iter().any(reads_old_value)
 }
 
 impl Batch {
@@ -163,6 +173,7 @@ impl Batch {
     }
 
     /// Makes room for commands that take so many bytes in a request.
+    #[inline]
     pub fn reserve(&mut self, bytes: usize) {
         const SHORT: usize = 24;
         self.packed.reserve(bytes);
@@ -204,6 +215,7 @@ impl Batch {
     }
 
     /// Appends a command; `argv[0]` is its name. The command must be a read or a write of the keyspace.
+    #[inline]
     pub fn push(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
         let bytes = argv.iter().map(|arg| arg.len() + LENGTH_BYTES).sum();
         copying(bytes, || argv::pack(self.packed.reserve(bytes), argv.iter().copied()));
@@ -211,6 +223,7 @@ impl Batch {
     }
 
     /// Like [`push`](Batch::push), for exactly one valid command in the format of the log.
+    #[inline]
     pub fn push_packed(&mut self, command: &'static Command, db: u16, packed: &[u8]) {
         copying(packed.len(), || self.packed.reserve(packed.len()).extend_from_slice(packed));
         if command.transaction {
@@ -220,7 +233,7 @@ impl Batch {
         }
     }
 
-    /// Registers the command that was packed last. Only a transaction needs its arguments.
+    /// Registers the command that was packed last. A transaction needs its arguments; without them, a SET is timed on its own.
     #[inline(always)]
     fn add_item(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
         let runs_lua = command.runs_lua(argv);
@@ -233,8 +246,7 @@ impl Batch {
         }
         self.growing += usize::from(may_grow(command));
         let end = self.packed.len();
-        let bytes = end - self.items.last().map_or(0, |item| item.end);
-        let is_fast = command.flags.has(Flags::FAST) || bytes <= FAST_SET_BYTES && command.name == "set";
+        let is_fast = command.flags.has(Flags::FAST) || is_fast_set(command, argv);
         self.items.push(Item { command, db, runs_lua, is_fast, end });
     }
 
@@ -298,12 +310,14 @@ impl Batch {
     }
 
     /// Whether a command goes through the log.
+    #[inline]
     pub(crate) fn logs(&self, n: usize) -> bool {
         let Item { command, runs_lua, .. } = self.items[n];
         (command.is_write() || self.is_tried && runs_lua) && !(self.refuses_growth && may_grow(command))
     }
 
     /// Number of commands.
+    #[inline]
     pub fn len(&self) -> usize {
         self.items.len()
     }
@@ -329,6 +343,7 @@ impl Batch {
     }
 
     /// Size of all commands together, in bytes.
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         self.packed.len()
     }
@@ -358,6 +373,7 @@ impl Batch {
         self.items[n].is_fast
     }
 
+    #[inline]
     pub(crate) fn item(&self, n: usize) -> BatchItem<'_> {
         let start = if n == 0 { 0 } else { self.items[n - 1].end };
         let Item { command, db, runs_lua, end, .. } = self.items[n];

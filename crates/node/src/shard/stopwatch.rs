@@ -134,10 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_small_set_counts_as_fast() {
-        let set = |bytes| crate::shard::testing::batch(&format!("SET key {}", "x".repeat(bytes)));
-        assert!(set(4000).is_fast(0));
-        assert!(!set(5000).is_fast(0));
+    fn a_set_is_fast_unless_it_is_large_or_reads_the_old_value() {
+        let is_fast = |rest: &str| crate::shard::testing::batch(&format!("SET key {rest}")).is_fast(0);
+        for rest in ["get", "v NX PX 100", &"x".repeat(4000)] {
+            assert!(is_fast(rest), "{rest}");
+        }
+        for rest in ["v EX 1 get", "v IFDNE 0000000000000000", &"x".repeat(5000)] {
+            assert!(!is_fast(rest), "{rest}");
+        }
     }
 
     #[test]
