@@ -61,20 +61,19 @@ impl BatchBuffer {
 
     /// Returns `prefix` followed by the commands, which are copied only if the prefix exceeds the headroom.
     pub(super) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryPayload {
-        let content = match std::mem::take(self) {
+        let entry = match std::mem::take(self) {
             BatchBuffer::Owned { mut bytes, headroom } if prefix.len() <= headroom => {
                 let start = headroom - prefix.len();
                 bytes[start..headroom].copy_from_slice(prefix);
-                Bytes::from(bytes).split_off(start)
+                EntryPayload::new(bytes).skip(start)
             }
             commands => {
                 let mut bytes = Vec::with_capacity(prefix.len() + commands.len() + TAILROOM_BYTES);
                 bytes.extend_from_slice(prefix);
                 bytes.extend_from_slice(&commands);
-                bytes.into()
+                EntryPayload::new(bytes)
             }
         };
-        let entry = EntryPayload::new(content);
         *self = BatchBuffer::Shared(entry.content().slice(prefix.len()..));
         entry
     }
@@ -92,7 +91,7 @@ impl Deref for BatchBuffer {
     #[inline]
     fn deref(&self) -> &[u8] {
         match self {
-            BatchBuffer::Owned { bytes, headroom } => &bytes[*headroom..],
+            BatchBuffer::Owned { bytes, headroom } => bytes.split_at(*headroom).1,
             BatchBuffer::Shared(bytes) => bytes,
         }
     }

@@ -164,7 +164,7 @@ impl Group {
     /// Proposes an entry. Waits only for room in the group's queue, which determines the order of the proposals. In this process,
     /// [`Machine::apply`](crate::Machine::apply) gets `local` together with the entry.
     pub async fn propose(&self, data: Bytes, local: Option<Local>) -> Result<Proposal, ProposeError> {
-        self.propose_payload(EntryPayload::new(data), local).await
+        self.propose_payload(EntryPayload::new(data.into()), local).await
     }
 
     /// Like [`Group::propose`], for content that is already encoded.

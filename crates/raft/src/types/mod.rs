@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use kvorum_proto::raft as wire;
 use prost::Message;
 
@@ -164,9 +164,18 @@ impl From<Malformed> for io::Error {
 pub struct EntryPayload(pub(crate) Bytes);
 
 impl EntryPayload {
-    /// `content` is not copied if it has a spare byte of capacity and no other owner.
-    pub fn new(content: Bytes) -> EntryPayload {
-        EntryPayload(data_payload(content))
+    /// The content is not copied if the vector has a spare byte of capacity.
+    pub fn new(mut content: Vec<u8>) -> EntryPayload {
+        content.reserve_exact(1);
+        content.push(KIND_DATA);
+        EntryPayload(content.into())
+    }
+
+    /// Drops the first `bytes` of the content.
+    #[must_use]
+    pub fn skip(self, bytes: usize) -> EntryPayload {
+        assert!(bytes <= self.content_len());
+        EntryPayload(self.0.slice(bytes..))
     }
 
     /// The content, in the same memory.
@@ -177,17 +186,6 @@ impl EntryPayload {
     pub(crate) fn content_len(&self) -> usize {
         self.0.len() - 1
     }
-}
-
-/// Encodes content of the caller, in place if it has a spare byte of capacity and no other owner.
-pub(crate) fn data_payload(content: Bytes) -> Bytes {
-    let mut payload = content.try_into_mut().unwrap_or_else(|shared| {
-        let mut copy = BytesMut::with_capacity(shared.len() + 1);
-        copy.put_slice(&shared);
-        copy
-    });
-    payload.put_u8(KIND_DATA);
-    payload.freeze()
 }
 
 pub(crate) fn blank_payload() -> Bytes {
@@ -323,7 +321,7 @@ mod tests {
     #[test]
     fn payloads_survive_the_log() {
         assert_eq!(Payload::decode(&blank_payload()).unwrap(), Payload::Blank);
-        let data = data_payload(Bytes::from_static(b"abc"));
+        let data = EntryPayload::new(b"abc".to_vec()).0;
         assert_eq!(Payload::decode(&data).unwrap(), Payload::Data("abc".into()));
         let members = (1..=4).map(|id| (id, Member { server: id * 10, addr: format!("h{id}:1") })).collect();
         let voters = vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])];
@@ -366,9 +364,8 @@ mod tests {
     fn content_with_room_is_not_copied() {
         let mut buffer = Vec::with_capacity(16);
         buffer.extend_from_slice(b"abc");
-        let content = Bytes::from(buffer);
-        let at = content.as_ptr();
-        assert_eq!(data_payload(content).as_ptr(), at);
+        let at = buffer.as_ptr();
+        assert_eq!(EntryPayload::new(buffer).0.as_ptr(), at);
     }
 
     #[test]

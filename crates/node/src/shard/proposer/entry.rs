@@ -65,7 +65,7 @@ impl Proposer {
         let entry = if is_in_place {
             submissions[0].batch.share_as_entry(&builder.finish())
         } else {
-            EntryPayload::new(builder.finish().into())
+            EntryPayload::new(builder.finish())
         };
         Some((entry, Pending::new(submissions)))
     }

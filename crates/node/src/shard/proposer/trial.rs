@@ -151,6 +151,6 @@ impl Proposer {
             self.wal.admit(Purpose::Upkeep, parts.len() as u64).map_err(|_| UploadError::NoSpace)?;
             entry.guard(next_index, 0).extend(parts);
         }
-        Ok(EntryPayload::new(entry.finish().into()))
+        Ok(EntryPayload::new(entry.finish()))
     }
 }
