@@ -41,7 +41,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
 
 /// The part of a key that is hashed for its slot.
 pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
+    let Some(open) = memchr::memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
     match rest.iter().position(|&b| b == b'}') {
         Some(0) | None => key,

@@ -6,7 +6,7 @@ use super::*;
 pub(super) const BATCH_COMMANDS: usize = 256;
 /// A batch takes commands until it is this large.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
-/// Most bytes that are reserved for a new batch of small commands. Large ones get more, because growing would copy them.
+/// Most bytes that are reserved for a new batch of small commands.
 const RESERVED_BYTES: usize = 32 * 1024;
 /// Sinks kept for later batches.
 pub(super) const SPARE_SINKS: usize = 4;
@@ -166,7 +166,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let open = self.pipeline.open_batch_or_insert_with(|| {
             let mut batch = options.batch();
-            batch.reserve(self.unread.min(bytes.saturating_mul(limit).clamp(RESERVED_BYTES, BATCH_BYTES)));
+            let mut reserved = self.unread.min(RESERVED_BYTES);
+            // Growing would copy large commands again. Spare capacity is not charged, so this needs free memory.
+            if self.unread > reserved && self.shared.port.server.allowance.is_mostly_free() {
+                reserved = self.unread.min(bytes.saturating_mul(limit)).clamp(reserved, BATCH_BYTES);
+            }
+            batch.reserve(reserved);
             Open {
                 options,
                 arrived: self.arrived,
@@ -470,7 +475,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         // Replies leave together, so each command took as long as the whole batch.
         let latency = elapsed + since.saturating_duration_since(arrived);
         for &(command, times) in &commands.0 {
-            let share = elapsed.mul_f64(times as f64 / total as f64);
+            let share = if times == total { elapsed } else { elapsed.mul_f64(times as f64 / total as f64) };
             self.tally.call(command, times as u64, share);
             if tracked {
                 self.tally.latency(command, times as u64, latency);

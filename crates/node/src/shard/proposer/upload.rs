@@ -48,7 +48,9 @@ impl Uploads {
 
     /// Takes the submissions with large writes out of `waiting`, and starts the next upload if possible.
     pub(super) fn start_next(&mut self, proposer: &Proposer, waiting: &mut Vec<Submission>) {
-        self.queue.extend(waiting.extract_if(.., |submission| submission.wants_upload()));
+        if waiting.iter().any(Submission::wants_upload) {
+            self.queue.extend(waiting.extract_if(.., |submission| submission.wants_upload()));
+        }
         self.queue.retain(|submission| !submission.is_unwanted());
         // The chunks of another upload would displace those of an uploaded write that is not proposed yet.
         if self.running.is_none()
