@@ -59,7 +59,9 @@ fn port_of(addr: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_command() -> Result<()> {
-    let mut cluster = Cluster::start(Shape::default()).await?;
+    // The last checks use direct connections to the leader, which must not move back after a restart.
+    let settings = vec!["leader-balance = false".to_owned()];
+    let mut cluster = Cluster::start(Shape { settings, ..Shape::default() }).await?;
     let is_over = Arc::new(AtomicBool::new(false));
     let (mut client, ends) = (cluster.client(), Arc::clone(&is_over));
     let load = tokio::spawn(async move {
