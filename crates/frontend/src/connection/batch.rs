@@ -331,7 +331,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let Some(running) = self.pipeline.running_mut(index) else { continue };
             let outcome = match &mut running.work {
                 Work::Batch(batch) => batch.as_mut().poll(cx),
-                Work::Later(later) => later.poll(cx).map(|reply| {
+                Work::Later(later) => {
+                    let Poll::Ready(reply) = later.poll(cx) else { continue };
                     if let Some(mut slow) = running.slow.take() {
                         if later.is_busy {
                             slow.took = clock::since(running.since);
@@ -340,8 +341,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     }
                     let mut out = Box::new(BatchOutcome::new(running.options.protocol));
                     reply(&mut out);
-                    Ok(out)
-                }),
+                    Poll::Ready(Ok(out))
+                }
             };
             if let Poll::Ready(outcome) = outcome {
                 progress = true;
