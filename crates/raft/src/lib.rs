@@ -57,7 +57,7 @@ pub use transport::{
 };
 pub use types::status::{GroupStats, Position, ProposeError, Role, Status};
 pub use types::timing::RaftTiming;
-pub use types::{EntryPayload, Member};
+pub use types::{EntryContent, Member};
 pub use wal::{GroupId, Local, SyncMode};
 
 pub use env::disk;

@@ -626,7 +626,7 @@ impl ShardMachine {
         let mut parts = entry.parts();
         let mut batch = None;
         let mut prefetcher = None;
-        let mut group = Vec::new();
+        let mut group = Vec::with_capacity(FETCHED);
         loop {
             group.extend(parts.by_ref().take(FETCHED));
             if group.is_empty() {

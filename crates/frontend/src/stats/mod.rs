@@ -403,9 +403,6 @@ impl Tally {
 
     /// Adds all counts to the port's counters and resets them. Returns how many commands were called.
     pub(crate) fn flush(&mut self, stats: &PortStats) -> u64 {
-        if self.commands.is_empty() {
-            return 0;
-        }
         let mut processed = 0;
         for count in self.commands.drain(..) {
             processed += count.calls;

@@ -105,7 +105,7 @@ impl Image for Frozen {
 
 /// Proposes one command. Returns `Ok` once it is applied on this server.
 pub(crate) async fn propose(group: &Group, command: &MetaCommand) -> Result<(), ProposeError> {
-    group.propose(command.encode().into(), None).await?.await.map(|_| ())
+    group.propose(command.encode(), None).await?.await.map(|_| ())
 }
 
 /// The job that watches this server's replica of the meta group, and takes the turns of that group's leader.

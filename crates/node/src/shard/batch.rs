@@ -6,7 +6,7 @@ use crate::shard::sessions::{Closure, SinkContents};
 use kvorum_cluster::{BASE_LEVEL, BatchTag, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, Sink, Slot, lookup};
-use kvorum_raft::{EntryPayload, copying};
+use kvorum_raft::{EntryContent, copying};
 use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
@@ -290,7 +290,7 @@ impl Batch {
     }
 
     /// Returns an entry that consists of `prefix` and the command. The batch keeps its content.
-    pub(crate) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryPayload {
+    pub(crate) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryContent {
         self.packed.share_as_entry(prefix)
     }
 

@@ -1,7 +1,7 @@
 //! The packed commands of a batch. A large buffer starts with headroom, so that it can become a log entry in place.
 
 use bytes::Bytes;
-use kvorum_raft::EntryPayload;
+use kvorum_raft::EntryContent;
 use std::ops::Deref;
 
 /// Smaller buffers are cheap to copy, and get no headroom.
@@ -60,18 +60,18 @@ impl BatchBuffer {
     }
 
     /// Returns `prefix` followed by the commands, which are copied only if the prefix exceeds the headroom.
-    pub(super) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryPayload {
+    pub(super) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryContent {
         let entry = match std::mem::take(self) {
             BatchBuffer::Owned { mut bytes, headroom } if prefix.len() <= headroom => {
                 let start = headroom - prefix.len();
                 bytes[start..headroom].copy_from_slice(prefix);
-                EntryPayload::new(bytes).skip(start)
+                EntryContent::from(bytes).skip(start)
             }
             commands => {
                 let mut bytes = Vec::with_capacity(prefix.len() + commands.len() + TAILROOM_BYTES);
                 bytes.extend_from_slice(prefix);
                 bytes.extend_from_slice(&commands);
-                EntryPayload::new(bytes)
+                EntryContent::from(bytes)
             }
         };
         *self = BatchBuffer::Shared(entry.content().slice(prefix.len()..));

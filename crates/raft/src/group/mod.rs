@@ -14,7 +14,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::AbortHandle};
@@ -25,7 +24,7 @@ use crate::{
     replica::{RaftNode, State, heartbeats},
     snapshot::{Managed, SnapshotError, SnapshotStats, Snapshots},
     transport::{ENTRY_BYTES, Inbound},
-    types::{EntryPayload, Member},
+    types::{EntryContent, Member},
     wal::{GroupId, Local, SyncMode},
 };
 
@@ -163,21 +162,17 @@ impl Group {
 
     /// Proposes an entry. Waits only for room in the group's queue, which determines the order of the proposals. In this process,
     /// [`Machine::apply`](crate::Machine::apply) gets `local` together with the entry.
-    pub async fn propose(&self, data: Bytes, local: Option<Local>) -> Result<Proposal, ProposeError> {
-        self.propose_payload(EntryPayload::new(data.into()), local).await
-    }
-
-    /// Like [`Group::propose`], for content that is already encoded.
-    pub async fn propose_payload(
+    pub async fn propose(
         &self,
-        payload: EntryPayload,
+        content: impl Into<EntryContent>,
         local: Option<Local>,
     ) -> Result<Proposal, ProposeError> {
-        if payload.content_len() >= ENTRY_BYTES {
-            return Err(ProposeError::TooLarge { bytes: payload.content_len() });
+        let content = content.into();
+        if content.len() >= ENTRY_BYTES {
+            return Err(ProposeError::TooLarge { bytes: content.len() });
         }
         let ticket = Arc::default();
-        let data = Data { payload: payload.0, local, ticket: Some(Arc::clone(&ticket)) };
+        let data = Data { payload: content.0, local, ticket: Some(Arc::clone(&ticket)) };
         Ok(Proposal::new(self.inner().propose(data).await, ticket, &self.inner().shared))
     }
 

@@ -834,7 +834,7 @@ mod tests {
         let store = &group.inner().shared.snapshots;
         group.snapshot().await.unwrap();
         let older = store.current().unwrap();
-        group.propose(vec![0].into(), None).await.unwrap().await.unwrap();
+        group.propose(vec![0], None).await.unwrap().await.unwrap();
         let index = group.snapshot().await.unwrap();
         store.replace(older);
         assert_eq!(store.finished().unwrap(), [(index, store.current().unwrap().path.clone())]);
@@ -843,7 +843,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_background_snapshot_becomes_urgent_when_a_caller_waits() {
         let (_host, group) = leader_on_a_slow_disk().await;
-        group.propose(vec![0; 64 << 10].into(), None).await.unwrap().await.unwrap();
+        group.propose(vec![0; 64 << 10], None).await.unwrap().await.unwrap();
 
         let urgency = || *group.inner().shared.snapshots.urgency.lock();
         eventually("a background snapshot begins", || urgency() != Urgency::High).await;

@@ -772,7 +772,7 @@ mod tests {
             let vote = Some(raft::Vote { term: 1, replica: 1, committed: true, election: 1 });
             let mut request = raft::AppendRequest { vote, ..request(0) };
             request.entries[0].index = 0;
-            request.entries[0].payload = crate::EntryPayload::new(vec![7; bytes]).0;
+            request.entries[0].payload = crate::EntryContent::from(vec![7; bytes]).0;
             let append = Append { group, to: 2, stream: 1, request };
             link.append(append, Answer::new(move |reply| _ = tell.send(reply)))
                 .map(|departure| (departure, answer))

@@ -161,29 +161,37 @@ impl From<Malformed> for io::Error {
 
 /// The caller's content, encoded for the log. Once encoded, it can be shared without forcing a copy.
 #[derive(Debug)]
-pub struct EntryPayload(pub(crate) Bytes);
+pub struct EntryContent(pub(crate) Bytes);
 
-impl EntryPayload {
+impl From<Vec<u8>> for EntryContent {
     /// The content is not copied if the vector has a spare byte of capacity.
-    pub fn new(mut content: Vec<u8>) -> EntryPayload {
+    fn from(mut content: Vec<u8>) -> EntryContent {
         content.reserve_exact(1);
         content.push(KIND_DATA);
-        EntryPayload(content.into())
+        EntryContent(content.into())
     }
+}
 
+impl From<Bytes> for EntryContent {
+    fn from(content: Bytes) -> EntryContent {
+        Vec::from(content).into()
+    }
+}
+
+impl EntryContent {
     /// Drops the first `bytes` of the content.
     #[must_use]
-    pub fn skip(self, bytes: usize) -> EntryPayload {
-        assert!(bytes <= self.content_len());
-        EntryPayload(self.0.slice(bytes..))
+    pub fn skip(self, bytes: usize) -> EntryContent {
+        assert!(bytes <= self.len());
+        EntryContent(self.0.slice(bytes..))
     }
 
     /// The content, in the same memory.
     pub fn content(&self) -> Bytes {
-        self.0.slice(..self.content_len())
+        self.0.slice(..self.len())
     }
 
-    pub(crate) fn content_len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len() - 1
     }
 }
@@ -321,7 +329,7 @@ mod tests {
     #[test]
     fn payloads_survive_the_log() {
         assert_eq!(Payload::decode(&blank_payload()).unwrap(), Payload::Blank);
-        let data = EntryPayload::new(b"abc".to_vec()).0;
+        let data = EntryContent::from(b"abc".to_vec()).0;
         assert_eq!(Payload::decode(&data).unwrap(), Payload::Data("abc".into()));
         let members = (1..=4).map(|id| (id, Member { server: id * 10, addr: format!("h{id}:1") })).collect();
         let voters = vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])];
@@ -365,7 +373,7 @@ mod tests {
         let mut buffer = Vec::with_capacity(16);
         buffer.extend_from_slice(b"abc");
         let at = buffer.as_ptr();
-        assert_eq!(EntryPayload::new(buffer).0.as_ptr(), at);
+        assert_eq!(EntryContent::from(buffer).0.as_ptr(), at);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::shard::state::{Pending, local};
 use futures::future::BoxFuture;
 use kvorum_cluster::{EntryBuilder, Header};
 use kvorum_raft::wal::Purpose;
-use kvorum_raft::{EntryPayload, ProposeError};
+use kvorum_raft::{EntryContent, ProposeError};
 use std::sync::Arc;
 
 /// Overhead of a command in an entry: one byte for its kind, and one for a database number below 128.
@@ -29,7 +29,7 @@ impl Proposer {
         &self,
         submissions: Vec<Submission>,
         is_alone: bool,
-    ) -> Option<(EntryPayload, Arc<Pending>)> {
+    ) -> Option<(EntryContent, Arc<Pending>)> {
         let mut submissions = self.admit(submissions);
         submissions.retain(|submission| submission.cancellation.start());
         if submissions.is_empty() {
@@ -65,13 +65,13 @@ impl Proposer {
         let entry = if is_in_place {
             submissions[0].batch.share_as_entry(&builder.finish())
         } else {
-            EntryPayload::new(builder.finish())
+            EntryContent::from(builder.finish())
         };
         Some((entry, Pending::new(submissions)))
     }
 
-    pub(super) async fn propose_client_entry(&self, entry: EntryPayload, pending: Arc<Pending>) -> InFlight {
-        let proposal = self.group.propose_payload(entry, Some(local(&pending))).await;
+    pub(super) async fn propose_client_entry(&self, entry: EntryContent, pending: Arc<Pending>) -> InFlight {
+        let proposal = self.group.propose(entry, Some(local(&pending))).await;
         Box::pin(async move { Completion::Client(pending, async { proposal?.await.map(|_| ()) }.await) })
     }
 

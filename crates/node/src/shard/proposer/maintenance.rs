@@ -17,7 +17,7 @@ const CLOCK_INTERVAL_MS: u64 = 5_000;
 
 impl Proposer {
     pub(super) async fn propose_maintenance(&self, entry: EntryBuilder) -> InFlight {
-        let proposal = self.group.propose(entry.finish().into(), None).await;
+        let proposal = self.group.propose(entry.finish(), None).await;
         // A failure needs no retry: the next leader proposes the same work.
         Box::pin(
             async move { Completion::Maintenance { is_applied: async { proposal?.await }.await.is_ok() } },

@@ -144,7 +144,7 @@ impl Proposer {
         }
         let activations = steps.iter().filter(|step| matches!(step, Step::Activate { .. })).count() as u64;
         let activations = self.replica.memory.expect_activations(activations);
-        let proposal = self.group.propose(builder.finish().into(), None).await;
+        let proposal = self.group.propose(builder.finish(), None).await;
         Some(Box::pin(async move {
             let outcome = async { proposal?.await }.await;
             drop(activations);

@@ -11,7 +11,7 @@ use super::{OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE};
 use crate::shard::state::{Pending, Tried};
 use kvorum_cluster::{EntryBuilder, Header};
 use kvorum_keyspace::Halt;
-use kvorum_raft::EntryPayload;
+use kvorum_raft::EntryContent;
 use kvorum_raft::wal::Purpose;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -134,7 +134,7 @@ impl Proposer {
         next_index: u64,
         parts: &[u8],
         is_large: bool,
-    ) -> Result<EntryPayload, UploadError> {
+    ) -> Result<EntryContent, UploadError> {
         let mut entry =
             EntryBuilder::with_capacity(header, OVERHEAD_BYTES + if is_large { 0 } else { parts.len() });
         if is_large {
@@ -151,6 +151,6 @@ impl Proposer {
             self.wal.admit(Purpose::Upkeep, parts.len() as u64).map_err(|_| UploadError::NoSpace)?;
             entry.guard(next_index, 0).extend(parts);
         }
-        Ok(EntryPayload::new(entry.finish()))
+        Ok(EntryContent::from(entry.finish()))
     }
 }

@@ -273,7 +273,7 @@ impl Uploader {
         let header = self.header.unwrap_or_else(|| header(&self.replica, &self.environment));
         let mut entry = EntryBuilder::with_capacity(header, self.chunk_bytes + OVERHEAD_BYTES);
         fill(&mut entry);
-        self.group.propose(entry.finish().into(), None).await.map_err(|error| match error {
+        self.group.propose(entry.finish(), None).await.map_err(|error| match error {
             ProposeError::TooLarge { .. } => UploadError::TooLarge,
             ProposeError::NotLeader { .. } | ProposeError::Lost => UploadError::NotLeader,
         })

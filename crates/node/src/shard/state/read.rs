@@ -23,7 +23,7 @@ const LONG_WAIT: Duration = Duration::from_millis(100);
 pub(super) const LONG_SCRIPTS: usize = 8;
 
 /// Number of commands whose data are fetched from memory together.
-const FETCHED: usize = 16;
+pub(super) const FETCHED: usize = 16;
 
 /// Number of commands that are read under one hold of the lock. Apply waits for at most this many reads.
 const READ_SLICE: usize = 64;

@@ -1,7 +1,7 @@
 //! Runs the scripts of waiting batches on the leader's state, and takes their changes back. The replies wait in drafts until the entry is applied.
 
 use super::ShardState;
-use super::read::{read_between, refuse};
+use super::read::{FETCHED, read_between, refuse};
 use crate::copies::CopyKind;
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::proposer::submission::Submission;
@@ -20,9 +20,6 @@ const TRIAL_BYTES: usize = 256 << 10;
 
 /// How long all scripts of a trial may hold the lock.
 const LOCK_TIME: Duration = Duration::from_millis(50);
-
-/// The keys of this many pipelined scripts are prefetched together.
-const PREFETCHED_SCRIPTS: usize = 16;
 
 /// The reply of a command that has run in a trial.
 pub(crate) struct Draft {
@@ -133,7 +130,7 @@ impl ShardState {
             trial.session(part);
         }
         for (n, item) in batch.iter().enumerate() {
-            if n.is_multiple_of(PREFETCHED_SCRIPTS) && n + 1 < batch.len() {
+            if n.is_multiple_of(FETCHED) && n + 1 < batch.len() {
                 prefetch_first_keys(trial.machine().keyspace(), batch, n);
             }
             if !batch.logs(n) {
@@ -198,7 +195,7 @@ impl ShardState {
 
 /// Prefetches `KEYS[1]` of the scripts from command `from` on.
 fn prefetch_first_keys(keyspace: &Keyspace, batch: &Batch, from: usize) {
-    let items = (from..batch.len()).take(PREFETCHED_SCRIPTS).map(|n| batch.item(n));
+    let items = (from..batch.len()).take(FETCHED).map(|n| batch.item(n));
     let scripts = items.filter(|item| {
         item.command.flags.has(Flags::RUNS_SCRIPT) && argv::argument(item.packed, 2) != Some(b"0")
     });

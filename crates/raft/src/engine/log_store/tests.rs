@@ -95,7 +95,7 @@ async fn the_log_passes_the_suite_of_openraft() {
 #[tokio::test(start_paused = true)]
 async fn entries_that_wait_to_be_applied_hold_no_payload() {
     let (_wal, store, _) = Fresh.build().await.unwrap();
-    let payload = crate::EntryPayload::new(vec![7; 1000]).0;
+    let payload = crate::EntryContent::from(vec![7; 1000]).0;
     let data = |index| Record { index, term: 1, leader: 9, payload: payload.clone(), local: None };
     finish(|done| store.0.append((0..3).map(data).collect(), done)).await.unwrap();
     let mut reader = crate::engine::log_reader::LogReader(store);
