@@ -149,11 +149,12 @@ async fn trial(
     system.harm(harm, victim, shard)?;
     let harming = harmed..Instant::now();
     tokio::time::sleep(AFTER).await;
-    let evidence = workers.stop_after_progress(LIMIT).await?;
+    let mut evidence = workers.stop_after_progress(LIMIT).await?;
     if harm != Harm::Handover {
         row.elected_ms.extend(system.elected(victim, &led, harmed_at)?.map(ms));
     }
     system.heal().await?;
+    let (lost, back) = evidence.losses(&mut system.client()).await?;
 
     // A leader transfer affects one shard; any other fault affects all shards that the server led.
     let led = if harm == Harm::Handover { vec![shard] } else { led };
@@ -174,7 +175,6 @@ async fn trial(
     }
     row.acknowledged += (0..shards.len()).map(|shard| evidence.acknowledged(shard).len()).sum::<usize>();
     row.stale_reads += evidence.stale_reads();
-    let (lost, back) = evidence.losses(&mut system.client()).await?;
     row.lost += lost;
     row.counters_back += back;
     for (kind, times) in evidence.errors() {

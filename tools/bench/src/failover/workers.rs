@@ -3,6 +3,7 @@
 //! Each SET has a key of its own, so no later write can hide that it was lost.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -37,14 +38,20 @@ pub(super) struct Workers {
     tasks: Vec<JoinHandle<Books>>,
 }
 
+struct AcknowledgedSet {
+    key: String,
+    at: Instant,
+    /// Set by [`Evidence::losses`].
+    is_lost: bool,
+}
+
 /// The recorded outcomes of one client.
 #[derive(Default)]
 pub(super) struct Books {
     shard: usize,
     /// The time of each acknowledged write.
     acknowledged: Vec<Instant>,
-    /// The keys of all acknowledged SETs.
-    keys: Vec<String>,
+    sets: Vec<AcknowledgedSet>,
     counter: String,
     /// The last number that INCR returned for the counter.
     count: u64,
@@ -153,9 +160,11 @@ impl Worker {
         self.books
     }
 
-    fn acknowledge(&mut self) {
-        self.books.acknowledged.push(Instant::now());
+    fn acknowledge(&mut self) -> Instant {
+        let now = Instant::now();
+        self.books.acknowledged.push(now);
         self.done.fetch_add(1, Ordering::Relaxed);
+        now
     }
 
     async fn write(&mut self) {
@@ -164,9 +173,9 @@ impl Worker {
         let key = key_in(&self.name, self.made, wanted);
         match self.client.call(&["SET", &key, "1"]).await {
             Outcome::Ok(value) if value == Value::ok() => {
-                self.acknowledge();
+                let at = self.acknowledge();
                 *self.currents[self.number].lock() = Some(key.clone());
-                self.books.keys.push(key);
+                self.books.sets.push(AcknowledgedSet { key, at, is_lost: false });
             }
             other => self.note(&other),
         }
@@ -221,16 +230,27 @@ impl Evidence {
     }
 
     /// Finds the longest gap between two acknowledged writes of a shard between two moments. Returns when it ended, and its length within
-    /// these moments.
+    /// these moments. A period with lost writes is a gap, because an isolated master may keep acknowledging.
     pub(super) fn longest_gap(
         &self,
         shard: usize,
         from: Instant,
         until: Instant,
     ) -> Option<(Instant, Duration)> {
-        let all = self.acknowledged(shard);
+        let mut all = self.acknowledged(shard);
+        if let Some(lost) = self.lost_period(shard) {
+            all.retain(|at| !lost.contains(at));
+        }
         let gaps = all.windows(2).filter(|two| two[1] > from && two[0] < until);
         gaps.map(|two| (two[1], two[1].min(until) - two[0].max(from))).max_by_key(|gap| gap.1)
+    }
+
+    /// The time from a shard's first lost SET until the first SET after its last lost one.
+    fn lost_period(&self, shard: usize) -> Option<Range<Instant>> {
+        let sets = self.books.iter().filter(|books| books.shard == shard).flat_map(|books| &books.sets);
+        let lost = sets.clone().filter(|set| set.is_lost).map(|set| set.at);
+        let (first, last) = (lost.clone().min()?, lost.max()?);
+        Some(first..sets.map(|set| set.at).filter(|at| *at > last).min().unwrap_or(last))
     }
 
     pub(super) fn stale_reads(&self) -> usize {
@@ -247,11 +267,12 @@ impl Evidence {
     }
 
     /// Reads all data back. Returns the number of lost acknowledged writes, and how often a counter went back.
-    pub(super) async fn losses(&self, client: &mut Client) -> Result<(u64, usize)> {
+    pub(super) async fn losses(&mut self, client: &mut Client) -> Result<(u64, usize)> {
         let (mut lost, mut back) = (0, 0);
-        for books in &self.books {
-            for key in &books.keys {
-                lost += u64::from(read(client, key).await? == 0);
+        for books in &mut self.books {
+            for set in &mut books.sets {
+                set.is_lost = read(client, &set.key).await? == 0;
+                lost += u64::from(set.is_lost);
             }
             let count = read(client, &books.counter).await?;
             lost += books.increments_lost + books.count.saturating_sub(count);
@@ -275,6 +296,19 @@ async fn read(client: &mut Client, key: &str) -> Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lost_writes_count_as_a_gap() {
+        let began = Instant::now();
+        let at = |ms| began + Duration::from_millis(ms);
+        // The pause from 50 to 70 is the longest between acknowledgements.
+        let times = [0, 10, 20, 30, 40, 50, 70];
+        let set = |ms| AcknowledgedSet { key: String::new(), at: at(ms), is_lost: (20..=30).contains(&ms) };
+        let books =
+            Books { acknowledged: times.map(at).into(), sets: times.map(set).into(), ..Books::default() };
+        let evidence = Evidence { began, books: vec![books] };
+        assert_eq!(evidence.longest_gap(0, began, at(100)), Some((at(40), Duration::from_millis(30))));
+    }
 
     #[test]
     fn later_increments_do_not_hide_lost_ones() {
