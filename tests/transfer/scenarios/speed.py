@@ -18,6 +18,12 @@ def measured(importer: Process) -> int:
     return usage.ru_maxrss * 1024
 
 
+def spread(seconds: list[float]) -> str:
+    """Formats the median and the range of three rounds."""
+    lowest, median, highest = sorted(seconds)
+    return f"{median:.2f} ({lowest:.2f} to {highest:.2f}) s"
+
+
 def measure(world: World) -> None:
     """Prints the times of an import and of `redis-cli --pipe` with the same strings, and the importer's peak memory."""
     source, target = Redis(world), Kvorum(world, 3)
@@ -42,7 +48,7 @@ def measure(world: World) -> None:
         imported.append(time.monotonic() - started)
     assert digest(target.leaders()) == expected
     pipe_time, import_time = sorted(piped)[1], sorted(imported)[1]
-    print(f"{KEYS} strings, medians of three: redis-cli --pipe {pipe_time:.2f} s, import {import_time:.2f} s")
+    print(f"{KEYS} strings, medians of three: redis-cli --pipe {spread(piped)}, import {spread(imported)}")
     print(f"the import is {pipe_time / import_time:.2f} times as fast, with at most {memory / 1e6:.0f} MB")
 
     send(source.client, "FLUSHALL")
