@@ -248,8 +248,8 @@ impl Evidence {
     /// The time from a shard's first lost SET until the first SET after its last lost one.
     fn lost_period(&self, shard: usize) -> Option<Range<Instant>> {
         let sets = self.books.iter().filter(|books| books.shard == shard).flat_map(|books| &books.sets);
-        let lost = sets.clone().filter(|set| set.is_lost).map(|set| set.at);
-        let (first, last) = (lost.clone().min()?, lost.max()?);
+        let times = sets.clone().filter(|set| set.is_lost).map(|set| set.at);
+        let (first, last) = (times.clone().min()?, times.max()?);
         Some(first..sets.map(|set| set.at).filter(|at| *at > last).min().unwrap_or(last))
     }
 
