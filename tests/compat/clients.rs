@@ -50,6 +50,17 @@ fn benchmark(arguments: &[&str]) -> Result<Vec<String>> {
     Ok(said.lines().filter(|line| line.contains("requests per second")).map(str::to_owned).collect())
 }
 
+/// Otherwise the benchmarks would count rejected commands as throughput.
+#[tokio::test]
+async fn redis_benchmark_fails_on_an_error_reply() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let addr = cluster.addr(1, 0);
+    let arguments = ["-p", port_of(&addr), "-c", "1", "-n", "1", "--csv", "INCRBY", "key", "text"];
+    let output = Command::new("redis-benchmark").args(arguments).output()?;
+    ensure!(!output.status.success() && String::from_utf8(output.stderr)?.contains("not an integer"));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_benchmark_on_one_leader_and_on_the_cluster() -> Result<()> {
     let cluster = Cluster::start(Shape::default()).await?;

@@ -1,6 +1,6 @@
 //! Load from redis-benchmark, for a number of requests or for a minimum duration. An error reply fails the run.
 
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -65,13 +65,15 @@ impl RedisBenchmark<'_> {
             .await
             .with_context(|| format!("redis-benchmark timed out on {}", subject.name))?
             .context("starting redis-benchmark")?;
-        let csv = String::from_utf8_lossy(&output.stdout);
-        let errors = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "redis-benchmark failed on {}: {errors}", subject.name);
-        let rate =
-            parse_rate(&csv).with_context(|| format!("unexpected output of redis-benchmark: {csv}"))?;
-        Ok(requests as f64 / rate)
+        Ok(requests as f64 / rate_of(&output).with_context(|| subject.name.clone())?)
     }
+}
+
+/// The requests per second of a finished run. An error reply makes redis-benchmark exit with a failure.
+fn rate_of(output: &Output) -> Result<f64> {
+    let csv = String::from_utf8_lossy(&output.stdout);
+    ensure!(output.status.success(), "redis-benchmark failed: {}", String::from_utf8_lossy(&output.stderr));
+    parse_rate(&csv).with_context(|| format!("unexpected output of redis-benchmark: {csv}"))
 }
 
 /// Calls `send` until the runs add up to `seconds`, because redis-benchmark has no duration option. Returns the total
@@ -97,7 +99,8 @@ fn parse_rate(csv: &str) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_testkit::redis::oracle::Redis;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::ExitStatus;
 
     use super::*;
 
@@ -120,11 +123,15 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn an_error_reply_fails_the_run() {
-        let redis = Redis::start(&[]).unwrap();
-        let load = RedisBenchmark { connections: 1, depth: 1, arguments: &["INCRBY", "key", "text"] };
-        let error = load.send(&Subject::redis("Redis", &redis).unwrap(), 1).await.unwrap_err();
+    /// The `clients` suite checks that the real redis-benchmark exits like this.
+    #[test]
+    fn an_error_reply_fails_the_run() {
+        let output = Output {
+            status: ExitStatus::from_raw(1 << 8),
+            stdout: b"SET,1000,1,2,3,4,5,6".into(),
+            stderr: b"Error from server: ERR value is not an integer or out of range".into(),
+        };
+        let error = rate_of(&output).unwrap_err();
         assert!(error.to_string().contains("not an integer"), "{error}");
     }
 }
