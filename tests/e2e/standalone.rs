@@ -120,6 +120,7 @@ async fn a_shard_lives_on_one_thread() -> Result<()> {
     for number in cluster.numbers() {
         servers.push((number, ThreadTimes::start(cluster.pid(number).context("it runs")?)?));
     }
+    let began = std::time::Instant::now();
     for _ in 0..20 {
         for connection in &mut connections {
             connection.pipeline(&commands).await?;
@@ -128,7 +129,14 @@ async fn a_shard_lives_on_one_thread() -> Result<()> {
             times.sample()?;
         }
     }
-    for (number, ThreadTimes { by_name: mut times, .. }) in servers {
+    // On a busy machine, periodic tasks would still count, so the CPU time of an equally long idle period is subtracted.
+    let under_load: Vec<_> = servers.iter().map(|(_, times)| times.by_name.clone()).collect();
+    tokio::time::sleep(began.elapsed()).await;
+    for ((number, mut total), mut times) in servers.into_iter().zip(under_load) {
+        total.sample()?;
+        for (name, time) in &mut times {
+            *time = time.saturating_sub(total.by_name[name] - *time);
+        }
         times.retain(|name, _| name.starts_with("kvorum-shard-"));
         ensure!(times.len() == 4, "server {number}: {times:?}");
         let all: Duration = times.values().sum();

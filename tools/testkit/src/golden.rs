@@ -30,6 +30,9 @@
 //! @except proxy: <reason>      accepts any reply through a proxy; `endpoint` also covers the servers' endpoints
 //! ```
 //!
+//! Expected TTLs and idle times assume that only `@clock` advances the time. On a real clock, they may differ by the
+//! time that the script's commands have taken.
+//!
 //! The text of a reply is the same in RESP2 and RESP3. The types of RESP3 replies are compared with a real Redis ([`Played`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +111,10 @@ pub trait Subject {
     fn call(&mut self, connection: &str, argv: &[Vec<u8>]) -> Result<Reply>;
     /// Advances the time.
     fn sleep(&mut self, ms: u64);
+    /// Whether time also passes while commands run.
+    fn has_real_clock(&self) -> bool {
+        true
+    }
     /// Sends bytes as they are.
     ///
     /// # Errors
@@ -304,9 +311,12 @@ impl Script {
                 ids.entry(connection).or_insert_with(|| client_id(connection, subject).ok());
             }
         }
+        // Each `@clock` moves this forward, so the time since then is what the script does not expect.
+        let mut scripted_now = Instant::now();
         for step in &self.steps {
             let result = match step {
                 Step::Clock(ms) => {
+                    scripted_now += Duration::from_millis(*ms);
                     subject.sleep(*ms);
                     Ok(())
                 }
@@ -321,7 +331,10 @@ impl Script {
                     subject.silent(connection).with_context(|| format!("@silent {connection}"))
                 }
                 Step::Exchange(exchange) => self.exchange(exchange, subject).map(|reply| {
-                    let Some(reply) = reply else { return };
+                    let Some(mut reply) = reply else { return };
+                    if subject.has_real_clock() {
+                        reply = exchange.without_delay(reply, scripted_now.elapsed());
+                    }
                     let (reply, text) = match exchange.rule {
                         // The map is sorted again after flattening, because the flat form has another order.
                         Rule::Unordered => (reply.clone().sorted(), reply.flat().sorted().render()),
@@ -396,6 +409,21 @@ impl Script {
 }
 
 impl Exchange {
+    /// The expected TTL or idle time, if `delay` explains the difference from it. Otherwise the reply itself.
+    fn without_delay(&self, reply: Reply, delay: Duration) -> Reply {
+        let words = self.command.as_deref().unwrap_or_default().join(&b' ').to_ascii_uppercase();
+        let direction = if words.starts_with(b"TTL ") || words.starts_with(b"HTTL ") {
+            1
+        } else if words.starts_with(b"OBJECT IDLETIME ") {
+            -1
+        } else {
+            return reply;
+        };
+        let mut candidates =
+            (0..=delay.as_secs_f64().round() as i64).map(|seconds| shifted(&reply, direction * seconds));
+        candidates.find(|candidate| self.rule.holds(&self.expected, &candidate.render())).unwrap_or(reply)
+    }
+
     fn play(&self, subject: &mut impl Subject) -> Result<Option<Reply>> {
         match &self.command {
             Some(words) if self.raw => subject.send(&self.connection, &words[0])?,
@@ -409,6 +437,15 @@ impl Exchange {
             None => {}
         }
         if self.replies { subject.receive(&self.connection).map(Some) } else { Ok(None) }
+    }
+}
+
+/// Adds `seconds` to each time in a reply. Negative numbers are status codes.
+fn shifted(reply: &Reply, seconds: i64) -> Reply {
+    match reply {
+        Reply::Int(time @ 0..) => Reply::Int(time.saturating_add(seconds)),
+        Reply::Array(items) => Reply::Array(items.iter().map(|item| shifted(item, seconds)).collect()),
+        other => other.clone(),
     }
 }
 
@@ -764,6 +801,11 @@ mod tests {
             let mut items: Vec<Reply> = argv[1..].iter().map(|word| Reply::Bulk(word.clone())).collect();
             Ok(match argv[0].as_slice() {
                 b"ECHO" => items.remove(0),
+                b"TTL" => Reply::Int(99),
+                b"STALL" => {
+                    std::thread::sleep(Duration::from_millis(600));
+                    Reply::Int(0)
+                }
                 b"CLOCK" => Reply::Int(self.0.try_into()?),
                 _ => Reply::Array(items),
             })
@@ -781,6 +823,15 @@ mod tests {
     fn a_script_that_holds_has_no_fault_and_stays_as_it_is() {
         let played = Script::parse("x/y", SCRIPT).unwrap().play(&mut Echo(0), false);
         assert_eq!((played.faults, played.updated.as_str()), (Vec::new(), SCRIPT));
+    }
+
+    #[test]
+    fn a_stall_explains_only_a_slightly_lower_ttl() {
+        let text = "# TTLs.\n> STALL\n(integer) 0\n> TTL a\n(integer) 100\n> TTL b\n(integer) 98\n\
+                    > TTL c\n(integer) 1000\n> CLOCK\n(integer) 1\n";
+        let played = Script::parse("x", text).unwrap().play(&mut Echo(0), false);
+        let failed: Vec<_> = played.faults.iter().filter_map(|fault| fault.lines().next()).collect();
+        assert_eq!(failed, ["x:6: > TTL b", "x:8: > TTL c", "x:10: > CLOCK"]);
     }
 
     #[test]

@@ -16,6 +16,9 @@ impl Subject for Bare {
     fn sleep(&mut self, ms: u64) {
         self.now_ms += ms;
     }
+    fn has_real_clock(&self) -> bool {
+        false
+    }
 }
 
 #[test]
