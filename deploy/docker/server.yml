@@ -19,7 +19,12 @@ services:
       retries: 5
       start_period: 5m
     volumes: ["secret:/etc/kvorum:ro", "${KVORUM_BACKUP_VOLUME:-kvorum-backups}:/backups"]
-    env_file: [backup.env, "${KVORUM_ENV_FILE:-server.env}"]
+    env_file:
+      - backup.env
+      - ${KVORUM_ENV_FILE:-server.env}
+      - passthrough.env
+      # The default only repeats the previous file, because Compose 1.29 has no optional ones.
+      - ${KVORUM_SECRETS_FILE:-./passthrough.env}
     environment:
       KVORUM_ANNOUNCE_HOST: ${KVORUM_ANNOUNCE_HOST:-127.0.0.1}
       KVORUM_INTERNAL_CLIENTS: ${KVORUM_INTERNAL_CLIENTS:-auto}
@@ -30,7 +35,6 @@ services:
       # The name of `endpoint-port` that older images understand too.
       KVORUM_LEADER_PORT: "6379"
       # Variables without a value are passed through from .env or the host environment.
-      KVORUM_REQUIREPASS:
       KVORUM_HTTP_AUTH:
       KVORUM_HTTP_KEY_BROWSER:
       KVORUM_ANNOUNCE_CHECK:
