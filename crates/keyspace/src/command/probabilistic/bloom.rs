@@ -16,7 +16,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .categories("fast bloom")
         .work(Work::Constant)
         .usage("key error_rate:double capacity:integer [EXPANSION expansion:integer] [NONSCALING]"),
-    writes(BLOOM, "bf.add", 3, add, "Adds an item to a Bloom filter")
+    writes(BLOOM, "bf.add", 3, add, "Records one item in a Bloom filter")
         .flags("denyoom")
         .work(Work::Constant)
         .usage("key item"),

@@ -19,8 +19,8 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
             "key capacity:integer [BUCKETSIZE bucketsize:integer] [MAXITERATIONS maxiterations:integer] \
              [EXPANSION expansion:integer]",
         ),
-    adds("cf.add", 3, add::<false>, "Adds an item to a Cuckoo filter").usage("key item"),
-    adds("cf.addnx", 3, add::<true>, "Adds an item to a Cuckoo filter if it is absent").usage("key item"),
+    adds("cf.add", 3, add::<false>, "Records one item in a Cuckoo filter").usage("key item"),
+    adds("cf.addnx", 3, add::<true>, "Records one item in a Cuckoo filter if it is absent").usage("key item"),
     adds("cf.insert", -4, insert::<false>, "Adds items to a Cuckoo filter").usage(INSERT),
     adds("cf.insertnx", -4, insert::<true>, "Adds absent items to a Cuckoo filter").usage(INSERT),
     writes(CUCKOO, "cf.del", 3, delete, "Removes one copy of an item from a Cuckoo filter")
