@@ -99,6 +99,21 @@ def upgrades_keep_password_and_claims(release: Release) -> None:
     equal(release.password(), "12345678")
 
 
+def an_installation_of_0_3_upgrades_unchanged(release: Release) -> None:
+    def state() -> object:
+        spec = release.get("statefulset", "kvorum")["spec"]
+        service = release.get("service", "kvorum")["spec"]
+        return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], spec["template"]["spec"], service
+
+    values = {"servers": 5, "cluster": {"mode": "cluster"}, "extraEnv": [{"name": "A", "value": "b"}]}
+    release.upgrade(chart=ROOT / "tests/released/9df63f1-chart.tar.gz", **values)
+    installed = state()
+    # The first upgrade also passes every default value of the released chart.
+    for upgrade in [partial(release.upgrade, "--reuse-values"), partial(release.upgrade, **values)]:
+        check("WARNING" not in upgrade(), "a released value gets a warning")
+        equal(state(), installed)
+
+
 def a_null_password_is_reported(release: Release) -> None:
     release.upgrade(chart=RELEASED_CHART, password=None)
     contains(release.upgrade(password=None), "guessable")
@@ -177,6 +192,7 @@ def main() -> None:
             doubtful_values_get_warnings,
             numbers_keep_their_digits,
             upgrades_keep_password_and_claims,
+            an_installation_of_0_3_upgrades_unchanged,
             a_null_password_is_reported,
             only_a_new_password_restarts_pods,
             the_scale_down_check_has_three_modes,

@@ -9,16 +9,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::os::binary::{self, workspace};
-use kvorum_testkit::{Cluster, Connection, Shape, Value, client::http, wait};
+use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value, client::http, wait};
 
 /// Paths that are tried. A list has those that answer.
-const ROUTES: [&str; 10] = [
+const ROUTES: [&str; 16] = [
     "/",
     "/console.css",
     "/console.js",
+    "/console/backups",
+    "/console/commands",
+    "/console/connect",
     "/console/details",
     "/console/history",
+    "/console/keys",
     "/console/overview",
+    "/console/servers",
+    "/console/value?key=b",
     "/events",
     "/healthz",
     "/metrics",
@@ -72,24 +78,28 @@ impl Found {
         }
     }
 
-    async fn http(&mut self, addr: &str) -> Result<()> {
+    /// `prefix` distinguishes the routes and metrics of a proxy from those of a server.
+    async fn http(&mut self, prefix: &str, addr: &str) -> Result<()> {
+        let route = format!("{prefix}route");
+        let metric = format!("{prefix}metric");
         for path in ROUTES {
             let foreign = format!("GET {path} HTTP/1.1\r\nHost: {FOREIGN_HOST}\r\n\r\n");
             if http::send(addr, foreign.as_bytes()).await?.status == 200 {
-                self.add("route", format!("{path} under any host name"));
+                self.add(&route, format!("{path} under any host name"));
             }
-            let response = http::get(addr, path).await?;
+            // The key browser answers only under a local name.
+            let response = http::send(addr, foreign.replace(FOREIGN_HOST, "localhost").as_bytes()).await?;
             if response.status == 200 {
-                self.add("route", path);
+                self.add(&route, path);
                 self.json(path, &serde_json::from_str(&response.body).unwrap_or_default());
             }
         }
         for sample in http::get(addr, "/metrics").await?.body.lines().filter(|line| !line.starts_with('#')) {
             let name = sample.split(['{', ' ']).next().context("a sample has a name")?;
-            self.add("metric", name);
+            self.add(&metric, name);
             let labels =
                 sample.split(['{', ',']).skip(1).filter_map(|label| Some(label.split_once("=\"")?.0));
-            labels.for_each(|label| self.add("metric", format!("{name} {label}")));
+            labels.for_each(|label| self.add(&metric, format!("{name} {label}")));
         }
         Ok(())
     }
@@ -119,7 +129,7 @@ impl Found {
         Ok(())
     }
 
-    async fn cluster(&mut self, cluster: &Cluster) -> Result<()> {
+    async fn cluster(&mut self, cluster: &Cluster, proxy: &Proxy) -> Result<()> {
         let leader = cluster.leader(0).await?;
         let mut client = Connection::open(&leader).await?;
         // A slow command, a big key and a hot key, which the console and `kvorum clients` show.
@@ -144,8 +154,13 @@ impl Found {
             self.json(name, &serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?);
         }
         for server in cluster.running() {
-            self.http(&cluster.http_addr(server)).await?;
+            self.http("", &cluster.http_addr(server)).await?;
         }
+        let status = client.call(&["KVORUM", "STATUS"]).await?;
+        let status = status.items().and_then(|items| items.get(1)?.text()).context("KVORUM STATUS")?;
+        self.json("proxy-status", &serde_json::from_str(&status)?);
+        self.port("proxy", proxy.connect().await?).await?;
+        self.http("proxy ", &proxy.http_addr()).await?;
         self.port("data", client).await?;
         self.port("sentinel", Connection::open(&cluster.sentinel_addr(1)).await?).await
     }
@@ -156,20 +171,21 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
     let list = |commit: &str| workspace().join(format!("tests/released/{commit}.interfaces.txt"));
     let recorded = std::env::var("KVORUM_RECORD").ok();
     let mut wanted = BTreeSet::new();
-    for commit in ["ae6f4dd", "b194e70", "0021cce"].into_iter().filter(|_| recorded.is_none()) {
+    for commit in ["ae6f4dd", "b194e70", "0021cce", "9df63f1"].into_iter().filter(|_| recorded.is_none()) {
         wanted.extend(std::fs::read_to_string(list(commit))?.lines().map(str::to_owned));
     }
     let mut found = Found::default();
     found.command_line(&[])?;
     let mut cluster = Cluster::start(Shape::default()).await?;
-    found.cluster(&cluster).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    found.cluster(&cluster, &proxy).await?;
     // Events and problems have fields, too.
     cluster.handover(0)?;
     cluster.kill(3)?;
     if let Some(commit) = recorded {
         let began = Instant::now();
         wait::until("the recording is complete", async || {
-            found.cluster(&cluster).await?;
+            found.cluster(&cluster, &proxy).await?;
             ensure!(began.elapsed() >= RECORDING_TIME);
             Ok(())
         })
@@ -179,7 +195,7 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
     }
     ensure!(!wanted.is_empty(), "the lists are empty");
     wait::until("every released interface was seen", async || {
-        found.cluster(&cluster).await?;
+        found.cluster(&cluster, &proxy).await?;
         let gone: Vec<&String> = wanted.difference(&found.0).collect();
         ensure!(gone.is_empty(), "these are gone: {gone:#?}");
         Ok(())

@@ -61,6 +61,13 @@ impl Machine {
                     let migration = serde_json::to_string(migration)?;
                     transcript.event(format!("migration {migration}, {} bytes staged", shard.staged_bytes()));
                 }
+                let sessions = shard.sessions();
+                // The ID of a session is the index of the entry that opened it.
+                for id in (0..=index).take_while(|_| !sessions.is_empty()).filter(|id| sessions.contains(*id))
+                {
+                    let state = if sessions.is_open(id) { "open" } else { "closed" };
+                    transcript.event(format!("session {id} is {state}"));
+                }
             }
         }
         Ok(transcript.finish())

@@ -1,6 +1,6 @@
 //! Everything that the clients of a leader learn from an entry, as RESP3.
 
-use kvorum_cluster::{ApplyObserver, Refusal, ShardMachine};
+use kvorum_cluster::{ApplyObserver, BatchRejection, BatchTag, Refusal, ShardMachine};
 use kvorum_keyspace::{Clients, Sink, format_double};
 use std::io::Write;
 
@@ -59,6 +59,19 @@ impl ApplyObserver for Transcript {
 
     fn waits(&mut self, n: usize, waiter: u64) {
         self.event(format!("command {n} waits as {waiter}"));
+    }
+
+    fn batch_ends(&mut self, BatchTag { session, lane, number, .. }: BatchTag, is_blocked: bool) {
+        let state = if is_blocked { "is blocked" } else { "has run" };
+        self.event(format!("batch {number} in lane {lane} of session {session} {state}"));
+    }
+
+    fn batch_skipped(&mut self, rejection: BatchRejection, _: &ShardMachine) {
+        let why = match rejection {
+            BatchRejection::SessionClosed => "its session is closed",
+            BatchRejection::TooManyLanes => "there are too many lanes",
+        };
+        self.event(format!("a batch is skipped: {why}"));
     }
 }
 

@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use kvorum_cluster::{BASE_LEVEL, Entry, FEATURE_LEVEL, MAX_MEMORY_POLICY, Part, Phase, ShardMachine};
+use kvorum_cluster::{
+    BASE_LEVEL, Entry, FEATURE_LEVEL, LoggedReply, MAX_MEMORY_POLICY, Part, Phase, SessionPart, ShardMachine,
+};
 use kvorum_corpus::{Recording, replay};
 use kvorum_keyspace::{command, lookup, records};
 use serde_json::Value;
@@ -81,7 +83,13 @@ impl Coverage {
             Part::Guard { chunked: 0, .. } => "guard",
             Part::Guard { .. } => "chunked-guard",
             Part::Uses(_) => "uses",
-            Part::Session(_) => "session",
+            Part::Session(SessionPart::Open { .. }) => "open",
+            Part::Session(SessionPart::Close { forgets: false, .. }) => "close",
+            Part::Session(SessionPart::Close { .. }) => "forget",
+            Part::Session(SessionPart::Batch { .. }) => "batch",
+            Part::Session(SessionPart::Read { .. }) => "read",
+            Part::Session(SessionPart::Reply(LoggedReply::Withheld)) => "withheld-reply",
+            Part::Session(SessionPart::Reply(_)) => "reply",
         };
         self.add("part", kind);
     }
@@ -132,10 +140,24 @@ fn level_1_covers_every_write_part_and_script_ending() {
 
 #[test]
 fn level_2_covers_every_write_part_policy_aggregator_and_migration_step() {
-    let coverage = Coverage::of_level(2);
+    assert_covers_the_features_of_level_2(&Coverage::of_level(2), 2);
+}
+
+#[test]
+fn level_3_also_covers_sessions_and_module_types() {
+    let coverage = Coverage::of_level(3);
+    assert_covers_the_features_of_level_2(&coverage, 3);
+    coverage.assert_has("part", "open close forget batch read reply withheld-reply");
+    coverage.assert_has("effect", "json.del topk.add");
+    coverage.assert_has("policy", "8 9");
+    coverage.assert_has("meta", "recover_shards");
+    coverage.assert_has_outcomes(&["has run", "is blocked", "is open", "is closed"]);
+}
+
+fn assert_covers_the_features_of_level_2(coverage: &Coverage, level: u16) {
     // The log holds only the effects of commands that run Lua.
     coverage.assert_has_writes(
-        2,
+        level,
         &["eval", "evalsha", "fcall", "script|load", "function|load", "function|restore"],
     );
     coverage.assert_has("effect", "script-add library-add set spop xadd expire ts.add");

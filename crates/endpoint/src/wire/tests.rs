@@ -105,6 +105,61 @@ fn transmit(sent: &[Response], piece: usize, limits: (usize, usize)) -> Vec<Resp
     frames.iter().map(|frame| Response::decode(frame).unwrap()).collect()
 }
 
+/// What the proxy and the server of 0.3.0 sent each other: see `tests/released/record_link.py`.
+fn released(direction: &str) -> (Vec<u8>, Vec<Frame>) {
+    let bytes = std::fs::read(format!("../../tests/released/9df63f1-link/{direction}")).unwrap();
+    let frames = frames(&bytes, 1000, AMPLE).unwrap();
+    (bytes, frames)
+}
+
+/// Encodes each message after the previous one was sent, so that none overtakes a large one.
+fn encoded_in_order<T>(messages: &[T], encode: fn(&T, &mut FrameWriter)) -> Vec<u8> {
+    messages.chunks(1).flat_map(|message| encoded(message, encode)).collect()
+}
+
+fn kinds(frames: &[Frame]) -> Vec<u8> {
+    (0..=u8::MAX).filter(|kind| frames.iter().any(|frame| frame.bytes[0] == *kind)).collect()
+}
+
+#[test]
+fn released_requests_keep_their_bytes_and_meaning() {
+    let (bytes, frames) = released("requests");
+    assert_eq!(kinds(&frames), [1, 2, 3, 4, 5, 6, 7]);
+    let requests: Vec<_> = frames.iter().map(|frame| Request::decode(frame).unwrap()).collect();
+    assert!(encoded_in_order(&requests, Request::encode) == bytes);
+    // Each client is named after the one option that it has set.
+    for name in ["resp3", "no-touch", "tracking", "db-3"] {
+        let is_named =
+            |request: &&Request| matches!(request, Request::Batch(it) if it.name == name.as_bytes());
+        let Some(Request::Batch(batch)) = requests.iter().rfind(is_named) else {
+            panic!("{name} is missing")
+        };
+        assert_eq!(batch.protocol == Protocol::Resp3, name == "resp3");
+        assert_eq!(batch.no_touch, name == "no-touch");
+        assert_eq!(batch.tracking, name == "tracking");
+        assert_eq!(batch.databases[..] == [3], name == "db-3");
+        assert_eq!(batch.packed, b"\x02\x03GET\x01k"[..]);
+    }
+}
+
+#[test]
+fn released_responses_keep_their_bytes_and_meaning() {
+    let (bytes, frames) = released("responses");
+    assert_eq!(kinds(&frames), [1, 2, 4, 6, 7, 8]);
+    let responses: Vec<_> = frames.iter().map(|frame| Response::decode(frame).unwrap()).collect();
+    assert!(encoded_in_order(&responses, Response::encode) == bytes);
+    let has = |is_wanted: fn(&Replies) -> bool| {
+        responses
+            .iter()
+            .any(|it| matches!(it, Response::Reply(_, Status::Done(Outcome::Replies(it))) if is_wanted(it)))
+    };
+    assert!(has(|it| it.errors == [(0, 0)] && it.encoded.starts_with(b"-WRONGTYPE")));
+    assert!(has(|it| it.watched.iter().any(|watched| watched.key == b"k")));
+    assert!(has(
+        |it| it.messages == [Message { channel: "news".into(), message: "hello".into(), sharded: false }]
+    ));
+}
+
 #[test]
 fn messages_survive_any_segmentation() {
     for piece in 1..40 {

@@ -322,3 +322,17 @@ fn write_wrapped(inner: &RespSink, out: &mut RespSink) {
         _ => out.bulk(inner.bytes()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The `interfaces` suite checks the other direction: that no field is gone.
+    #[test]
+    fn the_status_of_a_released_server_is_understood() {
+        let json = std::fs::read("../../tests/released/9df63f1-link/status.json").unwrap();
+        let status: Status = serde_json::from_slice(&json).unwrap();
+        assert_eq!(status.level, 3);
+        assert!(status.access.unwrap().view.shards[0].leader.is_some());
+    }
+}

@@ -317,8 +317,14 @@ mod tests {
 
     /// Records expire, so this test reads them at the time of their recording, which a server cannot do.
     #[test]
-    fn the_history_of_release_0_2_shows_what_that_release_showed() {
-        let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/0021cce-history");
+    fn the_history_of_each_release_shows_what_that_release_showed() {
+        check_history_of("0021cce");
+        check_history_of("9df63f1");
+    }
+
+    fn check_history_of(commit: &str) {
+        let recorded =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/released/{commit}-history"));
         let read = |name: &str| fs::read(recorded.join(name)).unwrap();
         let dir = tempfile::tempdir().unwrap();
         for name in ["conf", "db"] {

@@ -59,6 +59,19 @@ pub(super) async fn members(run: &mut Run) -> Result<()> {
     operate(run, &["remove", "--id", "4"]).await
 }
 
+/// Shard 1 loses its only replica, which is on server 2, and is recovered from a backup.
+pub(super) async fn recovery(run: &mut Run) -> Result<()> {
+    backup(run)?;
+    run.operate(&["replicas", "--count", "1"])?;
+    sleep(2 * STEP_TIME).await;
+    run.cluster.kill(2)?;
+    sleep(STEP_TIME).await;
+    let from = format!("--from={}", run.cluster.dir().join("backup").display());
+    run.operate(&["recover-shard", "--shard=1", &from, "--confirm-stopped=2", "--accept-data-loss"])?;
+    sleep(STEP_TIME).await;
+    run.clients.succeed(&["SET b kept"])
+}
+
 /// Starts a cluster one level below `current`, and runs the same commands before and after its upgrade.
 pub(super) async fn upgrade(program: &Path, current: &Cluster) -> Result<Run> {
     let level = current.status()?["level"].as_u64().context("the status has no level")? - 1;

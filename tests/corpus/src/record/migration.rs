@@ -27,6 +27,8 @@ pub(super) fn fill(run: &mut Run) -> Result<()> {
         "ZADD {b}zset 1 a 2 b",
         "XADD {b}stream * f v",
         "XGROUP CREATE {b}stream group 0",
+        "JSON.SET {b}json $ [1,2]",
+        "BF.ADD {b}bloom a",
         "TS.ADD {b}series 1 1",
         "TS.CREATE {b}sums",
         "TS.CREATERULE {b}series {b}sums AGGREGATION sum 10",
@@ -40,15 +42,14 @@ pub(super) fn cancelled(run: &mut Run) -> Result<()> {
     save_in_phase(run, |phase| *phase == Phase::Discarded)
 }
 
-/// The target rejects the keys, because it has a different library with the same name.
+/// The target rejects the keys, because it is flushed. The source has a library, which migrates with its slots.
 pub(super) fn failed(run: &mut Run) -> Result<()> {
-    for shard in [0, TARGET] {
-        let library = format!("#!lua name=lib\nredis.register_function('f', function() return {shard} end)");
-        run.clients.call(&connection_of(shard), &[words("FUNCTION LOAD"), vec![library.into()]].concat())?;
-    }
+    let library = "#!lua name=lib\nredis.register_function('f', function() return 0 end)";
+    run.clients.call("", &[words("FUNCTION LOAD"), vec![library.into()]].concat())?;
     start(run)?;
-    save_in_phase(run, |phase| matches!(phase, Phase::Refused(_)))?;
-    run.clients.call(&connection_of(TARGET), &words("FUNCTION FLUSH")).map(drop)
+    save_in_phase(run, is_receiving)?;
+    run.clients.call(&connection_of(TARGET), &words("FLUSHALL"))?;
+    save_in_phase(run, |phase| matches!(phase, Phase::Refused(_)))
 }
 
 /// A crash forces a second attempt, during which the keys change and expire. Then the slots migrate back.
@@ -78,6 +79,8 @@ fn write_during_copy(run: &mut Run) -> Result<()> {
         "PEXPIRE {b}string 20",
         "HPEXPIRE {b}hash 20 FIELDS 1 b",
         "SPOP {b}set",
+        "JSON.ARRAPPEND {b}json $ 3",
+        "BF.ADD {b}bloom b",
         "XREADGROUP GROUP group alice STREAMS {b}stream >",
         "TS.ADD {b}series 25 2",
     ])?;
@@ -91,7 +94,9 @@ fn write_during_copy(run: &mut Run) -> Result<()> {
 
 /// Starts a migration that takes about ten seconds.
 fn start(run: &mut Run) -> Result<()> {
-    run.operate(&["move-slots", "--slots", SLOTS, "--to", "1", "--bandwidth", "50kb", "--no-wait"])
+    wait::blocking("the previous migration has ended", || {
+        run.operate(&["move-slots", "--slots", SLOTS, "--to", "1", "--bandwidth", "50kb", "--no-wait"])
+    })
 }
 
 fn is_receiving(phase: &Phase) -> bool {

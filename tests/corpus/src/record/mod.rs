@@ -10,8 +10,10 @@ mod directory;
 mod eviction;
 mod meta;
 mod migration;
+mod modules;
 mod scripts;
 mod series;
+mod sessions;
 
 use crate::machine::Machine;
 use crate::recording::{Recording, Snapshot};
@@ -39,10 +41,18 @@ pub enum Workload {
     Eviction,
     /// Time series and compaction rules
     Series,
+    /// JSON documents
+    Json,
+    /// Filters and sketches
+    Probabilistic,
+    /// Batches of proxies, and the end of their sessions
+    Sessions,
     /// Slot migrations
     Migration,
     /// ACL users, backups, zones and membership changes
     Cluster,
+    /// The recovery of a shard that has lost its majority
+    Recovery,
     /// A log that begins at the previous level
     Upgrade,
 }
@@ -53,8 +63,9 @@ pub enum Workload {
 /// When the binary fails, or this build does not apply the log as the binary did.
 pub async fn record(program: &Path, workload: Workload, folder: &Path) -> Result<()> {
     let shape = match workload {
-        Workload::Migration => Shape { servers: 1, shards: 2, ..Shape::default() },
+        Workload::Migration | Workload::Sessions => Shape { servers: 1, shards: 2, ..Shape::default() },
         Workload::Cluster => Shape { shards: 2, spares: 1, ..Shape::default() },
+        Workload::Recovery => Shape { shards: 2, ..Shape::default() },
         _ => Shape::standalone(1, "quorum-fsync"),
     };
     let run = &mut Run::start(program, shape).await?;
@@ -82,7 +93,20 @@ pub async fn record(program: &Path, workload: Workload, folder: &Path) -> Result
         Workload::Series => {
             series::rules(run)?;
             series::options(run)?;
+            modules::conversation(run, "timeseries")?;
             run.finish(&["series"])?
+        }
+        Workload::Json => {
+            modules::json(run)?;
+            run.finish(&["json"])?
+        }
+        Workload::Probabilistic => {
+            modules::probabilistic(run)?;
+            run.finish(&["probabilistic"])?
+        }
+        Workload::Sessions => {
+            sessions::through_a_proxy(run).await?;
+            run.finish(&["sessions", "sessions-target"])?
         }
         Workload::Migration => {
             migration::fill(run)?;
@@ -97,6 +121,10 @@ pub async fn record(program: &Path, workload: Workload, folder: &Path) -> Result
             meta::backup(run)?;
             meta::members(run).await?;
             run.finish(&["cluster", "cluster-meta"])?
+        }
+        Workload::Recovery => {
+            meta::recovery(run).await?;
+            run.finish(&["recovery", "recovery-meta"])?
         }
         Workload::Upgrade => {
             meta::upgrade(program, &run.cluster).await?.finish(&["upgrade", "upgrade-meta"])?
