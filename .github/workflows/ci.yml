@@ -25,7 +25,7 @@ jobs:
       - run: rustup toolchain install
       - run: cargo test --workspace --locked
 
-  full:
+  gate:
     # This release packages Redis 7.0, the reference of the differential tests.
     runs-on: ubuntu-24.04
     timeout-minutes: 90

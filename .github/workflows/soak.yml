@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        task: [soak suites, soak all --hours 3, upgrade]
+        task: [ci, test, soak suites, soak all --hours 3, upgrade]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

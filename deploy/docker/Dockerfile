@@ -1,4 +1,4 @@
-# A Kvorum server. The image contains only the static binary and two empty directories. From the root of the checkout:
+# A Kvorum server. The image contains only the static binary, its licence notices and two empty directories. From the root of the checkout:
 #
 #   docker build -f deploy/docker/Dockerfile -t kvorum .
 #
@@ -10,7 +10,7 @@ ARG BUILDER=rust:1.95.0-bookworm
 ARG BASE=scratch
 
 FROM ${BUILDER} AS build
-# The Cargo profile. `release` builds faster, but leaves backups to S3 and other rarely used code unoptimised.
+# The Cargo profile. `release` builds faster. `quick` is faster still, but leaves rarely used code unoptimised.
 ARG PROFILE=dist
 # The commit that `kvorum --version` shows.
 ARG KVORUM_BUILD_COMMIT
@@ -20,6 +20,8 @@ COPY . .
 RUN cargo rustc --locked --package kvorum --bin kvorum --profile "$PROFILE" -- -C target-feature=+crt-static -C strip=debuginfo \
     && install -D target/*/kvorum /image/usr/local/bin/kvorum \
     && ln -s usr/local/bin/kvorum /image/kvorum \
+    && mkdir -p /image/usr/share/doc/kvorum \
+    && cargo run --locked --package kvorum-xtask -- notices > /image/usr/share/doc/kvorum/copyright \
     && find /etc -path /etc/ssl/certs/ca-certificates.crt -exec cp --parents {} /image \; \
     && mkdir /data
 

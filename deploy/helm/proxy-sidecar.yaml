@@ -16,7 +16,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: kvorum-proxy
-          image: REGISTRY/kvorum:0.3.0
+          image: REGISTRY/kvorum:0.4.0
           # A native sidecar starts before the application and stops after it.
           restartPolicy: Always
           # Only the HTTP port listens on the pod's address, for probes and metrics.

@@ -98,14 +98,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("kvorum")
     parser.add_argument("jepsen")
+    parser.add_argument("scenarios", nargs="+", help="functions of this file")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         try:
             make_base_image(folder / "image", args.kvorum, args.jepsen)
-            the_default_workloads_hold(folder)
-            lost_writes_are_an_anomaly(folder)
-            unfinished_runs_have_no_verdict_and_spare_others(folder)
+            for scenario in args.scenarios:
+                globals()[scenario](folder)
         finally:
             # The build stages inherit the label, which is unique to this process.
             run("docker", "image", "prune", "--all", "--force", f"--filter=label={PREFIX}=chaos")

@@ -124,6 +124,8 @@ def single_server():
     name = f"{PREFIX}-single"
     try:
         run("docker", "run", "--detach", "--name", name, "--network=none", IMAGE)
+        notices = sh(f"docker cp {name}:/usr/share/doc/kvorum/copyright - | tar -xO")
+        check("GNU LESSER GENERAL PUBLIC LICENSE" in notices, "the image has no licence notices")
         for command in (f"docker logs {name} 2>&1", f"docker exec {name} kvorum healthcheck"):
             wait("advice", lambda command=command: check("KVORUM_STANDALONE=yes" in sh(command), command))
         run("docker", "rm", "--force", "--volumes", name)
@@ -282,15 +284,29 @@ def certificates():
     check(client.client_id() == connection, "the rotation closed a connection")
 
 
+def password():
+    def ping(secret):
+        return redis.Redis(*HOST.endpoint(1), ssl=True, ssl_ca_certs="ca.crt", password=secret, socket_timeout=60).ping()
+
+    sh("echo KVORUM_REQUIREPASS=from-dotenv >> .env")
+    check("KVORUM_REQUIREPASS: from-dotenv" in sh("docker compose config"), "a password in .env is ignored")
+    follow("password")
+    secret = Path("deploy/docker/secrets.env").read_text().strip().removeprefix("KVORUM_REQUIREPASS=")
+    for file in run("grep", "-rl", secret, ".").splitlines():
+        check(file.removeprefix(".") in (ROOT / ".gitignore").read_text().splitlines(), f"Git does not ignore {file}")
+    sh(ROLLING_UP)
+    retry(ping, secret)
+
+
 STEPS = [single_server, first_start, more_shards, wrong_variables, stopped_server, rolling_change, backup_and_restore,
-         disaster_recovery, replace_server, more_servers, recover_shard, certificates]
+         disaster_recovery, replace_server, more_servers, recover_shard, certificates, password]
 
 
 def main():
     for name in [name for name in os.environ if name.startswith(("KVORUM_", "COMPOSE_"))]:
         del os.environ[name]
     os.environ.update(COMPOSE_PROJECT_NAME=PREFIX, KVORUM_IMAGE=IMAGE)
-    shutil.copytree(ROOT / "deploy/docker", "deploy/docker")
+    shutil.copytree(ROOT / "deploy/docker", "deploy/docker", ignore=shutil.ignore_patterns("secrets.env"))
     shutil.copy(ROOT / ".env", ".env")
     # Avoids spurious elections on a loaded machine.
     Path("deploy/docker/server.env").write_text("KVORUM_ELECTION_TIMEOUT_MAX_MS=2000\n")

@@ -1,4 +1,4 @@
-//! One module for each suite. `tools/xtask/src/suites.rs` says which of them may run together.
+//! One module for each suite. `tools/xtask/src/suites/table.rs` says when they run.
 
 mod acl;
 mod addresses;
@@ -45,7 +45,6 @@ mod log_archive;
 mod lua;
 mod membership;
 mod metrics;
-mod namespaces;
 mod operate;
 mod package;
 mod partition;

@@ -124,7 +124,21 @@ fn has_documents(prefix: &Path, zsh_folder: &str) -> Result<()> {
     let page = succeed(Command::new("zcat").arg(share.join("man/man1/kvorum.1.gz")))?;
     ensure!(page.contains(".TH"), "no manual page: {page}");
     let notices = read_to_string(share.join("doc/kvorum/copyright"))?;
-    for text in ["======== Kvorum", "Salvatore Sanfilippo", "  openraft v", "Tokio Contributors"] {
+    for text in [
+        "======== Kvorum",
+        "Salvatore Sanfilippo",
+        "Neither the name of Redis",
+        "Matt Stancliff",
+        "PUC-Rio",
+        "Mark Pulford",
+        "  openraft v",
+        "Databend Authors",
+        "Tokio Contributors",
+        "Microsoft Corporation",
+        "fiat-crypto",
+        "GNU LESSER GENERAL PUBLIC LICENSE",
+        "======== Rust standard library",
+    ] {
         ensure!(notices.contains(text), "the licence texts lack {text:?}");
     }
     Ok(())

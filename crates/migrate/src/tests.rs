@@ -19,6 +19,7 @@ fn unpack(archive: &str, cluster: &str) -> TempDir {
     let archive =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/released/{archive}.tar.gz"));
     let mut tar = Command::new("tar");
+    tar.env("PATH", "/usr/bin:/bin");
     tar.args(["--no-same-owner", "--strip-components=1", "-xzf"]).arg(archive).arg("-C").arg(root.path());
     assert!(tar.arg(cluster).status().unwrap().success());
     root

@@ -92,3 +92,6 @@ pub use shard::state::ChangeListener;
 pub use shard::{ReadError, Shard};
 pub use time::{SystemTimeSource, TimeSource};
 pub use version::{Build, IncompatibleVersion};
+
+/// Whether this is a test build, in which `KVORUM_BUG` can enable a seeded bug.
+pub const HAS_SEEDED_BUGS: bool = cfg!(feature = "bugs");

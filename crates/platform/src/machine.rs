@@ -28,7 +28,8 @@ mod tests {
 
     #[test]
     fn the_operating_system_matches_uname() {
-        let uname = std::process::Command::new("uname").arg("-sr").output().unwrap();
+        let uname =
+            std::process::Command::new("uname").env("PATH", "/usr/bin:/bin").arg("-sr").output().unwrap();
         let uname = String::from_utf8(uname.stdout).unwrap();
         assert_eq!(operating_system(), format!("{} {}", uname.trim(), std::env::consts::ARCH));
     }

@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn the_state_of_a_child_follows_its_signals() {
-        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        let mut child =
+            std::process::Command::new("sleep").env("PATH", "/usr/bin:/bin").arg("600").spawn().unwrap();
         let pid = child.id();
         assert_eq!(state_of(pid), ProcessState::Running);
         kill_process(Pid::from_child(&child), rustix::process::Signal::STOP).unwrap();

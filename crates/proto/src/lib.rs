@@ -1,4 +1,4 @@
-//! Messages and services between servers, generated from the `.proto` files of this crate at build time.
+//! Messages and services between servers, generated from the `.proto` files of this crate by `tools/protobuf`.
 //!
 //! - [`raft`]: the messages of Raft, between peers and on disk;
 //! - [`peer`]: the connections that carry them;
@@ -13,7 +13,7 @@ pub mod raft {
     /// Version 1.
     #[allow(missing_docs, clippy::doc_markdown, clippy::all)]
     pub mod v1 {
-        tonic::include_proto!("kvorum.raft.v1");
+        include!("generated/kvorum.raft.v1.rs");
     }
     pub use v1::*;
 }
@@ -23,7 +23,7 @@ pub mod peer {
     /// Version 1.
     #[allow(missing_docs, clippy::doc_markdown, clippy::all)]
     pub mod v1 {
-        tonic::include_proto!("kvorum.peer.v1");
+        include!("generated/kvorum.peer.v1.rs");
     }
     pub use v1::*;
 }
@@ -33,7 +33,7 @@ pub mod admin {
     /// Version 1.
     #[allow(missing_docs, clippy::doc_markdown, clippy::all)]
     pub mod v1 {
-        tonic::include_proto!("kvorum.admin.v1");
+        include!("generated/kvorum.admin.v1.rs");
     }
     pub use v1::*;
 }
@@ -43,6 +43,19 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use prost::Message;
+
+    #[test]
+    fn the_generated_code_is_up_to_date() {
+        for name in ["raft", "peer", "admin"] {
+            let checksum = crc32c::crc32c(&std::fs::read(format!("proto/{name}.proto")).unwrap());
+            let code = std::fs::read_to_string(format!("src/generated/kvorum.{name}.v1.rs")).unwrap();
+            let is_current = code.contains(&format!("CRC-32C {checksum:08x}"));
+            assert!(
+                is_current,
+                "{name}.proto has changed: run `UPDATE_PROTOBUF=1 cargo xtask test protobuf`"
+            );
+        }
+    }
 
     #[test]
     fn entries_share_the_receive_buffer() {

@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Time limit in processor time: a simulation normally takes about a second, and 25 unoptimised.
-const LONGEST_RUN: Duration = Duration::from_secs(if cfg!(debug_assertions) { 600 } else { 60 });
+const LONGEST_RUN: Duration = Duration::from_secs(600);
 /// Time limit in real time: a simulation that is stuck takes no processor time. It is long, because other programs may keep
 /// the machine busy.
 const LONGEST_WAIT: Duration = Duration::from_secs(15 * 60);
@@ -102,7 +102,7 @@ enum Arguments {
 /// The settings of a run beside its seed.
 #[derive(clap::Args)]
 struct Variant {
-    /// Enable a known bug again (needs the feature `bugs`)
+    /// Enable a known bug again (needs the build of `cargo xtask build`)
     #[arg(long)]
     bug: Option<String>,
     /// Move slots, and add and remove shards; seven seeds strike all steps of a move
@@ -190,17 +190,11 @@ fn main() -> Result<ExitCode> {
 }
 
 /// Enables a known bug again.
-#[cfg(feature = "bugs")]
 fn choose(bug: Option<&str>) -> Result<()> {
     if let Some(bug) = bug {
+        ensure!(kvorum_node::HAS_SEEDED_BUGS, "this build has no seeded bugs: use `cargo xtask build`");
         ensure!(kvorum_bugs::choose(bug), "there is no bug '{bug}': {:?}", kvorum_bugs::BUGS);
     }
-    Ok(())
-}
-
-#[cfg(not(feature = "bugs"))]
-fn choose(bug: Option<&str>) -> Result<()> {
-    ensure!(bug.is_none(), "this build has no bugs to choose from: build with --features bugs");
     Ok(())
 }
 

@@ -1,10 +1,22 @@
 //! Runs the simulation as a test: it must be deterministic, and no seed may violate an invariant.
 
-mod support;
+mod hunts;
+
+use std::collections::BTreeSet;
+use std::process::{Command, Output};
 
 use kvorum_testkit::random::Random;
 use kvorum_testkit::repetitions;
-use support::{assert_passes, simulator};
+
+fn simulator(arguments: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_kvorum-sim")).args(arguments).output().expect("the simulator starts")
+}
+
+fn assert_passes(output: &Output) {
+    let out = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{out}{}", String::from_utf8_lossy(&output.stderr));
+    eprint!("{out}");
+}
 
 fn first_seed() -> String {
     Random::for_run("simulation").1.to_string()
@@ -21,6 +33,24 @@ fn the_same_seed_twice_in_two_processes_gives_the_same_trace() {
 #[test]
 fn no_seed_breaks_an_invariant() {
     assert_passes(&simulator(&["check", "--first", &first_seed(), "--seeds", repetitions("32", "200")]));
+}
+
+/// These seeds have three servers and one shard.
+#[test]
+fn two_small_clusters_break_no_invariant_under_faults() {
+    assert_passes(&simulator(&["check", "--first", "76", "--seeds", "2"]));
+}
+
+/// These runs reach the rare states in which such bugs matter.
+#[test]
+fn the_runs_that_show_the_seeded_bugs_pass_without_them() {
+    let runs: BTreeSet<_> = hunts::all().into_iter().map(|(_, run)| run).collect();
+    hunts::two_at_a_time(runs.into_iter(), |run| {
+        let seed = run.seed.to_string();
+        let mut arguments = vec!["check", "--hunt", "--seeds=1", "--first", &seed];
+        arguments.extend(run.flags.iter().map(String::as_str));
+        assert_passes(&simulator(&arguments));
+    });
 }
 
 /// Slow disks, servers that are silent for a moment, and a bad network must cause no election. After a leader is killed, another one must

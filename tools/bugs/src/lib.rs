@@ -111,10 +111,16 @@ pub enum Bug {
     AggregationChanged,
     /// The target of an aborted slot migration keeps the staged keys, which the release discards.
     MigrationStepChanged,
+    /// A closed session is deleted two seconds earlier than in the release.
+    SessionChanged,
+    /// JSON.NUMMULTBY stores another result than in the release.
+    JsonUpdateChanged,
+    /// An element of the TTL index counts for one allocated byte more than in the release.
+    AllocatedSizeChanged,
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 51] = [
+pub const BUGS: [(&str, Bug); 54] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -166,6 +172,9 @@ pub const BUGS: [(&str, Bug); 51] = [
     ("eviction-changed", Bug::EvictionChanged),
     ("aggregation-changed", Bug::AggregationChanged),
     ("migration-step-changed", Bug::MigrationStepChanged),
+    ("session-changed", Bug::SessionChanged),
+    ("json-update-changed", Bug::JsonUpdateChanged),
+    ("allocated-size-changed", Bug::AllocatedSizeChanged),
 ];
 
 static CHOSEN: OnceLock<Option<Bug>> = OnceLock::new();

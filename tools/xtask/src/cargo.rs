@@ -8,6 +8,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::cpu;
+
 pub(crate) fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
@@ -56,7 +58,9 @@ pub(crate) fn with_huge_pages(mut command: Command) -> Command {
 
 /// Runs a command, and returns its standard output.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("starting {}", command.get_program().display()))?;
+    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let child = child.with_context(|| format!("starting {}", command.get_program().display()))?;
+    let output = cpu::wait_with_output(child)?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }
@@ -83,7 +87,7 @@ pub(crate) fn build_command(arguments: &[&str]) -> Command {
 /// Runs a [`build_command`], and returns the same as [`build`].
 pub(crate) fn executables(mut build: Command) -> Result<BTreeMap<String, PathBuf>> {
     let arguments: Vec<String> = build.get_args().map(|argument| argument.display().to_string()).collect();
-    let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
+    let output = cpu::wait_with_output(build.stdout(Stdio::piped()).spawn().context("starting cargo")?)?;
     ensure!(output.status.success(), "cargo {} failed", arguments.join(" "));
     let executable = |line: &str| {
         let message: Value = serde_json::from_str(line).ok()?;

@@ -2,7 +2,10 @@
 
 #![allow(clippy::print_stdout, reason = "a task talks to the person who runs it")]
 
+mod bare_machine;
 pub mod cargo;
+mod cpu;
+pub mod e2e_build;
 mod licences;
 mod linters;
 pub mod package;

@@ -1,11 +1,12 @@
 //! Lints Python, JavaScript, shell and workflow files, and checks the types of those that are not tests. `.ci/older-files` lists the files that are exempt.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
 use crate::cargo::{in_workspace, target_dir, workspace};
+use crate::cpu;
 use crate::tools::{self, Tool};
 
 /// What [`run`] needs.
@@ -98,7 +99,8 @@ impl Linter {
         for (text, is_good) in self.samples.into_iter().zip([false, true]) {
             let file = target_dir().join(format!("lint_sample_{is_good}.{}", self.extension));
             std::fs::write(&file, text)?;
-            let output = self.command(python).arg(&file).output().context(self.program)?;
+            let child = self.command(python).arg(&file).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+            let output = cpu::wait_with_output(child.context(self.program)?)?;
             let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             ensure!(output.status.success() == is_good, "{} is wrong about {text:?}: {said}", self.program);
         }
@@ -129,12 +131,12 @@ pub(crate) fn run(python: &Path) -> Result<()> {
         linter.try_samples(python)?;
         let files: Vec<_> = new.iter().filter(|file| linter.takes(file)).collect();
         println!("{}: {} files", linter.program, files.len());
-        if !files.is_empty() && !linter.command(python).args(files).status()?.success() {
+        if !files.is_empty() && !cpu::wait(&mut linter.command(python).args(files).spawn()?)?.success() {
             failed.push(linter.program);
         }
     }
     let alert_tests = ["test", "rules", "deploy/prometheus/alerts.test.yml"];
-    if !in_workspace(std::ffi::OsStr::new("promtool")).args(alert_tests).status()?.success() {
+    if !cpu::wait(&mut in_workspace("promtool".as_ref()).args(alert_tests).spawn()?)?.success() {
         failed.push("promtool");
     }
     ensure!(failed.is_empty(), "see the findings of {}", failed.join(", "));

@@ -1,10 +1,12 @@
 //! Project tasks: `cargo xtask <task>`. Measurements and long tests are in the package `kvorum-bench`, which this program starts.
 
+use std::io::{Write, stdout};
 use std::os::unix::process::CommandExt;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use kvorum_xtask::e2e_build::E2eBuild;
 use kvorum_xtask::{cargo, package, pgo, portability, runner};
 
 #[derive(Debug, Parser)]
@@ -16,10 +18,16 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Format, linters and docs, then `test`
+    /// The gate: the linters, and the first stage of `test`
     Ci,
     /// The full suite: `cargo test --workspace`, then the tests that need peers, clients, a browser or Docker
     Test(runner::Args),
+    /// Builds the binaries of the simulation and the end-to-end suites, and prints their directory
+    Build,
+    /// Builds and runs the simulator
+    Sim(Passed),
+    /// Prints the licence notices that must accompany the binary
+    Notices,
     /// Installs the tools that the tests need, or prints how to install them
     Prepare,
     /// Builds the static binary with PGO, and makes an archive and a Debian package of it
@@ -44,7 +52,7 @@ enum Task {
     Failover(Passed),
 }
 
-/// Arguments that `kvorum-bench` reads.
+/// Arguments that another program reads.
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true)]
 struct Passed {
@@ -66,6 +74,15 @@ fn run(task: Task) -> Result<()> {
     match task {
         Task::Ci => runner::ci(),
         Task::Test(args) => runner::test(&args),
+        Task::Build => {
+            let server = E2eBuild::run()?.server;
+            Ok(writeln!(stdout(), "{}", server.parent().context("a directory")?.display())?)
+        }
+        Task::Sim(Passed { arguments }) => {
+            let simulator = E2eBuild::run()?.server.with_file_name("kvorum-sim");
+            Err(Command::new(simulator).args(arguments).exec()).context("starting the simulator")
+        }
+        Task::Notices => Ok(stdout().write_all(package::notices::text()?.as_bytes())?),
         Task::Prepare => runner::prepare_all(),
         Task::Package(args) => package::run(&args),
         Task::Pgo(args) => pgo::run(&args),

@@ -1,4 +1,4 @@
-//! Runs commands with a time limit, and reports their minutes, their tests and their failures.
+//! Runs commands with a time limit, and reports their CPU time, their tests and their failures.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Write, pipe};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal};
 
-use crate::cargo;
+use crate::{cargo, cpu};
 
 /// Time limit of a command.
 const STEP_LIMIT: Duration = Duration::from_secs(40 * 60);
@@ -20,14 +20,22 @@ const IDLE_LIMIT: Duration = Duration::from_secs(60 * 60);
 const CHRT: [&str; 3] = ["chrt", "--idle", "0"];
 const NICE: [&str; 3] = ["nice", "-n", "19"];
 
-/// A cargo command that uses only the CPU time that other processes leave.
-pub(crate) fn at_idle(arguments: &[&str]) -> Command {
+/// The number of steps in the ranking at the end.
+const RANKED_STEPS: usize = 10;
+
+/// The same command, using only the CPU time that other processes leave.
+pub(crate) fn at_idle(command: &Command) -> Command {
     let [scheduler, priority @ ..] =
         if cargo::output(Command::new(CHRT[0]).arg("--version")).is_ok() { CHRT } else { NICE };
-    let mut command = cargo::in_workspace(scheduler.as_ref());
-    command.args(priority).arg(cargo::program()).args(arguments);
-    command
+    let mut idle = cargo::in_workspace(scheduler.as_ref());
+    idle.args(priority).arg(command.get_program()).args(command.get_args());
+    idle.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    idle
 }
+
+/// The name of a step, and the CPU seconds that it may take from scratch on a 2 GHz core without a warning.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget(pub(crate) &'static str, pub(crate) u64);
 
 /// The results of the steps so far.
 pub(crate) struct Report {
@@ -39,9 +47,12 @@ pub(crate) struct Report {
     not_run: Mutex<Vec<String>>,
 }
 
+#[derive(Default)]
 struct Step {
-    name: String,
+    name: &'static str,
     took: Duration,
+    cpu_s: u64,
+    budget_s: u64,
     tests: Tests,
     printed: Excerpt,
     failure: Option<String>,
@@ -61,45 +72,61 @@ impl Report {
     }
 
     /// Names a suite or test that cannot run on this machine, now and again at the end.
-    pub(crate) fn cannot_run(&self, name: &str, why: String) {
+    pub(crate) fn cannot_run(&self, name: &'static str, why: String) {
         if self.requires_all {
-            return self.add(name, Instant::now(), Err(why), Tests::default(), Excerpt::default());
+            return self.add(Step { name, failure: Some(why), ..Step::default() });
         }
         let line = format!("NOT RUN: {name} {why}");
         println!("{line}");
         self.not_run.lock().expect("no step panics").push(line);
     }
 
-    /// Runs a command. One that `has_tests` fails when it runs none.
-    pub(crate) fn run(&self, name: &str, command: Command, has_tests: bool) {
-        println!("\n=== {name}");
-        let began = Instant::now();
-        let mut printed = Excerpt::default();
-        let (tests, ended) = watch(command, &mut printed);
-        let ended = ended.map_err(|e| format!("{e:#}")).and_then(|()| match tests {
-            Tests { passed: 0, .. } if has_tests => Err("ran no test".to_owned()),
-            Tests { ignored: 1.., .. } => Err("ignored a test".to_owned()),
-            _ => Ok(()),
-        });
-        self.add(name, began, ended, tests, printed);
+    /// Runs a command that has no tests.
+    pub(crate) fn run(&self, budget: Budget, command: Command) {
+        self.measure(budget, |step| watch(command, &mut step.printed, &|_| ()).1);
     }
 
-    /// Runs work of this process. Returns its result, unless it has failed.
-    pub(crate) fn perform<T>(&self, name: &str, work: impl FnOnce() -> Result<T>) -> Option<T> {
-        let (began, result) = (Instant::now(), work());
-        let ended = result.as_ref().map(drop).map_err(|e| format!("{e:#}"));
-        self.add(name, began, ended, Tests::default(), Excerpt::default());
+    /// Runs a command, which fails if it runs no test. `on_line` sees its output.
+    pub(crate) fn test(&self, budget: Budget, command: Result<Command>, on_line: &dyn Fn(&str)) {
+        self.measure(budget, |step| {
+            let (tests, ended) = watch(command?, &mut step.printed, on_line);
+            step.tests = tests;
+            ended?;
+            ensure!(tests.passed > 0, "ran no test");
+            ensure!(tests.ignored == 0, "ignored a test");
+            Ok(())
+        });
+    }
+
+    /// Runs work of this thread. Returns its result, unless it has failed.
+    pub(crate) fn perform<T>(&self, budget: Budget, work: impl FnOnce() -> Result<T>) -> Option<T> {
+        self.measure(budget, |_| work())
+    }
+
+    fn measure<T>(
+        &self,
+        Budget(name, budget_s): Budget,
+        work: impl FnOnce(&mut Step) -> Result<T>,
+    ) -> Option<T> {
+        println!("\n=== {name}");
+        let mut step = Step { name, budget_s, ..Step::default() };
+        let began = Instant::now();
+        let cpu_before = cpu::of_children();
+        let result = work(&mut step);
+        step.took = began.elapsed();
+        step.cpu_s = (cpu::of_children() - cpu_before).as_secs_f64().round() as u64;
+        step.failure = result.as_ref().err().map(|error| format!("{error:#}"));
+        self.add(step);
         result.ok()
     }
 
-    fn add(&self, name: &str, began: Instant, ended: Result<(), String>, tests: Tests, printed: Excerpt) {
-        let took = began.elapsed();
-        match &ended {
-            Ok(()) => println!("=== {name}: ok, {}", minutes(took)),
-            Err(why) => println!("=== {name}: FAILED, {}: {why}", minutes(took)),
+    fn add(&self, step: Step) {
+        let cost = format!("{}, {} CPU s", minutes(step.took), step.cpu_s);
+        match &step.failure {
+            None => println!("=== {}: ok, {cost}", step.name),
+            Some(why) => println!("=== {}: FAILED, {cost}: {why}", step.name),
         }
-        let (name, failure) = (name.to_owned(), ended.err());
-        self.steps.lock().expect("no step panics").push(Step { name, took, tests, printed, failure });
+        self.steps.lock().expect("no step panics").push(step);
     }
 
     pub(crate) fn close(self) -> Result<()> {
@@ -110,25 +137,43 @@ impl Report {
                 println!("{line}");
             }
         }
-        println!("\n{:<18} {:>9}  {:>7}  result", "step", "minutes", "tests");
+        println!("\n{:<18} {:>9}  {:>7}  {:>7}  result", "step", "minutes", "CPU s", "tests");
         let mut sum = Tests::default();
         for step in &steps {
             let result = step.failure.as_deref().map_or("ok".to_owned(), |why| format!("FAILED: {why}"));
             let minutes = step.took.as_secs_f64() / 60.0;
-            println!("{:<18} {minutes:>9.1}  {:>7}  {result}", step.name, step.tests.passed);
+            println!(
+                "{:<18} {minutes:>9.1}  {:>7}  {:>7}  {result}",
+                step.name, step.cpu_s, step.tests.passed
+            );
             sum.passed += step.tests.passed;
             sum.failed += step.tests.failed;
         }
-        println!("{:<18} {:>9.1}", "all", self.began.elapsed().as_secs_f64() / 60.0);
+        let cpu_s: u64 = steps.iter().map(|step| step.cpu_s).sum();
+        println!("{:<18} {:>9.1}  {cpu_s:>7}", "all", self.began.elapsed().as_secs_f64() / 60.0);
+        println!("\n{}", costs(&steps).join("\n"));
         for line in self.not_run.into_inner().expect("no step panics") {
             println!("{line}");
         }
         println!("\n{} passed, {} failed", sum.passed, sum.failed);
-        let failed: Vec<&str> =
-            steps.iter().filter(|l| l.failure.is_some()).map(|l| l.name.as_str()).collect();
+        let failed: Vec<&str> = steps.iter().filter(|l| l.failure.is_some()).map(|l| l.name).collect();
         ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
         Ok(())
     }
+}
+
+/// The most expensive steps, and a warning for each step above its budget. Machines differ, so that is no failure.
+fn costs(steps: &[Step]) -> Vec<String> {
+    let mut ranked = Vec::from_iter(steps);
+    ranked.sort_by_key(|step| std::cmp::Reverse(step.cpu_s));
+    let mut lines = vec![format!("{:<18} {:>9}  {:>7}", "most expensive", "CPU s", "budget")];
+    for Step { name, cpu_s, budget_s, .. } in ranked.iter().take(RANKED_STEPS) {
+        lines.push(format!("{name:<18} {cpu_s:>9}  {budget_s:>7}"));
+    }
+    for Step { name, cpu_s, budget_s, .. } in ranked.iter().filter(|step| step.cpu_s > step.budget_s) {
+        lines.push(format!("warning: {name} took {cpu_s} CPU s, above its budget of {budget_s}"));
+    }
+    lines
 }
 
 fn minutes(took: Duration) -> String {
@@ -174,7 +219,7 @@ impl Excerpt {
 }
 
 /// Runs a command and forwards its output. Keeps an excerpt in `printed`, and counts the tests that the output reports.
-pub fn watch(mut command: Command, printed: &mut Excerpt) -> (Tests, Result<()>) {
+pub fn watch(mut command: Command, printed: &mut Excerpt, on_line: &dyn Fn(&str)) -> (Tests, Result<()>) {
     let mut tests = Tests::default();
     let is_idle = [CHRT, NICE].iter().any(|scheduler| command.get_program() == scheduler[0]);
     let limit = if is_idle { IDLE_LIMIT } else { STEP_LIMIT };
@@ -208,10 +253,11 @@ pub fn watch(mut command: Command, printed: &mut Excerpt) -> (Tests, Result<()>)
             count(counts, &mut tests);
         }
         printed.add(&line);
+        on_line(&line);
         println!("{line}");
         let _ = std::io::stdout().flush();
     }
-    let status = child.wait();
+    let status = cpu::wait(&mut child);
     drop(done);
     let in_time = guard.join().unwrap_or(false);
     let ended = match status {
@@ -255,6 +301,16 @@ mod tests {
             &mut tests,
         );
         assert_eq!((tests.passed, tests.failed, tests.ignored), (7, 2, 1));
+    }
+
+    #[test]
+    fn ten_steps_are_ranked_and_any_step_above_its_budget_is_named() {
+        let step = |name, cpu_s, budget_s| Step { name, cpu_s, budget_s, ..Step::default() };
+        let mut steps = Vec::from_iter((10..20).map(|cpu_s| step("usual", cpu_s, 19)));
+        steps.extend([step("small", 3, 2), step("large", 90, 100)]);
+        let lines = costs(&steps);
+        assert!(lines[1].starts_with("large"), "{lines:?}");
+        assert_eq!(lines[11..], ["warning: small took 3 CPU s, above its budget of 2"]);
     }
 
     #[test]

@@ -1,22 +1,23 @@
 //! `ci` and `test`: builds the test binaries once, and runs the suites.
 //!
 //! All suites run even when one fails, so that one run shows all failures. A suite that ran no test has
-//! failed. Tests on real servers mostly wait, so the optimised build, the simulation, clippy and rustdoc run
+//! failed. Tests on real servers mostly wait, so the optimised build, the simulation and clippy run
 //! alongside them at the lowest priority.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{Mutex, mpsc};
 
 use anyhow::{Context, Result, ensure};
 
 use crate::cargo::{self, in_workspace, with_huge_pages, workspace};
-use crate::linters;
+use crate::e2e_build::E2eBuild;
 use crate::prepare::{Install, needs, prepare, require};
-use crate::report::{Report, at_idle};
-use crate::suites::{self, Kind, Selection};
+use crate::report::{Budget, Report, at_idle};
+use crate::suites::{Kind, Selection, Suite};
 use crate::tools::{self, Tool};
+use crate::{bare_machine, linters};
 
 /// The number of [`Kind::Concurrent`] suites that run at a time.
 const AT_A_TIME: usize = 4;
@@ -24,32 +25,20 @@ const AT_A_TIME: usize = 4;
 /// The README's test command. One selection of packages is one set of features, so nothing compiles twice.
 const WORKSPACE: [&str; 4] = ["test", "--workspace", "--locked", "--no-fail-fast"];
 
-const SIMULATION: [&str; 8] =
-    ["test", "--locked", "--profile", "e2e", "--package", "kvorum-sim", "--features", "bugs"];
-
-/// Builds the end-to-end tests, `kvorum-jepsen`, and an unoptimised server without the features of the simulation.
-const END_TO_END: [&str; 6] =
-    ["build", "--workspace", "--exclude=kvorum-sim", "--test=e2e", "--bin=kvorum", "--bin=kvorum-jepsen"];
-
-/// The server under test has the features of the simulation, and so shares its libraries. Nothing enables
-/// one of the known bugs in it.
-const SERVER: [&str; 6] = [
-    "rustc",
-    "--package=kvorum",
-    "--bin=kvorum",
-    "--profile=e2e",
-    "--features=simulation,kvorum-node/bugs",
-    "--",
-];
-
 const ONE_AT_A_TIME: [&str; 3] = ["--test-threads", "1", "--nocapture"];
 
 /// Arguments of `cargo xtask test`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Run only these suites: `quick`, `peers`, `simulation`, `bugs`, `shipped`, or an end-to-end suite
+    /// Run only these suites; docs/testing.md lists them
     suites: Vec<String>,
-    /// Run the end-to-end suites on this binary instead of building one
+    /// Run only the suites that cover a file which differs from this commit
+    #[arg(long, value_name = "COMMIT", conflicts_with = "suites")]
+    since: Option<String>,
+    /// Print the selected suites with their stages, and run nothing
+    #[arg(long)]
+    list: bool,
+    /// Run the end-to-end suites on this binary
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
     /// Whether to install missing tools
@@ -57,41 +46,40 @@ pub struct Args {
     install: Install,
 }
 
-/// Runs all checks and all suites.
+/// Runs the gate: all linters, and the suites of the first stage.
 ///
 /// # Errors
 /// Names those that failed or could not run.
 pub fn ci() -> Result<()> {
     let report = Report::new(true);
-    let selection = Selection::of(&[])?;
+    let mut selection = Selection::gate();
     let wanted = selection.tools().into_iter().chain(linters::TOOLS).collect();
-    let missing = std::thread::scope(|scope| {
+    std::thread::scope(|scope| {
         // Installing mostly waits, and the linters use one core.
-        let build = with_huge_pages(cargo::command(&[&WORKSPACE[..], &["--no-run"]].concat()));
-        scope.spawn(|| report.run("build tests", build, false));
-        let missing = prepare(&wanted, Install::Yes);
-        report.run("format", cargo::command(&["fmt", "--all", "--check"]), false);
-        report.perform("linters", || linters::run(&tools::python()));
-        missing
+        scope.spawn(|| build_quick_tests(&report));
+        install(&wanted, Install::Yes, &mut selection, &report);
+        report.run(Budget("format", 30), cargo::command(&["fmt", "--all", "--check"]));
+        report.perform(Budget("linters", 60), || linters::run(&tools::python()));
+        report.perform(Budget("licences", 10), crate::licences::check);
+        // The fuzz targets are a separate workspace; nothing else checks its lock file.
+        let fetch = cargo::command(&["fetch", "--locked", "--manifest-path", "fuzz/Cargo.toml"]);
+        report.run(Budget("fuzz lock", 10), fetch);
     });
-    report.perform("licences", crate::licences::check);
-    // The fuzz targets are a separate workspace; nothing else checks its lock file.
-    let fetch = cargo::command(&["fetch", "--locked", "--manifest-path", "fuzz/Cargo.toml"]);
-    report.run("fuzz lock", fetch, false);
-    run_suites(selection, &missing, None, &report, &|| run_clippy_and_rustdoc(&report));
+    run_suites(&selection, None, &report, &|| check_rust(&report));
     report.close()
 }
 
-fn run_clippy_and_rustdoc(report: &Report) {
+fn check_rust(report: &Report) {
+    let run = |budget, arguments| report.run(budget, idle_cargo(arguments));
+    run(Budget("clippy", 500), "clippy --locked --workspace --all-targets -- -Dwarnings");
     // `--all-targets` leaves out the test targets with `test = false`.
-    for (name, targets) in [("clippy", "--all-targets"), ("clippy, full tier", "--test=*")] {
-        let clippy =
-            ["clippy", "--locked", "--workspace", "--features=kvorum-sim/bugs", targets, "--", "-Dwarnings"];
-        report.run(name, with_huge_pages(at_idle(&clippy)), false);
-    }
-    let mut docs = with_huge_pages(at_idle(&["doc", "--locked", "--workspace", "--no-deps"]));
-    docs.env("RUSTDOCFLAGS", "-D warnings");
-    report.run("docs", docs, false);
+    run(Budget("clippy, suites", 100), "clippy --locked --workspace --test=* -- -Dwarnings");
+    // With `--workspace`, cargo would add the features that only tests enable.
+    run(Budget("shipped features", 200), "check --locked --package=kvorum");
+}
+
+fn idle_cargo(arguments: &str) -> Command {
+    at_idle(&with_huge_pages(cargo::command(&Vec::from_iter(arguments.split(' ')))))
 }
 
 /// Runs the suites that can run on this machine, and names the others.
@@ -99,7 +87,14 @@ fn run_clippy_and_rustdoc(report: &Report) {
 /// # Errors
 /// Names the suites that failed. In CI, or when it was asked for by name, one that cannot run has failed.
 pub fn test(args: &Args) -> Result<()> {
-    let selection = Selection::of(&args.suites)?;
+    let mut selection = match &args.since {
+        Some(commit) => Selection::covering(&changed_files(commit)?),
+        None => Selection::of(&args.suites)?,
+    };
+    if args.list {
+        print!("{selection}");
+        return Ok(());
+    }
     let server = args
         .bin
         .as_ref()
@@ -107,9 +102,22 @@ pub fn test(args: &Args) -> Result<()> {
         .transpose()?;
     let is_ci = std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&value.as_str()));
     let report = Report::new(is_ci || !args.suites.is_empty());
-    let missing = prepare(&selection.tools(), args.install);
-    run_suites(selection, &missing, server, &report, &|| ());
+    install(&selection.tools(), args.install, &mut selection, &report);
+    if selection.has(Kind::Quick) {
+        build_quick_tests(&report);
+    }
+    run_suites(&selection, server.as_deref(), &report, &|| ());
     report.close()
+}
+
+/// The files that differ between a commit and the working tree, including untracked ones.
+fn changed_files(commit: &str) -> Result<Vec<String>> {
+    let git =
+        |arguments: &[&str]| cargo::output(Command::new("git").args(arguments).current_dir(workspace()));
+    let changed =
+        git(&["diff", "-z", "--name-only", "--no-renames", "--relative", "--end-of-options", commit, "--"])?;
+    let untracked = git(&["ls-files", "-z", "--others", "--exclude-standard"])?;
+    Ok((changed + &untracked).split_terminator('\0').map(str::to_owned).collect())
 }
 
 /// Installs the tools of all suites.
@@ -128,73 +136,99 @@ pub fn prepare_all() -> Result<()> {
 /// When it fails.
 pub fn soak(suite: &str, numbers: &[(&str, u64)]) -> Result<()> {
     require(&Vec::from_iter(Selection::of(&[suite.to_owned()])?.tools()))?;
-    let mut command = end_to_end(&executable(&END_TO_END, "e2e")?, suite, &executable(&SERVER, "kvorum")?);
+    let build = E2eBuild::run()?;
+    let mut command = end_to_end(&build, &[suite], &build.server);
     command.envs(numbers.iter().map(|(name, number)| (name, number.to_string())));
     ensure!(command.status().context("starting the tests")?.success(), "{suite} failed");
     Ok(())
 }
 
-/// `background` runs alongside the bug hunts and the end-to-end suites.
-fn run_suites(
-    mut selection: Selection,
-    missing: &BTreeSet<Tool>,
-    server: Option<PathBuf>,
-    report: &Report,
-    background: &(dyn Fn() + Sync),
-) {
-    for (name, tools) in selection.exclude(missing) {
+/// Installs tools, and removes from the selection what still lacks one.
+fn install(wanted: &BTreeSet<Tool>, install: Install, selection: &mut Selection, report: &Report) {
+    let missing = report.perform(Budget("install tools", 200), || Ok(prepare(wanted, install)));
+    for (name, tools) in selection.exclude(&missing.unwrap_or_default()) {
         report.cannot_run(name, needs(tools));
     }
-    let simulated = selection.names(Kind::Simulation);
-    let binaries = std::thread::scope(|scope| {
-        if !simulated.is_empty() {
-            let build =
-                at_idle(&[&SIMULATION[..], &["--no-run", "--test=simulation", "--test=bugs"]].concat());
-            scope.spawn(|| report.run("build simulation", with_huge_pages(build), false));
-        }
-        for suite in selection.names(Kind::Quick) {
-            report.run(suite, cargo::command(&WORKSPACE), true);
-        }
-        for suite in selection.names(Kind::Target) {
-            report.run(suite, cargo::command(&[&WORKSPACE[..], &["--test", suite]].concat()), true);
-        }
-        selection
-            .has_end_to_end()
-            .then(|| report.perform("build e2e", || Binaries::build(&selection, server)))?
-    });
-    let simulate = |suite: &str| {
-        let arguments = [&SIMULATION[..], &["--test", suite, "--"], &ONE_AT_A_TIME].concat();
-        report.run(suite, at_idle(&arguments), true);
-    };
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            // The first suite gets all idle time, which is scarce at first: a seed that starves times out.
-            let mut suites = simulated.into_iter();
-            if let Some(first) = suites.next() {
-                simulate(first);
-            }
-            scope.spawn(background);
-            for suite in suites {
-                simulate(suite);
-            }
-        });
-        if let Some(binaries) = &binaries {
-            run_end_to_end(&selection, binaries, report);
-        }
+}
+
+fn build_quick_tests(report: &Report) {
+    let build = cargo::build_command(&["test", "--workspace", "--no-run"]);
+    // Without git, this and all later builds would report an unknown commit.
+    report.perform(Budget("build tests", 1100), || {
+        cargo::executables(bare_machine::restrict(build, &["git"])?)
     });
 }
 
-fn run_end_to_end(selection: &Selection, binaries: &Binaries, report: &Report) {
-    let run = |name: &str| {
-        let mut command = match name {
-            suites::SHIPPED => end_to_end(&binaries.tests, "first_slice", &binaries.shipped),
-            suite => end_to_end(&binaries.tests, suite, &binaries.server),
-        };
-        command.envs(binaries.static_server.iter().map(|server| ("KVORUM_STATIC_BIN", server)));
-        command.args(selection.excluded_tests().iter().flat_map(|test| ["--skip", test]));
-        report.run(name, command, true);
+/// `background` runs alongside the simulation and the end-to-end suites.
+fn run_suites(selection: &Selection, server: Option<&Path>, report: &Report, background: &(dyn Fn() + Sync)) {
+    let run = |suite: &Suite, mut command: Command| {
+        command.args(selection.skipped_tests(suite).iter().flat_map(|test| ["--skip", test]));
+        report.test(selection.budget(suite), Ok(command), &|_| ());
     };
-    let waiting = Mutex::new(selection.names(Kind::Concurrent).into_iter());
+    let build = run_quick_tests_and_build(selection, report);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for suite in selection.of_kind(Kind::Target) {
+                run(suite, cargo::command(&[&WORKSPACE[..], &["--test", suite.name, "--"]].concat()));
+            }
+            background();
+            for (suite, build) in selection.of_kind(Kind::Shipped).zip(&build) {
+                if let Some(shipped) = report.perform(Budget("build shipped", 1400), build_shipped) {
+                    run(suite, end_to_end(build, &["first_slice", "readme_tour"], &shipped));
+                }
+            }
+        });
+        let Some(build) = &build else { return };
+        scope.spawn(|| {
+            for suite in selection.of_kind(Kind::Simulation) {
+                let tests = if suite.name == "bugs" { &build.bugs } else { &build.simulation };
+                run(suite, at_idle(Command::new(tests).args(ONE_AT_A_TIME)));
+            }
+        });
+        let server = server.unwrap_or(&build.server);
+        schedule_end_to_end(selection, &|suite| run(suite, end_to_end(build, &[suite.name], server)));
+    });
+    // Suites that make an image start cargo, and would wait for this step's lock.
+    for suite in selection.of_kind(Kind::Rustdoc) {
+        let mut rustdoc = idle_cargo("doc --locked --workspace --no-deps");
+        rustdoc.env("RUSTDOCFLAGS", "-D warnings");
+        report.run(selection.budget(suite), rustdoc);
+    }
+}
+
+/// Returns the build, unless it has failed or no suite needs it.
+fn run_quick_tests_and_build(selection: &Selection, report: &Report) -> Option<E2eBuild> {
+    let (unlocked, is_unlocked) = mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            for suite in selection.of_kind(Kind::Quick) {
+                report.test(
+                    selection.budget(suite),
+                    bare_machine::restrict(cargo::command(&WORKSPACE), &[]),
+                    &|line| {
+                        if line.starts_with("running ") {
+                            let _ = unlocked.send(());
+                        }
+                    },
+                );
+            }
+        });
+        // If the build took cargo's lock first, the quick tests would wait for all of it.
+        let _ = is_unlocked.recv();
+        let users = [Kind::Simulation, Kind::Concurrent, Kind::Exclusive, Kind::Shipped];
+        let is_needed = users.into_iter().any(|kind| selection.has(kind));
+        is_needed.then(|| report.perform(Budget("build e2e", 1200), E2eBuild::run))?
+    })
+}
+
+/// Builds what the README's first command runs.
+fn build_shipped() -> Result<PathBuf> {
+    let build = at_idle(&cargo::build_command(&["build", "--profile=quick"]));
+    cargo::executables(build)?.remove("kvorum").context("cargo has built no kvorum")
+}
+
+fn schedule_end_to_end(selection: &Selection, run: &(dyn Fn(&Suite) + Sync)) {
+    let waiting = Mutex::new(selection.of_kind(Kind::Concurrent));
     let next = || waiting.lock().expect("no suite panics").next();
     std::thread::scope(|scope| {
         for _ in 0..AT_A_TIME {
@@ -205,54 +239,20 @@ fn run_end_to_end(selection: &Selection, binaries: &Binaries, report: &Report) {
             });
         }
     });
-    for suite in selection.names(Kind::Exclusive) {
+    for suite in selection.of_kind(Kind::Exclusive) {
         run(suite);
     }
 }
 
-/// The executables of the end-to-end suites.
-struct Binaries {
-    tests: PathBuf,
-    server: PathBuf,
-    /// The server without test features.
-    shipped: PathBuf,
-    /// The server for containers and packages, if a suite needs it.
-    static_server: Option<PathBuf>,
-}
-
-impl Binaries {
-    fn build(selection: &Selection, server: Option<PathBuf>) -> Result<Binaries> {
-        let tests = executable(&END_TO_END, "e2e")?;
-        let shipped = build_aside(&END_TO_END, "kvorum-shipped")?;
-        let link_statically = [&SERVER[..], &["-C", "target-feature=+crt-static"]].concat();
-        let needs_static =
-            [Tool::Docker, Tool::Packaging].iter().any(|tool| selection.tools().contains(tool));
-        let static_server =
-            needs_static.then(|| build_aside(&link_statically, "kvorum-static")).transpose()?;
-        // The binary's own crate takes minutes to optimise, so one variant serves all suites.
-        let variant = if needs_static { &link_statically[..] } else { &SERVER };
-        let server = server.map_or_else(|| executable(variant, "kvorum"), Ok)?;
-        Ok(Binaries { tests, server, shipped, static_server })
-    }
-}
-
-fn executable(arguments: &[&str], name: &str) -> Result<PathBuf> {
-    cargo::build(arguments)?.remove(name).with_context(|| format!("cargo has built no {name}"))
-}
-
-/// Builds a variant of the server and copies it, because the next build overwrites the original.
-fn build_aside(arguments: &[&str], name: &str) -> Result<PathBuf> {
-    let built = executable(arguments, "kvorum")?;
-    let aside = built.with_file_name(name);
-    std::fs::copy(&built, &aside).with_context(|| format!("{}", aside.display()))?;
-    Ok(aside)
-}
-
-/// The command for an end-to-end suite.
-fn end_to_end(tests: &Path, suite: &str, server: &Path) -> Command {
-    let mut command = in_workspace(tests.as_os_str());
-    command.current_dir(workspace().join("tests")).arg(format!("suite::{suite}::")).args(ONE_AT_A_TIME);
-    command.env("KVORUM_BIN", server).env("KVORUM_PYTHON", tools::python()).env("REDIS6", tools::redis6());
-    command.env("REDIS8", tools::redis8());
+/// The command for modules of the end-to-end tests.
+fn end_to_end(build: &E2eBuild, modules: &[&str], server: &Path) -> Command {
+    let mut command = in_workspace(build.end_to_end.as_os_str());
+    command.current_dir(workspace().join("tests"));
+    command.args(modules.iter().map(|module| format!("suite::{module}::"))).args(ONE_AT_A_TIME);
+    command.env("KVORUM_BIN", server).env("KVORUM_STATIC_BIN", &build.server);
+    command
+        .env("KVORUM_PYTHON", tools::python())
+        .env("REDIS6", tools::redis6())
+        .env("REDIS8", tools::redis8());
     command
 }

@@ -9,8 +9,10 @@ const MAKE_TOOLS: &str = r#"
 cat > cargo <<END
 #!/bin/sh
 echo "ran \$*"
-echo '{"profile":{"test":false},"target":{"name":"e2e"},"executable":"$PWD/cargo"}'
-echo '{"profile":{"test":false},"target":{"name":"kvorum"},"executable":"$PWD/cargo"}'
+command -v redis-server || echo "no Redis for \$*"
+for name in e2e simulation bugs kvorum kvorum-jepsen; do
+  echo '{"profile":{"test":false},"target":{"name":"'\$name'"},"executable":"$PWD/cargo"}'
+done
 echo "test result: ok. 1 passed; 0 failed; 0 ignored"
 END
 cat > python3 <<'END'
@@ -21,6 +23,10 @@ cat > redis-server <<'END'
 #!/bin/sh
 echo "Redis server v=8.0.2"
 END
+cat > git <<'END'
+#!/bin/sh
+printf 'tests/e2e/burst.rs\0'
+END
 chmod +x *
 for name in nice redis-cli redis-benchmark; do cp cargo $name; done
 "#;
@@ -28,7 +34,15 @@ for name in nice redis-cli redis-benchmark; do cp cargo $name; done
 /// Whether the command succeeded, and its output.
 fn xtask_test(ci: &str, arguments: &[&str]) -> (bool, String) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    assert!(Command::new("sh").args(["-ec", MAKE_TOOLS]).current_dir(&dir).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .env("PATH", "/usr/bin:/bin")
+            .args(["-ec", MAKE_TOOLS])
+            .current_dir(&dir)
+            .status()
+            .unwrap()
+            .success()
+    );
     let mut xtask = Command::new(env!("CARGO_BIN_EXE_kvorum-xtask"));
     xtask.arg("test").args(arguments).env_clear().env("CI", ci);
     let output = xtask.env("PATH", dir.path()).env("CARGO_TARGET_DIR", dir.path()).output().unwrap();
@@ -48,6 +62,20 @@ fn outside_ci_the_rest_runs_and_each_excluded_suite_is_named() {
         assert!(output.contains(line), "{line}: {output}");
     }
     assert!(!output.contains("ran suite::compose::"), "{output}");
+}
+
+#[test]
+fn only_the_quick_suite_runs_without_the_installed_tools() {
+    let (succeeded, output) = xtask_test("", &["quick", "leader_kill"]);
+    assert!(succeeded && output.contains("no Redis for test --workspace"), "{output}");
+    assert!(output.contains("ran suite::") && !output.contains("no Redis for suite::"), "{output}");
+}
+
+#[test]
+fn since_selects_by_the_changed_files() {
+    let (succeeded, output) = xtask_test("", &["--since=main"]);
+    assert!(succeeded && output.contains("quick: ok") && output.contains("burst: ok"), "{output}");
+    assert!(!output.contains("leader_kill"), "{output}");
 }
 
 #[test]

@@ -18,7 +18,15 @@ llvm llvm-profdata 14
 fn package(setup: &str, llvm_profdata: Option<&str>, arguments: &[&str]) -> String {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let script = format!("{MAKE_TOOLS}{setup}");
-    assert!(Command::new("sh").args(["-ec", &script]).current_dir(&dir).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .env("PATH", "/usr/bin:/bin")
+            .args(["-ec", &script])
+            .current_dir(&dir)
+            .status()
+            .unwrap()
+            .success()
+    );
     let mut xtask = Command::new(env!("CARGO_BIN_EXE_kvorum-xtask"));
     xtask.arg("package").args(arguments).env_clear().envs(llvm_profdata.map(|name| ("LLVM_PROFDATA", name)));
     let output = xtask.env("PATH", dir.path()).env("CARGO_TARGET_DIR", dir.path()).output().unwrap();

@@ -51,6 +51,8 @@ impl Tally {
         #[cfg(feature = "bugs")]
         let deadline = deadline + u64::from(expiring && kvorum_bugs::has(kvorum_bugs::Bug::SizeChanged));
         let index = if expiring || content.has_expiring_part() { INDEXED_BYTES } else { 0 };
+        #[cfg(feature = "bugs")]
+        let index = index + usize::from(expiring && kvorum_bugs::has(kvorum_bugs::Bug::AllocatedSizeChanged));
         Tally {
             keys: 1,
             expiring: usize::from(expiring),

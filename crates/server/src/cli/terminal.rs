@@ -119,7 +119,14 @@ mod tests {
     #[test]
     fn a_broken_command_is_the_same_for_a_shell() {
         let command = "printf '%s;' server --config '/a folder/with blanks/kvorum.toml' --dir /one/word/that/is/longer/than/a/line end";
-        let run = |text: &str| std::process::Command::new("sh").args(["-c", text]).output().unwrap().stdout;
+        let run = |text: &str| {
+            std::process::Command::new("sh")
+                .env("PATH", "/usr/bin:/bin")
+                .args(["-c", text])
+                .output()
+                .unwrap()
+                .stdout
+        };
         let lines = wrapped(&format!("{COMMAND_INDENT}{command}"), 30);
         assert!(lines.len() > 3, "{lines:?}");
         assert_eq!(String::from_utf8(run(&lines.join("\n"))), String::from_utf8(run(command)));

@@ -7,3 +7,4 @@ mod dev_prepare;
 mod passwords;
 mod portable;
 mod shutdown;
+mod test_switches;

@@ -51,12 +51,8 @@ const KINDS: [Kind; 7] = [
     Kind {
         name: "simulation",
         about: "100 simulated clusters with faults",
-        first: "cargo run --profile e2e -p kvorum-sim --features bugs -- check --first 1 --seeds 1",
-        command: |seed| {
-            format!(
-                "cargo run --profile e2e -p kvorum-sim --features bugs -- check --first {seed} --seeds 100 --jobs 1"
-            )
-        },
+        first: "cargo xtask sim check --first 1 --seeds 1",
+        command: |seed| format!("cargo xtask sim check --first {seed} --seeds 100 --jobs 1"),
     },
     Kind {
         name: "jepsen",
@@ -145,7 +141,7 @@ fn run_command(command: &str, printed: &mut Excerpt) -> Result<()> {
     let mut words = command.split(' ');
     let mut process = Command::new(words.next().context("a command has words")?);
     process.args(words).current_dir(workspace());
-    watch(process, printed).1
+    watch(process, printed, &|_| ()).1
 }
 
 /// The finished runs. A last line that was cut off is not one.

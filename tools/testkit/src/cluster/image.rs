@@ -21,7 +21,7 @@ pub fn build_static(profile: &str) -> Result<PathBuf> {
     Ok(aside)
 }
 
-/// The static program under test: the one that `KVORUM_STATIC_BIN` names, else one that is built now with the profile `e2e`.
+/// The static program under test: the one that `KVORUM_STATIC_BIN` names, else one that is built now by `cargo xtask build`.
 ///
 /// # Errors
 /// When cargo fails.
@@ -51,6 +51,8 @@ pub fn make(program: &Path, tag: &str, base: &str) -> Result<()> {
     // Removes the line tables, which are most of the file.
     let stripped = root.join("image/usr/local/bin/kvorum");
     succeed(Command::new("strip").arg("--strip-debug").arg("-o").arg(stripped).arg(program))?;
+    std::fs::create_dir_all(root.join("image/usr/share/doc/kvorum"))?;
+    std::fs::write(root.join("image/usr/share/doc/kvorum/copyright"), binary::xtask("notices")?)?;
     let authorities = Path::new("/etc/ssl/certs/ca-certificates.crt");
     if authorities.exists() {
         succeed(Command::new("cp").arg("--parents").arg(authorities).arg(root.join("image")))?;

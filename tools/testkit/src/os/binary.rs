@@ -1,7 +1,7 @@
 //! The `kvorum` program under test.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, ensure};
@@ -37,7 +37,7 @@ pub fn choose(program: &Path) -> Result<()> {
 }
 
 /// The program under test: the one that was [chosen](choose), else the one that `KVORUM_BIN` names, else one that is
-/// built now with the profile `e2e`.
+/// built now by `cargo xtask build`.
 ///
 /// # Panics
 /// When it cannot be built, because no test can continue then.
@@ -52,8 +52,7 @@ pub fn kvorum() -> &'static Path {
     })
 }
 
-/// Builds the program with a cargo profile and returns its path. The profile `e2e` enables the features that the
-/// simulation needs, so cargo compiles the shared libraries only once. The known bugs are in it, but nothing selects one.
+/// Builds the program with a cargo profile and returns its path. `e2e` stands for the build of `cargo xtask build`.
 ///
 /// # Errors
 /// When cargo fails.
@@ -63,21 +62,32 @@ pub fn build(profile: &str) -> Result<PathBuf> {
 
 /// Like [`build`], with compiler arguments that apply only to the program, not to its libraries.
 pub(crate) fn build_with(profile: &str, rustc: &[&str]) -> Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let features: &[&str] =
-        if profile == "e2e" { &["--features", "simulation,kvorum-node/bugs"] } else { &[] };
-    let status = Command::new(cargo)
+    if profile == "e2e" {
+        return Ok(Path::new(xtask("build")?.trim_end()).join("kvorum"));
+    }
+    let status = cargo()
         .args(["rustc", "--package", "kvorum", "--bin", "kvorum", "--profile", profile])
-        .args(features)
         .arg("--")
         .args(rustc)
-        .current_dir(workspace())
         .status()
         .context("starting cargo")?;
     ensure!(status.success(), "building the program with the profile {profile} failed");
     // Cargo's one exception: results of the profile `dev` are in `debug`.
     let folder = if profile == "dev" { "debug" } else { profile };
     Ok(target_dir().join(folder).join("kvorum"))
+}
+
+/// Runs a task, and returns its output. As a library, `kvorum-xtask` would make each change of it rebuild all tests.
+pub(crate) fn xtask(task: &str) -> Result<String> {
+    let output = cargo().args(["xtask", task]).stderr(Stdio::inherit()).output().context("starting cargo")?;
+    ensure!(output.status.success(), "cargo xtask {task} failed");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn cargo() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.current_dir(workspace());
+    command
 }
 
 /// A script in `dir` that runs the program under test as one that knows only this feature level. It stands in for an earlier version.
@@ -90,7 +100,7 @@ pub fn at_level(dir: &Path, level: u16) -> Result<PathBuf> {
     let script = format!("#!/bin/sh\nKVORUM_FEATURE_LEVEL={level} exec '{}' \"$@\"\n", kvorum().display());
     let write = ["-c", r#"printf %s "$1" > "$2" && chmod +x "$2""#, "sh", &script];
     ensure!(
-        Command::new("sh").args(write).arg(&path).status()?.success(),
+        Command::new("sh").env("PATH", "/usr/bin:/bin").args(write).arg(&path).status()?.success(),
         "{} cannot be written",
         path.display()
     );

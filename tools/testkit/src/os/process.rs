@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_process_that_waits_takes_no_processor_time() {
-        let mut sleeper = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut sleeper =
+            std::process::Command::new("sleep").env("PATH", "/usr/bin:/bin").arg("60").spawn().unwrap();
         std::thread::sleep(Duration::from_millis(100));
         let took = cpu_time(sleeper.id());
         sleeper.kill().unwrap();

@@ -3,7 +3,7 @@
 //! Both have the same files: the archive for `/usr/local`, the Debian package for `/usr`. The files that are not generated are in
 //! `deploy/package`.
 
-mod notices;
+pub mod notices;
 
 use std::fs;
 use std::path::{Path, PathBuf};

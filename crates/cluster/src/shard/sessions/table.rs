@@ -126,6 +126,8 @@ impl Sessions {
     }
 
     pub(crate) fn expire(&mut self, clock_ms: u64) {
+        #[cfg(feature = "bugs")]
+        let clock_ms = clock_ms + 2000 * u64::from(kvorum_bugs::has(kvorum_bugs::Bug::SessionChanged));
         while self.closed.first().is_some_and(|(at, _)| clock_ms.saturating_sub(*at) >= SESSION_EXPIRY_MS) {
             self.delete_oldest();
         }

@@ -35,6 +35,10 @@ pub(super) fn add(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -
 }
 
 pub(super) fn multiply(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    #[cfg(feature = "bugs")]
+    if kvorum_bugs::has(kvorum_bugs::Bug::JsonUpdateChanged) {
+        return calculate(writer, "json.nummultby", args, Arithmetic::Add, out);
+    }
     calculate(writer, "json.nummultby", args, Arithmetic::Multiply, out)
 }
 

@@ -36,7 +36,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Variables that replace the kernel's boot id, shift the wall clock, and ignore the cgroup's limit and
 /// other features of Linux.
-const TEST_VARIABLES: [&str; 3] = ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS", PORTABLE_VARIABLE];
+const TEST_VARIABLES: [&str; 4] =
+    ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS", "KVORUM_FEATURE_LEVEL", PORTABLE_VARIABLE];
 
 /// Arguments of `kvorum server`.
 #[derive(Debug, clap::Args)]
@@ -58,14 +59,11 @@ pub(crate) fn run(args: Args) -> Result<()> {
     let config = args.sources.load()?;
     let log = logging::start(&config)?;
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
-    // The program of the tests always runs with them.
-    if !cfg!(feature = "simulation") {
-        for variable in TEST_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()) {
-            warn!(
-                variable,
-                "this variable is for testing only and can cause data loss or early key expiration; unset it"
-            );
-        }
+    for variable in TEST_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()) {
+        warn!(
+            variable,
+            "this variable is for testing only and can cause data loss, early key expiration or missing features; unset it"
+        );
     }
     match run_once(config, args.sources, log)? {
         Ended::Stopped => Ok(()),

@@ -1,0 +1,118 @@
+//! Checks the table against the source tree, and the selections from it.
+
+use super::*;
+use crate::cargo::{self, workspace};
+use Kind::{Concurrent, Exclusive, Simulation, Target};
+use Tool::{Haproxy, Kubernetes, Python, Rails};
+
+impl Selection {
+    fn names(&self, kind: Kind) -> Vec<&'static str> {
+        self.of_kind(kind).map(|suite| suite.name).collect()
+    }
+}
+
+fn covering(file: &str) -> Vec<&'static str> {
+    Selection::covering(&[file.to_owned()]).suites.iter().map(|suite| suite.name).collect()
+}
+
+#[test]
+fn every_module_of_the_end_to_end_tests_is_a_suite() {
+    let source = std::fs::read_to_string(workspace().join("tests/e2e/mod.rs")).unwrap();
+    let modules = source.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+    let all = Selection::of(&[]).unwrap();
+    let suites = BTreeSet::from_iter([all.names(Concurrent), all.names(Exclusive)].concat());
+    assert_eq!(BTreeSet::from_iter(modules), suites);
+}
+
+#[test]
+fn every_test_target_outside_the_quick_tier_is_a_suite() {
+    let json = cargo::output(&mut cargo::command(&["metadata", "--no-deps", "--format-version=1"])).unwrap();
+    let metadata: serde_json::Value = serde_json::from_str(&json).unwrap();
+    let packages = metadata["packages"].as_array().unwrap();
+    let outside: BTreeSet<&str> = packages
+        .iter()
+        .flat_map(|package| package["targets"].as_array().unwrap())
+        .filter(|target| target["kind"][0] == "test")
+        .filter(|target| target["test"] == false || target["required-features"].is_array())
+        .map(|target| target["name"].as_str().unwrap())
+        .collect();
+    let all = Selection::of(&[]).unwrap();
+    let targets = [all.names(Target), all.names(Simulation), vec!["e2e"]].concat();
+    assert_eq!(outside, BTreeSet::from_iter(targets));
+}
+
+#[test]
+fn every_demanding_or_slow_test_exists() {
+    let mut names: Vec<String> = DEMANDING_TESTS.iter().map(|(name, _)| (*name).to_owned()).collect();
+    for suite in SUITES {
+        if let Stage::GateExcept(_, tests) = suite.stage {
+            names.extend(tests.iter().map(|test| format!("{}::{test}", suite.name)));
+        }
+    }
+    for name in names {
+        let (module, test) = name.rsplit_once("::").unwrap();
+        let files = ["e2e/#.rs", "e2e/#/mod.rs", "compat/#.rs", "sim/tests/#.rs"];
+        let files = files.map(|file| file.replace('#', &module.replace("::", "/")));
+        let read = |file| std::fs::read_to_string(workspace().join("tests").join(file)).ok();
+        assert!(files.into_iter().find_map(read).unwrap().contains(&format!("fn {test}")), "{name}");
+    }
+}
+
+#[test]
+fn every_covered_path_exists() {
+    for path in SUITES.iter().flat_map(Suite::covered_paths) {
+        let path = workspace().join(path);
+        let mut siblings = std::fs::read_dir(path.parent().unwrap()).unwrap();
+        let start = path.to_str().unwrap().trim_end_matches('/');
+        assert!(siblings.any(|entry| entry.unwrap().path().to_str().unwrap().starts_with(start)), "{start}");
+    }
+}
+
+#[test]
+fn every_crate_deployment_and_test_file_has_a_suite_beyond_the_quick_one() {
+    for directory in ["crates", "deploy", "tests/compat", "tests/deploy", "tests/e2e"] {
+        for entry in std::fs::read_dir(workspace().join(directory)).unwrap() {
+            let file = format!("{directory}/{}/", entry.unwrap().file_name().display());
+            assert!(covering(&file).len() > 1 || file.contains("__pycache__"), "{file}");
+        }
+    }
+}
+
+#[test]
+fn a_change_selects_the_suites_that_cover_it() {
+    assert_eq!(covering("docs/json.md"), ["quick"]);
+    assert_eq!(covering("deploy/helm/kvorum/values.yaml"), ["quick", "chart"]);
+    assert_eq!(covering("tests/e2e/recover_shard.rs"), ["quick", "recover_shard"]);
+    assert!(covering("crates/raft/src/lib.rs").contains(&"bugs"));
+    assert_eq!(covering("Cargo.lock").len(), SUITES.len());
+}
+
+#[test]
+fn only_the_gate_leaves_tests_out_and_never_those_of_the_promises() {
+    let gate = Selection::gate();
+    let skipped = |name| {
+        gate.suites.iter().find(|suite| suite.name == name).map(|suite| gate.skipped_tests(suite).len())
+    };
+    assert_eq!(["quick", "released", "interfaces", "chart"].map(skipped), [Some(0), Some(0), Some(0), None]);
+    assert!(skipped("chaos") > Some(0) && !gate.tools().contains(&Kubernetes));
+    let all = Selection::of(&[]).unwrap();
+    assert!(SUITES.iter().all(|suite| all.skipped_tests(suite).is_empty()));
+}
+
+#[test]
+fn a_missing_tool_excludes_only_what_needs_it() {
+    let mut all = Selection::of(&[]).unwrap();
+    assert_eq!(all.exclude(&BTreeSet::new()), []);
+    let excluded = all.exclude(&[Kubernetes, Haproxy].into());
+    assert_eq!(excluded, [("chart", vec![Kubernetes]), ("programs::a_plain_url", vec![Haproxy])]);
+    assert_eq!(all.suites.len(), SUITES.len() - 1);
+    assert_eq!(all.excluded_tests, ["programs::a_plain_url"]);
+}
+
+#[test]
+fn only_the_tools_of_the_named_suites_are_wanted() {
+    let tools = |name: &str| Selection::of(&[name.to_owned()]).map(|selection| selection.tools());
+    assert_eq!(tools("quick").unwrap(), [].into());
+    assert_eq!(tools("programs").unwrap(), [Python, Rails, Haproxy].into());
+    assert!(tools("nothing").unwrap_err().to_string().starts_with("unknown suite nothing"));
+}
