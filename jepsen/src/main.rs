@@ -78,7 +78,7 @@ struct TestArgs {
     #[arg(long, value_enum, default_value_t = Started::Kvorum)]
     target: Started,
     /// Connect all clients to one `endpoint` or to a `proxy`
-    #[arg(long, value_parser = via, conflicts_with_all = ["target", "addresses", "upgrade_from"])]
+    #[arg(long, value_parser = via, conflicts_with_all = ["target", "addresses"])]
     via: Option<Via>,
     /// The mode of the cluster behind `--via` [default: cluster]
     #[arg(long, value_enum, requires = "via")]
@@ -294,8 +294,12 @@ impl TestArgs {
             (true, Started::RedisCluster) => Target::RedisCluster,
         };
         ensure!(
-            self.upgrade_from.is_none() || matches!(target, Target::Kvorum(_) | Target::LeaderPorts(_)),
-            "--upgrade-from requires --target kvorum or leader-ports"
+            self.upgrade_from.is_none()
+                || matches!(
+                    target,
+                    Target::Kvorum(_) | Target::LeaderPorts(_) | Target::OneAddress { via: Via::Proxy, .. }
+                ),
+            "--upgrade-from requires --target kvorum or leader-ports, or --via proxy"
         );
         let mut faults = if self.faults == ["any"] {
             fault::any(&target, &mut random)

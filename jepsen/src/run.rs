@@ -187,8 +187,14 @@ async fn run(plan: &Plan) -> Result<Record> {
     if plan.workload.needs_transactions {
         system.has_transactions().await?;
     }
-    let mut entrance = system.entrance(&plan.target).await?;
-    let connect = |system: &System| match &entrance {
+    let mut entrances = Vec::from_iter(system.entrance(&plan.target).await?);
+    if let (Some(_), System::Kvorum(cluster)) = (&plan.upgrade_from, &mut system) {
+        // A proxy of each version serves half of the clients, so that both meet servers of both versions.
+        cluster.set_client_program(&plan.program);
+        entrances.extend(system.entrance(&plan.target).await?);
+    }
+    let mut in_turn = entrances.iter().cycle();
+    let mut connect = |system: &System| match in_turn.next() {
         Some(entrance) if plan.forbids_errors() => entrance.client(),
         Some(entrance) => entrance.client().with_timeouts(TIMEOUT),
         None => system.client().with_timeouts(TIMEOUT),
@@ -204,7 +210,7 @@ async fn run(plan: &Plan) -> Result<Record> {
     };
     let load = plan.workload.start(Start { first_key, clients, pace, origin, random: random.fork() });
     let mut scene = FaultContext::new(&mut system, plan.commands.as_ref(), random.fork());
-    scene.hidden_from = entrance.as_ref().filter(|_| plan.forbids_errors()).map(Entrance::party);
+    scene.hidden_from = entrances.first().filter(|_| plan.forbids_errors()).map(Entrance::party);
     let (episodes, replaced) = match &plan.upgrade_from {
         Some(earlier) => upgrade(&mut scene, plan, earlier, origin).await?,
         None => (disturb(&mut scene, &plan.faults, origin, plan.length).await?, None),
@@ -220,7 +226,8 @@ async fn run(plan: &Plan) -> Result<Record> {
     judgement.undecided.extend(unread);
     say(origin, format_args!("{} operations were judged.", lines.len()));
     crashes.extend(system.crashes());
-    if let Some(Entrance::Proxy(proxy)) = &mut entrance {
+    for entrance in &mut entrances {
+        let Entrance::Proxy(proxy) = entrance else { continue };
         crashes.extend(proxy.exit_status().map(|status| format!("the proxy exited: {status}")));
     }
     let crash = |why| Anomaly { name: "crash", why, operations: Vec::new() };

@@ -126,7 +126,9 @@ impl Released {
             let reply = client.call(*db, command);
             let reply = reply.with_context(|| fs::read_to_string(self.path("log")).unwrap_or_default())?;
             let mut reply = as_json(if command[0] == "SMEMBERS" { reply.sorted() } else { reply });
-            if let ("ACL", Some(Value::Array(flags))) = (command[0].as_str(), reply.get_mut(1)) {
+            if reply != *expected
+                && let ("ACL", Some(Value::Array(flags))) = (command[0].as_str(), reply.get_mut(1))
+            {
                 // Level 3 shows this default.
                 flags.retain(|flag| flag != "sanitize-payload");
             }
@@ -227,7 +229,7 @@ fn files(dir: &Path) -> Result<BTreeMap<PathBuf, Option<Stamp>>> {
 
 #[test]
 fn each_release_opens_with_all_its_data() -> Result<()> {
-    for (release, replies) in [("ae6f4dd", 820), ("b194e70", 1403), ("0021cce", 1465)] {
+    for (release, replies) in [("ae6f4dd", 820), ("b194e70", 1403), ("0021cce", 1465), ("9df63f1", 1705)] {
         let mut checked = 0;
         for cluster in CLUSTERS {
             let mut released = Released::unpack(release, cluster)?;
@@ -243,13 +245,18 @@ fn each_release_opens_with_all_its_data() -> Result<()> {
 }
 
 #[test]
-fn the_backups_of_0_2_are_restored_at_the_newest_level() -> Result<()> {
+fn backups_and_log_archives_are_restored_at_the_newest_level() -> Result<()> {
     let clusters = [
-        ("0021cce", "standalone-killed"),
-        ("0021cce", "cluster-killed"),
-        ("0021cce-playground", "playground"),
+        ("0021cce", "standalone-killed", "backup"),
+        ("0021cce", "cluster-killed", "backup"),
+        ("0021cce-playground", "playground", "backup"),
+        ("9df63f1", "standalone-killed", "backup"),
+        ("9df63f1", "cluster-killed", "backup"),
+        ("9df63f1", "standalone-killed", "archive --at latest"),
+        ("9df63f1", "cluster-killed", "archive --at latest"),
+        ("9df63f1-playground", "playground", "backup"),
     ];
-    for (archive, cluster) in clusters {
+    for (archive, cluster, source) in clusters {
         let mut released = Released::unpack(archive, cluster)?;
         let config = format!("base-port = {}\nsentinel-port = 0\n", released.base_port(1)?);
         for number in released.numbers() {
@@ -257,7 +264,8 @@ fn the_backups_of_0_2_are_restored_at_the_newest_level() -> Result<()> {
         }
         fs::create_dir(released.path("server-1"))?;
         fs::write(released.path("server-1/kvorum.toml"), config)?;
-        released.run(&["restore", "--from", "backup", "--config", "server-1/kvorum.toml"])?;
+        let restore = format!("restore --config server-1/kvorum.toml --from {source}");
+        released.run(&Vec::from_iter(restore.split(' ')))?;
         released.start(&[1])?;
         ensure!(released.check().context(cluster)? > 0);
         assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
@@ -267,14 +275,23 @@ fn the_backups_of_0_2_are_restored_at_the_newest_level() -> Result<()> {
 
 #[test]
 fn a_playground_of_0_2_continues_with_its_data_and_is_upgraded() -> Result<()> {
-    let released = Released::unpack("0021cce-playground", "playground")?;
+    continue_playground("0021cce-playground", 28)
+}
+
+#[test]
+fn a_playground_of_0_3_continues_with_its_data_and_is_upgraded() -> Result<()> {
+    continue_playground("9df63f1-playground", 40)
+}
+
+fn continue_playground(archive: &str, replies: usize) -> Result<()> {
+    let released = Released::unpack(archive, "playground")?;
     // The second start replays logs that span both levels.
     for start in 1..=2 {
         let playground = Playground::start(released.root.path(), &["--data", "."])?;
         let said = playground.said();
         assert_eq!(said.contains("upgraded the cluster"), start == 1, "{said}");
         assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
-        assert_eq!(released.check()?, 28);
+        assert_eq!(released.check()?, replies);
         assert_eq!(released.client()?.call(0, &["INCR", "starts"])?, Reply::Int(start));
         playground.interrupt()?;
         ensure!(!released.path("server-1/history.aside").exists(), "the console history was discarded");

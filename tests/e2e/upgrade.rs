@@ -8,13 +8,13 @@ use kvorum_jepsen::{Plan, Target, Verdict, test, workload};
 use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{Cluster, Outcome, Shape, Value, client::http, os::binary, wait};
+use kvorum_testkit::{Cluster, Outcome, Shape, Value, Via, client::http, os::binary, wait};
 
 use super::backup;
 
 /// The level of the binary under test, and the version that introduced it.
-pub(super) const NEWEST_LEVEL: u16 = 3;
-const NEWEST_VERSION: &str = "Kvorum 0.3";
+pub(super) const NEWEST_LEVEL: u16 = 4;
+const NEWEST_VERSION: &str = "Kvorum 0.4";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_write_is_lost_and_no_replica_is_replaced_from_level_1() -> Result<()> {
@@ -31,9 +31,14 @@ async fn no_write_through_a_leader_port_is_lost() -> Result<()> {
     upgrade_under_load(2, Target::LeaderPorts(3)).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_proxies_see_no_error_from_level_3() -> Result<()> {
+    upgrade_under_load(3, Target::OneAddress { servers: 3, via: Via::Proxy, is_standalone: false }).await
+}
+
 /// Upgrades, rolls back, upgrades again and finishes.
 async fn upgrade_under_load(level: u16, target: Target) -> Result<()> {
-    let mode = if target == Target::Kvorum(3) { "cluster" } else { "standalone" };
+    let mode = if target == Target::LeaderPorts(3) { "standalone" } else { "cluster" };
     let dir = tempfile::tempdir()?;
     let plan = Plan {
         workload: workload::ALL.iter().find(|workload| workload.name == "append").context("a workload")?,
@@ -77,6 +82,11 @@ async fn an_operator_is_told_each_step_from_level_2() -> Result<()> {
     upgrade_step_by_step(2).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_is_told_each_step_from_level_3() -> Result<()> {
+    upgrade_step_by_step(3).await
+}
+
 /// After the upgrade, the earlier version can neither join nor open a data directory.
 async fn upgrade_step_by_step(level: u16) -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -91,7 +101,7 @@ async fn upgrade_step_by_step(level: u16) -> Result<()> {
     let (_, said) = operate(&cluster, &["upgrade"])?;
     assert!(said.contains("enables:\n  - ") && said.contains("one at a time: server 3."), "{said}");
     assert_eq!(said.contains("Time series"), level == 1, "only new features are listed: {said}");
-    assert!(said.contains("JSON documents"), "{said}");
+    assert_eq!(said.contains("JSON documents"), level < 3, "{said}");
     assert_eq!(cluster.client().call(&["SET", "kept", "1"]).await, Outcome::Ok(Value::ok()));
     let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
     assert!(!finished && said.contains("server 3 runs version"), "{said}");
@@ -104,7 +114,7 @@ async fn upgrade_step_by_step(level: u16) -> Result<()> {
         Ok(())
     })
     .await?;
-    reports_redis_version(&cluster, "7.4.0").await?;
+    reports_redis_version(&cluster, if level < 3 { "7.4.0" } else { "8.6.0" }).await?;
     let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
     assert!(finished && said.contains("is finished"), "{said}");
     wait::until("the version follows the level", async || reports_redis_version(&cluster, "8.6.0").await)

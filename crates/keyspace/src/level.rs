@@ -5,7 +5,7 @@
 //! for lower levels. A released level is frozen: see `docs/releasing.md`.
 
 /// The highest level that this version knows.
-pub const FEATURE_LEVEL: u16 = 3;
+pub const FEATURE_LEVEL: u16 = 4;
 
 /// The level of data that does not state its level.
 pub const BASE_LEVEL: u16 = 1;

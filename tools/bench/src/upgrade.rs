@@ -1,9 +1,12 @@
 //! `upgrade`: workloads on a cluster of each earlier release, while it is upgraded to this version.
 
+use std::path::Path;
+use std::process::Command;
+
 use anyhow::{Context, Result, ensure};
 
 use crate::release;
-use kvorum_xtask::cargo;
+use kvorum_xtask::e2e_build::E2eBuild;
 
 /// Arguments of `cargo xtask upgrade`.
 #[derive(Debug, clap::Args)]
@@ -28,20 +31,26 @@ pub(crate) struct Args {
 /// Builds each release, and runs the workloads during an upgrade from it.
 pub(crate) fn run(args: &Args) -> Result<()> {
     for commit in &args.from {
-        upgrade_from(commit, args).with_context(|| format!("upgrading from {commit}"))?;
+        let earlier = release::program(commit)?;
+        let target = if args.leader_ports { "--target=leader-ports" } else { "--target=kvorum" };
+        upgrade_from(&earlier, &[target], args).with_context(|| format!("upgrading from {commit}"))?;
+        let has_proxy = Command::new(&earlier).args(["proxy", "--help"]).output()?.status.success();
+        if has_proxy {
+            let mode = if args.leader_ports { "--mode=standalone" } else { "--mode=cluster" };
+            upgrade_from(&earlier, &["--via=proxy", mode], args)
+                .with_context(|| format!("upgrading from {commit}, through proxies of both versions"))?;
+        }
     }
     Ok(())
 }
 
-fn upgrade_from(commit: &str, args: &Args) -> Result<()> {
-    let earlier = release::program(commit)?;
-    let mut test =
-        cargo::command(&["run", "-p", "kvorum-jepsen", "--", "test", "--workload", &args.workload]);
+fn upgrade_from(earlier: &Path, target: &[&str], args: &Args) -> Result<()> {
+    let mut test = Command::new(E2eBuild::run()?.jepsen);
+    test.args(["test", "--workload", &args.workload]).args(target);
     test.args(["--minutes", &args.minutes.to_string(), "--upgrade-from"]).arg(earlier);
     test.args(args.faults.iter().flat_map(|faults| ["--faults", faults]));
-    test.args(args.leader_ports.then_some("--target=leader-ports"));
     ensure!(
-        test.status().context("starting cargo")?.success(),
+        test.status().context("starting kvorum-jepsen")?.success(),
         "a promise was broken, or there is no verdict"
     );
     Ok(())

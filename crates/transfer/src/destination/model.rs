@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 
 use kvorum_keyspace::{
-    Budget, EncodingLimits, Error as Rejection, ErrorRate, FEATURE_LEVEL, FilterSettings, Keyspace,
-    ModuleKind, NullSink, Outcome, Run, Settings,
+    Budget, EncodingLimits, Error as Rejection, ErrorRate, FEATURE_LEVEL, Feature, FeatureLevel,
+    FilterSettings, Keyspace, ModuleKind, NullSink, Outcome, Run, Settings,
 };
 
 use super::Target;
@@ -149,7 +149,7 @@ impl ShardModel {
 
     /// Stores a key and removes it again. The model must hold no other keys.
     pub(crate) fn measure(&mut self, entry: &Entry) -> Result<KeyVerdict> {
-        if self.limits.level < FEATURE_LEVEL
+        if !self.limits.level.supports(Feature::Redis86)
             && matches!(&entry.value, Value::Dump(dump) if dump.needs_level_3())
         {
             let limits = ValueLimits { level: FEATURE_LEVEL, ..self.limits };

@@ -566,8 +566,13 @@ impl Cluster {
 
     /// Chooses the program with which a server starts from now on. Commands of operators use the one that was chosen last.
     pub fn set_program(&mut self, number: u16, program: &Path) {
-        self.program = program.to_owned();
+        self.set_client_program(program);
         self.server_mut(number).program = program.to_owned();
+    }
+
+    /// Sets the binary of later proxies and administrative commands.
+    pub fn set_client_program(&mut self, program: &Path) {
+        self.program = program.to_owned();
     }
 
     /// Kills a server like a power failure: at its next start the server finds that its machine was booted, too. Data that
