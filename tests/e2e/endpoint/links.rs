@@ -335,6 +335,8 @@ async fn waits_and_scripts_delay_no_other_batch(cluster: &Cluster, admin: &mut C
     }
     assert_has(link.call("CLIENT UNPAUSE").await?, "+OK");
 
+    // The script may be killed before it reaches the default threshold.
+    assert_eq!(call(admin, "CONFIG SET slowlog-log-slower-than 0").await?, Value::ok());
     link.send(false, 0, &[pack(&[b"EVAL_RO", b"while true do end", b"0"])]).await?;
     let mut first = link.run("SCRIPT KILL").await?;
     while first.contains("NOTBUSY") {
@@ -343,6 +345,7 @@ async fn waits_and_scripts_delay_no_other_batch(cluster: &Cluster, admin: &mut C
     }
     assert_has([first, link.status().await?], "killed by user");
     assert_has(call(admin, "SLOWLOG GET").await?, "while true");
+    assert_eq!(call(admin, "CONFIG SET slowlog-log-slower-than 10000").await?, Value::ok());
 
     // A repeated lane ends the link, and with it the session and its waiter.
     link.send(false, 0, &[packed("BLPOP queue 0")]).await?;
