@@ -71,11 +71,11 @@ pub fn ci() -> Result<()> {
 
 fn check_rust(report: &Report) {
     let run = |budget, arguments| report.run(budget, idle_cargo(arguments));
-    run(Budget("clippy", 500), "clippy --locked --workspace --all-targets -- -Dwarnings");
+    run(Budget("clippy", 750), "clippy --locked --workspace --all-targets -- -Dwarnings");
     // `--all-targets` leaves out the test targets with `test = false`.
-    run(Budget("clippy, suites", 100), "clippy --locked --workspace --test=* -- -Dwarnings");
+    run(Budget("clippy, suites", 140), "clippy --locked --workspace --test=* -- -Dwarnings");
     // With `--workspace`, cargo would add the features that only tests enable.
-    run(Budget("shipped features", 200), "check --locked --package=kvorum");
+    run(Budget("shipped features", 250), "check --locked --package=kvorum");
 }
 
 fn idle_cargo(arguments: &str) -> Command {
@@ -154,7 +154,7 @@ fn install(wanted: &BTreeSet<Tool>, install: Install, selection: &mut Selection,
 fn build_quick_tests(report: &Report) {
     let build = cargo::build_command(&["test", "--workspace", "--no-run"]);
     // Without git, this and all later builds would report an unknown commit.
-    report.perform(Budget("build tests", 1100), || {
+    report.perform(Budget("build tests", 1700), || {
         cargo::executables(bare_machine::restrict(build, &["git"])?)
     });
 }
@@ -179,14 +179,19 @@ fn run_suites(selection: &Selection, server: Option<&Path>, report: &Report, bac
             }
         });
         let Some(build) = &build else { return };
+        let server = server.unwrap_or(&build.server);
+        let run_module = |suite: &Suite| run(suite, end_to_end(build, &[suite.name], server));
+        run_concurrent_suites(selection, &run_module);
+        // Those suites leave so little CPU time that a seed beside them could time out.
         scope.spawn(|| {
             for suite in selection.of_kind(Kind::Simulation) {
                 let tests = if suite.name == "bugs" { &build.bugs } else { &build.simulation };
                 run(suite, at_idle(Command::new(tests).args(ONE_AT_A_TIME)));
             }
         });
-        let server = server.unwrap_or(&build.server);
-        schedule_end_to_end(selection, &|suite| run(suite, end_to_end(build, &[suite.name], server)));
+        for suite in selection.of_kind(Kind::Exclusive) {
+            run_module(suite);
+        }
     });
     // Suites that make an image start cargo, and would wait for this step's lock.
     for suite in selection.of_kind(Kind::Rustdoc) {
@@ -227,7 +232,7 @@ fn build_shipped() -> Result<PathBuf> {
     cargo::executables(build)?.remove("kvorum").context("cargo has built no kvorum")
 }
 
-fn schedule_end_to_end(selection: &Selection, run: &(dyn Fn(&Suite) + Sync)) {
+fn run_concurrent_suites(selection: &Selection, run: &(dyn Fn(&Suite) + Sync)) {
     let waiting = Mutex::new(selection.of_kind(Kind::Concurrent));
     let next = || waiting.lock().expect("no suite panics").next();
     std::thread::scope(|scope| {
@@ -239,9 +244,6 @@ fn schedule_end_to_end(selection: &Selection, run: &(dyn Fn(&Suite) + Sync)) {
             });
         }
     });
-    for suite in selection.of_kind(Kind::Exclusive) {
-        run(suite);
-    }
 }
 
 /// The command for modules of the end-to-end tests.
