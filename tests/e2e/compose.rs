@@ -255,8 +255,19 @@ fn the_image_is_lean(compose: &Compose) -> Result<()> {
     ensure!(user == "10001:10001", "the server runs as {user:?}");
     let container = compose.container("kvorum-1")?;
     let files = succeed(Command::new("sh").args(["-c", &format!("docker export {container} | tar -t")]))?;
-    let ours =
-        ["kvorum", "usr/", "usr/local/", "usr/local/bin/", "usr/local/bin/kvorum", "data/", "backups/"];
+    let ours = [
+        "kvorum",
+        "usr/",
+        "usr/local/",
+        "usr/local/bin/",
+        "usr/local/bin/kvorum",
+        "usr/share/",
+        "usr/share/doc/",
+        "usr/share/doc/kvorum/",
+        "usr/share/doc/kvorum/copyright",
+        "data/",
+        "backups/",
+    ];
     // Files that the engine adds to every container.
     let engines = ["dev/", "etc/", "proc/", "sys/", ".dockerenv"];
     let odd = files.lines().find(|file| !ours.contains(file) && !engines.iter().any(|e| file.starts_with(e)));
