@@ -15,6 +15,9 @@ use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::wait::{self, Fatal, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 
+/// These tests take a closed connection for a revoked login, so an election must close none.
+const KEEP_CONNECTIONS: &str = "close-on-promotion = false";
+
 async fn say(connection: &mut Connection, line: &str) -> Result<String> {
     Ok(connection.call_within(TIMEOUT, &words(line)).await.with_context(|| line.to_owned())?.to_string())
 }
@@ -45,7 +48,11 @@ async fn status(cluster: &Cluster, path: &str, headers: &str) -> Result<u16> {
 }
 
 async fn standalone(servers: u16, settings: &[&str]) -> Result<Cluster> {
-    let settings = [settings, &["leader-balance = false"]].concat().into_iter().map(str::to_owned).collect();
+    let settings = [settings, &["leader-balance = false", KEEP_CONNECTIONS]]
+        .concat()
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     Cluster::start(Shape { settings, leader_ports: true, ..Shape::standalone(servers, "quorum-memory") })
         .await
 }
@@ -218,7 +225,9 @@ async fn a_deleted_user_stops_waiting_and_listening_on_every_server() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_and_a_password_count_at_the_creation_and_when_they_have_changed() -> Result<()> {
-    let mut cluster = Cluster::prepare(binary::kvorum(), Shape::standalone(2, "quorum-memory"))?;
+    let shape =
+        Shape { settings: vec![KEEP_CONNECTIONS.to_owned()], ..Shape::standalone(2, "quorum-memory") };
+    let mut cluster = Cluster::prepare(binary::kvorum(), shape)?;
     let (file, config) = (cluster.server_dir(1).join("users.acl"), cluster.server_dir(1).join("kvorum.toml"));
     std::fs::write(&file, "user ann on >pw ~* +@all\n")?;
     cluster.configure(1, &["aclfile = \"users.acl\"", "requirepass = \"first\""])?;
