@@ -40,7 +40,7 @@ const CHANGES: &[(u16, &str)] = &[
     ),
     (3, "Servers report Redis 8.6, and use its commands, number formats, error messages and encoding names."),
     (3, "JSON documents, Bloom filters and the other probabilistic types can be created."),
-    (4, "Kvorum 0.3 servers are rejected, and that version cannot restore new backups."),
+    (4, "Kvorum 0.3 servers are rejected, and that version can neither take backups nor restore new ones."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

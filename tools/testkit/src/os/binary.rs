@@ -60,7 +60,8 @@ pub fn build(profile: &str) -> Result<PathBuf> {
     build_with(profile, &[])
 }
 
-/// Like [`build`], with compiler arguments that apply only to the program, not to its libraries.
+/// Like [`build`], with compiler arguments that apply only to the program, not to its libraries. The `e2e`
+/// build ignores them, and is always static.
 pub(crate) fn build_with(profile: &str, rustc: &[&str]) -> Result<PathBuf> {
     if profile == "e2e" {
         return Ok(Path::new(xtask("build")?.trim_end()).join("kvorum"));

@@ -34,8 +34,8 @@ use super::process::signals::StopSignals;
 /// How long a server that stops may take to finish with its clients, to transfer its leaderships and to close its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Variables that replace the kernel's boot id, shift the wall clock, and ignore the cgroup's limit and
-/// other features of Linux.
+/// Variables that replace the kernel's boot id, shift the wall clock, fake the feature level, and ignore the
+/// cgroup's limit and other features of Linux.
 const TEST_VARIABLES: [&str; 4] =
     ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS", "KVORUM_FEATURE_LEVEL", PORTABLE_VARIABLE];
 
