@@ -36,8 +36,8 @@ use std::process::{Command, ExitCode, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Time limit in processor time: a simulation normally takes about a second, and 25 unoptimised.
-const LONGEST_RUN: Duration = Duration::from_secs(600);
+/// Time limit in processor time: a simulation normally takes a few seconds.
+const LONGEST_RUN: Duration = Duration::from_secs(120);
 /// Time limit in real time: a simulation that is stuck takes no processor time. It is long, because other programs may keep
 /// the machine busy.
 const LONGEST_WAIT: Duration = Duration::from_secs(15 * 60);
