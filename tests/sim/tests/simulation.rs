@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use kvorum_testkit::random::Random;
-use kvorum_testkit::repetitions;
+use kvorum_testkit::{by_stage, repetitions};
 
 fn simulator(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_kvorum-sim")).args(arguments).output().expect("the simulator starts")
@@ -24,15 +24,16 @@ fn first_seed() -> String {
 
 #[test]
 fn the_same_seed_twice_in_two_processes_gives_the_same_trace() {
-    for seed in ["1", "2", "3"] {
-        assert_passes(&simulator(&["gate", "--seed", seed]));
+    for seed in 1..=by_stage(1, 3) {
+        assert_passes(&simulator(&["gate", "--seed", &seed.to_string()]));
     }
 }
 
 /// The first 32 seeds draw every workload and every kind of membership change.
 #[test]
 fn no_seed_breaks_an_invariant() {
-    assert_passes(&simulator(&["check", "--first", &first_seed(), "--seeds", repetitions("32", "200")]));
+    let seeds = repetitions(by_stage("8", "32"), "200");
+    assert_passes(&simulator(&["check", "--first", &first_seed(), "--seeds", seeds]));
 }
 
 /// These seeds have three servers and one shard.
@@ -62,7 +63,7 @@ fn leaders_stay_and_are_replaced_at_once() {
 
 #[test]
 fn operator_commands_under_faults_keep_the_life_cycle_invariants() {
-    let seeds = repetitions("12", "200");
+    let seeds = repetitions(by_stage("4", "12"), "200");
     assert_passes(&simulator(&["check", "--lifecycle", "--first", &first_seed(), "--seeds", seeds]));
 }
 
@@ -76,7 +77,7 @@ fn endpoints_run_every_write_once_and_hide_faults() {
 
 #[test]
 fn caches_evict_under_faults_and_stay_equal() {
-    assert_passes(&simulator(&["cache", "--first", &first_seed(), "--seeds", "14"]));
+    assert_passes(&simulator(&["cache", "--first", &first_seed(), "--seeds", by_stage("7", "14")]));
 }
 
 #[test]

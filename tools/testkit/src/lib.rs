@@ -56,6 +56,11 @@ pub use cluster::proxy::{Proxy, Via};
 pub use cluster::{Cluster, Disks, Network, Shape};
 pub use fault::{Fault, Nemesis};
 
+/// The size of a slow test: `gate` by default, and `full` with `KVORUM_FULL=1`, which `cargo xtask test` sets.
+pub fn by_stage<T>(gate: T, full: T) -> T {
+    if std::env::var_os("KVORUM_FULL").is_some_and(|value| value == "1") { full } else { gate }
+}
+
 /// The number of repetitions of a test, or its size: `ci` by default, and `soak` with `KVORUM_SOAK=1`.
 pub fn repetitions<T>(ci: T, soak: T) -> T {
     if std::env::var_os("KVORUM_SOAK").is_some_and(|value| value == "1") { soak } else { ci }

@@ -161,9 +161,8 @@ fn build_quick_tests(report: &Report) {
 
 /// `background` runs alongside the simulation and the end-to-end suites.
 fn run_suites(selection: &Selection, server: Option<&Path>, report: &Report, background: &(dyn Fn() + Sync)) {
-    let run = |suite: &Suite, mut command: Command| {
-        command.args(selection.skipped_tests(suite).iter().flat_map(|test| ["--skip", test]));
-        report.test(selection.budget(suite), Ok(command), &|_| ());
+    let run = |suite: &Suite, command: Command| {
+        report.test(selection.budget(suite), Ok(selection.apply(suite, command)), &|_| ());
     };
     let build = run_quick_tests_and_build(selection, report);
     std::thread::scope(|scope| {
@@ -207,15 +206,12 @@ fn run_quick_tests_and_build(selection: &Selection, report: &Report) -> Option<E
     std::thread::scope(|scope| {
         scope.spawn(move || {
             for suite in selection.of_kind(Kind::Quick) {
-                report.test(
-                    selection.budget(suite),
-                    bare_machine::restrict(cargo::command(&WORKSPACE), &[]),
-                    &|line| {
-                        if line.starts_with("running ") {
-                            let _ = unlocked.send(());
-                        }
-                    },
-                );
+                let command = selection.apply(suite, cargo::command(&[&WORKSPACE[..], &["--"]].concat()));
+                report.test(selection.budget(suite), bare_machine::restrict(command, &[]), &|line| {
+                    if line.starts_with("running ") {
+                        let _ = unlocked.send(());
+                    }
+                });
             }
         });
         // If the build took cargo's lock first, the quick tests would wait for all of it.

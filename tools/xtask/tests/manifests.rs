@@ -58,6 +58,18 @@ fn crates_with_derived_code_ship_its_licence() {
     );
 }
 
+/// Cargo does not discover the targets of that package, so an unlisted one would be skipped silently.
+#[test]
+fn every_keyspace_test_is_a_target() {
+    let dir = Path::new("../../crates/keyspace/tests");
+    let manifest = fs::read_to_string(dir.join("Cargo.toml")).unwrap();
+    let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let roots = names.map(|name| if name.ends_with(".rs") { name } else { name + "/main.rs" });
+    for root in roots.filter(|root| dir.join(root).exists()).chain(["../src/lib.rs".to_owned()]) {
+        assert!(manifest.contains(&format!("path = \"{root}\"")), "{root}");
+    }
+}
+
 /// Searching a crate for doc tests takes seconds, so most turn that off. An example there would be skipped silently.
 #[test]
 fn only_crates_with_examples_run_doc_tests() {

@@ -858,6 +858,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(64, 256)))]
+
         #[test]
         fn dumps_come_back(text in vec(any::<u8>(), 0..300)) {
             prop_assert_eq!(restored(&dumped(&text)), Ok((Encoding::Whole, vec![text])));

@@ -398,6 +398,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(64, 256)))]
+
         #[test]
         fn both_encodings_have_the_same_registers(elements in vec((0..REGISTERS, 1..=51u8), 0..3_000), lowest: bool) {
             let (mut sparse, mut dense, mut expected) = (empty(), empty(), vec![0; REGISTERS]);

@@ -392,6 +392,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(64, 256)))]
+
         #[test]
         fn fields_expire_in_their_order(
             steps in vec((0..30u8, prop::option::of(1..60u64), 0..6u8), 1..300),

@@ -462,6 +462,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(64, 256)))]
+
         #[test]
         fn a_list_equals_a_vector(steps in vec(step(), 1..200)) {
             let (mut data, mut model) = (Data::default(), Vec::<Vec<u8>>::new());

@@ -4,7 +4,8 @@ use kvorum_testkit::random::Random;
 
 /// The names of the payloads with this prefix, and their bytes without version and CRC.
 pub fn corpus(prefix: &str) -> Vec<(String, Vec<u8>)> {
-    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/restore")).unwrap();
+    let files =
+        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../fuzz/corpus/restore")).unwrap();
     let mut bodies: Vec<_> = files
         .map(Result::unwrap)
         .map(|file| (file.file_name().into_string().unwrap(), std::fs::read(file.path()).unwrap()))

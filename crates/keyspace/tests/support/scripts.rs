@@ -3,7 +3,7 @@
 use kvorum_testkit::golden::Script;
 use std::path::Path;
 
-pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts");
+pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
 
 pub fn scripts() -> Vec<Script> {
     let scripts = Script::all(Path::new(ROOT)).unwrap();

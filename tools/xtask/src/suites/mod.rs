@@ -4,6 +4,7 @@ mod table;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 
@@ -50,6 +51,8 @@ enum Stage {
     Gate,
     /// In the gate with this budget, but without the slow tests whose names begin like one of these.
     GateExcept(u64, &'static [&'static str]),
+    /// In the gate with this budget, and with the smaller sizes of `kvorum_testkit::by_stage`.
+    GateSmaller(u64),
     /// Only in the full suite.
     Full,
 }
@@ -142,15 +145,23 @@ impl Selection {
         excluded
     }
 
-    /// The arguments for `--skip`.
-    pub(crate) fn skipped_tests(&self, suite: &Suite) -> Vec<String> {
+    /// Makes a suite's command run the tests and the sizes of this selection. It must end in test harness arguments.
+    pub(crate) fn apply(&self, suite: &Suite, mut command: Command) -> Command {
+        command.args(self.skipped_tests(suite).iter().flat_map(|test| ["--skip", test]));
+        command.env("KVORUM_FULL", if self.is_gate { "0" } else { "1" });
+        command
+    }
+
+    fn skipped_tests(&self, suite: &Suite) -> Vec<String> {
         let slow = suite.slow_tests().into_iter().filter(|_| self.is_gate);
         slow.chain(self.excluded_tests.iter().map(|test| (*test).to_owned())).collect()
     }
 
     pub(crate) fn budget(&self, suite: &Suite) -> Budget {
         match suite.stage {
-            Stage::GateExcept(budget_s, _) if self.is_gate => Budget(suite.name, budget_s),
+            Stage::GateExcept(budget_s, _) | Stage::GateSmaller(budget_s) if self.is_gate => {
+                Budget(suite.name, budget_s)
+            }
             _ => Budget(suite.name, suite.budget_s),
         }
     }
@@ -180,6 +191,7 @@ impl fmt::Display for Selection {
             match stage {
                 Stage::Gate => writeln!(f, "{name:<18} gate")?,
                 Stage::GateExcept(_, tests) => writeln!(f, "{name:<18} gate, except {}", tests.join(", "))?,
+                Stage::GateSmaller(_) => writeln!(f, "{name:<18} gate, with fewer cases")?,
                 Stage::Full => writeln!(f, "{name:<18} full suite")?,
             }
         }

@@ -3,7 +3,7 @@
 //! Each feature has at least one end-to-end test in the gate. A new test of a suite runs there unless it is listed.
 
 use super::Kind::{self, Concurrent, Exclusive, Quick, Rustdoc, Shipped, Simulation, Target};
-use super::Stage::{self, Full, Gate, GateExcept};
+use super::Stage::{self, Full, Gate, GateExcept, GateSmaller};
 use super::Suite;
 use crate::tools::Tool::{
     self, Browser, Docker, Firewall, Haproxy, Hiredis, Kubernetes, Openssl, Packaging, Promtool, Python,
@@ -29,7 +29,7 @@ const RUNBOOKS: &str = "docs/backup.md docs/install.md docs/recovery.md docs/sec
 
 /// Suites of one kind start in this order, so the longest come first.
 pub(super) const SUITES: &[Suite] = &[
-    suite("quick", Quick, Gate, 650, &[], &[]),
+    suite("quick", Quick, GateSmaller(650), 800, &[], &[]),
     suite("peers", Target, Gate, 120, &[Redis, Redis8], &[DATA, CLIENTS, "crates/server/tests/"]),
     suite("protobuf", Target, Full, 100, &[], &["crates/proto/ tools/protobuf/"]),
     suite("rustdoc", Rustdoc, Full, 380, &[], &["crates/ jepsen/ tests/corpus/src/ tests/sim/src/ tools/"]),
@@ -41,7 +41,7 @@ pub(super) const SUITES: &[Suite] = &[
         &[Redis, Python],
         &["crates/server/ tests/e2e/first_slice tests/e2e/readme_tour"],
     ),
-    suite("simulation", Simulation, Gate, 720, &[], &[DATA, REPLICATION, CLIENTS, SIMULATOR]),
+    suite("simulation", Simulation, GateSmaller(450), 720, &[], &[DATA, REPLICATION, CLIENTS, SIMULATOR]),
     suite("bugs", Simulation, Full, 240, &[], &[DATA, REPLICATION, CLIENTS, SIMULATOR]),
     suite(
         "chart",
@@ -61,7 +61,12 @@ pub(super) const SUITES: &[Suite] = &[
         Full,
         200,
         &[Root, Docker, Firewall, Python],
-        &[SERVER, PYTHON, ".env deploy/docker/ docs/docker.md tests/deploy/ tests/released/"],
+        &[
+            SERVER,
+            PYTHON,
+            ".env .gitignore deploy/docker/ deploy/package/licences/ docs/docker.md tests/deploy/",
+            "tests/released/ tools/xtask/src/package/notices.rs",
+        ],
     ),
     suite(
         "transfer",
@@ -90,7 +95,7 @@ pub(super) const SUITES: &[Suite] = &[
         Gate,
         60,
         &[Redis, Redis8, Python],
-        &[CLIENTS, REPLICATION, DATA, SERVER, PYTHON, "tests/e2e/standalone.rs"],
+        &[CLIENTS, REPLICATION, DATA, SERVER, PYTHON, "tests/e2e/reshard.rs tests/e2e/standalone.rs"],
     ),
     suite(
         "runbooks",
@@ -310,18 +315,28 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "browser",
         Exclusive,
-        GateExcept(10, &["a_chart_an_event", "an_old_shared_answer", "the_page_", "views::"]),
+        GateExcept(
+            20,
+            &[
+                "a_chart_an_event",
+                "an_old_shared_answer",
+                "the_page_",
+                "views::a_hundred",
+                "views::migrations",
+                "views::statistics",
+            ],
+        ),
         130,
         &[Browser],
-        &[MONITORING],
+        &[MONITORING, "tests/e2e/reshard.rs"],
     ),
     suite(
         "console_keys",
         Exclusive,
-        GateExcept(20, &["pages::each_key_is_listed", "pages::the_first_page", "views::"]),
+        GateExcept(30, &["pages::each_key_is_listed", "pages::the_first_page", "views::snippets"]),
         130,
         &[Browser, Redis, Python],
-        &[DATA, CLIENTS, MONITORING],
+        &[DATA, CLIENTS, MONITORING, "tests/e2e/browser/"],
     ),
     suite(
         "cache",

@@ -116,3 +116,11 @@ fn only_the_tools_of_the_named_suites_are_wanted() {
     assert_eq!(tools("programs").unwrap(), [Python, Rails, Haproxy].into());
     assert!(tools("nothing").unwrap_err().to_string().starts_with("unknown suite nothing"));
 }
+
+#[test]
+fn only_the_gate_runs_the_smaller_sizes() {
+    for (selection, is_full) in [(Selection::gate(), "0"), (Selection::of(&[]).unwrap(), "1")] {
+        let command = selection.apply(&SUITES[0], Command::new("tests"));
+        assert!(command.get_envs().eq([("KVORUM_FULL".as_ref(), Some(is_full.as_ref()))]));
+    }
+}

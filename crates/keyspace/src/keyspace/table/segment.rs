@@ -775,7 +775,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(16, 64)))]
 
         #[test]
         fn a_segment_equals_an_ordered_map(steps in vec(step(), 1..600)) {

@@ -283,7 +283,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(10, 40)))]
 
         #[test]
         fn a_map_equals_an_ordered_map(steps in vec((0..800u16, 0..300usize, any::<bool>()), 1..2_000)) {

@@ -472,7 +472,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(15, 60)))]
 
         #[test]
         fn a_stream_equals_a_sorted_list(steps in vec(step(), 1..700), from: usize, to: usize) {

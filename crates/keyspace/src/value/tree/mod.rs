@@ -644,7 +644,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::by_stage(10, 40)))]
 
         #[test]
         fn a_tree_without_keys_equals_a_vector(first in 0..2_000u16, steps in vec(step(), 1..400)) {

@@ -231,7 +231,7 @@ async fn a_survivor_whose_files_lack_planned_entries_neither_serves_nor_gets_rep
 
 #[tokio::test(start_paused = true)]
 async fn a_founder_that_loses_power_in_the_middle_continues() {
-    for operations in (0..160).step_by(13) {
+    for operations in (0..160).step_by(kvorum_testkit::by_stage(39, 13)) {
         println!("power fails after {operations} operations");
         let mut town = Town::five().await;
         town.snapshot(1, town.shard(1).unwrap().group().clone()).await;
