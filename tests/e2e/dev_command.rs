@@ -113,24 +113,34 @@ async fn a_plain_client_of_the_proxy_survives_the_first_server() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn ctrl_c_also_stops_a_server_that_the_user_restarted() -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_proxy_outlives_all_servers_and_ctrl_c_stops_the_restarted_ones() -> Result<()> {
     let place = Place::new()?;
-    let playground = place.start(&[])?;
-    let pid = std::fs::read_to_string(place.dir.path().join("data/server-1/pid"))?;
-    kill_process(Pid::from_raw(pid.trim().parse()?).context("a process ID")?, Signal::KILL)?;
-    let restart = "server --config data/server-1/kvorum.toml";
-    wait::blocking("the restart command is printed", || playground.said().contains(restart))?;
-    let mut restarted =
-        place.command(&format!("{restart} --exit-with-parent {}", std::process::id())).spawn()?;
-    wait::blocking("server 1 is back", || {
-        succeed(&mut place.command("healthcheck --ready --config data/server-1/kvorum.toml"))
-    })?;
+    let port = (place.base() + 900).to_string();
+    let playground = place.start(&["--proxy-port", &port])?;
+    for pid in place.server_pids()? {
+        kill_process(Pid::from_raw(pid.try_into()?).context("a process ID")?, Signal::KILL)?;
+    }
+    let mut restarted = Vec::new();
+    for n in 1..=3 {
+        let restart = format!("server --config data/server-{n}/kvorum.toml");
+        wait::blocking("the restart command is printed", || playground.said().contains(&restart))?;
+        restarted
+            .push(place.command(&format!("{restart} --exit-with-parent {}", std::process::id())).spawn()?);
+    }
+    for n in 1..=3 {
+        let check = format!("healthcheck --ready --config data/server-{n}/kvorum.toml");
+        wait::blocking("the server is back", || succeed(&mut place.command(&check)))?;
+    }
+    let mut client = Connection::open(&format!("127.0.0.1:{port}")).await?;
+    assert_eq!(client.call(&["SET", "k", "v"]).await?, Value::ok());
 
     let (status, said) = playground.interrupt()?;
     assert!(status.success() && !said.contains("during shutdown"), "{said}");
-    let status = wait::blocking("server 1 exits", || restarted.try_wait()?.context("still running"))?;
-    assert!(status.success(), "{status}");
+    for mut server in restarted {
+        let status = wait::blocking("the server exits", || server.try_wait()?.context("still running"))?;
+        assert!(status.success(), "{status}");
+    }
     assert!(place.start(&[])?.interrupt()?.0.success());
     Ok(())
 }

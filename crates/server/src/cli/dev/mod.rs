@@ -204,7 +204,7 @@ async fn play(plan: &Plan, servers: &[PlannedServer], dir: &Path, proxy_port: Pr
         Err(e) = watch(plan, servers, dir, proxy, &mut children) => Err(e),
         () = stop.received() => Ok(()),
     };
-    if children.all_ended() {
+    if children.all_ended() && outcome.is_err() && !servers.iter().any(RestartedServer::exists) {
         return outcome;
     }
     say("kvorum: stopping; press Ctrl-C again to kill the servers\n");
@@ -265,17 +265,17 @@ async fn watch(
             end = children.next_end() => {
                 let Ended { server, how } = &end;
                 ended.borrow_mut().insert(*server);
-                if !exists.get() || children.all_ended() {
+                // Once a restart was suggested, the proxy has to wait for it, even if no server is left.
+                let is_over = children.all_ended() && (servers.len() == 1 || !up && !servers.iter().any(RestartedServer::exists));
+                if !exists.get() || is_over {
                     let rest = if servers.len() > 1 && children.all_ended() { "; all servers started by this command have exited" } else { "" };
                     let planned = &servers[usize::from(*server) - 1];
                     bail!("server-{server} {how}{rest}. Last lines of its log:\n{}", end.last_lines(planned));
                 }
                 let arguments = servers[usize::from(*server) - 1].arguments();
-                say(format!(
-                    "kvorum: server-{server} {how}; the other servers are still running. To restart it: {} \
-                     {arguments}\n",
-                    program()?
-                ));
+                let is_last = children.all_ended() && !servers.iter().any(RestartedServer::exists);
+                let rest = if is_last { "no server is running, and Ctrl-C ends this command" } else { "the other servers are still running" };
+                say(format!("kvorum: server-{server} {how}; {rest}. To restart it: {} {arguments}\n", program()?));
             }
         }
     }

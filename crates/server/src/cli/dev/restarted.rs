@@ -25,6 +25,11 @@ pub(super) struct RestartedServer {
 }
 
 impl RestartedServer {
+    /// Whether some process holds the directory of `server`.
+    pub(super) fn exists(server: &PlannedServer) -> bool {
+        matches!(lock::stopped(&server.current_data_dir()), Err(LockError::Held { .. }))
+    }
+
     /// Sends SIGTERM to the process that runs `server`, if there is one.
     pub(super) fn terminate(server: &PlannedServer) -> Option<RestartedServer> {
         let dir = server.current_data_dir();
