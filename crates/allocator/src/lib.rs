@@ -9,7 +9,7 @@ mod live;
 mod pages;
 
 pub use live::live_bytes;
-pub use pages::{configure, is_sparse, page_utilization, release};
+pub use pages::{allows_huge_pages, configure, is_sparse, page_utilization, release};
 
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,

@@ -6,21 +6,23 @@
 //! This file depends on internals of the pinned mimalloc version, which `tests/heap.rs` checks. The public
 //! `mi_unsafe_heap_page_is_under_utilized` reads the same counters, but ignores abandoned pages, which hold nearly all data.
 
+use libmimalloc_sys::{mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_page_max_reclaim};
 use std::ffi::{c_int, c_long, c_void};
 
-/// The first fields of `mi_page_t`.
+/// The first fields of `mi_page_t`, on a little-endian 64-bit system.
 #[repr(C)]
 struct PageHeader {
     owner: usize,
-    free_list: *const c_void,
+    start: *const c_void,
+    free_lists: [*const c_void; 2],
+    block_bytes: usize,
     /// Allocated blocks, including those that other threads have freed since the owner last collected them.
     used: u16,
+    statistics: [u16; 3],
+    own_address: *const c_void,
     /// Blocks that have been initialised.
     capacity: u16,
 }
-
-/// `mi_option_page_max_reclaim`.
-const PAGE_MAX_RECLAIM: c_int = 41;
 
 /// A thread that frees a block takes its page back only while it owns at most this many pages of the size class.
 const OWNED_PAGES: c_long = 4;
@@ -31,13 +33,22 @@ const SPARSE_PERCENT: u32 = 95;
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
     safe fn mi_option_set(option: c_int, value: c_long);
+    safe fn mi_option_get(option: c_int) -> c_long;
     fn _mi_safe_ptr_page(address: *const c_void) -> *const PageHeader;
 }
 
 /// Limits the pages that one thread owns. Otherwise a thread that deletes many keys owns all their pages, and no
 /// other thread can reuse or release them. Call this before threads start.
 pub fn configure() {
-    mi_option_set(PAGE_MAX_RECLAIM, OWNED_PAGES);
+    mi_option_set(mi_option_page_max_reclaim, OWNED_PAGES);
+    // The memory budget expects free pages back within a second, also if they are smaller than a huge page.
+    mi_option_set(mi_option_arena_purge_mult, 1);
+    mi_option_set(mi_option_allow_thp, allows_huge_pages().into());
+}
+
+/// False with `MIMALLOC_ALLOW_THP=0`.
+pub fn allows_huge_pages() -> bool {
+    mi_option_get(mi_option_allow_thp) != 0
 }
 
 /// The percentage of allocated blocks in the page that holds `value`; `None` if mimalloc did not allocate it.

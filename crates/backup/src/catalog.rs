@@ -4,6 +4,7 @@
 
 use crate::archive;
 use crate::manifest::{Manifest, utc};
+use crate::order::sort_by_position;
 use crate::read::Backup;
 use crate::store::Store;
 use crate::store::concurrent::{self, BATCH_REQUESTS};
@@ -78,6 +79,7 @@ impl<'a> Catalog<'a> {
             return Err(unreadable.unwrap_or_else(|| CatalogError::Empty(store.to_string())).into());
         }
         for cluster in &mut catalog.clusters {
+            sort_by_position(&mut cluster.backups)?;
             let folder = &cluster.newest().folder;
             cluster.is_retired = !folder.is_empty() && store.len(&format!("{folder}{RETIRED}"))?.is_some();
         }

@@ -12,6 +12,7 @@ mod catalog;
 mod listing;
 mod manifest;
 mod meter;
+mod order;
 mod read;
 mod restore;
 mod retention;

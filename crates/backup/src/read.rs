@@ -131,6 +131,15 @@ impl<'a> Backup<'a> {
         })
     }
 
+    /// The term of a shard's last entry. Reads only the start of its file.
+    pub(crate) fn term_of(&self, file: &ShardFile) -> Result<u64> {
+        let mut content = self.content(file)?;
+        let term = Loading::begin(&mut content).map(|loading| loading.term());
+        term.map_err(|error| {
+            content.fault.unwrap_or_else(|| anyhow!(error).context(self.store.location(&content.name)))
+        })
+    }
+
     /// Copies the shard files into a directory, and verifies their checksums.
     pub(crate) fn download(&self, dir: &Path) -> Result<()> {
         let _progress = self.store.reads.show("Downloading", self.manifest.bytes());

@@ -3,6 +3,8 @@
 use crate::archive::History;
 use crate::archiver::Cursor;
 use crate::manifest::{MANIFEST, formatted};
+use crate::order::sort_by_position;
+use crate::read::Backup;
 use crate::schedule::Schedule;
 use crate::store::Store;
 use crate::take::{CompletedBackup, Origin, TIME, folder_name};
@@ -36,8 +38,10 @@ pub(crate) fn remove_old_with_logs(
     let base = cursor.as_ref().and_then(|cursor| cursor.base.as_deref());
     let period_ms = (schedule.interval.as_millis() as u64).saturating_mul(schedule.keep.saturating_sub(1));
     let period_start = formatted(backup.manifest.at_ms.saturating_sub(period_ms), TIME);
-    let is_needed =
-        |folder: &str| schedule.archives_log && (Some(folder) == base || folder > period_start.as_str());
+    let is_needed = |folder: &str| {
+        schedule.archives_log
+            && (Some(folder) == base || folder > period_start.as_str() && folder < backup.folder.as_str())
+    };
     remove_old_except(store, backup, schedule.keep, is_needed)?;
     for history in histories {
         let is_current = cursor.as_ref().is_some_and(|cursor| cursor.history_ms == history.id_ms);
@@ -53,8 +57,9 @@ pub(crate) fn remove_incomplete(
     origin: Origin,
     before_ms: u64,
 ) -> Result<()> {
-    for folder in predecessors(store, &folder_name(before_ms, cluster_id, origin))? {
-        if !is_complete(store, &folder)? {
+    let limit = folder_name(before_ms, cluster_id, origin);
+    for folder in siblings(store, &limit)? {
+        if folder < limit && !is_complete(store, &folder)? {
             store.remove(&folder)?;
         }
     }
@@ -72,26 +77,41 @@ fn remove_old_except(
     is_needed: impl Fn(&str) -> bool,
 ) -> Result<usize> {
     let abandoned = formatted(backup.manifest.at_ms.saturating_sub(ABANDONED_MS), TIME);
-    let mut kept = 1;
-    let mut removed = 0;
-    for folder in predecessors(store, &backup.folder)? {
-        let is_complete = is_complete(store, &folder)?;
-        if is_complete && (kept < keep || is_needed(&folder)) {
-            kept += 1;
-        } else if is_complete || folder < abandoned {
-            store.remove(&folder)?;
-            removed += usize::from(is_complete);
+    let mut complete = Vec::new();
+    let mut readable = Vec::new();
+    for folder in siblings(store, &backup.folder)? {
+        match Backup::open(store, format!("{folder}/")) {
+            Ok(Some(opened)) => readable.push(opened),
+            Err(_) if is_complete(store, &folder)? => {}
+            Ok(None) | Err(_) => {
+                if folder < abandoned {
+                    store.remove(&folder)?;
+                }
+                continue;
+            }
         }
+        complete.push(folder);
+    }
+    // The position of a backup with a corrupt manifest is unknown, so it keeps the place that its time gives it.
+    let name = |opened: &Backup<'_>| opened.folder.trim_end_matches('/').to_owned();
+    let names: Vec<String> = readable.iter().map(name).collect();
+    sort_by_position(&mut readable)?;
+    for (place, opened) in complete.iter_mut().filter(|folder| names.contains(folder)).zip(&readable) {
+        *place = name(opened);
+    }
+    let older = complete.iter().rev().skip_while(|folder| **folder != backup.folder);
+    let mut removed = 0;
+    for folder in older.skip(keep.max(1) as usize).filter(|folder| !is_needed(folder)) {
+        store.remove(folder)?;
+        removed += 1;
     }
     Ok(removed)
 }
 
-/// The earlier folders of the same cluster and origin, newest first.
-fn predecessors(store: &Store, folder: &str) -> Result<Vec<String>> {
+/// The folders of the same cluster and origin, in the order of their times.
+fn siblings(store: &Store, folder: &str) -> Result<Vec<String>> {
     let time_len = formatted(0, TIME).len();
-    let is_earlier =
-        |other: &String| other.as_str() < folder && other.get(time_len..) == folder.get(time_len..);
-    Ok(store.folders()?.into_iter().rev().filter(is_earlier).collect())
+    Ok(store.folders()?.into_iter().filter(|other| other.get(time_len..) == folder.get(time_len..)).collect())
 }
 
 /// Deletes the part of a history that no remaining backup can replay.

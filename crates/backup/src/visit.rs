@@ -28,6 +28,7 @@ impl Backup<'_> {
         file: &ShardFile,
         mut visitor: impl FnMut(&StoredKey<'_>) -> Result<(), E>,
     ) -> Result<BTreeMap<String, Vec<u8>>, VisitError<E>> {
+        let offset = kvorum_cluster::clock_offset(&self.manifest.settings);
         let mut keys = 0;
         let mut failure = None;
         let mut visit_owned = |key: &StoredKey<'_>| {
@@ -35,7 +36,7 @@ impl Backup<'_> {
                 return Ok(());
             }
             keys += 1;
-            visitor(key).map_err(|error| {
+            visitor(&key.in_wall_time(offset)).map_err(|error| {
                 failure = Some(error);
                 io::Error::other("stopped by the visitor")
             })

@@ -41,6 +41,10 @@ const CHANGES: &[(u16, &str)] = &[
     (3, "Servers report Redis 8.6, and use its commands, number formats, error messages and encoding names."),
     (3, "JSON documents, Bloom filters and the other probabilistic types can be created."),
     (4, "Kvorum 0.3 servers are rejected, and that version can neither take backups nor restore new ones."),
+    (4, "A write gets OOM if its temporary memory and its result do not fit together."),
+    (4, "XREADGROUP on a full server delivers fewer entries instead of failing."),
+    (4, "JSON searches work on larger documents, and JSON.CLEAR rejects a second path."),
+    (4, "`kvorum cluster correct-clock` repairs shard clocks that are ahead of the servers' clocks."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

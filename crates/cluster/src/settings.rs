@@ -2,8 +2,8 @@
 
 use crate::{BASE_LEVEL, Feature, FeatureLevel, Layout, VERSION};
 use kvorum_keyspace::{
-    EncodingLimits, ErrorRate, FilterSettings, IdempotencyWindow, Order, POLICIES, Policy, SeriesSetting,
-    SeriesSettings,
+    ClockOffset, EncodingLimits, ErrorRate, FilterSettings, IdempotencyWindow, Order, POLICIES, Policy,
+    SeriesSetting, SeriesSettings,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, time::Duration};
@@ -98,6 +98,19 @@ pub const IMPORT_MODE: &str = "import-mode";
 
 /// The changes of keys that subscribers are told of.
 pub const NOTIFY_EVENTS: &str = "notify-keyspace-events";
+
+/// Stored like a setting, but only `kvorum cluster correct-clock` changes it. Raising it by hand would move TTLs.
+pub const CLOCK_OFFSET: &str = "clock-offset-ms";
+const INTERNAL_SETTINGS: &[ClusterSetting] = &[ClusterSetting {
+    range: 0..=1 << 50,
+    ..of_feature(
+        Feature::ClockOffset,
+        CLOCK_OFFSET,
+        Unit::Count,
+        0,
+        "Lead of the shard clocks over the wall clocks",
+    )
+}];
 
 const HASH_ENTRIES: &str = "hash-max-listpack-entries";
 const HASH_VALUE: &str = "hash-max-listpack-value";
@@ -459,8 +472,7 @@ pub struct UnknownSetting {
 
 /// Checks that this version knows each of these settings, and its value.
 pub(crate) fn check(changed: &SettingValues) -> Result<(), UnknownSetting> {
-    let is_known =
-        |name: &str, value| SETTINGS.iter().any(|known| known.name == name && known.accepts(value));
+    let is_known = |name: &str, value| ClusterSetting::named(name).is_some_and(|known| known.accepts(value));
     match changed.iter().find(|(name, value)| !is_known(name, value)) {
         Some((name, value)) => Err(UnknownSetting { name: name.clone(), value: value.clone() }),
         None => Ok(()),
@@ -470,7 +482,7 @@ pub(crate) fn check(changed: &SettingValues) -> Result<(), UnknownSetting> {
 impl ClusterSetting {
     /// The setting with this name.
     pub fn named(name: &str) -> Option<&'static ClusterSetting> {
-        SETTINGS.iter().find(|setting| setting.name == name)
+        SETTINGS.iter().chain(INTERNAL_SETTINGS).find(|setting| setting.name == name)
     }
 
     /// Its value until it is changed.
@@ -525,6 +537,11 @@ fn value_of(changed: &SettingValues, name: &str, level: u16) -> i64 {
     changed.get(name).map(SettingValue::number).or_else(former).or_else(default).unwrap_or(0)
 }
 
+/// The value of [`CLOCK_OFFSET`] among these settings.
+pub fn clock_offset(changed: &SettingValues) -> ClockOffset {
+    ClockOffset(changed.get(CLOCK_OFFSET).map_or(0, |value| value.number().unsigned_abs()))
+}
+
 impl Layout {
     /// The value of a setting. An unknown name has the value 0.
     pub fn setting(&self, name: &str) -> i64 {
@@ -538,7 +555,7 @@ impl Layout {
 
     /// The changed settings that each shard has in its own log.
     pub fn settings_in_shards(&self) -> SettingValues {
-        let in_shards = |name: &str| SETTINGS.iter().any(|setting| setting.in_shards && setting.name == name);
+        let in_shards = |name: &str| ClusterSetting::named(name).is_some_and(|setting| setting.in_shards);
         let changed = self.settings.iter().filter(|(name, _)| in_shards(name));
         changed.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
@@ -578,6 +595,7 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
             ..policy
         },
         keeps_expired: is_importing,
+        clock_offset: clock_offset(changed),
         series: series_settings(changed),
         filters: filter_settings(changed),
     }

@@ -16,7 +16,7 @@ mod view;
 pub mod wire;
 
 pub use batch::{BatchCommand, BatchOptions, Caller, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, ShardBatch};
-pub use link::Retry;
+pub use link::{PING_INTERVAL, Retry};
 pub use replies::{Message, Outcome, Replies, reply_len};
 pub use router::{PendingBatch, Router};
 pub use routes::Routes;

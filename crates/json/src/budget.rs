@@ -3,7 +3,8 @@
 //! Contract: every charge is a function of arguments and content, so all replicas refuse the same commands.
 
 use crate::error::Error;
-use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPLY_BYTES, MAX_WORK};
+use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPLY_BYTES, MAX_WORK, WORK_PER_BYTE};
+use kvorum_value::scratch;
 
 /// Scanning, hashing or comparing this many bytes is one step.
 const BYTES_PER_STEP: usize = 16;
@@ -19,6 +20,12 @@ pub struct Budget {
     growth_bytes: usize,
     reply_bytes: usize,
     max_reply_bytes: usize,
+    /// What `scratch_bytes` was at the start.
+    allowance_bytes: usize,
+    grown_bytes: usize,
+    limits_peak: bool,
+    /// With metered searches: the size of the largest document so far.
+    searched_bytes: Option<usize>,
 }
 
 impl Default for Budget {
@@ -34,7 +41,53 @@ impl Budget {
     pub fn new(scratch_bytes: usize, growth_bytes: usize) -> Budget {
         // A reply is copied on its way to the client.
         let max_reply_bytes = (scratch_bytes / 4).max(scratch_bytes.min(SMALL_REPLY_BYTES));
-        Budget { work: MAX_WORK, scratch_bytes, growth_bytes, reply_bytes: 0, max_reply_bytes }
+        Budget {
+            work: MAX_WORK,
+            scratch_bytes,
+            growth_bytes,
+            reply_bytes: 0,
+            max_reply_bytes,
+            allowance_bytes: scratch_bytes,
+            grown_bytes: 0,
+            limits_peak: false,
+            searched_bytes: None,
+        }
+    }
+
+    /// Makes temporary memory and growth share `scratch_bytes`.
+    pub fn limit_peak(&mut self) {
+        self.limits_peak = true;
+    }
+
+    /// Charges regular expressions for the work that they do, and allows more work in larger documents.
+    pub fn meter_searches(&mut self) {
+        self.searched_bytes = Some(0);
+    }
+
+    pub(crate) fn meters_searches(&self) -> bool {
+        self.searched_bytes.is_some()
+    }
+
+    /// A path is about to be evaluated in a document of this encoded size.
+    pub(crate) fn begin_search(&mut self, document_bytes: usize) {
+        if let Some(largest) = self.searched_bytes.as_mut().filter(|largest| **largest < document_bytes) {
+            self.work += WORK_PER_BYTE * (document_bytes - std::mem::replace(largest, document_bytes));
+        }
+    }
+
+    /// Reserves the server's memory for everything that is charged so far, and for `extra_bytes`.
+    #[inline]
+    pub(crate) fn reserve(&self, extra_bytes: usize) -> Result<(), Error> {
+        // The charges omit the old buffers of growing vectors, and the lists that a command derives from its matches.
+        let held_bytes = 2 * self.allowance_bytes.saturating_sub(self.scratch_bytes);
+        let bytes = held_bytes + self.grown_bytes + extra_bytes;
+        let is_over = self.limits_peak && bytes > self.allowance_bytes;
+        if is_over || !scratch::reserve(bytes) { Err(Error::OutOfMemory) } else { Ok(()) }
+    }
+
+    /// Like [`reserve`](Self::reserve), for a printed text beside the earlier ones.
+    pub(crate) fn reserve_text(&self, bytes: usize) -> Result<(), Error> {
+        self.reserve(2 * self.reply_bytes + bytes)
     }
 
     /// Charges a part of the reply.
@@ -53,14 +106,16 @@ impl Budget {
     /// When the document would be too large.
     #[inline]
     pub fn resize(&mut self, old_bytes: usize, new_bytes: usize) -> Result<(), Error> {
-        self.check_resize(old_bytes, new_bytes)?;
+        check_size(new_bytes, self.growth_bytes.saturating_add(old_bytes))?;
         self.growth_bytes = self.growth_bytes.saturating_add(old_bytes) - new_bytes;
+        self.grown_bytes += new_bytes.saturating_sub(old_bytes);
         Ok(())
     }
 
     #[inline]
     pub(crate) fn check_resize(&self, old_bytes: usize, new_bytes: usize) -> Result<(), Error> {
-        check_size(new_bytes, self.growth_bytes.saturating_add(old_bytes))
+        check_size(new_bytes, self.growth_bytes.saturating_add(old_bytes))?;
+        self.reserve(new_bytes.saturating_sub(old_bytes))
     }
 
     pub(crate) fn check_reply(&self, bytes: usize) -> Result<(), Error> {
@@ -89,7 +144,7 @@ impl Budget {
     pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Error> {
         let Some(left) = self.scratch_bytes.checked_sub(bytes) else { return Err(Error::OutOfMemory) };
         self.scratch_bytes = left;
-        Ok(())
+        self.reserve(0)
     }
 }
 

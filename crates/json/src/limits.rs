@@ -24,6 +24,9 @@ pub(crate) const MAX_EVALUATION_DEPTH: usize = 384;
 /// Steps of one command. A step takes about as long as visiting one value.
 pub(crate) const MAX_WORK: usize = 50_000_000;
 
+/// Further steps for each byte of the largest document, so that a search of linear cost fits every document.
+pub(crate) const WORK_PER_BYTE: usize = 8;
+
 /// Length of a regular expression.
 pub(crate) const MAX_REGEX_BYTES: usize = 4 << 10;
 

@@ -85,6 +85,16 @@ pub enum Feature {
     Redis86,
     /// JSON and the probabilistic types, with their commands.
     ModuleTypes,
+    /// The scratch space and the result of a command share one allowance, which covers their real peak.
+    PeakMemory,
+    /// XREADGROUP on a full shard delivers fewer entries instead of failing.
+    PartialDelivery,
+    /// JSON searches are charged for the work that they do, and their limit grows with the document.
+    MeteredJsonSearch,
+    /// JSON.CLEAR rejects a second path.
+    StrictJsonArity,
+    /// The log holds an offset between a shard's clock and the wall clocks.
+    ClockOffset,
 }
 
 impl Feature {
@@ -127,6 +137,11 @@ impl Feature {
             | Feature::Redis86
             | Feature::ModuleTypes
             | Feature::StagedLibraries => 3,
+            Feature::PeakMemory
+            | Feature::PartialDelivery
+            | Feature::MeteredJsonSearch
+            | Feature::StrictJsonArity
+            | Feature::ClockOffset => 4,
         }
     }
 }

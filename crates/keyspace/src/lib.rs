@@ -42,6 +42,7 @@ pub use keyspace::table::{AccessClock, Record};
 pub use keyspace::totals::{Tally, Totals};
 pub use keyspace::{BigKey, Garbage, Keys, Keyspace, Settings, Stats};
 pub use kvorum_script::{DebugConsole, quote};
+pub use kvorum_value::scratch;
 pub use kvorum_value::{
     DecodeError, DefragCounts, DefragCursor, DefragStep, Defragment, ModuleField, ModuleSink, ModuleSource,
 };
@@ -65,4 +66,4 @@ pub use snapshot::{Purpose, Snapshot, StoredKey};
 pub use value::double::format as format_double;
 pub use value::module::filter_settings::{ErrorRate, FilterSettings};
 pub use value::series::settings::{SeriesSetting, SeriesSettingError, SeriesSettings};
-pub use value::{Encoding, EncodingLimits, IdempotencyWindow, MAX_STRING_BYTES, ModuleKind};
+pub use value::{ClockOffset, Encoding, EncodingLimits, IdempotencyWindow, MAX_STRING_BYTES, ModuleKind};

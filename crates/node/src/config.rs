@@ -22,6 +22,16 @@ pub enum ReadMode {
     Quorum,
 }
 
+impl ReadMode {
+    /// Its value in the setting `read-mode`.
+    pub fn name(self) -> &'static str {
+        match self {
+            ReadMode::Lease => "lease",
+            ReadMode::Quorum => "quorum",
+        }
+    }
+}
+
 /// How current the data of a read on a follower must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerReads {

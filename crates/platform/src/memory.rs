@@ -67,6 +67,12 @@ pub fn allow_huge_pages(allow: bool) -> io::Result<()> {
     features().allow_huge_pages(allow)
 }
 
+/// The size of a transparent huge page: 2 MiB, or up to 512 MiB on arm64 kernels with larger base pages.
+pub fn huge_page_bytes() -> u64 {
+    let reported = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size");
+    reported.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(2 << 20)
+}
+
 /// Keeps glibc's allocator, which only the C library itself uses, from reserving 64 MiB of address space for
 /// each thread. That would count against `ulimit -v`. Call this before threads start.
 pub fn limit_system_arenas() {

@@ -195,6 +195,11 @@ pub(crate) enum TargetError {
     NoSlots(usize),
     #[error("slot migration detected on the target; wait for it to finish, then start over")]
     SlotMigration,
+    #[error(
+        "nothing was written, because the target's shard clocks are {0} s ahead of its servers' clocks, and keys would \
+         expire too early; see `kvorum cluster status`"
+    )]
+    ClockAhead(u64),
     #[error("nothing was written, because the ACL of the target's user denies {0}")]
     Denied(String),
     #[error(

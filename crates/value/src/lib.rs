@@ -4,6 +4,7 @@ pub mod allocation;
 mod defrag;
 mod fields;
 mod module_type;
+pub mod scratch;
 pub mod sharing;
 
 pub use defrag::{DefragCounts, DefragCursor, DefragStep, Defragment};

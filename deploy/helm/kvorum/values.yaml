@@ -37,6 +37,7 @@ tls:
   mode: required
 
 # Additional settings from docs/configuration.md, such as `maxmemory-policy: allkeys-lru`.
+# Add `read-mode: quorum` if the hypervisor pauses nodes with their clocks. On AKS, this is detected.
 settings: {}
 
 backup:

@@ -78,6 +78,7 @@ impl Coverage {
             }
             Part::Tick { .. } => "tick",
             Part::Check => "check",
+            Part::Shift { .. } => "shift",
             Part::Chunk { .. } => "chunk",
             Part::Assembled { .. } => "assembled",
             Part::Guard { chunked: 0, .. } => "guard",

@@ -4,14 +4,14 @@
 
 use kvorum_cluster::{Entry, Part};
 use kvorum_keyspace::command::transaction;
-use kvorum_keyspace::{Args, argv, lookup, records};
+use kvorum_keyspace::{Args, ClockOffset, argv, lookup, records};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A flush command in a shard's log. Persisted and frozen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct Flush {
-    /// The clock of its entry.
+    /// The wall time of its entry.
     pub(super) at_ms: u64,
     pub(super) group: u64,
     pub(super) index: u64,
@@ -37,6 +37,7 @@ const OVERLAP_BYTES: usize = 8;
 /// Scans consecutive entries of one log.
 #[derive(Default)]
 pub(super) struct FlushScanner {
+    offset: ClockOffset,
     found: Vec<Flush>,
     /// The current chunks are a single command, such as SET with a large value.
     is_in_plain_command: bool,
@@ -44,6 +45,10 @@ pub(super) struct FlushScanner {
 }
 
 impl FlushScanner {
+    pub(super) fn new(offset: ClockOffset) -> FlushScanner {
+        FlushScanner { offset, ..FlushScanner::default() }
+    }
+
     pub(super) fn scan(&mut self, group: u64, index: u64, data: &[u8]) {
         let Ok(entry) = Entry::decode(data) else { return };
         // A search is much faster than decoding every command. A chunk is alone in its entry.
@@ -65,7 +70,7 @@ impl FlushScanner {
                 _ => {}
             }
         }
-        let at_ms = entry.header.clock_ms;
+        let at_ms = self.offset.to_wall(entry.header.clock_ms);
         self.found.extend(scopes.into_iter().map(|scope| Flush { at_ms, group, index, scope }));
     }
 

@@ -144,7 +144,8 @@ fn replay_shard(
         Tail::None => {}
         Tail::Until { at_ms, next } => {
             let end = next.position_of(shard.group).map_or(0, |position| position.index);
-            replay.apply_through(end, &|entry| entry.header.clock_ms > *at_ms)?;
+            let offset = replay.machine.keyspace().clock_offset();
+            replay.apply_through(end, &|entry| offset.to_wall(entry.header.clock_ms) > *at_ms)?;
         }
         Tail::All => replay.apply_rest(&|_| false)?,
         Tail::WhileSlotsStay => replay.apply_rest(&changes_slots)?,
@@ -157,7 +158,7 @@ fn replay_shard(
     let replayed = ReplayedShard {
         file,
         entries: replay.next_index() - first_index,
-        clock_ms: replay.machine.clock_ms(),
+        clock_ms: replay.machine.wall_ms(),
     };
     if let Tail::Until { next, .. } = &plan.tail {
         replay.reach(next)?;

@@ -1,6 +1,7 @@
 //! Consecutive committed entries of one Raft group, as one object. Persisted and frozen.
 
 use super::flushes::{Flush, FlushScanner};
+use kvorum_keyspace::ClockOffset;
 use kvorum_keyspace::argv;
 use kvorum_raft::wal::Position;
 use object_store::{PutPayload, PutPayloadMut};
@@ -40,8 +41,8 @@ pub(crate) struct SegmentBuilder {
 }
 
 impl SegmentBuilder {
-    pub(crate) fn new(group: u64) -> SegmentBuilder {
-        SegmentBuilder { group, span: None, content: empty_content(), scanner: FlushScanner::default() }
+    pub(crate) fn new(group: u64, offset: ClockOffset) -> SegmentBuilder {
+        SegmentBuilder { group, span: None, content: empty_content(), scanner: FlushScanner::new(offset) }
     }
 
     /// Adds the next entry. Raft's own entries have no data.

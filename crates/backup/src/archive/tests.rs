@@ -67,7 +67,7 @@ impl Cluster {
         let shards = topology
             .shards
             .iter()
-            .map(|shard| (ShardMachine::new(), SegmentBuilder::new(shard.group)))
+            .map(|shard| (ShardMachine::new(), SegmentBuilder::new(shard.group, Default::default())))
             .collect();
         let mut cluster =
             Cluster { _dir, store, topology, shards, history_ms: 0, now_ms: 0, previous_ms: None };

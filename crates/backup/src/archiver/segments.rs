@@ -5,6 +5,7 @@ use super::protocol::{Stored, UPLOAD_WAIT, Upload, UploadReply};
 use crate::archive::{History, SegmentBuilder};
 use crate::store::Store;
 use anyhow::{Context, Result};
+use kvorum_keyspace::ClockOffset;
 use kvorum_node::{MemoryPool, MemoryUse, Reservation};
 use kvorum_raft::wal::Position;
 use kvorum_raft::{AppliedLog, LogReadError};
@@ -26,13 +27,14 @@ pub(super) fn upload(
     request: &Upload,
     log: &AppliedLog,
     pool: &MemoryPool,
+    offset: ClockOffset,
 ) -> Result<UploadReply> {
     let history = History::new(store, &request.cluster_id, request.history_ms);
     if has_foreign_segment(&history, request, log)? {
         return Ok(UploadReply::Diverged);
     }
     let began = Instant::now();
-    let mut builder = SegmentBuilder::new(request.group);
+    let mut builder = SegmentBuilder::new(request.group, offset);
     let mut stored = Stored::default();
     loop {
         let mut memory = pool.reservation(MemoryUse::Archive);

@@ -113,6 +113,11 @@ impl Uploader<'_> {
     fn start(&self, request: Upload) -> Outcome {
         let shard = self.node.shards_here().into_iter().find(|shard| shard.group_id() == request.group);
         let log = shard.and_then(|shard| shard.applied_log());
+        let offset = self
+            .node
+            .view()
+            .map(|view| kvorum_cluster::clock_offset(&view.topology.settings))
+            .unwrap_or_default();
         let pool = self.node.memory_pool().clone();
         let seen_history_ms = Arc::clone(&self.seen_history_ms);
         let job = move |store: &Store| -> Result<UploadReply> {
@@ -121,7 +126,7 @@ impl Uploader<'_> {
                 check_shared(store, &request)?;
                 seen_history_ms.store(request.history_ms, Relaxed);
             }
-            segments::upload(store, &request, &log, &pool)
+            segments::upload(store, &request, &log, &pool, offset)
         };
         let store = self.store.clone();
         let outcome = async move {

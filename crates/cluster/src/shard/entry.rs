@@ -36,6 +36,7 @@ const EFFECTS: u8 = 8;
 const EVICT: u8 = 9;
 const USES: u8 = 10;
 const MOVE: u8 = 11;
+const SHIFT: u8 = 17;
 
 /// The leader's decisions for a whole entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +96,13 @@ pub enum Part<'a> {
         index: u64,
         /// Length of further parts that came in chunks before; 0 for none.
         chunked: u64,
+    },
+    /// Moves the clock and all stored times forward together, unless the shard has this clock offset already.
+    Shift {
+        /// The offset in the configuration that follows.
+        offset_ms: u64,
+        /// How far the clock is behind the wall clocks plus that offset.
+        by_ms: u64,
     },
     /// The writes of a command that has run Lua, as [records](kvorum_keyspace::records). They count as one command. From level 2 on.
     Effects(&'a [u8]),
@@ -233,6 +241,14 @@ impl EntryBuilder {
         self.bytes.push(ASSEMBLED);
         argv::put_varint(&mut self.bytes, u64::from(db));
         argv::put_varint(&mut self.bytes, total);
+        self
+    }
+
+    /// Adds a [`Part::Shift`].
+    pub fn shift(&mut self, offset_ms: u64, by_ms: u64) -> &mut EntryBuilder {
+        self.bytes.push(SHIFT);
+        argv::put_varint(&mut self.bytes, offset_ms);
+        argv::put_varint(&mut self.bytes, by_ms);
         self
     }
 
@@ -429,6 +445,13 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
         GUARD if level.supports(Feature::ScriptEffects) => {
             *rest = after;
             Some(Part::Guard { index: argv::take_varint(rest).ok()?, chunked: argv::take_varint(rest).ok()? })
+        }
+        SHIFT if level.supports(Feature::ClockOffset) => {
+            *rest = after;
+            Some(Part::Shift {
+                offset_ms: argv::take_varint(rest).ok()?,
+                by_ms: argv::take_varint(rest).ok()?,
+            })
         }
         MOVE if level.supports(Feature::SlotMigration) => {
             *rest = after;

@@ -8,6 +8,7 @@
 
 mod assembly;
 pub mod checks;
+mod clock;
 pub mod entry;
 mod history;
 pub(crate) mod moves;
@@ -241,6 +242,9 @@ impl ShardMachine {
     /// group. A replica that was never configured has no data.
     pub fn succeeded_by(mut self, configuration: Configure) -> ShardMachine {
         self.discard_staging();
+        // The data may come from a backup that is older than a correction of the clocks.
+        let offset = settings::clock_offset(&configuration.settings);
+        self.shift_clock(offset.0.saturating_sub(self.keyspace.clock_offset().0));
         let mut keyspace = match &self.configuration {
             Some(old) => {
                 let constant = |is: &Configure| (is.shard, is.mode, is.databases, is.hash_seed);
@@ -268,7 +272,8 @@ impl ShardMachine {
 
     /// Takes over the data of a shard of another cluster, before this one has a log: see [`Keyspace::absorb`]. Clock and level become the higher
     /// ones.
-    pub fn absorb(&mut self, other: ShardMachine) -> Result<(), Error> {
+    pub fn absorb(&mut self, mut other: ShardMachine) -> Result<(), Error> {
+        self.align_clocks(&mut other);
         self.raise_level(other.level);
         self.clock_ms = self.clock_ms.max(other.clock_ms);
         self.keyspace.absorb(other.keyspace)
@@ -681,6 +686,11 @@ impl ShardMachine {
                     }
                     Part::Move { step, piece } => self.step(index, *step, piece, witness)?,
                     Part::Check => self.note(index),
+                    Part::Shift { offset_ms, by_ms } => {
+                        if self.keyspace.clock_offset().0 < offset_ms {
+                            witness.runner()(&mut || self.shift_clock(by_ms));
+                        }
+                    }
                     Part::Chunk { offset, total, bytes } => {
                         let so_far = self.assembly.take();
                         self.assembly = Assembly::follow(so_far, offset, total, bytes);

@@ -155,6 +155,11 @@ impl<'a> Loading<'a> {
         there.is_some_and(|term| term != replica.term)
     }
 
+    /// The term of the snapshot's last entry.
+    pub fn term(&self) -> u64 {
+        self.machine.term
+    }
+
     /// Reads the data.
     pub fn finish(self, purpose: Purpose<'_>) -> Result<ShardMachine, RestoreError> {
         let Loading { mut from, mut machine } = self;

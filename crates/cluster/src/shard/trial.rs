@@ -8,6 +8,8 @@ use crate::{
     BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, SessionPart, Sessions,
     SplitMix64,
 };
+use kvorum_keyspace::command::precaution;
+use kvorum_keyspace::scratch::{self, Demand};
 use kvorum_keyspace::{
     Args, Budget, Clients, Command, Context, Key, Recorded, Run, Sink, Supervisor, records,
 };
@@ -37,6 +39,8 @@ pub struct Trial<'m> {
     sessions: Sessions,
     /// At least the number of lanes that the admitted batches add.
     added_lanes: usize,
+    /// A plain write has lacked memory, so the state is no longer that of the entry.
+    is_exhausted: bool,
 }
 
 impl ShardMachine {
@@ -59,6 +63,7 @@ impl ShardMachine {
             before,
             sessions,
             added_lanes: 0,
+            is_exhausted: false,
         }
     }
 
@@ -158,7 +163,8 @@ impl Trial<'_> {
         self.parts.command(db, packed);
     }
 
-    /// Runs a command that [runs Lua](Command::runs_lua), a read or a write, and adds its effects. After [`Refusal::Halted`], `out` holds no valid
+    /// Runs a command that [runs Lua](Command::runs_lua), a read or a write, or one that needs a
+    /// [precaution](precaution::Precaution::Trial), and adds its effects. After [`Refusal::Halted`], `out` holds no valid
     /// reply, and the trial can only be [cut](Self::cut) before this command and finished.
     pub fn script(
         &mut self,
@@ -166,13 +172,19 @@ impl Trial<'_> {
         supervisor: &Rc<Supervisor>,
         out: &mut dyn Sink,
     ) -> Result<(), Refusal> {
-        self.catch_up();
+        assert!(self.catch_up(), "a script needs the writes before it");
         let (machine, seed, runner) = (&mut *self.machine, self.seeds.draw(), self.runner);
         let outcome = match command.run {
             Run::Write(run) if db < machine.keyspace.databases() => {
                 machine.check_ownership(command, args).map(|()| {
                     // A script decides for each of its commands.
-                    let is_long = command.transaction && machine.is_long(command, db, (args, None), &mut 0);
+                    let is_long =
+                        !command.is_scripting() && machine.is_long(command, db, (args, None), &mut 0);
+                    let run = if command.is_scripting() || command.transaction {
+                        run
+                    } else {
+                        precaution::run_in_trial
+                    };
                     let context = Context { supervisor: Some(supervisor), runner, ..Context::default() };
                     machine.run_write((command, run, is_long), (db, args), (self.header, seed), context, out);
                 })
@@ -190,29 +202,43 @@ impl Trial<'_> {
             }
             self.parts.effects(records);
         });
-        machine.serve_waiters(seed, &mut Aside(runner, Unobserved));
+        scratch::with_demand(Demand::Required, || {
+            machine.serve_waiters(seed, &mut Aside(runner, Unobserved))
+        });
         self.tried_bytes = self.len_bytes();
         supervisor.halted().map_or(outcome, |halt| Err(Refusal::Halted(halt)))
     }
 
-    /// Runs the writes that were only added.
-    fn catch_up(&mut self) {
-        let untried = Entry::of_parts(self.header, &self.parts.parts()[self.tried_bytes..]);
+    /// Runs the writes that were only added. Returns false if this server lacks the memory to keep their old values.
+    /// No further script can run then, but the writes stay in the entry.
+    pub fn catch_up(&mut self) -> bool {
+        let start = std::mem::replace(&mut self.tried_bytes, self.parts.parts().len());
+        let untried = Entry::of_parts(self.header, &self.parts.parts()[start..]);
         let (mut aside, mut work) = (Aside(self.runner, Unobserved), 0);
         for part in untried.parts() {
-            if let Ok(Part::Command { db, argv }) = part {
-                let seed = self.seeds.draw();
-                // An error occurs again when the entry is applied.
-                let _ = self.machine.apply_command(
-                    (0, &mut work),
-                    db,
-                    (&argv, None, None),
-                    self.header,
-                    seed,
-                    &mut aside,
-                );
-            }
+            let (Ok(Part::Command { db, argv }), false) = (part, self.is_exhausted) else { continue };
+            let seed = self.seeds.draw();
+            let machine = &mut *self.machine;
+            // An error occurs again when the entry is applied.
+            let Some((command, _)) =
+                machine.write_of(&argv).ok().filter(|_| db < machine.keyspace.databases())
+            else {
+                continue;
+            };
+            let rollback_bytes =
+                machine.keyspace.writer(db, machine.clock_ms, seed).rollback_bytes(command, &argv);
+            let write = || {
+                machine.apply_command((0, &mut work), db, (&argv, None, None), self.header, seed, &mut aside)
+            };
+            self.is_exhausted =
+                scratch::attempt(rollback_bytes, write).is_none() || !machine.keyspace.trial_fits();
         }
+        !self.is_exhausted
+    }
+
+    /// Adds empty effects for a script that cannot run.
+    pub fn skip_script(&mut self) {
+        self.parts.effects(&[]);
     }
 
     /// The replica with the changes of the last script and of everything before it.

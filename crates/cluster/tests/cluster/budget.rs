@@ -50,7 +50,6 @@ fn a_command_whose_result_would_not_fit_changes_nothing() {
         "ZRANGESTORE new zset 0 -1",
         "GEOSEARCHSTORE new geo FROMLONLAT 1 1 BYRADIUS 500 km",
         "SORT set ALPHA STORE new",
-        "XREADGROUP GROUP group consumer STREAMS stream >",
         "DEBUG POPULATE 10000",
     ] {
         leave(&mut shard, 20_000);
@@ -60,6 +59,12 @@ fn a_command_whose_result_would_not_fit_changes_nothing() {
     }
     // A result may take the place of a value that is as large.
     assert_eq!(shard.run(&["BITOP NOT string string", "SETBIT new 8000 1"]), [":100000", ":0"]);
+
+    // A consumer gets fewer entries instead. If it acknowledges none, it eventually gets no more.
+    leave(&mut shard, 0);
+    let read = ["XREADGROUP GROUP group consumer STREAMS stream >"];
+    assert_eq!(shard.run(&read)[3], "*1024");
+    assert!((0..100).any(|_| shard.run(&read) == [SERVER_MEMORY]));
 }
 
 #[test]

@@ -202,7 +202,7 @@ type AnyPart = (u8, u16, Vec<Vec<u8>>, u64);
 
 fn any_part() -> impl Strategy<Value = AnyPart> {
     let argv = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..12);
-    (0u8..14, any::<u16>(), argv, any::<u64>())
+    (0u8..15, any::<u16>(), argv, any::<u64>())
 }
 
 fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
@@ -220,6 +220,7 @@ fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
         8 => Part::Evict(marks),
         9 => Part::Uses(marks),
         10..13 => Part::Session(session_part(*db, *number, &argv[0])),
+        13 => Part::Shift { offset_ms: *number, by_ms: u64::from(*db) },
         _ => Part::Move { step: Box::new(step(*db, *number)), piece: &argv[0] },
     }
 }
@@ -265,6 +266,7 @@ fn exists_at(level: u16, part: &Part<'_>) -> bool {
         Part::Evict(_) | Part::Uses(_) => level.supports(Feature::Eviction),
         Part::Move { .. } => level.supports(Feature::SlotMigration),
         Part::Session(_) => level.supports(Feature::Sessions),
+        Part::Shift { .. } => level.supports(Feature::ClockOffset),
         _ => true,
     }
 }
@@ -281,6 +283,7 @@ fn build(header: Header, parts: &[Part<'_>]) -> Vec<u8> {
             Part::Configure(configure) => builder.configure(configure),
             Part::Tick { limit } => builder.tick(*limit),
             Part::Check => builder.check(),
+            Part::Shift { offset_ms, by_ms } => builder.shift(*offset_ms, *by_ms),
             Part::Session(part) => builder.session(*part),
             Part::Chunk { offset, total, bytes } => builder.chunk(*offset, *total, bytes),
             Part::Assembled { db, total } => builder.assembled(*db, *total),

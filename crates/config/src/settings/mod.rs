@@ -293,8 +293,10 @@ settings! {
         /// Data directory. In a TOML file, it is relative to that file [default: the TOML file's directory]
         dir: PathBuf = PathBuf::new();
         /// How a leader keeps reads linearizable: `lease` needs no round trip, `quorum` needs one per batch
-        /// of reads [default: lease]
-        read_mode: ReadMode = ReadMode::Lease;
+        /// of reads, and `auto` is `quorum` on Azure virtual machines and `lease` elsewhere [default: auto]
+        read_mode: ReadMode = ReadMode::Auto;
+        /// Never use transparent huge pages [default: false]
+        disable_thp: bool = false;
         /// Interval between leader heartbeats [default: 100]
         heartbeat_ms: u64 = 100, 10..=10_000;
         /// Minimum election timeout; at least 1.5 times `heartbeat-ms`. When a leader's lease expires,
@@ -466,6 +468,9 @@ settings! {
         /// Which pipelined commands on the endpoint wait for earlier commands on other shards: `signals`
         /// (those that can wake another client), `strict` (all) or `slot` (none) [default: signals]
         endpoint_order: EndpointOrder = EndpointOrder::Signals;
+        /// After a rejected SELECT, the endpoint rejects all data commands of that connection, and not only FLUSHDB,
+        /// until a SELECT succeeds [default: false]
+        endpoint_strict_select: bool = false;
         /// CLUSTER subcommands that the endpoint answers: `none`, `slots`, or `full` to add NODES and SHARDS.
         /// `auto` means `none` in standalone mode and `slots` in cluster mode [default: auto]
         endpoint_topology: EndpointTopology = EndpointTopology::Auto;
@@ -595,10 +600,7 @@ impl Config {
                 election_max_ms: self.election_timeout_max_ms,
                 ..Timing::default()
             },
-            read_mode: match self.read_mode {
-                ReadMode::Lease => kvorum_node::ReadMode::Lease,
-                ReadMode::Quorum => kvorum_node::ReadMode::Quorum,
-            },
+            read_mode: self.read_mode.resolve(kvorum_platform::machine::freezes_clocks()),
             write_timeout: Duration::from_millis(self.write_timeout_ms),
             follower_reads: match self.follower_reads {
                 FollowerReads::Fresh => kvorum_node::FollowerReads::Fresh,

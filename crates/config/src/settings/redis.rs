@@ -120,7 +120,6 @@ static ROWS: &[RedisSetting] = &[
     fixed("bgsave-cpulist", |_| String::new()),
     fixed("bio-cpulist", |_| String::new()),
     fixed("cluster-config-file", |_| "nodes.conf".to_owned()),
-    fixed("disable-thp", |_| no()),
     fixed("enable-protected-configs", |_| no()),
     fixed("io-threads", |_| "1".to_owned()),
     fixed("logfile", |_| String::new()),
@@ -132,6 +131,7 @@ static ROWS: &[RedisSetting] = &[
     fixed("syslog-enabled", |_| no()),
     fixed("syslog-facility", |_| "local0".to_owned()),
     fixed("syslog-ident", |_| "redis".to_owned()),
+    fixed("ts-num-threads", |_| "3".to_owned()),
     RedisSetting { name: "dbfilename", kind: Kind::Protected("dump.rdb") },
     kept("bind-source-addr", Form::Text, "the operating system chooses the source address", |_| {
         String::new()
@@ -219,6 +219,7 @@ static ROWS: &[RedisSetting] = &[
     store("hz", COUNT, "10"),
     store("ignore-warnings", Form::Text, ""),
     flag("jemalloc-bg-thread", true),
+    flag("lazyexpire-nested-arbitrary-keys", true),
     flag("lazyfree-lazy-eviction", true),
     flag("lazyfree-lazy-expire", true),
     flag("lazyfree-lazy-server-del", true),

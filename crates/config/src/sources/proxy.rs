@@ -35,12 +35,13 @@ const OWN: [(&str, &str, &str); 13] = [
 ];
 
 /// Name prefixes of the server settings that apply to the proxy unchanged.
-const SHARED: [&str; 26] = [
+const SHARED: [&str; 27] = [
     "accept-rate",
     "client-output-buffer-limit",
     "client-query-buffer-limit",
     "endpoint-announce",
     "endpoint-order",
+    "endpoint-strict-select",
     "endpoint-topology",
     "failover-hold-ms",
     "http-bind",

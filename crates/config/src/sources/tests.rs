@@ -35,7 +35,10 @@ fn an_empty_file_gives_the_documented_defaults() {
     let config = in_file("").unwrap();
     assert_eq!((config.base_port, config.peer_port()), (7100, 7198));
     assert_eq!(config.http(), Some("127.0.0.1:7199".parse().unwrap()));
-    assert_eq!(config.read_mode, ReadMode::Lease);
+    let on_azure =
+        [config.read_mode, ReadMode::Lease, ReadMode::Quorum].map(|mode| mode.resolve(true).name());
+    assert_eq!(on_azure, ["quorum", "lease", "quorum"]);
+    assert_eq!(config.read_mode.resolve(false).name(), "lease");
     let timing = (config.heartbeat_ms, config.election_timeout_min_ms, config.election_timeout_max_ms);
     assert_eq!(timing, (100, 150, 500));
 }
@@ -199,7 +202,7 @@ fn an_unknown_setting_is_an_error_with_its_line() {
 #[test]
 fn a_value_of_the_wrong_kind_names_line_and_setting() {
     let error = in_file("\nread-mode = \"leas\"\n").unwrap_err();
-    assert_eq!(error, "DIR/kvorum.toml:2: read-mode: expected `lease` or `quorum`");
+    assert_eq!(error, "DIR/kvorum.toml:2: read-mode: expected `auto` or `lease` or `quorum`");
     let error = in_file("base-port = 70000\n").unwrap_err();
     assert!(error.starts_with("DIR/kvorum.toml:1: base-port: 70000 is out of range"), "{error}");
     let error = in_file("bind = \"localhos\"\n").unwrap_err();
@@ -216,7 +219,7 @@ fn text_that_is_no_toml_names_the_line() {
 fn a_bad_environment_variable_is_named() {
     let env = |name: &str| (name == "KVORUM_READ_MODE").then(|| "fast".to_owned());
     let error = Config::load(None, &env, Source::default()).unwrap_err();
-    assert_eq!(error.to_string(), "KVORUM_READ_MODE=\"fast\": expected `lease` or `quorum`");
+    assert_eq!(error.to_string(), "KVORUM_READ_MODE=\"fast\": expected `auto` or `lease` or `quorum`");
     let env = |name: &str| (name == "KVORUM_BASE_PORT").then(|| "x".to_owned());
     let error = Config::load(None, &env, Source::default()).unwrap_err();
     assert_eq!(error.to_string(), "KVORUM_BASE_PORT=\"x\": expected an integer without periods or commas");
@@ -559,4 +562,12 @@ fn availability_zone_is_the_default_for_zone() {
     ] {
         assert_eq!(in_redis_conf(text, "").unwrap().zone, zone, "{text}");
     }
+}
+
+#[test]
+fn the_default_read_mode_follows_the_platform_and_an_explicit_one_wins() {
+    use crate::values::ReadMode::{Lease, Quorum};
+    let modes = [Config::default().read_mode, Lease, Quorum];
+    assert_eq!(modes.map(|mode| mode.resolve(false).name()), ["lease", "lease", "quorum"]);
+    assert_eq!(modes.map(|mode| mode.resolve(true).name()), ["quorum", "lease", "quorum"]);
 }

@@ -230,6 +230,8 @@ impl FromStr for PeerAddresses {
 /// How a leader makes sure that a read is current.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum ReadMode {
+    /// `Quorum` on a platform that is known to freeze clocks, otherwise `Lease`.
+    Auto,
     /// By a lease, which the followers' replies to heartbeats extend.
     Lease,
     /// By a round trip to a majority, once per batch of reads.
@@ -302,6 +304,16 @@ pub enum LogFormat {
     Human,
     /// One JSON object per line.
     Json,
+}
+
+impl ReadMode {
+    /// The mode of a server on a platform that does or does not freeze clocks, which would extend a lease.
+    pub(crate) fn resolve(self, freezes_clocks: bool) -> kvorum_node::ReadMode {
+        match (self, freezes_clocks) {
+            (ReadMode::Quorum, _) | (ReadMode::Auto, true) => kvorum_node::ReadMode::Quorum,
+            (ReadMode::Lease, _) | (ReadMode::Auto, false) => kvorum_node::ReadMode::Lease,
+        }
+    }
 }
 
 impl FromStr for ReadMode {

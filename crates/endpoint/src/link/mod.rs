@@ -26,8 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A link that is in use gets a ping when nothing has arrived for this long.
-const PING_INTERVAL: Duration = Duration::from_millis(250);
+/// A link that is in use gets a ping when nothing has arrived for this long, and always while commands are blocked.
+pub const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// A link is silent after this many unanswered pings. Unlike a timeout, a count ignores a pause of this process.
 const UNANSWERED_PINGS: u32 = 4;
 /// How long a former leader gets to answer calls that cannot be repeated, such as FAILOVER.
@@ -287,7 +287,8 @@ impl ShardLink {
             increment(&self.stats.silences);
             return self.on_disconnected(now);
         }
-        if self.quiet_intervals > 0 {
+        // The leader drops the blocked commands of a link from which it hears nothing.
+        if self.quiet_intervals > 0 || !self.lanes.sent(|flight| flight.batch.is_blocking()).is_empty() {
             Request::Ping.encode(&mut self.out);
         }
         self.quiet_intervals += 1;

@@ -27,6 +27,7 @@ use job::{Flights, Job, JobResult};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{blocking, transaction::Transaction};
 use kvorum_keyspace::{Args, Command, Flags, Watched};
+use kvorum_resp::BufferMeter;
 use queue::{Queue, Ticket};
 use smallvec::SmallVec;
 use std::pin::Pin;
@@ -88,6 +89,8 @@ pub trait Shards: Clone + Send + Sync + 'static {
     fn cancel(pending: &Self::Pending);
     /// See [`PendingBatch::is_held`].
     fn is_held(&self, pending: &Self::Pending) -> bool;
+    /// See [`Router::meter`].
+    fn meter(&self) -> Box<dyn BufferMeter>;
 }
 
 impl Shards for Router {
@@ -107,6 +110,10 @@ impl Shards for Router {
 
     fn is_held(&self, pending: &PendingBatch) -> bool {
         pending.is_held()
+    }
+
+    fn meter(&self) -> Box<dyn BufferMeter> {
+        Router::meter(self)
     }
 }
 
@@ -208,7 +215,7 @@ impl<S: Shards> Rounds<S> {
         }
         loop {
             self.take_outcomes(cx, out);
-            self.queue.deliver(out);
+            self.queue.deliver(&self.shards, out);
             if self.is_empty() {
                 return Poll::Ready(());
             }

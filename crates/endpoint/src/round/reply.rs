@@ -1,9 +1,10 @@
 //! The encoded reply to a command or to one of its parts, and the ways to combine several of them.
 
+use crate::wire::metered;
 use crate::{Outcome, reply_len};
 use bytes::Bytes;
 use kvorum_keyspace::Error;
-use kvorum_resp::Protocol;
+use kvorum_resp::{BufferMeter, Protocol};
 
 /// The keys are in different slots.
 pub const CROSS_SLOT: Error = Error::new("CROSSSLOT Keys in request don't hash to the same slot");
@@ -19,6 +20,8 @@ pub const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 const PARTIAL: &[u8] = b"UNKNOWN the command ran for only some of its keys or shards: ";
 const TOO_LARGE: &str = "UNKNOWN the reply exceeds client-output-buffer-limit or maxmemory-clients";
+const NO_MEMORY: &str =
+    "OOM the reply exceeds the memory that is free for clients; request fewer keys at a time";
 const UNEXPECTED: &str = "UNKNOWN a shard sent an unexpected reply";
 
 /// One complete RESP value.
@@ -111,15 +114,30 @@ pub(super) fn sum(parts: &[Reply]) -> Option<Reply> {
     Some(Reply::new(format!(":{sum}\r\n")))
 }
 
-/// Appends one array with the elements of all these arrays to `out`.
-pub(super) fn concatenate(arrays: &[Reply], mut out: Vec<u8>) -> Option<Reply> {
+/// One array with the elements of all these arrays, behind `prefix`.
+pub(super) fn concatenate(arrays: &[Reply], prefix: &[u8], meter: Box<dyn BufferMeter>) -> Option<Reply> {
     let len = arrays.iter().try_fold(0u64, |len, array| len.checked_add(header(b'*', &array.encoded)?.0))?;
-    out.extend_from_slice(format!("*{len}\r\n").as_bytes());
-    out.reserve_exact(size_bytes(arrays));
-    for array in arrays {
-        out.extend_from_slice(header(b'*', &array.encoded)?.1);
+    let head = [prefix, format!("*{len}\r\n").as_bytes()].concat();
+    let bodies = arrays.iter().map(|array| Some(header(b'*', &array.encoded)?.1));
+    assemble(&head, bodies, size_bytes(arrays), meter)
+}
+
+/// Joins pieces of up to `bytes` behind `head`, or returns `OOM` if the meter has no room for the result.
+pub(super) fn assemble<'a>(
+    head: &[u8],
+    pieces: impl Iterator<Item = Option<&'a [u8]>>,
+    bytes: usize,
+    mut meter: Box<dyn BufferMeter>,
+) -> Option<Reply> {
+    if !meter.raise(head.len() + bytes) {
+        return Some(Reply::error(NO_MEMORY));
     }
-    Some(Reply::new(out))
+    let mut out = Vec::with_capacity(head.len() + bytes);
+    out.extend_from_slice(head);
+    for piece in pieces {
+        out.extend_from_slice(piece?);
+    }
+    Some(Reply::new(metered(out, meter)))
 }
 
 pub(super) fn size_bytes(replies: &[Reply]) -> usize {

@@ -2,9 +2,11 @@
 //!
 //! Splitting by shard would corrupt a slot migration, which assigns a write to the slot of its first key.
 
+use super::Shards;
 use super::reply::{self, Reply};
 use kvorum_keyspace::command::integer;
 use kvorum_keyspace::{Args, Command, Error, SLOTS, Slot, slot_of};
+use kvorum_resp::BufferMeter;
 use std::ops::Range;
 
 /// Where a command that may be split has its keys.
@@ -104,14 +106,16 @@ impl Layout {
 
 impl Merge {
     /// The reply to the whole command.
-    pub(super) fn apply(&self, command: &Command, parts: &[Reply]) -> Reply {
+    pub(super) fn apply(&self, command: &Command, parts: &[Reply], shards: &impl Shards) -> Reply {
         reply::combine(parts, command.is_write(), |parts| match self {
             Merge::Whole | Merge::Same => reply::first(parts),
             Merge::AllOk => parts.iter().find(|part| part.encoded != "+OK\r\n").or(parts.first()).cloned(),
             Merge::Sum => reply::sum(parts),
-            Merge::Interleave(sources) => interleave(sources, parts),
+            Merge::Interleave(sources) => interleave(sources, parts, shards.meter()),
             // An aborted transaction has no elements.
-            Merge::Splice(kept) => splice(kept, &parts.first()?.encoded).or_else(|| reply::first(parts)),
+            Merge::Splice(kept) => {
+                splice(kept, &parts.first()?.encoded, shards.meter()).or_else(|| reply::first(parts))
+            }
         })
     }
 
@@ -125,22 +129,21 @@ impl Merge {
     }
 }
 
-fn interleave(sources: &[u16], parts: &[Reply]) -> Option<Reply> {
+fn interleave(sources: &[u16], parts: &[Reply], meter: Box<dyn BufferMeter>) -> Option<Reply> {
     let mut arrays: Vec<_> =
         parts.iter().map(|part| reply::elements(&part.encoded)).collect::<Option<_>>()?;
-    let mut out = format!("*{}\r\n", sources.len()).into_bytes();
-    out.reserve_exact(reply::size_bytes(parts));
-    for &source in sources {
-        out.extend_from_slice(arrays[usize::from(source)].next()?);
-    }
-    Some(Reply::new(out))
+    let elements = sources.iter().map(|source| arrays[usize::from(*source)].next());
+    reply::assemble(format!("*{}\r\n", sources.len()).as_bytes(), elements, reply::size_bytes(parts), meter)
 }
 
-fn splice(kept: &[(usize, Vec<u8>)], array: &[u8]) -> Option<Reply> {
-    let mut out = format!("*{}\r\n", reply::header(b'*', array)?.0).into_bytes();
+fn splice(kept: &[(usize, Vec<u8>)], array: &[u8], meter: Box<dyn BufferMeter>) -> Option<Reply> {
+    let head = format!("*{}\r\n", reply::header(b'*', array)?.0);
+    let bytes = kept.iter().fold(array.len(), |bytes, (_, reply)| bytes + reply.len());
     let mut kept = kept.iter().peekable();
-    for (index, element) in reply::elements(array)?.enumerate() {
-        out.extend_from_slice(kept.next_if(|(at, _)| *at == index).map_or(element, |(_, reply)| reply));
-    }
-    Some(Reply::new(out))
+    let elements = reply::elements(array)?.enumerate().map(|(index, element)| {
+        Some(kept.next_if(|(at, _)| *at == index).map_or(element, |(_, reply)| reply))
+    });
+    // The transaction has run, so its error must not be a definite one.
+    reply::assemble(head.as_bytes(), elements, bytes, meter)
+        .map(|reply| if reply.ran { reply } else { Reply::too_large() })
 }

@@ -61,6 +61,11 @@ impl Router {
         self.0.id
     }
 
+    /// A meter for a reply that is merged from those of several shards.
+    pub fn meter(&self) -> Box<dyn kvorum_resp::BufferMeter> {
+        self.0.shared.transport.meter()
+    }
+
     /// The current routes; `None` before the first view.
     pub fn routes(&self) -> Option<Arc<Routes>> {
         self.0.shared.current().routes.clone()

@@ -1,13 +1,14 @@
 //! The keys that a client watches.
 //!
 //! Contract: a key counts from the moment at which the client asks for it. If WATCH then fails in any way, the next transaction does not run,
-//! because many clients do not look at the reply of WATCH.
+//! because many clients do not look at the reply of WATCH. The exception is a `CROSSSLOT` that was sent before MULTI arrived: a pool may have
+//! passed the connection on, so only a transaction that uses those keys does not run.
 
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::{Args, Error, Outcome, Seen, Watched};
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Most memory of the keys that one client watches, and of its subscriptions: about a million names.
 pub(crate) const NAMES_BYTES: usize = 256 << 20;
@@ -24,6 +25,17 @@ pub(crate) struct Watches {
     shards: SmallVec<[ShardId; 2]>,
     /// Some keys were too many to be kept.
     is_overfull: bool,
+    cross_slot: CrossSlot,
+}
+
+/// Whether a WATCH has got `CROSSSLOT`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum CrossSlot {
+    #[default]
+    Never,
+    /// The client cannot know of the last one yet.
+    Unsent,
+    Sent,
 }
 
 /// A watched key.
@@ -33,11 +45,16 @@ struct Watch {
     seen: Option<Seen>,
     /// How often the client has named the key.
     times: usize,
+    /// How many of those have got `CROSSSLOT`.
+    rejections: usize,
 }
 
 impl Watches {
-    /// The client asks to watch these keys.
-    pub(crate) fn ask(&mut self, db: u16, keys: Args<'_>) -> Outcome {
+    /// The client asks to watch these keys. With `is_cross_slot`, it will be told that it cannot.
+    pub(crate) fn ask(&mut self, db: u16, keys: Args<'_>, is_cross_slot: bool) -> Outcome {
+        if is_cross_slot {
+            self.cross_slot = CrossSlot::Unsent;
+        }
         for key in keys {
             if self.bytes + KEY_BYTES + key.len() > NAMES_BYTES {
                 self.is_overfull = true;
@@ -48,8 +65,30 @@ impl Watches {
                 Watch::default()
             });
             watch.times += 1;
+            watch.rejections += usize::from(is_cross_slot);
         }
         Ok(())
+    }
+
+    pub(crate) fn has_unsent_rejection(&self) -> bool {
+        self.cross_slot == CrossSlot::Unsent
+    }
+
+    /// All replies have been sent, and MULTI has not arrived.
+    pub(crate) fn confirm_rejection(&mut self) {
+        self.cross_slot = CrossSlot::Sent;
+    }
+
+    /// Forgets the keys that the client knows to be rejected, unless the transaction uses one of them.
+    pub(crate) fn forget_rejected(&mut self, for_each_key: impl FnOnce(&mut dyn FnMut(&[u8]))) {
+        if self.cross_slot != CrossSlot::Sent {
+            return;
+        }
+        let rejected = self.keys.iter().filter(|(_, watch)| watch.rejections > 0);
+        let rejected: BTreeSet<&[u8]> = rejected.map(|((_, key), _)| key.as_slice()).collect();
+        let mut is_used = false;
+        for_each_key(&mut |key| is_used |= rejected.contains(key));
+        self.keys.retain(|_, watch| is_used || watch.rejections < watch.times);
     }
 
     /// Takes back a WATCH that will not run, because nothing can happen between it and the end of the watch.

@@ -99,26 +99,27 @@ fn quit(Call { out, .. }: Call<'_>) -> Answer {
 }
 
 fn select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    let db = database(args[1], context).inspect_err(|_| session.reject_select(args, context.port))?;
+    session.client.select(db);
+    session.has_rejected_select = false;
+    out.ok();
+    DONE
+}
+
+fn database(index: &[u8], context: super::PortContext<'_>) -> Result<u16, Error> {
     const RANGE: Error =
         Error::new("ERR value is out of range, value must between -2147483648 and 2147483647");
-    let index = i32::try_from(integer(args[1])?).map_err(|_| RANGE)?;
+    let index = i32::try_from(integer(index)?).map_err(|_| RANGE)?;
     let databases = context.databases();
     if context.mode() == Mode::Cluster && databases == 1 && index != 0 {
         return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
     }
-    match u16::try_from(index) {
-        Ok(db) if db < databases => {
-            session.client.select(db);
-            out.ok();
-            DONE
-        }
-        _ => Err(Error::new("ERR DB index is out of range")),
-    }
+    u16::try_from(index).ok().filter(|db| *db < databases).ok_or(Error::new("ERR DB index is out of range"))
 }
 
 /// Some libraries select the current database again in transactions, which must not stall their pipeline.
 fn selects_other_database(session: &Session, args: &[Vec<u8>]) -> bool {
-    integer(&args[1]).ok() != Some(i64::from(session.client.db()))
+    session.has_rejected_select || integer(&args[1]).ok() != Some(i64::from(session.client.db()))
 }
 
 fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {

@@ -56,6 +56,10 @@ pub(super) const CHECK: Command = serve("kvorum|check", -4, &in_order(check))
     .flags(FLAGS)
     .usage("context command [arg [arg ...]]")
     .about("connection", "7.4.0", "Checks the permissions of a proxy's client");
+pub(super) const REJECTED_SELECT: Command = serve("kvorum|rejected-select", 3, &in_order(rejected_select))
+    .flags(FLAGS)
+    .usage("client")
+    .about("connection", "7.4.0", "Reports a proxy's client whose SELECT was rejected");
 
 const NEEDS_SERVER: Error =
     Error::new("ERR this command is not available through a proxy: connect to a server");
@@ -239,6 +243,14 @@ fn check(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let top = lookup(args[0]).ok_or(Error::SYNTAX)?;
     top.resolve(args)?.check_arity(args)?;
     session.permit(top, args, place, context.port)?;
+    out.ok();
+    DONE
+}
+
+fn rejected_select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    check_attached(session, context.port)?;
+    let proxy = format!("proxy={} ", session.client.peer.ip());
+    context.port.server.rejected_selects.record(&[proxy.as_bytes(), args[2]].concat());
     out.ok();
     DONE
 }

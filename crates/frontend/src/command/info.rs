@@ -169,6 +169,7 @@ fn server(facts: &Facts<'_>) -> String {
             ("redis_mode", &mode),
             ("kvorum_version", &env!("CARGO_PKG_VERSION")),
             ("kvorum_git_sha1", &port.server.commit),
+            ("kvorum_clock_ahead_ms", &port.server.clock_ahead_ms.load(Ordering::Relaxed)),
             ("os", &kvorum_platform::machine::operating_system()),
             ("arch_bits", &usize::BITS),
             ("monotonic_clock", &"POSIX clock_gettime"),
@@ -343,6 +344,9 @@ fn persistence(facts: &Facts<'_>) -> String {
     let snapshots = facts.context.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
     let (last, running) = (port.saves.last(), port.saves.running());
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
+    // In this order, a rewrite that starts meanwhile shows in one of the two.
+    let is_scheduled = port.saves.is_scheduled();
+    let rewriting = port.saves.rewriting();
     section(
         "Persistence",
         &[
@@ -366,10 +370,10 @@ fn persistence(facts: &Facts<'_>) -> String {
             ("rdb_last_load_keys_expired", &0),
             ("rdb_last_load_keys_loaded", &0),
             ("aof_enabled", &u8::from(synced)),
-            ("aof_rewrite_in_progress", &0),
-            ("aof_rewrite_scheduled", &u8::from(port.saves.is_scheduled())),
+            ("aof_rewrite_in_progress", &u8::from(rewriting.is_some())),
+            ("aof_rewrite_scheduled", &u8::from(is_scheduled)),
             ("aof_last_rewrite_time_sec", &seconds(last.took)),
-            ("aof_current_rewrite_time_sec", &-1),
+            ("aof_current_rewrite_time_sec", &seconds(rewriting)),
             ("aof_last_bgrewrite_status", &status(last.failures > 0)),
             ("aof_rewrites", &snapshots.built),
             ("aof_rewrites_consecutive_failures", &last.failures),

@@ -12,6 +12,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("kvorum", -2, Run::Conta
 static SUBCOMMANDS: &[Command] = &[
     attach::ATTACH,
     for_proxy::CHECK,
+    for_proxy::REJECTED_SELECT,
     for_proxy::PUBLISHER,
     for_proxy::RUN,
     for_proxy::STATUS,

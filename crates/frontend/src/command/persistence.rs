@@ -111,7 +111,7 @@ pub(super) fn reload(call: Call<'_>) -> Answer {
 
 fn bgsave(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let scheduled = has_schedule_option(args)?;
-    if scheduled && !context.port.saves.begin_or_schedule() {
+    if scheduled && !context.port.saves.begin_or_schedule(false) {
         out.simple(SAVE_SCHEDULED);
         return DONE;
     }
@@ -149,7 +149,7 @@ fn schedule(Call { session, command, out, .. }: Call<'_>, status: &str) -> Answe
 
 /// BGREWRITEAOF: writes a snapshot, so that the log before it can be removed.
 fn bgrewriteaof(Call { context, out, .. }: Call<'_>) -> Answer {
-    if !context.port.saves.begin_or_schedule() {
+    if !context.port.saves.begin_or_schedule(true) {
         out.simple(REWRITE_SCHEDULED);
         return DONE;
     }

@@ -62,10 +62,15 @@ fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
 
 fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     let multi = session.multi.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
-    let watches = std::mem::take(&mut session.watches);
+    let mut watches = std::mem::take(&mut session.watches);
     if multi.failed {
         return Err(ABORTED);
     }
+    watches.forget_rejected(|is_used| {
+        for (command, args) in &multi.commands {
+            command.for_each_key(&args.iter().map(Vec::as_slice).collect::<ArgVec<'_>>(), is_used);
+        }
+    });
     let Some(watched) = watches.into_guards(|key| context.has_key(key)) else {
         out.null_array();
         return DONE;
@@ -84,8 +89,9 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     let mut parts = Vec::with_capacity(multi.commands.len());
     for (command, args) in &multi.commands {
         let args: ArgVec<'_> = args.iter().map(Vec::as_slice).collect();
-        let permitted =
-            session.permit(lookup(args[0]).unwrap_or(command), &args, Context::Exec, context.port);
+        let permitted = session
+            .permit(lookup(args[0]).unwrap_or(command), &args, Context::Exec, context.port)
+            .and_then(|()| session.check_database(command, context.port));
         if permitted.is_ok() && command.flags.has(Flags::PUBLISHES) {
             tally.call(command, 1, Duration::ZERO);
             parts.push(Part::Message);

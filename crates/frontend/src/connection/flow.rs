@@ -67,6 +67,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         {
             return Ok(false);
         }
+        if self.session.watches.has_unsent_rejection()
+            && self.session.multi.is_none()
+            && self.decoder.pending_bytes() == 0
+            && self.pipeline.is_empty()
+            && !self.has_unsent()
+        {
+            self.session.watches.confirm_rejection();
+        }
         // Each read ends a batch, and only a few batches are in flight. So the reads of a bulk writer have to grow.
         let room = self.pipeline.bytes_in_flight().clamp(wire::READ_BYTES, BULK_READ_BYTES);
         let Poll::Ready(read) =

@@ -300,6 +300,10 @@ fn admit_handed(
     let client = admit(port, stream.tcp(), addresses.client, addresses.local)
         .inspect_err(|error| refuse(&stream, error))
         .ok()?;
+    if is_relayed {
+        // A blocked command must not outlive the server that relays it by minutes.
+        let _ = SockRef::from(stream.tcp()).set_tcp_keepalive(&crate::link::PEER_KEEPALIVE);
+    }
     client.needs_leader.set(true);
     client.is_encrypted.set(addresses.is_encrypted);
     client.is_remote.set(is_relayed && from != to && !from.to_canonical().is_loopback());

@@ -3,6 +3,7 @@
 use super::*;
 use crate::client::monitor;
 use kvorum_cluster::{Feature, FeatureLevel, Mode, needs_upgrade};
+use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
 use kvorum_keyspace::Error;
 use kvorum_keyspace::command::message;
 
@@ -32,7 +33,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let action = match action {
             Action::Run(command) if command.flags.has(Flags::WATCHES) => {
-                match self.session.watches.ask(self.client.db(), &args[1..]) {
+                let is_told =
+                    self.is_in_cluster() && !self.session.is_muted() && crosses_slots(command, args, false);
+                match self.session.watches.ask(self.client.db(), &args[1..], is_told) {
                     Ok(()) => action,
                     Err(error) => Action::Refuse { command: Some(command), error },
                 }
@@ -64,6 +67,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.finishing = true;
             }
             Action::Refuse { command, error } => {
+                match command.filter(|_| self.session.multi.is_none()).map(|command| command.name) {
+                    Some("select") => self.session.reject_select(args, &self.shared.port),
+                    // The slots of a restricted user are checked before its permissions.
+                    Some("watch") if error == CROSS_SLOT => {
+                        _ = self.session.watches.ask(self.client.db(), &args[1..], !self.session.is_muted());
+                    }
+                    _ => {}
+                }
                 // Such an EXEC ends the watch.
                 let ends_watches = command.is_some_and(|command| command.flags.has(Flags::ENDS_WATCHES));
                 match self.may_answer(ends_watches).await {

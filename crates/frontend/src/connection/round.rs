@@ -5,6 +5,7 @@ use crate::client::watches::Watches;
 use crate::command::DeferredReply;
 use kvorum_endpoint::round::Rounds;
 use kvorum_keyspace::{Command, Flags};
+use kvorum_resp::RespSink;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Instant;
@@ -50,7 +51,7 @@ pub(super) struct ReplyOrder {
 pub(super) struct AwaitedReply {
     pub(super) reply: DeferredReply,
     pub(super) muted: bool,
-    pub(super) following: Vec<u8>,
+    pub(super) following: RespSink,
 }
 
 /// What the session answers between two commands.
@@ -167,7 +168,7 @@ impl ReplyOrder {
     }
 
     fn size_bytes(&self) -> usize {
-        let waiting: usize = self.awaited.iter().map(|awaited| awaited.following.len()).sum();
+        let waiting: usize = self.awaited.iter().map(|awaited| awaited.following.bytes().len()).sum();
         self.replies.len() + self.observer_bytes + waiting
     }
 }

@@ -246,12 +246,16 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
                 Between::Observer(observer) => {
                     let muted = observer.muted;
                     if let Some(reply) = self.connection.start_observer(observer) {
-                        self.order.awaited.push_back(AwaitedReply { reply, muted, following: Vec::new() });
+                        let following = RespSink::draft(
+                            &self.connection.out,
+                            Some(self.connection.shared.port.server.allowance.meter()),
+                        );
+                        self.order.awaited.push_back(AwaitedReply { reply, muted, following });
                     }
                 }
             }
             if let Some(last) = self.order.awaited.back_mut() {
-                last.following.extend_from_slice(&self.connection.out.bytes()[mark..]);
+                last.following.append_raw(&self.connection.out.bytes()[mark..]);
                 self.connection.out.mute_since(mark);
             }
         }
@@ -266,7 +270,7 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
             if !first.muted {
                 reply(&mut self.connection.out);
             }
-            self.connection.out.append_raw(&first.following);
+            RespSink::append_draft(&mut self.connection.out, &first.following);
             self.order.awaited.pop_front();
             has_written = true;
         }
@@ -318,7 +322,7 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
         let is_suppressed = self.connection.session.record_outcome(encoded);
         if self.order.answer() && !is_suppressed {
             match self.order.awaited.back_mut() {
-                Some(last) => last.following.extend_from_slice(encoded),
+                Some(last) => last.following.append_raw(encoded),
                 None => self.connection.out.append_raw(encoded),
             }
         }

@@ -225,11 +225,15 @@ impl<'a> Job<'a> {
     async fn wait(&self, origin: &Origin<'_>, mut waiter: Waiter) -> Result<Option<Box<BatchOutcome>>, Stop> {
         let mut permission = PermissionWatch::new(&origin.port.server.users, origin.user_name(), &waiter);
         let _counted = self.count_as_blocked();
+        let _watched = Arc::clone(&self.link.waiters);
+        // The endpoint's own timer expires first, unless the endpoint is gone.
+        let timeout = waiter.timeout.unwrap_or(Duration::MAX);
         let revocation = tokio::select! {
             biased;
             Ok(revocation) = &mut permission.revoked => revocation,
             served = &mut waiter.served => return reply_of(served.ok()),
             () = self.cancelled(Cancellation::StopBlocking) => return self.stop(waiter).await,
+            () = tokio::time::sleep(timeout) => return self.stop(waiter).await,
         };
         let ended = self.stop(waiter).await;
         if !revocation.is_read && !matches!(ended, Ok(None)) {

@@ -13,7 +13,7 @@ use kvorum_endpoint::wire::{
     BatchRequest, Frame, FrameReader, FrameWriter, LinkError, LinkSocket, PART_BYTES, Request, Response,
     Status, Tag,
 };
-use kvorum_endpoint::{LinkStream, Outcome};
+use kvorum_endpoint::{LinkStream, Outcome, PING_INTERVAL};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Sleep, sleep, timeout};
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// Above this backlog of responses, the link takes no requests or pushes.
 const BACKLOG_BYTES: usize = 2 << 20;
@@ -33,6 +33,9 @@ const BATCH_OVERHEAD_BYTES: usize = 4 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a link gets for its running batches when its port closes, and again for its last bytes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A session with blocked commands is closed after this many intervals without a byte from its router, which pings
+/// once in each. Unlike a timeout, a count ignores a pause of this process.
+const SILENT_INTERVALS: u32 = 8;
 
 const NO_MEMORY: &str =
     "OOM the request exceeds the leader's client-query-buffer-limit or its memory for clients";
@@ -72,6 +75,8 @@ struct Handler {
     pushes: Option<BoxStream<'static, ()>>,
     stall_timer: Option<Pin<Box<Sleep>>>,
     drain_timer: Option<Pin<Box<Sleep>>>,
+    silence_timer: Option<Pin<Box<Sleep>>>,
+    quiet_intervals: u32,
 }
 
 struct Finished {
@@ -105,6 +110,8 @@ impl Handler {
             pushes: None,
             stall_timer: None,
             drain_timer: None,
+            silence_timer: None,
+            quiet_intervals: 0,
         }
     }
 
@@ -119,6 +126,7 @@ impl Handler {
         }
         self.collect(cx);
         let has_read = self.receive(cx)?;
+        self.check_silence(cx);
         self.session.poll(cx, &self.link, &mut self.out);
         self.push(cx);
         if self.link.open.is_draining() {
@@ -138,6 +146,22 @@ impl Handler {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    /// Keeps elements from being delivered to a host that is gone. A router that is only slow resubmits its commands.
+    fn check_silence(&mut self, cx: &mut Context<'_>) {
+        while !self.running.is_empty() && expires(&mut self.silence_timer, PING_INTERVAL, cx) {
+            self.silence_timer = None;
+            self.quiet_intervals = self.quiet_intervals.saturating_add(1);
+            let blocked = Arc::strong_count(&self.link.waiters) - 1;
+            if self.quiet_intervals > SILENT_INTERVALS && blocked > 0 && self.session.is_open() {
+                warn!(
+                    port = self.link.port().number,
+                    blocked, "a proxy or server is silent; dropping its blocked commands"
+                );
+                self.session.close(&mut self.out);
+            }
+        }
     }
 
     fn backlog_bytes(&self) -> usize {
@@ -164,6 +188,7 @@ impl Handler {
                 self.on_frame(&frame, cx)?;
             } else if !has_read && let Poll::Ready(bytes) = self.socket.poll_read(cx)? {
                 has_read = true;
+                self.quiet_intervals = 0;
                 if let Some(client) = &self.link.client {
                     client.record_active(clock::now());
                     client.record_uses(1);
@@ -301,6 +326,10 @@ impl Handler {
         if let Some(client) = self.link.client.as_ref().filter(|_| written > 0) {
             client.meters.written_bytes.fetch_add(written, Ordering::Relaxed);
             self.link.port().stats.output_bytes.fetch_add(written, Ordering::Relaxed);
+        }
+        // Pings stay unread while the link is full.
+        if written > 0 && !self.has_room() {
+            self.quiet_intervals = 0;
         }
         if is_flushed || written > 0 {
             self.stall_timer = None;

@@ -23,6 +23,7 @@ use kvorum_cluster::Mode;
 use kvorum_endpoint::LinkStream;
 use kvorum_node::{Node, Shard};
 use large_replies::LargeReplies;
+pub(crate) use node::PEER_KEEPALIVE;
 use std::sync::Arc;
 
 /// What the handler of a link shares with its batches.
@@ -36,6 +37,8 @@ struct Link {
     client: Option<Arc<Client>>,
     feed: Arc<TrackingFeed>,
     in_flight: InFlight,
+    /// Each blocked command holds a clone.
+    waiters: Arc<()>,
     large_replies: Arc<LargeReplies>,
 }
 
@@ -76,6 +79,7 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
             client,
             feed: TrackingFeed::new(),
             in_flight: InFlight::default(),
+            waiters: Arc::default(),
             large_replies: Arc::default(),
         }
     };

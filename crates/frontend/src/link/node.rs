@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// An idle link has no pings, so TCP has to notice that the other machine is gone.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+pub(crate) const PEER_KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(5))
     .with_interval(Duration::from_secs(1))
     .with_retries(5);
@@ -159,14 +159,14 @@ impl Transport for NodeTransport {
 
 async fn dial_peer(node: Node, server: ServerId, shard: ShardId) -> io::Result<LinkStream> {
     let stream = node.open_link(server, LinkGreeting { shard, version: LINK_VERSION }).await?;
-    SockRef::from(stream.tcp()).set_tcp_keepalive(&KEEPALIVE)?;
+    SockRef::from(stream.tcp()).set_tcp_keepalive(&PEER_KEEPALIVE)?;
     Ok(Box::new(stream))
 }
 
 /// Moves the stream to the current runtime, and confirms the link.
 fn accept_peer(stream: Stream) -> io::Result<LinkStream> {
     let stream = stream.park()?.resume()?;
-    SockRef::from(stream.tcp()).set_tcp_keepalive(&KEEPALIVE)?;
+    SockRef::from(stream.tcp()).set_tcp_keepalive(&PEER_KEEPALIVE)?;
     stream.write_now(&[RELAY_TAKEN])?;
     Ok(Box::new(stream))
 }

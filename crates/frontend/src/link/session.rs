@@ -41,6 +41,10 @@ impl LinkSession {
         current.map(|(session, _)| Arc::downgrade(session)).unwrap_or_default()
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.current.is_some()
+    }
+
     pub(super) fn open(
         &mut self,
         link: &Link,

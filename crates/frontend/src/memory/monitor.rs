@@ -52,13 +52,13 @@ impl MemoryMonitor {
         let pool = node.memory_pool();
         self.log.set(node.log_memory_bytes());
         self.small_buffers.set(unreserved_bytes);
-        let [copies, clients, tracking, scripts, migration, log, sessions, archive] =
+        let [copies, clients, tracking, scripts, migration, log, sessions, archive, scratch] =
             MemoryUse::ALL.map(|purpose| pool.used(purpose));
         let now = Measurement {
             data: node.shards_here().iter().map(|shard| shard.used_bytes() + shard.staged_bytes()).sum(),
             allocated: allocated_bytes(),
             copies,
-            shared: clients + tracking + scripts + migration + sessions + archive,
+            shared: clients + tracking + scripts + migration + sessions + archive + scratch,
             resident: self.kernel.resident,
             spare: self.kernel.spare,
         };
@@ -89,6 +89,7 @@ impl MemoryMonitor {
             log,
             sessions,
             archive,
+            scratch,
             other: now.allocated.saturating_sub(now.data + copies + now.shared + log),
             overhead: now.resident.saturating_sub(now.allocated),
         }

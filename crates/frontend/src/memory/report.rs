@@ -21,7 +21,7 @@ pub struct MemoryReport {
     pub clients: u64,
     /// The tables of client-side caching.
     pub tracking: u64,
-    /// Running scripts.
+    /// Running and compiled scripts.
     pub scripts: u64,
     /// Slot migrations.
     pub migration: u64,
@@ -31,6 +31,8 @@ pub struct MemoryReport {
     pub sessions: u64,
     /// Log segments on their way to the archive.
     pub archive: u64,
+    /// The temporary memory of running commands.
+    pub scratch: u64,
     /// All other allocations.
     pub other: u64,
     /// Resident memory that is not allocated: free blocks, stacks and the binary.
@@ -39,7 +41,7 @@ pub struct MemoryReport {
 
 impl MemoryReport {
     /// The bytes of each use, by name.
-    pub fn uses(&self) -> [(&'static str, u64); 11] {
+    pub fn uses(&self) -> [(&'static str, u64); 12] {
         [
             ("data", self.data),
             (MemoryUse::Copies.name(), self.copies),
@@ -50,6 +52,7 @@ impl MemoryReport {
             (MemoryUse::Log.name(), self.log),
             (MemoryUse::Sessions.name(), self.sessions),
             (MemoryUse::Archive.name(), self.archive),
+            (MemoryUse::Scratch.name(), self.scratch),
             ("other", self.other),
             ("overhead", self.overhead),
         ]

@@ -14,6 +14,8 @@ struct State {
     running: Option<Instant>,
     /// Whether another save follows that one.
     is_scheduled: bool,
+    /// Whether BGREWRITEAOF asked for one of these saves.
+    is_rewrite: bool,
     last: Save,
     /// Number of snapshots that the replica had built at the last look.
     built: Option<u64>,
@@ -35,7 +37,7 @@ pub(crate) struct Save {
 impl Default for Saves {
     fn default() -> Saves {
         let last = Save { at_s: wall_time().as_secs(), sequence: 0, failures: 0, took: None };
-        Saves(Mutex::new(State { running: None, is_scheduled: false, last, built: None }))
+        Saves(Mutex::new(State { running: None, is_scheduled: false, is_rewrite: false, last, built: None }))
     }
 }
 
@@ -51,8 +53,9 @@ impl Saves {
     }
 
     /// Like [`begin`](Self::begin). If a save is running, another one follows it.
-    pub(crate) fn begin_or_schedule(&self) -> bool {
+    pub(crate) fn begin_or_schedule(&self, is_rewrite: bool) -> bool {
         let mut state = self.0.lock();
+        state.is_rewrite |= is_rewrite;
         state.is_scheduled = state.running.is_some();
         state.running.get_or_insert_with(Instant::now);
         !state.is_scheduled
@@ -73,7 +76,14 @@ impl Saves {
             state.last = Save { at_s: wall_time().as_secs(), sequence, ..state.last };
         }
         state.running = std::mem::take(&mut state.is_scheduled).then(Instant::now);
+        state.is_rewrite &= state.running.is_some();
         state.running.is_some()
+    }
+
+    /// How long the current save has run, if BGREWRITEAOF is waiting for it.
+    pub(crate) fn rewriting(&self) -> Option<Duration> {
+        let state = self.0.lock();
+        state.running.filter(|_| state.is_rewrite).map(|since| since.elapsed())
     }
 
     /// Notes the number of snapshots built so far. The server builds most of them itself, because the log has grown.
@@ -107,7 +117,7 @@ mod tests {
         assert!(saves.running().is_some());
         saves.end(None);
         assert!(saves.last().failures == 1 && saves.last().sequence == 0 && saves.last().took.is_some());
-        assert!(saves.begin_or_schedule() && !saves.begin_or_schedule() && saves.is_scheduled());
+        assert!(saves.begin_or_schedule(false) && !saves.begin_or_schedule(false) && saves.is_scheduled());
         assert!(saves.end(Some(8)) && saves.running().is_some() && !saves.end(Some(9)));
         assert_eq!((saves.last().failures, saves.last().sequence), (0, 9));
         saves.observe(3, || unreachable!("what was there before is nothing new"));

@@ -19,6 +19,9 @@ pub(crate) trait Upstream: Send + Sync {
     /// Reports a request that the client's rules deny to a server's ACL LOG, and refreshes those rules.
     fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()>;
 
+    /// Tells a server, in the background, about a client whose SELECT was rejected.
+    fn report_select(&self, client: &Arc<Client>, description: &[u8]);
+
     /// Runs a server command as the client's user once it is polled, and returns the encoded reply.
     fn run(
         &self,

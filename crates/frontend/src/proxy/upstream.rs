@@ -76,6 +76,14 @@ impl Upstream for ClusterUpstream {
         Box::pin(async move { _ = self.shared.forward(client, &check_request(context, args), true).await })
     }
 
+    fn report_select(&self, client: &Arc<Client>, description: &[u8]) {
+        let request = [&b"KVORUM"[..], b"REJECTED-SELECT", description].map(<[u8]>::to_vec);
+        let shared = Arc::clone(&self.shared);
+        let client = Arc::clone(client);
+        // Servers before version 0.4 reject the request, and only the proxy's log has the client.
+        tokio::spawn(async move { _ = shared.forward(&client, &request, true).await });
+    }
+
     fn run(
         &self,
         client: &Arc<Client>,

@@ -23,9 +23,11 @@ use crate::stats::{SAMPLE_INTERVAL, clock};
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId, View};
 use kvorum_config::{PEER_PORT_OFFSET, Settings, usable_memory_bytes};
+use kvorum_node::MemoryUse;
 use kvorum_node::{Node, next_turn, peer_port_files};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -341,7 +343,10 @@ impl DataPorts {
             .iter()
             .filter_map(|shard| shard.occupancy().limit)
             .reduce(u64::saturating_add);
+        let ahead_ms = self.node.clocks_ahead_ms().into_values().max();
+        self.server.clock_ahead_ms.store(ahead_ms.unwrap_or(0), Relaxed);
         process::look_at_data(
+            !self.server.settings.start.disable_thp,
             limit,
             || self.server.all_ports.used_bytes(),
             || self.node.unready().is_empty(),
@@ -367,8 +372,15 @@ impl DataPorts {
         let shares = resources(&self.node, &self.server.settings, report.shared_limit).shares();
         self.server.allowance.set(shares);
         self.server.allowance.set_memory_beside_data(usable_memory_bytes().saturating_sub(report.data));
-        if client_bytes > shares.client_bytes {
-            client_memory::end_largest(ports, shares.client_bytes);
+        // A replicated write takes its memory even if slow readers hold it.
+        let beside_commands = report
+            .shared_limit
+            .saturating_sub(report.scratch)
+            .max(self.node.memory_pool().limit(MemoryUse::Clients));
+        let allowed =
+            if report.scratch > 0 { shares.client_bytes.min(beside_commands) } else { shares.client_bytes };
+        if client_bytes > allowed {
+            client_memory::end_largest(ports, allowed);
         }
     }
 

@@ -12,6 +12,7 @@ use crate::limits::allowance::Allowance;
 use crate::port::all_ports::AllPorts;
 use crate::port::{ClusterConfig, ServerContext};
 use crate::shutdown::Control;
+use crate::stats::rejected_select::RejectedSelects;
 use crate::tls::{ClientTls, TlsStatus};
 use kvorum_config::{Config, ConfigError, LogLevel, Reloaded, Settings};
 use kvorum_node::{MemoryPool, Node};
@@ -82,6 +83,8 @@ impl LiveSettings {
     /// The context of a server that follows these settings.
     pub(crate) fn context(&self, control: Control, pool: MemoryPool, commit: &str) -> Arc<ServerContext> {
         Arc::new(ServerContext {
+            clock_ahead_ms: 0.into(),
+            rejected_selects: RejectedSelects::default(),
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,
             is_restoring: Flag::default(),

@@ -56,6 +56,11 @@ impl ServerStatus {
         ServerStatus { server, open_ports }
     }
 
+    /// The last client of this server's endpoint or proxies whose SELECT was rejected in the last ten minutes.
+    pub fn rejected_select(&self) -> Option<String> {
+        self.server.rejected_selects.recent()
+    }
+
     /// The current settings.
     pub fn settings(&self) -> &Settings {
         &self.server.settings

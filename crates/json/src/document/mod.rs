@@ -10,6 +10,7 @@ pub use set::Condition;
 pub use storage::DocumentBuilder;
 pub use update::Results;
 
+use crate::format::print::MAX_CONTRACTION;
 use crate::format::{parse, print, print::Output};
 use crate::path::{self, Path, Wanted};
 use crate::value::{Value, ValueRef};
@@ -33,6 +34,7 @@ impl Document {
     /// # Errors
     /// When the text is malformed, or exceeds a limit or the budget.
     pub fn parse_within(text: &[u8], budget: &mut Budget) -> Result<Document, Error> {
+        budget.reserve(MAX_CONTRACTION * text.len())?;
         let value = parse::parse(text, budget.scratch_bytes)?;
         budget.hold(value.allocated())?;
         Ok(Document(value))

@@ -4,7 +4,7 @@ use crate::value::{ValueRef, View};
 use crate::{budget::Budget, error::Error, limits::MAX_EXPANSION};
 
 /// No byte of text takes more bytes than this in the encoding; `0.0` takes 9.
-const MAX_CONTRACTION: usize = 3;
+pub(crate) const MAX_CONTRACTION: usize = 3;
 
 /// The whitespace of printed text. The default has none.
 #[derive(Clone, Copy, Default, Debug)]
@@ -39,7 +39,9 @@ impl Output<'_> {
         budget.check_reply(encoded_len / MAX_CONTRACTION)?;
         let limit = budget.reply_bytes_left();
         let mut capacity = likely_len(encoded_len);
-        if !is_compact || encoded_len * MAX_EXPANSION > limit || encoded_len > budget.work {
+        // A text that outgrows its likely length is copied, so a large one is measured first.
+        let is_large = encoded_len > kvorum_value::scratch::UNRESERVED_BYTES;
+        if !is_compact || is_large || encoded_len * MAX_EXPANSION > limit || encoded_len > budget.work {
             let mut counter = Printer { limit, max_values: budget.work, ..Printer::new(None, style) };
             counter.output(self);
             budget.check_reply(counter.len)?;
@@ -48,6 +50,7 @@ impl Output<'_> {
             }
             capacity = counter.len;
         }
+        budget.reserve_text(capacity)?;
         let mut text = Vec::with_capacity(capacity);
         let mut printer = Printer::new(Some(&mut text), style);
         printer.output(self);

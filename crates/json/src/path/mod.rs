@@ -5,6 +5,7 @@
 
 mod parser;
 mod regex;
+mod search;
 mod select;
 
 pub(crate) use regex::RegexCache;

@@ -1,10 +1,13 @@
 //! The regular expressions of `=~`, with the syntax of Rust's `regex` crate, as in Redis.
 //!
-//! The PikeVM's time is bounded by the pattern's size times the text's length, so each phase is charged before it runs. Sizes come from the
+//! The PikeVM's time is bounded by the pattern's size times the text's length, so each phase is charged before it runs. With
+//! metered searches, [`MeteredSearch`] takes its place. Sizes come from the
 //! syntax tree, because the engine's own size limit counts bytes, which depend on the compiler.
 
+use super::search::MeteredSearch;
 use crate::limits::{MAX_REGEX_BYTES, MAX_REGEX_DEPTH, MAX_REGEX_SIZE};
 use crate::{budget::Budget, error::Error};
+use memchr::memmem::Finder;
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{NFA, WhichCaptures};
 use regex_syntax::ast::ErrorKind;
@@ -31,11 +34,15 @@ pub(crate) struct RegexCache(RefCell<Option<Patterns>>);
 type Patterns = BTreeMap<Vec<u8>, Option<Regex>>;
 
 #[derive(Debug)]
-struct Regex {
-    engine: PikeVM,
-    cache: Cache,
-    /// About the most states that are active at once.
-    width: usize,
+enum Regex {
+    Literal(Box<Finder<'static>>),
+    Metered(Box<MeteredSearch>),
+    WorstCase {
+        engine: PikeVM,
+        cache: Box<Cache>,
+        /// About the most states that are active at once.
+        width: usize,
+    },
 }
 
 impl RegexCache {
@@ -48,8 +55,14 @@ impl RegexCache {
             patterns.insert(pattern.to_vec(), regex);
         }
         let Some(Some(regex)) = patterns.get_mut(pattern) else { return Ok(false) };
-        budget.spend(regex.width.saturating_mul(text.len() + 1))?;
-        Ok(regex.engine.is_match(&mut regex.cache, text))
+        match regex {
+            Regex::Literal(finder) => budget.scan(text.len()).map(|()| finder.find(text).is_some()),
+            Regex::Metered(search) => search.is_match(text, budget),
+            Regex::WorstCase { engine, cache, width } => {
+                budget.spend(width.saturating_mul(text.len() + 1))?;
+                Ok(engine.is_match(cache, text))
+            }
+        }
     }
 }
 
@@ -76,10 +89,20 @@ fn compile(pattern: &[u8], budget: &mut Budget) -> Result<Option<Regex>, Error> 
     }
     budget.spend(size * COMPILE_STEPS)?;
     budget.hold(size * UNIT_BYTES)?;
+    if let (HirKind::Literal(literal), true) = (tree.kind(), budget.meters_searches()) {
+        return Ok(Some(Regex::Literal(Box::new(Finder::new(&literal.0).into_owned()))));
+    }
     let config = NFA::config().which_captures(WhichCaptures::Implicit).nfa_size_limit(None);
     let nfa = NFA::compiler().configure(config).build_from_hir(&tree).map_err(|_| Error::RegexTooLarge)?;
+    if budget.meters_searches() {
+        return Ok(Some(Regex::Metered(Box::new(MeteredSearch::new(nfa)))));
+    }
     let engine = PikeVM::new_from_nfa(nfa).map_err(|_| Error::RegexTooLarge)?;
-    Ok(Some(Regex { cache: engine.create_cache(), engine, width: expanded_size(&tree, |_| 0) }))
+    Ok(Some(Regex::WorstCase {
+        cache: Box::new(engine.create_cache()),
+        engine,
+        width: expanded_size(&tree, |_| 0),
+    }))
 }
 
 /// An upper bound, from the text alone.

@@ -40,6 +40,7 @@ pub(crate) fn select<'a>(
     wanted: Wanted,
     budget: &mut Budget,
 ) -> Result<Matches<'a>, Error> {
+    budget.begin_search(root.encoded_len());
     Evaluator { root, budget, regexes, depth: 0 }.query(root, steps, wanted)
 }
 

@@ -3,7 +3,7 @@
 //! Contract: all sizes are accounted bytes, which are equal on all replicas. A command asks before it allocates, and one that is refused has
 //! changed nothing.
 
-use crate::{Args, Command, Error, Feature, FeatureLevel, Flags, Keyspace, Outcome};
+use crate::{Args, Command, Error, Feature, FeatureLevel, Flags, Keyspace, Outcome, scratch};
 
 /// The leader's limits for the data of a shard, in accounted bytes; `u64::MAX` stands for none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ impl Default for Budget {
 }
 
 /// Growth up to this size needs no [room](Budget::room).
-const SMALL_BYTES: usize = 4 << 10;
+pub(crate) const SMALL_BYTES: usize = 4 << 10;
 
 /// Memory that any command may use while it runs.
 pub(crate) const SCRATCH_BYTES: u64 = 16 << 20;
@@ -76,6 +76,12 @@ impl MemoryAllowance {
     }
 }
 
+/// Reserves temporary memory that a command has already checked against its allowance.
+#[inline]
+pub(crate) fn reserve(bytes: usize) -> Outcome {
+    if scratch::reserve(bytes) { Ok(()) } else { Err(Error::OVER_SERVER_MEMORY) }
+}
+
 impl Keyspace {
     /// Sets the budget of the commands from now on.
     pub fn set_budget(&mut self, budget: Budget) {
@@ -100,6 +106,12 @@ impl Keyspace {
     /// Checks that the data may grow by this many bytes.
     pub(crate) fn admit_growth(&self, bytes: usize) -> Outcome {
         self.admit_up_to(if bytes <= SMALL_BYTES { self.hard_limit() } else { self.budget.room }, bytes)
+    }
+
+    /// The most that [`admit_growth`](Self::admit_growth) permits.
+    pub(crate) fn growth_bytes(&self) -> usize {
+        let free = |most: u64| usize::try_from(most.saturating_sub(self.used_memory())).unwrap_or(usize::MAX);
+        free(self.budget.room).max(free(self.hard_limit()).min(SMALL_BYTES))
     }
 
     /// The growth that [`admit_value`](Self::admit_value) permits, for a command that cannot borrow the keyspace while it decides.
@@ -145,6 +157,16 @@ impl Keyspace {
         }
     }
 
+    /// Frees removed values before a long command, whose allowance counts their memory as free.
+    pub(crate) fn free_garbage_for(&mut self, command: &Command, is_long: impl FnOnce(&Keyspace) -> bool) {
+        if command.flags.has(Flags::DENYOOM)
+            && self.garbage_bytes() > self.margin(GROWTH_PART)
+            && is_long(self)
+        {
+            drop(self.take_garbage());
+        }
+    }
+
     fn margin(&self, part: u64) -> u64 {
         self.budget.ceiling
             / if self.rules.level.supports(Feature::AllocatedSizes) { part } else { NOMINAL_PART }
@@ -183,7 +205,27 @@ impl Keyspace {
     pub(crate) fn admit_scratch(&self, count: usize, bytes: usize) -> Outcome {
         let bytes = count.saturating_mul(bytes) as u64;
         let fits = bytes <= SCRATCH_BYTES || bytes <= self.scratch_bytes();
-        if fits { Ok(()) } else { Err(Error::OVER_SERVER_MEMORY) }
+        if fits { self.hold(bytes as usize) } else { Err(Error::OVER_SERVER_MEMORY) }
+    }
+
+    /// Reserves the peak of a command: all the scratch space and results that it is about to hold at once.
+    ///
+    /// Logs below [`Feature::PeakMemory`] may have commands whose peak exceeds their allowance, and those must still run.
+    #[inline]
+    pub(crate) fn hold(&self, bytes: usize) -> Outcome {
+        if bytes <= scratch::UNRESERVED_BYTES { Ok(()) } else { self.hold_large(bytes) }
+    }
+
+    #[cold]
+    fn hold_large(&self, bytes: usize) -> Outcome {
+        let is_rejected = bytes as u64 > self.scratch_bytes()
+            && (self.rules.level.supports(Feature::PeakMemory) || scratch::reject());
+        if is_rejected { Err(Error::OVER_SERVER_MEMORY) } else { reserve(bytes) }
+    }
+
+    /// Like [`hold`](Self::hold), for memory that only makes a command faster.
+    pub(crate) fn can_spare(&self, bytes: usize) -> bool {
+        bytes as u64 <= self.scratch_bytes() && scratch::reserve(bytes)
     }
 
     /// Checks that a value of `new` bytes may be built beside one of `old` bytes, and take its place.

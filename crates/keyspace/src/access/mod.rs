@@ -6,6 +6,7 @@ pub(crate) mod misses;
 pub(crate) mod module;
 pub(crate) mod random;
 pub(crate) mod reader;
+mod speculation;
 pub(crate) mod supervisor;
 mod undo;
 pub(crate) mod writer;

@@ -2,6 +2,7 @@
 //!
 //! Contract: such a script may end for reasons that differ between servers, such as time. It then has changed nothing.
 
+use crate::Keyspace;
 use kvorum_script::{DebugConsole, Demand, Watchdog};
 use std::{cell::Cell, fmt, rc::Rc};
 
@@ -42,6 +43,11 @@ pub trait Surroundings {
 
     /// The time in microseconds since the epoch. Each result is higher than the one before.
     fn now_us(&self) -> u64;
+
+    /// How far the shard's clock is ahead of the servers' clocks, if that is so far that absolute TTLs are rejected.
+    fn clock_ahead_ms(&self) -> Option<u64> {
+        None
+    }
 
     /// Whether the script holds the shard's lock.
     fn holds_lock(&self) -> bool;
@@ -133,8 +139,22 @@ impl Supervisor {
         self.held[part as usize].set(bytes);
         let is_granted =
             self.surroundings.reserve(self.held.iter().map(Cell::get).fold(0, u64::saturating_add));
-        self.lacks_memory.set(!is_granted);
+        self.lacks_memory.set(!is_granted || self.lacks_memory() && self.halted().is_some());
         is_granted
+    }
+
+    /// Whether the server has the memory for the journal of a trial, and for the data that it has added.
+    pub(crate) fn hold_trial(&self, keyspace: &Keyspace) -> bool {
+        let journal =
+            keyspace.journal.as_deref().map_or(0, |journal| journal.saved_bytes() + journal.recorded_bytes());
+        // The server adds half for overhead, which the size of the data already includes.
+        self.hold(ScriptMemory::Journal, journal + keyspace.trial_growth() / 3 * 2)
+    }
+
+    /// Ends the script, because the server has rejected the memory for one of its writes.
+    pub(crate) fn run_out_of_memory(&self) {
+        self.lacks_memory.set(true);
+        self.halt(Halt::Memory);
     }
 
     /// The script no longer holds this part.

@@ -3,7 +3,7 @@
 use crate::{
     Args, Command, Context, Error, Feature, FeatureLevel, Flags, Key, Keyspace, Outcome, Reader, Sink,
     access::{random::SplitMix64, undo::Undo},
-    command::WriteFn,
+    command::{WriteFn, work},
     copies::Mutation,
     keyspace::{
         checksum::Change,
@@ -12,7 +12,7 @@ use crate::{
         table::{NewRecord, Record},
     },
     moves::redo::Ran,
-    value::{Content, Data, Encoding, Moment, NewValue, Rules, ValueRef, built_size},
+    value::{CollectionSize, Content, Data, Encoding, Moment, NewValue, Rules, ValueRef},
 };
 use std::{ops::Range, sync::atomic::Ordering};
 
@@ -184,9 +184,14 @@ impl<'a> Writer<'a> {
         args: Args<'_>,
         out: &mut dyn Sink,
     ) -> Outcome {
+        let estimate = |keyspace: &Keyspace| {
+            command.estimate(args, || keyspace.reader(self.db, self.now_ms, self.now_ms))
+        };
+        if self.keyspace.garbage() > 0 {
+            self.keyspace.free_garbage_for(command, |keyspace| estimate(keyspace) > work::SHORT);
+        }
         if self.keyspace.captures.is_active() && !command.transaction {
-            let work = command.estimate(args, || self.keyspace.reader(self.db, self.now_ms, self.now_ms));
-            self.keyspace.captures.command_work = work.max(args.len());
+            self.keyspace.captures.command_work = estimate(self.keyspace).max(args.len());
         }
         // The commands of a transaction come here one by one, and a trial is taken back.
         if self.keyspace.redo.is_none() || command.transaction || self.keyspace.journal.is_some() {
@@ -195,10 +200,20 @@ impl<'a> Writer<'a> {
         let before = self.keyspace.sequence;
         let ran = Ran { db: self.db, now_ms: self.now_ms, seed: self.seed, serving: self.serving };
         let outcome = run(self, args, out);
+        let rewritten = self.keyspace.redo.as_mut().and_then(|redo| redo.rewritten.take());
         if self.keyspace.sequence != before {
-            self.keyspace.record_command(command, args, outcome.is_ok(), ran);
+            let rewritten: Option<Vec<&[u8]>> =
+                rewritten.as_ref().map(|args| args.iter().map(Vec::as_slice).collect());
+            self.keyspace.record_command(command, rewritten.as_deref().unwrap_or(args), outcome.is_ok(), ran);
         }
         outcome
+    }
+
+    /// The target of a slot migration has no memory budget, and needs these arguments to make the same change.
+    pub(crate) fn redo_as(&mut self, args: impl FnOnce() -> Vec<Vec<u8>>) {
+        if let (Some(redo), None) = (&mut self.keyspace.redo, &self.keyspace.journal) {
+            redo.rewritten = Some(args());
+        }
     }
 
     /// In a trial: marks the state that [`roll_back`](Self::roll_back) returns to.
@@ -230,6 +245,11 @@ impl<'a> Writer<'a> {
     /// The entry's clock, milliseconds since the epoch.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// The same as a wall time, for stream IDs and timestamps.
+    pub(crate) fn wall_ms(&self) -> u64 {
+        self.keyspace.clock_offset().to_wall(self.now_ms)
     }
 
     /// The time with which deadlines are compared.
@@ -638,14 +658,18 @@ impl<'a> Writer<'a> {
         self.keyspace.admit_value(self.size_of(self.db, key), bytes)
     }
 
-    /// Like [`admit_result`](Self::admit_result), for a collection whose elements have these lengths.
+    /// Like [`admit_result`](Self::admit_result), for a collection whose elements have these lengths. The command
+    /// holds `held_bytes` while it builds the collection.
     pub(crate) fn admit_collection(
         &self,
         key: &[u8],
         form: Encoding,
         lens: impl Iterator<Item = usize>,
+        held_bytes: usize,
     ) -> Outcome {
-        self.admit_result(key, built_size(form, lens, self.rules().level))
+        let size = CollectionSize::of(form, lens);
+        self.admit_result(key, size.accounted_bytes(self.rules().level))?;
+        self.keyspace.hold(held_bytes + size.peak_bytes())
     }
 
     /// How collections are stored.
@@ -682,6 +706,9 @@ impl<'a> Writer<'a> {
             && let Some(counter) = self.look(key).map(|record| record.used.frequency(&policy, self.now_ms))
         {
             self.with_db(to_db, |writer| writer.set_frequency(to, counter));
+        }
+        if let Some(journal) = &mut self.keyspace.journal {
+            journal.save_renamed(&self.keyspace.databases[usize::from(self.db)], (self.db, key), (to_db, to));
         }
         self.save(key, Mutation::Replace);
         let sequence = self.advance();
@@ -888,7 +915,8 @@ impl<'a> Writer<'a> {
             let database = &self.keyspace.databases[usize::from(self.db)];
             match mutation {
                 Mutation::Retime => journal.save_deadline(database, self.db, key),
-                _ => journal.save(database, self.db, key),
+                Mutation::Replace => journal.save_replaced(database, self.db, key),
+                Mutation::Edit | Mutation::Patch => journal.save(database, self.db, key),
             }
         }
     }

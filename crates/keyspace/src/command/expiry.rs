@@ -2,7 +2,42 @@
 
 use super::number;
 use crate::argv::lowercase;
-use crate::{Args, Error};
+use crate::{Args, ClockOffset, Command, Error, Writer, rdb};
+
+/// What the times in arguments are added to.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Origin {
+    now_ms: u64,
+    offset: ClockOffset,
+}
+
+impl Origin {
+    pub(super) fn of(writer: &Writer<'_>) -> Origin {
+        Origin { now_ms: writer.now_ms(), offset: writer.keyspace().clock_offset() }
+    }
+}
+
+impl Command {
+    /// The Unix time in milliseconds at which this write makes a key or a field expire; `None` for a relative TTL.
+    pub(crate) fn absolute_expiry(&self, args: Args<'_>) -> Option<i64> {
+        let parse = |expiry: Expiry, time: &[u8]| expiry.of_number(number::parse(time)?, Origin::default());
+        let first_option = match self.name {
+            "expireat" | "hexpireat" => return parse(Expiry::AT_SECONDS, args[2]),
+            "pexpireat" | "hpexpireat" => return parse(Expiry::AT_MILLISECONDS, args[2]),
+            _ if self.has_payload() && rdb::has_field_deadlines(args[3]) => return Some(i64::MAX),
+            _ if self.has_payload() && args[4..].iter().any(|word| word.eq_ignore_ascii_case(b"absttl")) => {
+                return parse(Expiry::AT_MILLISECONDS, args[2]);
+            }
+            "set" => 3,
+            "getex" | "hgetex" | "hsetex" => 2,
+            "msetex" => usize::try_from(number::parse(args[1])?).ok()?.saturating_add(1).saturating_mul(2),
+            _ => return None,
+        };
+        let absolute =
+            |pair: &[&[u8]]| parse(Expiry::of_option(pair[0]).filter(|expiry| !expiry.relative)?, pair[1]);
+        args.get(first_option..)?.windows(2).filter_map(absolute).max()
+    }
+}
 
 /// The way in which an argument gives a deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,31 +74,35 @@ impl Expiry {
 
     /// The deadline in milliseconds since the epoch. It may be negative, because EXPIRE accepts times in the
     /// past.
-    pub(super) fn deadline(self, time: &[u8], now_ms: u64, command: &str) -> Result<i64, Error> {
+    pub(super) fn deadline(self, time: &[u8], origin: Origin, command: &str) -> Result<i64, Error> {
         let time = number::integer(time)?;
-        self.of_number(time, now_ms).ok_or_else(|| Error::invalid_expire_time(command))
+        self.of_number(time, origin).ok_or_else(|| Error::invalid_expire_time(command))
     }
 
     /// The deadline for commands that need a positive time (SET and similar ones).
-    pub(super) fn positive_deadline(self, time: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
+    pub(super) fn positive_deadline(self, time: &[u8], origin: Origin, command: &str) -> Result<u64, Error> {
         let time = number::integer(time)?;
         Some(time)
             .filter(|time| *time > 0)
-            .and_then(|time| self.of_number(time, now_ms))
+            .and_then(|time| self.of_number(time, origin))
             .and_then(|deadline| u64::try_from(deadline).ok())
             .ok_or_else(|| Error::invalid_expire_time(command))
     }
 
     /// The deadline for commands that refuse only negative times (HEXPIRE and similar ones).
-    pub(super) fn natural_deadline(self, time: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
+    pub(super) fn natural_deadline(self, time: &[u8], origin: Origin, command: &str) -> Result<u64, Error> {
         let time = Some(number::integer(time)?).filter(|time| *time >= 0);
-        let deadline = time.and_then(|time| self.of_number(time, now_ms)?.try_into().ok());
+        let deadline = time.and_then(|time| self.of_number(time, origin)?.try_into().ok());
         deadline.ok_or_else(|| Error::invalid_expire_time(command))
     }
 
-    fn of_number(self, time: i64, now_ms: u64) -> Option<i64> {
+    fn of_number(self, time: i64, origin: Origin) -> Option<i64> {
         let time = if self.seconds { time.checked_mul(1000)? } else { time };
-        if self.relative { time.checked_add_unsigned(now_ms) } else { Some(time) }
+        if self.relative {
+            time.checked_add_unsigned(origin.now_ms)
+        } else {
+            Some(origin.offset.to_shard_signed(time))
+        }
     }
 }
 

@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 20;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 59] = [
+const NAMES: [&str; 62] = [
     "write",
     "readonly",
     "denyoom",
@@ -68,6 +68,9 @@ const NAMES: [&str; 59] = [
     "debugs_scripts",
     "converts_first",
     "terse_keys",
+    "stores_result",
+    "was_variadic",
+    "flushes_database",
 ];
 
 impl Flags {
@@ -182,6 +185,12 @@ impl Flags {
     pub const CONVERTS_FIRST: Flags = Flags::of("converts_first");
     /// COMMAND INFO shows only `RO` or `RW` for its keys, as for RedisBloom. ACLs still check all their accesses.
     pub const TERSE_KEYS: Flags = Flags::of("terse_keys");
+    /// It builds a collection while it holds scratch space. Below level 4, `apply` does not check their sum.
+    pub const STORES_RESULT: Flags = Flags::of("stores_result");
+    /// Below level 4, `apply` ignores arguments after its key and path.
+    pub const WAS_VARIADIC: Flags = Flags::of("was_variadic");
+    /// It empties the selected database.
+    pub const FLUSHES_DATABASE: Flags = Flags::of("flushes_database");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

@@ -1,6 +1,7 @@
 //! Lists.
 
 use super::{Command, Work, blocking, counted, key, keys, listing::reply_items, number, read, write};
+use crate::access::budget::reserve;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -380,6 +381,7 @@ fn lrem(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     let elements = of_record(writer.get(key))?.unwrap_or_default();
     let removed = list::Matches::of(elements.find(args[3], count < 0, usize::MAX).take(most));
     if removed.len > 0 {
+        reserve(writer.duplicated_bytes(args[1], removed.len))?;
         writer.try_change(key, "lrem", &[args[2], args[3]], |form, data, rules| {
             removed.remove(data, args[3]);
             Ok(Some(list_encoding::shrunk(form, data, rules)))
@@ -465,7 +467,13 @@ fn move_element(
     (from, to): (End, End),
     out: &mut dyn Sink,
 ) -> Result<bool, Error> {
+    /// The element is copied, encoded, inserted, and converted with its list.
+    const COPIES: usize = 4;
     let source = writer.key(args[1]);
+    if let Ok(Some(elements)) = of_record(writer.reader().peek(args[1])) {
+        let element = elements.at(from.first(1, elements.len()).start);
+        writer.keyspace().hold(COPIES * element.map_or(0, |element| element.len()))?;
+    }
     if args[1] == args[2] {
         // In one step, because an empty list would lose its deadline.
         let ends = [u8::from(from == End::Head), u8::from(to == End::Head)];

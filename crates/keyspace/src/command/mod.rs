@@ -22,6 +22,7 @@ pub mod message;
 pub mod modules;
 mod number;
 mod partial_sort;
+pub mod precaution;
 mod probabilistic;
 mod random;
 pub mod routed;

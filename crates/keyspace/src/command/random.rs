@@ -47,9 +47,11 @@ pub(super) fn elements<T, const HELD_BYTES: usize>(
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let held_bytes = const { charge::<T>(HELD_BYTES) };
     if len == 0 || count >= 0 {
-        if distinct_bytes(len, wanted) + wanted.min(len) * held_bytes > reader.keyspace().result_bytes() {
+        let bytes = distinct_bytes(len, wanted) + wanted.min(len) * held_bytes;
+        if bytes > reader.keyspace().result_bytes() {
             return Err(Error::OVER_SERVER_MEMORY);
         }
+        reader.keyspace().hold(bytes)?;
         let mut chosen = Vec::with_capacity(wanted.min(len));
         chosen.extend(distinct(len, wanted, |below| draw(reader, below)).into_iter().filter_map(at));
         return Ok(chosen);

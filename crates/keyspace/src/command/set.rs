@@ -5,7 +5,9 @@ use super::{
     generic::{Scanned, scan_elements},
     key, keys, number, random, read, write,
 };
+use crate::access::budget::reserve;
 use crate::value::HELD_MEMBER_BYTES;
+use crate::value::collect_within;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -72,7 +74,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("numkeys key [key ...] [LIMIT limit]")
         .about("set", "7.0.0", "Counts the members of a set intersection"),
     write("sinterstore", -3, sinterstore)
-        .flags("denyoom")
+        .flags("denyoom stores_result")
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set intersection"),
@@ -82,7 +84,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set union"),
     write("sunionstore", -3, sunionstore)
-        .flags("denyoom")
+        .flags("denyoom stores_result")
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set union"),
@@ -92,7 +94,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set difference"),
     write("sdiffstore", -3, sdiffstore)
-        .flags("denyoom")
+        .flags("denyoom stores_result")
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set difference"),
@@ -202,6 +204,7 @@ fn spop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         if random::distinct_bytes(len, wanted) > most_bytes {
             return Err(Error::OVER_SERVER_MEMORY);
         }
+        reserve(random::distinct_bytes(len, wanted))?;
         let mut ranks = random::distinct(len, wanted, |below| (draws.draw() % below as u64) as usize);
         match count {
             Some(_) => out.set(ranks.len()),
@@ -278,28 +281,38 @@ enum Operation {
 }
 
 /// The combination of several sets; an intersection ends at `limit` members. The order is that of the first set or, for an intersection, of the smallest one.
+/// Also returns the memory that the vector holds.
 fn combine<'a>(
     reader: &'a Reader<'_>,
     keys: Args<'_>,
     operation: Operation,
     limit: usize,
-) -> Result<Vec<Member<'a>>, Error> {
+) -> Result<(Vec<Member<'a>>, usize), Error> {
     let mut sets = keys.iter().map(|key| read_set(reader, key)).collect::<Result<Vec<_>, _>>()?;
     if let Operation::Intersection = operation {
         sets.sort_by_key(|set| set.len());
     }
-    let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
+    let Some((first, others)) = sets.split_first() else { return Ok((Vec::new(), 0)) };
     let rules = &reader.keyspace().rules;
     let hold = |members: usize| reader.keyspace().admit_scratch(members, HELD_MEMBER_BYTES);
-    hold(first.len().min(limit))?;
-    Ok(match operation {
+    let mut capacity = first.len().min(limit);
+    hold(capacity)?;
+    let members = match operation {
         Operation::Union => {
+            let total: usize = sets.iter().map(|set| set.len()).sum();
+            capacity = 0;
             let mut all = Vec::new();
             // Many sets with the same members need no more memory than a few.
             let mut different = first.len();
             for (n, set) in sets.iter().enumerate() {
                 hold(all.len() + set.len())?;
-                all.reserve(set.len());
+                if all.len() + set.len() > capacity {
+                    let old_bytes = capacity * HELD_MEMBER_BYTES;
+                    capacity = total.min(2 * (all.len() + set.len()));
+                    let other_bytes = old_bytes.max(capacity * set::DEDUPLICATED_BYTES);
+                    reader.keyspace().hold(capacity * HELD_MEMBER_BYTES + other_bytes)?;
+                    all.reserve_exact(capacity - all.len());
+                }
                 all.extend(set.iter());
                 if all.len() > 4 * different || n == others.len() {
                     set::deduplicate(&mut all, rules);
@@ -309,22 +322,25 @@ fn combine<'a>(
             all
         }
         Operation::Intersection => {
-            first.iter().filter(|member| others.iter().all(|set| set.contains(member))).take(limit).collect()
+            let common = first.iter().filter(|member| others.iter().all(|set| set.contains(member)));
+            collect_within(capacity, common.take(limit))
         }
         Operation::Difference => {
-            let (lens, all) = (others.iter().map(|set| set.len()), others.iter().flat_map(|set| set.iter()));
-            match set::merged(first.len(), lens, all, rules) {
-                Some(others) => first.iter().filter(|member| others.get(member).is_none()).collect(),
-                None => {
-                    first.iter().filter(|member| !others.iter().any(|set| set.contains(member))).collect()
-                }
-            }
+            let all = || others.iter().flat_map(|set| set.iter());
+            let fits = |bytes| reader.keyspace().can_spare(capacity * HELD_MEMBER_BYTES + bytes);
+            let merged = set::merged(first.len(), others.iter().map(|set| set.len()), all, fits, rules);
+            let is_left = |member: &Member<'_>| match &merged {
+                Some(others) => others.get(member).is_none(),
+                None => !others.iter().any(|set| set.contains(member)),
+            };
+            collect_within(capacity, first.iter().filter(is_left))
         }
-    })
+    };
+    Ok((members, capacity * HELD_MEMBER_BYTES))
 }
 
 fn reply(reader: &Reader<'_>, keys: Args<'_>, operation: Operation, out: &mut dyn Sink) -> Outcome {
-    let members = combine(reader, keys, operation, usize::MAX)?;
+    let (members, _) = combine(reader, keys, operation, usize::MAX)?;
     out.set(members.len());
     members.iter().for_each(|member| out.bulk(member));
     Ok(())
@@ -333,8 +349,13 @@ fn reply(reader: &Reader<'_>, keys: Args<'_>, operation: Operation, out: &mut dy
 fn store(writer: &mut Writer<'_>, args: Args<'_>, operation: Operation, out: &mut dyn Sink) -> Outcome {
     let (len, form, data): (usize, Encoding, Data) = {
         let reader = writer.reader();
-        let members = combine(&reader, &args[2..], operation, usize::MAX)?;
-        writer.admit_collection(args[1], Encoding::Set, members.iter().map(|member| member.len()))?;
+        let (members, held_bytes) = combine(&reader, &args[2..], operation, usize::MAX)?;
+        writer.admit_collection(
+            args[1],
+            Encoding::Set,
+            members.iter().map(|member| member.len()),
+            held_bytes,
+        )?;
         let smallest = match operation {
             Operation::Difference if writer.rules().follows_8_6() => difference_form(&reader, &args[2..]),
             _ => Encoding::IntegerSet,
@@ -405,7 +426,7 @@ fn sintercard(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
         options = rest;
     }
     let limit = if limit == 0 { usize::MAX } else { limit };
-    out.count(combine(reader, keys, Operation::Intersection, limit)?.len());
+    out.count(combine(reader, keys, Operation::Intersection, limit)?.0.len());
     Ok(())
 }
 

@@ -10,7 +10,10 @@
 //!
 //! Left out: which commands a client may queue, and commands that are not about data. The server has encoded their replies before.
 
+use super::WriteFn;
 use super::{Command, Flags, Run, message};
+use crate::access::budget::reserve;
+use crate::scratch::{self, Demand};
 use crate::{
     ArgVec, Args, BASE_LEVEL, Called, Error, Feature, Outcome, Reader, Seen, Sink, Watched, Writer,
     argv::{self, Malformed},
@@ -377,10 +380,36 @@ fn write(writer: &mut Writer<'_>, command: &Command, args: Args<'_>, out: &mut d
         if !writer.keyspace().trial_fits() {
             return Err(Error::OVER_SERVER_MEMORY);
         }
-        writer.run_recorded(run, args, out)
+        speculate(writer, (command, run), args, out)
     } else {
         writer.run((command, run), args, out)
     }
+}
+
+/// Runs a plain write in a trial, and records it unless this server lacks the memory.
+pub(super) fn speculate(
+    writer: &mut Writer<'_>,
+    (command, run): (&Command, WriteFn),
+    args: Args<'_>,
+    out: &mut dyn Sink,
+) -> Outcome {
+    writer.admit_expiry(command, args)?;
+    // After a savepoint, the journal saves every key again. That would cost more than a short command can allocate.
+    let outcome =
+        if command.estimate(args, || writer.reader()) <= super::work::SHORT && !command.has_payload() {
+            reserve(writer.rollback_bytes(command, args))?;
+            scratch::with_demand(Demand::Required, || writer.run_recorded(run, args, out))
+        } else {
+            writer.savepoint();
+            writer.try_recorded((command, run), args, out).unwrap_or_else(|| {
+                writer.roll_back();
+                Err(Error::OVER_SERVER_MEMORY)
+            })
+        };
+    scratch::release();
+    // The reply is written, so the write counts even if the pool has no room for it. `trial_fits` limits the sum.
+    writer.context().supervisor.inspect(|supervisor| _ = supervisor.hold_trial(writer.keyspace()));
+    outcome
 }
 
 fn read(reader: &Reader<'_>, command: &Command, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

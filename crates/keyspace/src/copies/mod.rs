@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 const CHECK_BYTES: u64 = 64 << 10;
 
 /// A change of one element copies at most about this much of a large collection: a leaf in each of two trees.
-const ELEMENT_BYTES: u64 = 8 << 10;
+pub(crate) const ELEMENT_BYTES: u64 = 8 << 10;
 
 /// What happens to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -177,7 +177,8 @@ impl Keyspace {
         times: (u64, u64),
         edit: impl FnOnce(Option<Encoding>, &mut Data, &Rules) -> Option<Encoding>,
     ) -> Option<(Encoding, usize)> {
-        let start = if self.captures.is_active() { self.begin_edit(db, key) } else { None };
+        let start =
+            if self.captures.is_active() || self.journal.is_some() { self.begin_edit(db, key) } else { None };
         let Keyspace { databases, rules, .. } = self;
         let after =
             databases[usize::from(db)].edit(key.bytes, key.at, times, |form, data| edit(form, data, rules));
@@ -190,7 +191,10 @@ impl Keyspace {
     /// Waits until the worst case of an edit fits, because it cannot wait later. `None` unless the value is shared node by node.
     #[cold]
     fn begin_edit(&mut self, db: u16, key: Key<'_>) -> Option<EditStart> {
-        let record = self.tables(db).get(key.bytes, key.at).filter(capture::is_shared_by_node)?;
+        let Some(record) = self.tables(db).get(key.bytes, key.at).filter(capture::is_shared_by_node) else {
+            self.journal.as_mut()?.unshare(db, key, u64::MAX);
+            return None;
+        };
         let value_bytes = capture::value_bytes(&record);
         if self.journal.is_none() {
             let captures = self.captures.current();
@@ -204,12 +208,17 @@ impl Keyspace {
     }
 
     #[cold]
-    fn end_edit(&self, db: u16, key: Key<'_>, start: EditStart) {
+    fn end_edit(&mut self, db: u16, key: Key<'_>, start: EditStart) {
         let database = &self.databases[usize::from(db)];
         let value_bytes = database.tables().get(key.bytes, key.at).as_ref().map_or(0, capture::value_bytes);
         // The leaves below a removed branch are not dropped one by one.
         let removed = start.value_bytes.saturating_sub(value_bytes).saturating_sub(ELEMENT_BYTES);
-        let bytes = kvorum_value::sharing::unshared_bytes().wrapping_sub(start.unshared_bytes) + removed;
+        let unshared = kvorum_value::sharing::unshared_bytes().wrapping_sub(start.unshared_bytes);
+        if let Some(journal) = &mut self.journal {
+            // The two overlap, and their sum would keep a script from trimming a collection on a full server.
+            journal.unshare(db, key, unshared.max(removed));
+        }
+        let bytes = unshared + removed;
         for capture in self.captures.current() {
             // The end of a trial restores the shared nodes.
             if self.journal.is_none() || capture.is_trial() {

@@ -14,7 +14,7 @@ use super::{
     tombstones::Displaced,
 };
 use crate::{
-    ArgVec, Args,
+    ArgVec, Args, FEATURE_LEVEL,
     argv::{self, Malformed},
     value::{Big, Encoding, NewValue, ValueRef},
 };
@@ -35,6 +35,12 @@ pub(crate) struct Journal {
     since_latest: Saved,
     /// See [`Keyspace::trial_limit`].
     limit_bytes: u64,
+    /// The allocated bytes of the data at the start.
+    start_bytes: u64,
+    /// The bytes of large values that have left the data, and that the steps still hold.
+    retained_bytes: u64,
+    /// Whether a renamed key shares a large value with a step.
+    has_renamed: bool,
     /// The clock of the trial.
     now_ms: u64,
     /// Whether the bytes that the next change overwrites are saved already.
@@ -46,6 +52,8 @@ pub(crate) struct Journal {
 struct Saved {
     /// By database and hash: the place of the key among the texts.
     keys: BTreeMap<(u16, u64), Range<usize>>,
+    /// The same for large values: the bytes that the live value shares with a step.
+    shared: BTreeMap<(u16, u64), u64>,
     flushed: SmallVec<[u16; 4]>,
     /// For each number of a database, the number that it had; empty until the first swap.
     origins: Vec<u16>,
@@ -57,6 +65,7 @@ struct Savepoint {
     steps: usize,
     texts: usize,
     records: usize,
+    retained_bytes: u64,
     sequence: u64,
     expired_keys: u64,
     checksum: Checksum,
@@ -171,8 +180,59 @@ impl Journal {
             sequence: record.sequence,
             deadline_ms: record.deadline_ms,
         });
+        if let Some(Before { value: Ok(big), .. }) = &before {
+            self.since_latest.shared.insert(self.place(db, key), big.content().allocated() as u64);
+        }
         let deleted = database.tables().slot_deleted(key.at.slot);
         self.steps.push(Step::Key { key: SavedKey { db, at: key.at, name }, before, deleted });
+    }
+
+    /// The value of a key is about to be replaced or removed.
+    pub(crate) fn save_replaced(&mut self, database: &Database, db: u16, key: Key<'_>) {
+        self.save(database, db, key);
+        self.unshare(db, key, u64::MAX);
+    }
+
+    /// A key is about to be removed, and another one has its value.
+    pub(crate) fn save_renamed(
+        &mut self,
+        database: &Database,
+        (db, key): (u16, Key<'_>),
+        (to_db, to): (u16, Key<'_>),
+    ) {
+        self.save(database, db, key);
+        if let Some(bytes) = self.since_latest.shared.remove(&self.place(db, key)) {
+            self.since_latest.shared.insert(self.place(to_db, to), bytes);
+            self.has_renamed = true;
+        }
+    }
+
+    fn place(&self, db: u16, key: Key<'_>) -> (u16, u64) {
+        (self.since_latest.origin(db), key.at.hash)
+    }
+
+    /// The bytes that the value of a key shares with a step; `None` if the key has not been saved.
+    pub(crate) fn shared_bytes(&self, db: u16, key: Key<'_>) -> Option<u64> {
+        let shared = self.since_latest.shared.get(&self.place(db, key)).copied();
+        shared.or_else(|| self.has_key(db, key).then_some(0))
+    }
+
+    /// Up to `bytes` of a key's value now belong to a step alone.
+    pub(crate) fn unshare(&mut self, db: u16, key: Key<'_>, bytes: u64) {
+        let place = self.place(db, key);
+        if let Some(shared) = self.since_latest.shared.get_mut(&place) {
+            let bytes = bytes.min(*shared);
+            *shared -= bytes;
+            self.retained_bytes += bytes;
+        }
+    }
+
+    pub(crate) fn has_renamed(&self) -> bool {
+        self.has_renamed
+    }
+
+    pub(crate) fn retained_bytes(&self) -> u64 {
+        self.retained_bytes
     }
 
     /// Only the TTL of a key is about to change.
@@ -211,7 +271,7 @@ impl Journal {
 
     /// An existing key is about to be removed.
     pub(crate) fn save_removed(&mut self, database: &Database, db: u16, key: Key<'_>) {
-        self.save(database, db, key);
+        self.save_replaced(database, db, key);
         if let Some(tombstones) =
             database.tables().tombstones().filter(|_| !self.since_latest.has_database(db))
         {
@@ -225,12 +285,16 @@ impl Journal {
             return Some(before);
         }
         self.since_latest.flushed.push(self.since_latest.origin(db));
+        let origin = self.since_latest.origin(db);
+        self.since_latest.shared.retain(|(db, _), _| *db != origin);
+        self.retained_bytes += before.tables().tally().bytes_at(FEATURE_LEVEL);
         self.steps.push(Step::Flush { db, before: Box::new(before) });
         None
     }
 
     /// A flush of some slots has removed these data.
     pub(crate) fn save_slots(&mut self, db: u16, taken: Database) {
+        self.retained_bytes += taken.tables().tally().bytes_at(FEATURE_LEVEL);
         self.steps.push(Step::Slots { db, taken: Box::new(taken) });
     }
 
@@ -262,7 +326,7 @@ impl Journal {
         const INDEXED_BYTES: usize = 56;
         (self.texts.len()
             + self.steps.len() * size_of::<Step>()
-            + self.since_latest.keys.len() * INDEXED_BYTES) as u64
+            + (self.since_latest.keys.len() + self.since_latest.shared.len()) * INDEXED_BYTES) as u64
     }
 
     fn undo(&self, step: Step, databases: &mut [Database]) {
@@ -321,6 +385,9 @@ impl Keyspace {
             texts: Vec::new(),
             records: Vec::new(),
             limit_bytes: self.trial_limit(),
+            start_bytes: self.allocated_memory(),
+            retained_bytes: 0,
+            has_renamed: false,
             cleared_bytes: 0,
             start,
             latest: start,
@@ -331,12 +398,23 @@ impl Keyspace {
     }
 
     /// Whether the data and the journal of a trial fit into memory together.
-    pub(crate) fn trial_fits(&self) -> bool {
+    pub fn trial_fits(&self) -> bool {
         self.journal.as_ref().is_none_or(|journal| {
             // A vector exists twice while it grows. Records are copied into an entry, and into its chunks.
-            self.allocated_memory() + 2 * journal.saved_bytes() + 3 * journal.recorded_bytes()
+            self.allocated_memory()
+                + journal.retained_bytes
+                + 2 * journal.saved_bytes()
+                + 3 * journal.recorded_bytes()
                 <= journal.limit_bytes
         })
+    }
+
+    /// The memory by which a trial has grown the data, counting the old values that it keeps.
+    pub(crate) fn trial_growth(&self) -> u64 {
+        let growth = |journal: &Journal| {
+            (self.allocated_memory() + journal.retained_bytes).saturating_sub(journal.start_bytes)
+        };
+        self.journal.as_deref().map_or(0, growth)
     }
 
     /// Ends the trial, and takes back all its changes.
@@ -391,6 +469,7 @@ impl Keyspace {
             steps,
             texts,
             records,
+            retained_bytes: self.journal.as_deref().map_or(0, Journal::retained_bytes),
             sequence: self.sequence,
             expired_keys: self.expired_keys,
             checksum: self.checksum,
@@ -407,6 +486,7 @@ impl Keyspace {
         {
             journal.undo(step, &mut self.databases);
         }
+        journal.retained_bytes = to.retained_bytes;
         journal.texts.truncate(to.texts);
         journal.records.truncate(to.records);
         (journal.since_latest, journal.is_patched) = (Saved::default(), false);

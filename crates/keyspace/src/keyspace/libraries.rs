@@ -2,12 +2,14 @@
 //!
 //! `docs/internals/formats.md`, "Description of a library", has the bytes; they are persisted and frozen.
 
-use super::scripts::{COMPILE, guarded};
-use crate::{Error, argv};
+use super::scripts::{COMPILE, Sha, compile_bytes, guarded, sha_of};
+use crate::access::budget::reserve;
+use crate::{Error, argv, scratch};
 use kvorum_script::{
-    Answer, CompileError, Flags, FunctionInfo, Host, Level, Library, Protocol, RedisVersion, Reply,
+    Answer, CompileError, Demand, Flags, FunctionInfo, Host, Level, Library, Protocol, RedisVersion, Reply,
+    Watchdog,
 };
-use std::sync::{Arc, OnceLock};
+use std::{cell::Cell, rc::Rc};
 
 /// A library with its source.
 #[derive(Debug)]
@@ -15,8 +17,8 @@ pub(crate) struct StoredLibrary {
     pub(crate) source: Box<[u8]>,
     pub(crate) name: String,
     pub(crate) functions: Vec<FunctionInfo>,
-    /// Each server compiles at the first call, for the version that scripts see then.
-    compiled: [OnceLock<Arc<Library>>; RedisVersion::COUNT],
+    /// The name of its compiled form in the cache.
+    pub(super) sha: Sha,
 }
 
 impl StoredLibrary {
@@ -24,9 +26,7 @@ impl StoredLibrary {
     pub(crate) fn load(version: RedisVersion, source: &[u8]) -> Result<StoredLibrary, Error> {
         let library = compile(version, source)?;
         let (name, functions) = (library.name().to_owned(), library.functions().to_vec());
-        let mut compiled = <[OnceLock<_>; RedisVersion::COUNT]>::default();
-        compiled[version as usize] = library.into();
-        Ok(StoredLibrary { source: source.into(), name, functions, compiled })
+        Ok(StoredLibrary { source: source.into(), name, functions, sha: sha_of(source) })
     }
 
     /// The library that another server has [described](Self::description). `None` if the bytes are no description.
@@ -44,12 +44,7 @@ impl StoredLibrary {
             is_canonical.then_some(FunctionInfo { name: text(name)?, flags, description })
         };
         let functions = pairs.iter().map(function).collect::<Option<_>>()?;
-        Some(StoredLibrary {
-            source: source.into(),
-            name: text(texts[0])?,
-            functions,
-            compiled: Default::default(),
-        })
+        Some(StoredLibrary { source: source.into(), name: text(texts[0])?, functions, sha: sha_of(source) })
     }
 
     /// The name and the functions, as bytes.
@@ -69,33 +64,38 @@ impl StoredLibrary {
         argv::pack(&mut packed, texts.iter().map(Vec::as_slice));
         packed
     }
-
-    /// Whether [`compiled`](Self::compiled) returns at once.
-    pub(crate) fn is_compiled(&self, version: RedisVersion) -> bool {
-        self.compiled[version as usize].get().is_some()
-    }
-
-    pub(crate) fn compiled(&self, version: RedisVersion) -> Result<&Library, Error> {
-        let compiled = &self.compiled[version as usize];
-        if let Some(library) = compiled.get() {
-            return Ok(library);
-        }
-        let library = compile(version, &self.source)?;
-        Ok(compiled.get_or_init(|| library))
-    }
 }
 
-fn compile(version: RedisVersion, source: &[u8]) -> Result<Arc<Library>, Error> {
-    guarded(|| Library::load(version, source, COMPILE, &mut NoCommands)).map(Arc::new).map_err(|error| {
-        match error {
-            CompileError::Invalid(text) => Error::owned(text),
-            CompileError::OutOfBudget => Error::new("ERR FUNCTION LOAD timeout"),
-        }
+pub(super) fn compile(version: RedisVersion, source: &[u8]) -> Result<Library, Error> {
+    let memory = Rc::new(LoadMemory { compile_bytes: compile_bytes(source), is_rejected: Cell::new(false) });
+    reserve(memory.compile_bytes)?;
+    let mut host = NoCommands(Rc::clone(&memory));
+    guarded(|| Library::load(version, source, COMPILE, &mut host)).map_err(|error| match error {
+        CompileError::Invalid(text) => Error::owned(text),
+        CompileError::OutOfBudget if memory.is_rejected.get() => Error::OVER_SERVER_MEMORY,
+        CompileError::OutOfBudget => Error::new("ERR FUNCTION LOAD timeout"),
     })
 }
 
+/// Reserves the Lua values that a library creates while it is loaded.
+struct LoadMemory {
+    compile_bytes: usize,
+    is_rejected: Cell<bool>,
+}
+
+impl Watchdog for LoadMemory {
+    fn demand(&self, _: u64) -> Demand {
+        Demand::Continue
+    }
+
+    fn grants_memory(&self, bytes: u64) -> bool {
+        self.is_rejected.set(!scratch::reserve(self.compile_bytes + 2 * bytes as usize));
+        !self.is_rejected.get()
+    }
+}
+
 /// The surroundings of a library that is loaded: it cannot call commands yet.
-struct NoCommands;
+struct NoCommands(Rc<LoadMemory>);
 
 impl Host for NoCommands {
     fn call(&mut self, _: &[&[u8]], _: Protocol) -> Answer {
@@ -111,6 +111,11 @@ impl Host for NoCommands {
     }
 
     fn log(&mut self, _: Level, _: &[u8]) {}
+
+    fn watchdog(&self) -> Option<Rc<dyn Watchdog>> {
+        // A watchdog changes when garbage is collected, which a log of level 1 must not notice.
+        scratch::is_optional().then(|| Rc::clone(&self.0) as Rc<dyn Watchdog>)
+    }
 }
 
 #[cfg(test)]
@@ -125,8 +130,7 @@ mod tests {
         assert_eq!(loaded.description(), b"\x05\x01l\x01a\x01\x00\x01b\x01\x29");
         let described = StoredLibrary::described(source, &loaded.description()).unwrap();
         assert_eq!((&described.name, &described.functions), (&loaded.name, &loaded.functions));
-        assert!(!described.is_compiled(RedisVersion::V7_4));
-        assert_eq!(described.compiled(RedisVersion::V7_4).unwrap().functions(), loaded.functions);
+        assert_eq!(compile(RedisVersion::V7_4, &described.source).unwrap().functions(), loaded.functions);
         assert!(StoredLibrary::described(source, b"\x02\x01l\x01a").is_none());
     }
 }

@@ -6,6 +6,7 @@
 
 mod big_keys;
 pub(crate) mod checksum;
+mod clock;
 pub(crate) mod database;
 mod deadlines;
 pub(crate) mod eviction;
@@ -15,6 +16,7 @@ pub(crate) mod journal;
 pub(crate) mod key_sizes;
 pub(crate) mod labels;
 pub(crate) mod libraries;
+mod script_cache;
 pub(crate) mod scripts;
 pub(crate) mod table;
 pub(crate) mod tombstones;
@@ -301,8 +303,10 @@ impl Keyspace {
         let unchanged = record.filter(|record| record.form == Encoding::Stream)?.sequence;
         let mut removed = 0;
         self.before_change(db, key, Mutation::Edit);
-        let after = self.edit(db, key, (unchanged, now_ms), |form, data, _| {
-            removed = stream::edit(data).edit_idempotency(|state| state.expire(now_ms, limit));
+        let after = self.edit(db, key, (unchanged, now_ms), |form, data, rules| {
+            let offset = rules.limits.clock_offset;
+            removed = stream::edit(data)
+                .edit_idempotency(|state| state.expire_by_shard_clock(now_ms, offset, limit));
             form
         });
         self.checksum.note(db, sequence, &Change { after, ..Change::of("xexpired", key.bytes) });

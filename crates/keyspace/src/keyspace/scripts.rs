@@ -8,17 +8,22 @@
 //! promise, so its scripts stay until SCRIPT FLUSH.
 
 use crate::{
-    Error, Feature, FeatureLevel, RestoreError,
-    keyspace::{function_name::FunctionName, libraries::StoredLibrary},
+    Context, Error, Feature, FeatureLevel, RestoreError,
+    access::budget::reserve,
+    keyspace::{
+        function_name::FunctionName,
+        libraries::{self, StoredLibrary},
+        script_cache::{Compiled, ScriptCache},
+    },
     read_number,
     snapshot::chunks::{Chunks, read_text},
 };
-use kvorum_script::{Budget, CompileError, FunctionInfo, RedisVersion, Script};
+use kvorum_script::{Budget, CompileError, FunctionInfo, Library, RedisVersion, Script};
 use sha1::{Digest, Sha1};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::BufRead,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 /// The SHA-1 of a script's source, which is its name.
@@ -26,8 +31,6 @@ pub(crate) type Sha = [u8; 20];
 
 /// Most scripts that are known only because of EVAL. Persisted behaviour, as in Redis 7.4.
 const MAX_EVALUATED: usize = 500;
-/// Bytes of compiled scripts that are kept.
-const MAX_COMPILED_BYTES: usize = 32 << 20;
 /// The limits of compiling a script, and of loading a library. Whether a source is accepted must be the same on every replica.
 pub(super) const COMPILE: Budget = Budget { work: 100_000_000, memory: 64 << 20 };
 
@@ -35,7 +38,7 @@ pub(super) const COMPILE: Budget = Budget { work: 100_000_000, memory: 64 << 20 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scripts {
     known: Arc<Known>,
-    compiled: Arc<Mutex<Compiled>>,
+    compiled: Arc<Mutex<ScriptCache>>,
     /// The feature level of the shard.
     pub(crate) level: u16,
     /// During a trial: the scripts and libraries that were replaced.
@@ -80,18 +83,6 @@ struct KnownScript {
     used: u64,
 }
 
-/// Compiled scripts.
-#[derive(Debug, Default)]
-struct Compiled {
-    scripts: BTreeMap<Sha, (Arc<Script>, u64)>,
-    /// Their sources, except for the copies of other shards' scripts.
-    sources: BTreeMap<Sha, Arc<[u8]>>,
-    /// The change sequence at which the copies were last dropped.
-    copies_dropped_at: u64,
-    uses: u64,
-    bytes: usize,
-}
-
 /// The name of a script.
 pub(crate) fn sha_of(source: &[u8]) -> Sha {
     Sha1::digest(source).into()
@@ -102,8 +93,15 @@ pub(crate) fn parse_sha(text: &[u8]) -> Option<Sha> {
     hex::FromHex::from_hex(text).ok()
 }
 
+/// The most memory that compiling a source takes.
+pub(super) fn compile_bytes(source: &[u8]) -> usize {
+    const PER_SOURCE_BYTE: usize = 32;
+    (PER_SOURCE_BYTE * source.len()).min(2 * COMPILE.memory as usize)
+}
+
 /// Compiles a script without caching it.
 pub(crate) fn compile(version: RedisVersion, source: &[u8]) -> Result<Script, Error> {
+    reserve(compile_bytes(source))?;
     guarded(|| Script::compile_for(version, source, COMPILE)).map_err(|error| match error {
         CompileError::Invalid(text) => Error::owned(text),
         CompileError::OutOfBudget => Error::new("ERR Error compiling script: it is too large"),
@@ -144,14 +142,15 @@ impl Scripts {
         self.known.scripts.contains_key(sha) || self.cached(sha).is_some()
     }
 
+    fn cache(&self) -> MutexGuard<'_, ScriptCache> {
+        self.compiled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn cached(&self, sha: &Sha) -> Option<Arc<Script>> {
-        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        compiled.uses += 1;
-        let uses = compiled.uses;
-        let (script, used) =
-            compiled.scripts.get_mut(sha).filter(|(script, _)| script.version() == self.version())?;
-        *used = uses;
-        Some(Arc::clone(script))
+        match self.cache().get(sha)? {
+            Compiled::Script(script, _) if script.version() == self.version() => Some(Arc::clone(script)),
+            _ => None,
+        }
     }
 
     /// The compiled form of a source.
@@ -161,39 +160,42 @@ impl Scripts {
         }
         let script = Arc::new(compile(self.version(), source)?);
         let source = self.source(sha).unwrap_or_else(|| source.into());
-        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        compiled.add(*sha, Arc::clone(&script), Some(source));
+        self.cache().add(*sha, Compiled::Script(Arc::clone(&script), Some(source)));
         Ok(script)
+    }
+
+    /// The compiled form of a library. Its source may run for a second, so other tasks run meanwhile.
+    pub(crate) fn compiled_library(
+        &self,
+        stored: &StoredLibrary,
+        context: Context<'_>,
+    ) -> Result<Arc<Library>, Error> {
+        if let Some(Compiled::Library(library, version)) = self.cache().get(&stored.sha)
+            && *version == self.version()
+        {
+            return Ok(Arc::clone(library));
+        }
+        let library = Arc::new(context.run(true, || libraries::compile(self.version(), &stored.source))?);
+        self.cache().add(stored.sha, Compiled::Library(Arc::clone(&library), self.version()));
+        Ok(library)
     }
 
     /// The source of a script that a client has sent to this shard.
     pub(crate) fn source(&self, sha: &Sha) -> Option<Arc<[u8]>> {
         let known = self.known.scripts.get(sha).map(|known| Arc::clone(&known.source));
-        known.or_else(|| {
-            self.compiled.lock().unwrap_or_else(PoisonError::into_inner).sources.get(sha).cloned()
-        })
+        known.or_else(|| self.cache().source(sha))
     }
 
     /// Caches another shard's script on this server, unless the copies were dropped after `missed_at`.
     pub(crate) fn add_copy(&self, sha: &Sha, source: &[u8], missed_at: u64) -> Result<(), Error> {
         let script = Arc::new(compile(self.version(), source)?);
-        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        if missed_at >= compiled.copies_dropped_at {
-            let own_source = compiled.sources.get(sha).cloned();
-            compiled.add(*sha, script, own_source);
-        }
+        self.cache().add_copy(*sha, script, missed_at);
         Ok(())
     }
 
     /// Forgets the copies of other shards' scripts, at this change sequence.
     pub(crate) fn drop_copies(&self, sequence: u64) {
-        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        compiled.copies_dropped_at = sequence;
-        let copies: Vec<Sha> =
-            compiled.scripts.keys().filter(|sha| !compiled.sources.contains_key(*sha)).copied().collect();
-        for sha in &copies {
-            compiled.remove(sha);
-        }
+        self.cache().drop_copies(sequence);
     }
 
     /// Whether [`add`](Self::add) would change anything.
@@ -204,9 +206,8 @@ impl Scripts {
     /// The script to forget before another one of EVAL is added: the one that this server has not run for the longest time.
     pub(crate) fn least_used(&self) -> Option<Sha> {
         let evaluated = Some(&self.known.evaluated).filter(|evaluated| evaluated.len() >= MAX_EVALUATED)?;
-        let compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        let used = |sha: &Sha| compiled.scripts.get(sha).map_or(0, |(_, used)| *used);
-        evaluated.iter().map(|(_, sha)| *sha).min_by_key(used)
+        let cache = self.cache();
+        evaluated.iter().map(|(_, sha)| *sha).min_by_key(|sha| cache.last_use(sha))
     }
 
     /// Adds a script that has compiled. `is_loaded` says whether it came with SCRIPT LOAD.
@@ -243,8 +244,7 @@ impl Scripts {
     pub(crate) fn flush(&mut self) {
         let shas: Vec<Sha> = self.known.scripts.keys().copied().collect();
         shas.into_iter().for_each(|sha| self.forget(sha));
-        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        *compiled = Compiled { copies_dropped_at: compiled.copies_dropped_at, ..Compiled::default() };
+        self.cache().drop_scripts();
     }
 
     /// The libraries by their names.
@@ -485,27 +485,6 @@ impl Known {
     }
 }
 
-impl Compiled {
-    fn add(&mut self, sha: Sha, script: Arc<Script>, source: Option<Arc<[u8]>>) {
-        self.remove(&sha);
-        self.uses += 1;
-        self.bytes += script.bytes() + source.as_ref().map_or(0, |source| source.len());
-        self.scripts.insert(sha, (script, self.uses));
-        self.sources.extend(source.map(|source| (sha, source)));
-        while self.bytes > MAX_COMPILED_BYTES && self.scripts.len() > 1 {
-            let oldest = self.scripts.iter().min_by_key(|(_, (_, used))| *used).map(|(sha, _)| *sha);
-            if let Some(sha) = oldest {
-                self.remove(&sha);
-            }
-        }
-    }
-
-    fn remove(&mut self, sha: &Sha) {
-        self.bytes -= self.scripts.remove(sha).map_or(0, |(script, _)| script.bytes());
-        self.bytes -= self.sources.remove(sha).map_or(0, |source| source.len());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -546,11 +525,13 @@ mod tests {
     #[test]
     fn compiled_scripts_are_bounded() {
         let scripts = Scripts::default();
+        let mut shas = Vec::new();
         for number in 0..40 {
             let source = format!("return '{}'", format!("{number:02}").repeat(1 << 20)).into_bytes();
             scripts.compiled(&sha_of(&source), &source).unwrap();
+            shas.push(sha_of(&source));
         }
-        let compiled = scripts.compiled.lock().unwrap();
-        assert!((1..20).contains(&compiled.scripts.len()) && compiled.bytes <= MAX_COMPILED_BYTES);
+        // A script takes 4 MiB with its source.
+        assert!((1..=8).contains(&shas.iter().filter(|sha| scripts.contains(sha)).count()));
     }
 }

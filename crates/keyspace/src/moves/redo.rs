@@ -35,6 +35,8 @@ pub(crate) struct Redo {
     interrupted: Option<&'static str>,
     /// Kept for its memory.
     head: Vec<u8>,
+    /// Replaces the arguments of the running command.
+    pub(crate) rewritten: Option<Vec<Vec<u8>>>,
 }
 
 /// The conditions under which a command ran.
@@ -108,6 +110,7 @@ impl Keyspace {
             scripts: None,
             interrupted: None,
             head: Vec::new(),
+            rewritten: None,
         }));
     }
 

@@ -123,7 +123,7 @@ fn write_key(key: &[u8], record: Record<'_>, rules: &Rules, out: &mut Vec<u8>, f
     }
     if let Some(deadline_ms) = record.deadline_ms {
         out.push(EXPIRETIME_MS);
-        out.extend_from_slice(&deadline_ms.to_le_bytes());
+        out.extend_from_slice(&rules.limits.clock_offset.to_wall(deadline_ms).to_le_bytes());
     }
     let format = DumpFormat { rules, audience: Audience::File(key) };
     out.push(kind_of(record.value, record.form, format));

@@ -17,6 +17,7 @@ mod stream;
 mod ziplist;
 
 use self::listpack::{Item, array, take_bytes};
+use crate::ClockOffset;
 use crate::value::{
     Data, Elements, Encoding, Fields, Large, MAX_STRING_BYTES, Member, Members, Rules, ValueRef, double,
     hash, integer, list, list_encoding, set, sorted_set,
@@ -138,6 +139,11 @@ impl<'a> DumpFormat<'a> {
         DumpFormat { rules, audience: if is_current { Audience::Restore(key) } else { Audience::Kvorum } }
     }
 
+    /// Dumps hold wall times.
+    fn offset(self) -> ClockOffset {
+        self.rules.limits.clock_offset
+    }
+
     fn is_native(self) -> bool {
         matches!(self.audience, Audience::Kvorum)
     }
@@ -208,7 +214,7 @@ fn kind_of(value: ValueRef<'_>, form: Encoding, format: DumpFormat<'_>) -> u8 {
         ValueRef::String(_) => STRING,
         ValueRef::Hash(_) if form == Encoding::SmallHash => HASH_LISTPACK,
         ValueRef::Hash(fields) if format.is_native() && fields.with_deadlines().is_some() => HASH_DEADLINES,
-        ValueRef::Hash(fields) if earliest_deadline(fields).is_some() => {
+        ValueRef::Hash(fields) if earliest_deadline(fields, format.offset()).is_some() => {
             if form == Encoding::SmallExpiringHash { HASH_DEADLINES_LISTPACK } else { HASH_DEADLINES_REDIS }
         }
         ValueRef::Hash(_) => HASH,
@@ -246,20 +252,22 @@ fn encode_into(
             for (name, field) in with_deadlines {
                 write(name, out);
                 write(field.value, out);
-                let deadline = field.deadline_ms.map_or(-1, u64::cast_signed);
+                let deadline = field.deadline_ms.map_or(-1, |at| format.offset().to_wall(at).cast_signed());
                 out.extend_from_slice(&deadline.to_le_bytes());
                 drain(out);
             }
         }
-        ValueRef::Hash(fields) if let Some(earliest) = earliest_deadline(fields) => {
+        ValueRef::Hash(fields) if let Some(earliest) = earliest_deadline(fields, format.offset()) => {
             out.extend_from_slice(&earliest.to_le_bytes());
             if form == Encoding::SmallExpiringHash {
-                return write(&expiring_listpack(fields), out);
+                return write(&expiring_listpack(fields, format.offset()), out);
             }
             write_len(fields.len(), out);
             for (name, field) in fields.with_deadlines().into_iter().flatten() {
                 RdbLength::write(
-                    field.deadline_ms.map_or(0, |at| at.min(MAX_FIELD_DEADLINE) - earliest + 1),
+                    field
+                        .deadline_ms
+                        .map_or(0, |at| format.offset().to_wall(at).min(MAX_FIELD_DEADLINE) - earliest + 1),
                     out,
                 );
                 write(name, out);
@@ -319,26 +327,29 @@ fn encode_into(
         },
         ValueRef::Module(value) => module::value::encode(value, format.audience, out, drain),
         ValueRef::Stream(value) => {
-            stream::encode(value, out, drain);
+            stream::encode(value, format.offset(), out, drain);
         }
     }
 }
 
 /// Each field with its value and its expiration time, or 0.
-fn expiring_listpack(fields: Fields<'_>) -> Vec<u8> {
+fn expiring_listpack(fields: Fields<'_>, offset: ClockOffset) -> Vec<u8> {
     let mut packed = listpack::encode(std::iter::empty());
     listpack::append(&mut packed, |end| {
         for (name, field) in fields.with_deadlines().into_iter().flatten() {
             end.text(name);
             end.text(field.value);
-            end.number(field.deadline_ms.unwrap_or(0).min(MAX_FIELD_DEADLINE).cast_signed());
+            end.number(offset.to_wall(field.deadline_ms.unwrap_or(0)).min(MAX_FIELD_DEADLINE).cast_signed());
         }
     });
     packed
 }
 
-fn earliest_deadline(fields: Fields<'_>) -> Option<u64> {
-    fields.with_deadlines()?.filter_map(|(_, field)| Some(field.deadline_ms?.min(MAX_FIELD_DEADLINE))).min()
+fn earliest_deadline(fields: Fields<'_>, offset: ClockOffset) -> Option<u64> {
+    fields
+        .with_deadlines()?
+        .filter_map(|(_, field)| Some(offset.to_wall(field.deadline_ms?).min(MAX_FIELD_DEADLINE)))
+        .min()
 }
 
 /// Visits the listpacks in which Redis would have a list that was appended to. `setting` is `list-max-listpack-size`.
@@ -480,6 +491,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
             )
         }
         SORTED_SET | SORTED_SET_TEXT => {
+            rest.hold_twice(rules.level);
             let count = read_len(rest)?.number();
             let (mut entries, mut bytes) = (Vec::new(), 0);
             for _ in 0..count {
@@ -501,6 +513,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
             of_sorted_set(&pairs.iter().map(entry).collect::<Option<Vec<_>>>()?, rules)
         }
         HASH_DEADLINES | HASH_DEADLINES_REDIS => {
+            rest.hold_twice(rules.level);
             let first = if kind == HASH_DEADLINES { 0 } else { u64::from_le_bytes(array(rest)?) };
             let count = read_len(rest)?.number();
             let (mut fields, mut bytes) = (Vec::new(), 0);
@@ -514,7 +527,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
                     _ if distance == 0 => -1,
                     _ => i64::try_from(first.checked_add(distance - 1)?).ok()?,
                 };
-                fields.push((name, value, read_deadline(deadline, -1)?));
+                fields.push((name, value, read_deadline(deadline, -1, rules)?));
             }
             if kind == HASH_DEADLINES_REDIS && fields.len() <= rules.limits.hash_entries {
                 // Redis sets the TTLs one by one, which reverses fields that expire together.
@@ -529,7 +542,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
             let texts = listpack::decode(&read_packed(rest)?, MOST)?;
             let (triples, []) = texts.as_chunks::<3>() else { return None };
             let field = |[name, value, deadline]: &[Vec<u8>; 3]| {
-                Some((name.clone(), value.clone(), read_deadline(integer(deadline)?, 0)?))
+                Some((name.clone(), value.clone(), read_deadline(integer(deadline)?, 0, rules)?))
             };
             hash::build_expiring(triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
         }
@@ -561,8 +574,16 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
 }
 
 /// A deadline, or the number that stands for none.
-fn read_deadline(deadline: i64, none: i64) -> Option<Option<u64>> {
-    if deadline == none { Some(None) } else { u64::try_from(deadline).ok().filter(|at| *at > 0).map(Some) }
+fn read_deadline(deadline: i64, none: i64, rules: &Rules) -> Option<Option<u64>> {
+    if deadline == none {
+        return Some(None);
+    }
+    u64::try_from(deadline).ok().filter(|at| *at > 0).map(|at| Some(rules.limits.clock_offset.to_shard(at)))
+}
+
+/// Whether a dump is that of a hash with field TTLs.
+pub(crate) fn has_field_deadlines(dump: &[u8]) -> bool {
+    matches!(dump, [HASH_DEADLINES | HASH_DEADLINES_REDIS | HASH_DEADLINES_LISTPACK, ..])
 }
 
 /// A few compressed megabytes could give more texts than a collection may have.

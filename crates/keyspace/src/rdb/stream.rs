@@ -4,6 +4,7 @@
 //! have fewer counters. Redis 8.6 appends the idempotent IDs of each producer.
 
 use super::{Input, add_bytes, array, read, read_len, write, write_len};
+use crate::ClockOffset;
 use crate::value::Rules;
 use crate::value::stream::{
     Entries, Group, Id, Idempotency, IdempotencyWindow, MAX_PRODUCER_BYTES, Order, Pending, Stream,
@@ -29,7 +30,12 @@ pub(super) fn kind(stream: &Stream) -> u8 {
     if stream.idempotency().is_unused() { KIND } else { IDEMPOTENT }
 }
 
-pub(super) fn encode(stream: &Stream, out: &mut Vec<u8>, drain: &mut dyn FnMut(&mut Vec<u8>)) {
+pub(super) fn encode(
+    stream: &Stream,
+    offset: ClockOffset,
+    out: &mut Vec<u8>,
+    drain: &mut dyn FnMut(&mut Vec<u8>),
+) {
     let kind = kind(stream);
     let entries = &stream.entries;
     write_len(entries.blocks(), out);
@@ -49,16 +55,16 @@ pub(super) fn encode(stream: &Stream, out: &mut Vec<u8>, drain: &mut dyn FnMut(&
         write_len(group.len(), out);
         for pending in group.pending(Id::MIN) {
             out.extend_from_slice(&pending.id.bytes());
-            out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
+            out.extend_from_slice(&offset.to_wall_signed(pending.delivered_ms).to_le_bytes());
             write_len(pending.deliveries as usize, out);
             drain(out);
         }
         write_len(group.consumers().len(), out);
         for (name, consumer) in group.consumers() {
             write(name, out);
-            out.extend_from_slice(&group.seen_ms(consumer).to_le_bytes());
+            out.extend_from_slice(&offset.to_wall_signed(group.seen_ms(consumer)).to_le_bytes());
             if kind >= WITH_ACTIVE_TIME {
-                out.extend_from_slice(&group.active_ms(consumer).to_le_bytes());
+                out.extend_from_slice(&offset.to_wall_signed(group.active_ms(consumer)).to_le_bytes());
             }
             write_len(group.len_of(consumer), out);
             group.owned(consumer, Id::MIN).for_each(|id| out.extend_from_slice(&id.bytes()));
@@ -126,7 +132,7 @@ pub(super) fn decode(kind: u8, rules: &Rules, rest: &mut Input<'_>) -> Option<St
     }
     for _ in 0..read_len(rest)?.number() {
         let name = read(rest)?;
-        let group = decode_group(kind, level, rest, &stream.entries)?;
+        let group = decode_group(kind, rules, rest, &stream.entries)?;
         if !stream.add_group(&name, group) {
             return None;
         }
@@ -160,7 +166,9 @@ fn decode_idempotency(state: &mut Idempotency, rest: &mut Input<'_>) -> Option<(
     Some(())
 }
 
-fn decode_group(kind: u8, level: u16, rest: &mut Input<'_>, entries: &Entries) -> Option<Group> {
+fn decode_group(kind: u8, rules: &Rules, rest: &mut Input<'_>, entries: &Entries) -> Option<Group> {
+    let level = rules.level;
+    let time = |bytes| rules.limits.clock_offset.to_shard_signed(i64::from_le_bytes(bytes));
     let last = read_id(rest)?;
     let read_entries = match kind {
         OLDEST => entries.count_up_to(last, level),
@@ -169,7 +177,7 @@ fn decode_group(kind: u8, level: u16, rest: &mut Input<'_>, entries: &Entries) -
     let mut group = Group::new(last, read_entries, level);
     let mut pending = Vec::new();
     for _ in 0..read_len(rest)?.number() {
-        let (id, delivered_ms) = (Id::of_bytes(array(rest)?), i64::from_le_bytes(array(rest)?));
+        let (id, delivered_ms) = (Id::of_bytes(array(rest)?), time(array(rest)?));
         let deliveries = read_len(rest)?.number();
         pending.push(Pending { id, delivered_ms, deliveries, ..Pending::default() });
     }
@@ -178,8 +186,8 @@ fn decode_group(kind: u8, level: u16, rest: &mut Input<'_>, entries: &Entries) -
     }
     for _ in 0..read_len(rest)?.number() {
         let name = read(rest)?;
-        let seen_ms = i64::from_le_bytes(array(rest)?);
-        let active_ms = if kind >= WITH_ACTIVE_TIME { i64::from_le_bytes(array(rest)?) } else { seen_ms };
+        let seen_ms = time(array(rest)?);
+        let active_ms = if kind >= WITH_ACTIVE_TIME { time(array(rest)?) } else { seen_ms };
         if group.consumer(&name).is_some() {
             return None;
         }

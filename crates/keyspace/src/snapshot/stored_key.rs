@@ -1,6 +1,8 @@
 //! One key of a snapshot, for tools that read snapshots without loading them.
 
-use crate::value::{Data, Encoding, ModuleKind, Rules, Series, ValueRef, hash};
+use crate::ClockOffset;
+use crate::value::wall_time::{convert_times, has_times};
+use crate::value::{Data, Encoding, ModuleKind, Rules, Series, ValueRef};
 use crate::{Keyspace, Slot, Tally, rdb};
 use std::borrow::Cow;
 
@@ -108,15 +110,31 @@ impl StoredKey<'_> {
         const MAX_FIELD_DEADLINE: u64 = (1 << 46) - 1;
         let extended = |deadline: u64, limit: u64| deadline.saturating_add(by_ms).min(limit).max(deadline);
         self.deadline_ms = self.deadline_ms.map(|deadline| extended(deadline, super::MAX_DEADLINE));
-        let ValueRef::Hash(fields) = self.value() else { return };
-        let Some(fields) = fields.with_deadlines() else { return };
-        let fields = fields.map(|(name, field)| {
-            (name, field.value, field.deadline_ms.map(|deadline| extended(deadline, MAX_FIELD_DEADLINE)))
-        });
-        let (form, data) =
-            hash::build_expiring(fields.collect(), self.rules).expect("a hash has distinct fields");
-        self.form = form;
-        self.data = Cow::Owned(data);
+        if matches!(self.value(), ValueRef::Hash(_)) {
+            self.convert_value(&|deadline| extended(deadline, MAX_FIELD_DEADLINE));
+        }
+    }
+
+    /// The key with wall times, if its shard's clock had this offset.
+    #[must_use]
+    pub fn in_wall_time(&self, offset: ClockOffset) -> StoredKey<'_> {
+        let deadline_ms = self.deadline_ms.map(|deadline| offset.to_wall(deadline));
+        let mut key = StoredKey { deadline_ms, data: Cow::Borrowed(&*self.data), ..*self };
+        if offset.0 > 0 {
+            key.convert_value(&|ms| offset.to_wall(ms));
+        }
+        key
+    }
+
+    /// Whether the key or one of its fields has a TTL.
+    pub fn has_ttls(&self) -> bool {
+        self.deadline_ms.is_some() || matches!(self.value(), value @ ValueRef::Hash(_) if has_times(value))
+    }
+
+    fn convert_value(&mut self, convert: &dyn Fn(u64) -> u64) {
+        if has_times(self.value()) {
+            self.form = convert_times(self.form, self.data.to_mut(), self.rules, convert);
+        }
     }
 
     pub(super) fn value(&self) -> ValueRef<'_> {

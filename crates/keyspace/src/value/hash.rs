@@ -265,7 +265,9 @@ fn of_texts(len: usize, mut texts: impl Iterator<Item = impl AsRef<[u8]>>, rules
 pub(crate) fn set_deadline(data: &mut Data, fields: &[&[u8]], deadline_ms: Option<u64>, rules: &Rules) {
     let hash = large(data, rules);
     for name in fields {
-        if let Some(value) = hash.get(name).map(|field| field.value.to_vec()) {
+        if let Some(field) = hash.get(name) {
+            crate::scratch::require(3 * field.value.len());
+            let value = field.value.to_vec();
             hash.put(name, Field { value: &value, deadline_ms }, Moment::default());
         }
     }

@@ -36,12 +36,17 @@ impl Match {
 const MAX_CELLS: u64 = 1 << 28;
 
 impl Lcs {
+    /// The memory that [`of`](Self::of) needs for strings of these lengths; `None` when it would take too long.
+    pub(crate) fn peak_bytes(a: usize, b: usize, whole: bool) -> Option<usize> {
+        /// A [`Match`] in a vector that grows.
+        const MATCH_BYTES: usize = 3 * 48;
+        let cells = (a as u64 + 1).checked_mul(b as u64 + 1).filter(|cells| *cells <= MAX_CELLS)?;
+        Some(2 * size_of::<u32>() * b + if whole { cells as usize / 8 + a.min(b) * MATCH_BYTES } else { 0 })
+    }
+
     /// Finds the subsequence; `None` when that would take too long. Without `whole`, finds only its length.
     pub(crate) fn of(a: &[u8], b: &[u8], whole: bool) -> Option<Lcs> {
-        let cells = (a.len() as u64 + 1).checked_mul(b.len() as u64 + 1)?;
-        if cells > MAX_CELLS {
-            return None;
-        }
+        Lcs::peak_bytes(a.len(), b.len(), whole)?;
         let mut ways = Ways::new(if whole { a.len() } else { 0 }, b.len());
         let (mut above, mut row) = (vec![0u32; b.len() + 1], vec![0u32; b.len() + 1]);
         for (i, x) in a.iter().enumerate() {

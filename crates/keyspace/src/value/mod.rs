@@ -22,6 +22,7 @@ pub(crate) mod sorted_set;
 pub(crate) mod stream;
 mod texts;
 pub(crate) mod tree;
+pub(crate) mod wall_time;
 
 use crate::{BASE_LEVEL, Error, Feature, FeatureLevel};
 pub(crate) use flat::is_same;
@@ -47,6 +48,7 @@ pub(crate) use texts::Builder;
 pub(crate) use tree::Prefetch;
 use tree::Tree;
 use triomphe::Arc;
+pub use wall_time::ClockOffset;
 
 /// Parses a signed 64-bit integer in its canonical form: no blanks, no plus, no leading zero, no `-0`.
 pub(crate) fn integer(bytes: &[u8]) -> Option<i64> {
@@ -117,6 +119,8 @@ pub struct EncodingLimits {
     pub eviction: crate::Policy,
     /// Whether keys and fields stay when their deadlines pass. During an import, the source decides when they expire.
     pub keeps_expired: bool,
+    /// Set by `kvorum cluster correct-clock`.
+    pub clock_offset: ClockOffset,
     /// The defaults of new time series.
     pub series: crate::SeriesSettings,
     /// The defaults of new Bloom and Cuckoo filters.
@@ -145,6 +149,7 @@ impl Default for EncodingLimits {
             supervised_memory: 1 << 30,
             eviction: crate::Policy::default(),
             keeps_expired: false,
+            clock_offset: ClockOffset(0),
             series: crate::SeriesSettings::default(),
             filters: crate::FilterSettings::DEFAULT,
         }
@@ -203,22 +208,55 @@ pub(crate) const HELD_MEMBER_BYTES: usize = charge::<Option<Member<'_>>>(40);
 /// Nominal bytes of an element of a large collection, beside its content.
 const ELEMENT_CHARGE: usize = 12;
 
-/// About the accounted bytes of a collection of this form whose elements have these lengths.
-pub(crate) fn built_size(form: Encoding, lens: impl Iterator<Item = usize>, level: u16) -> usize {
-    if level.supports(Feature::AllocatedSizes) {
+/// The size of a collection that is about to be built.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CollectionSize {
+    form: Encoding,
+    len: usize,
+    bytes: usize,
+}
+
+impl CollectionSize {
+    /// For a collection whose elements have these lengths.
+    pub(crate) fn of(form: Encoding, lens: impl Iterator<Item = usize>) -> CollectionSize {
         let (len, bytes) = lens.fold((0, 0), |(count, bytes), len| (count + 1, bytes + len));
+        CollectionSize { form, len, bytes }
+    }
+
+    /// About its accounted bytes.
+    pub(crate) fn accounted_bytes(self, level: u16) -> usize {
+        let CollectionSize { form, len, bytes } = self;
         let scored = bytes + len * size_of::<f64>();
-        return match form {
-            Encoding::List => Tree::<0>::allocated(len, bytes),
-            Encoding::SortedSet => {
+        match (form, level.supports(Feature::AllocatedSizes)) {
+            (Encoding::List, true) => Tree::<0>::allocated(len, bytes),
+            (Encoding::SortedSet, true) => {
                 Tree::<4>::allocated(len, scored + len) + Tree::<8>::allocated(len, scored)
             }
-            _ => Tree::<4>::allocated(len, bytes + len),
-        };
+            (_, true) => Tree::<4>::allocated(len, bytes + len),
+            (Encoding::SortedSet, false) => scored + 2 * len * ELEMENT_CHARGE,
+            (_, false) => bytes + len * ELEMENT_CHARGE,
+        }
     }
-    let charge =
-        if form == Encoding::SortedSet { 2 * ELEMENT_CHARGE + size_of::<f64>() } else { ELEMENT_CHARGE };
-    lens.fold(0, |bytes, len| bytes.saturating_add(len + charge))
+
+    /// The most memory that building it takes. Members first go into buckets, which may be half empty.
+    pub(crate) fn peak_bytes(self) -> usize {
+        const BUCKET_ITEM_BYTES: usize = 18;
+        const ENTRY_BYTES: usize = charge::<(&[u8], f64)>(24);
+        let result = self.accounted_bytes(Feature::AllocatedSizes.level());
+        let buckets = |value_bytes: usize| 2 * (self.bytes + self.len * (BUCKET_ITEM_BYTES + value_bytes));
+        match self.form {
+            Encoding::List => result,
+            Encoding::SortedSet => self.len * ENTRY_BYTES + result.max(buckets(size_of::<f64>())),
+            _ => result.max(buckets(0)),
+        }
+    }
+}
+
+/// Collects up to `capacity` items. A vector that grew instead would briefly take three times their size.
+pub(crate) fn collect_within<T>(capacity: usize, items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut all = Vec::with_capacity(capacity);
+    all.extend(items);
+    all
 }
 
 /// Fills a string up to `end` bytes with zeros, if it is shorter.

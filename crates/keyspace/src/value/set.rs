@@ -262,6 +262,9 @@ pub(crate) fn build_from(
     (form, data)
 }
 
+/// The temporary memory of [`deduplicate`] for each member.
+pub(crate) const DEDUPLICATED_BYTES: usize = 17;
+
 /// Removes each member that equals an earlier one.
 pub(crate) fn deduplicate(members: &mut Vec<Member<'_>>, rules: &Rules) {
     let mut is_first = vec![false; members.len()];
@@ -273,16 +276,18 @@ pub(crate) fn deduplicate(members: &mut Vec<Member<'_>>, rules: &Rules) {
 }
 
 /// The members of many sets in one map, if it is faster to build and ask that than to ask each of them `questions` times. `lens` has the
-/// numbers of their members.
-pub(crate) fn merged<'a>(
+/// numbers of their members, and `fits` decides whether there is memory for it.
+pub(crate) fn merged<'a, I: Iterator<Item = Member<'a>>>(
     questions: usize,
     lens: impl ExactSizeIterator<Item = usize>,
-    members: impl Iterator<Item = Member<'a>>,
+    members: impl Fn() -> I,
+    fits: impl FnOnce(usize) -> bool,
     rules: &Rules,
 ) -> Option<Map> {
     let saved = questions.saturating_mul(lens.len().saturating_sub(1));
     let len = lens.sum();
-    (saved > 2 * len).then(|| Map::of(rules.seed, len, members))
+    let size = || super::CollectionSize::of(Encoding::Set, members().map(|member| member.len()));
+    (saved > 2 * len && fits(size().peak_bytes())).then(|| Map::of(rules.seed, len, members()))
 }
 
 /// Sorted integers in one run of bytes, all with the width that the largest one needs.

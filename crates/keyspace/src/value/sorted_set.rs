@@ -373,7 +373,7 @@ pub(crate) fn part<'a>(
     len: usize,
     rules: &Rules,
 ) -> (Encoding, Data) {
-    put_all(entries, len > rules.limits.sorted_set_entries, rules)
+    put_all(super::collect_within(len, entries), len > rules.limits.sorted_set_entries, rules)
 }
 
 fn put_all<'a>(

@@ -55,3 +55,28 @@ fn amplified_writes_and_replies_need_free_memory() {
     }
     assert_eq!(bare.line("JSON.SET d $[0] [0.5,0.5,0.5]"), "OK");
 }
+
+#[test]
+fn a_search_is_charged_for_the_work_that_it_does() {
+    let mut bare = Bare::new();
+    let product = format!(r#"{{"text":"{}"}},"#, "a-sturdy-steel-frame-with-two-shelves-".repeat(8));
+    bare.line(&format!(
+        r#"JSON.SET d $ [{}{{"text":"stainless-steel-kettle","id":7}}]"#,
+        product.repeat(10_000)
+    ));
+    for pattern in ["stainless-steel-kettle", "(?i)stainless.steel.(kettle|pot)"] {
+        assert_eq!(bare.line(&format!("JSON.GET d $[?(@.text=~'{pattern}')].id")), "\"[7]\"");
+    }
+}
+
+#[test]
+fn the_work_limit_grows_with_the_document() {
+    let node =
+        r#"{"type":"leaf","name":"a-node-of-a-syntax-tree","range":[1,2],"loc":{"line":1,"column":2}}"#;
+    let tree = (0..6).fold(node.to_owned(), |child, _| {
+        format!(r#"{{"type":"block","body":[{}]}}"#, [child.as_str(); 8].join(","))
+    });
+    let mut bare = Bare::new();
+    assert_eq!(bare.line(&format!("JSON.SET d $ {tree}")), "OK");
+    assert_eq!(bare.line("JSON.DEL d $..type"), "(integer) 299593");
+}

@@ -6,6 +6,7 @@ use crate::events::journal::{Fact, Note, Notes};
 use crate::health::credentials::ClientRequirements;
 use crate::health::import::ImportState;
 use crate::health::kind::ProblemKind;
+use crate::health::machine;
 use crate::health::overview::{self, ClusterRow, Overview, Report};
 use crate::health::problems::{self, Observations};
 use crate::health::quorum::InPlaceRecovery;
@@ -99,6 +100,7 @@ impl Console {
         let shortages = &[
             redundancy::problems(&missing, &servers, &peer),
             redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
+            Vec::from_iter(machine::clocks_ahead(&self.node.clocks_ahead_ms(), view.topology.level, &peer)),
         ]
         .concat();
         let scene = Observations {

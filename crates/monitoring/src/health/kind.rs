@@ -51,6 +51,8 @@ kinds! {
     ReplicasMissing = "replicas-missing",
     /// A server's clock is over five seconds from the median.
     ClockSkew = "clock-skew",
+    /// A shard's clock is over five seconds ahead of the servers' clocks.
+    ShardClockAhead = "shard-clock-ahead",
     /// A server's disk is full.
     DiskFull = "disk-full",
     /// WAL fsync latency exceeded 100 ms for most of the last minute.
@@ -67,6 +69,8 @@ kinds! {
     ConnectionLimit = "connection-limit",
     /// A client is leaking connections.
     ConnectionLeak = "connection-leak",
+    /// An endpoint or proxy rejected a SELECT in the last ten minutes.
+    SelectRejected = "select-rejected",
     /// A limit refused connections in the last ten seconds.
     ConnectionsRefused = "connections-refused",
     /// A buffer limit disconnected clients in the last ten seconds.

@@ -45,6 +45,8 @@ pub(crate) struct Report {
     /// Its other recent rejections of clients.
     #[serde(deserialize_with = "crate::json::or_default")]
     pub(crate) rejections: Vec<ClientRejection>,
+    /// A client whose SELECT was rejected lately.
+    pub(crate) rejected_select: Option<String>,
     /// See [`has_slow_disk`](super::machine::has_slow_disk).
     pub(crate) has_slow_disk: bool,
     /// Whether its disk is full.
@@ -231,6 +233,9 @@ pub struct ServerRow {
     /// See [`Report::rejections`].
     #[serde(skip)]
     pub(crate) rejections: Vec<ClientRejection>,
+    /// See [`Report::rejected_select`].
+    #[serde(skip)]
+    pub(crate) rejected_select: Option<String>,
     /// See [`Report::has_slow_disk`].
     #[serde(skip)]
     pub(crate) has_slow_disk: bool,
@@ -412,6 +417,7 @@ pub(crate) fn join(
                 memory: report.and_then(|report| report.memory),
                 rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
                 rejections: report.map(|report| report.rejections.clone()).unwrap_or_default(),
+                rejected_select: report.and_then(|report| report.rejected_select.clone()),
                 has_slow_disk: report.is_some_and(|report| report.has_slow_disk),
                 clock_skew_ms: 0,
                 disk_full: report.is_some_and(|report| report.disk_full),

@@ -78,7 +78,7 @@ pub(crate) struct Observations<'a> {
     pub(crate) import: ImportState,
     /// See [`uneven`](super::balance::uneven).
     pub(crate) uneven: &'a [Found],
-    /// See [`redundancy`](super::redundancy).
+    /// See [`redundancy`](super::redundancy) and [`clocks_ahead`](super::machine::clocks_ahead).
     pub(crate) shortages: &'a [Found],
 }
 
@@ -110,6 +110,7 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(quorum::leaderless(scene));
     found.extend(quorum::emptied(scene));
     found.extend(down(scene));
+    found.extend(scene.servers.iter().find_map(rejected_select));
     found.extend(super::machine::problems(scene.servers, scene.shards));
     found.extend(servers(scene));
     found.extend(scene.servers.iter().filter_map(connections));
@@ -139,6 +140,18 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
         Problem { since_ms: since.unwrap_or(first), ..problem }
     });
     dated.collect()
+}
+
+fn rejected_select(server: &ServerRow) -> Option<Found> {
+    let means = format!(
+        "The client ({}) may have ignored the error, and now mixes its keys with those of another database. Its \
+         FLUSHDB is rejected.",
+        server.rejected_select.as_ref()?
+    );
+    let text = "Configure database 0 and a key prefix in the client, or use a cluster in standalone mode. \
+                endpoint-strict-select rejects all data commands of such clients.";
+    let title = "A client's SELECT was rejected".to_owned();
+    Some(found(ProblemKind::SelectRejected, Level::Advice, title, None, means, vec![remedy(text, None)]))
 }
 
 /// A problem, and when it began, if that is known.

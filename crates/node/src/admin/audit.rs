@@ -56,6 +56,12 @@ impl Audited for rpc::JoinRequest {
     }
 }
 
+impl Audited for rpc::CorrectClockRequest {
+    fn summary(&self) -> String {
+        "correct-clock".to_owned()
+    }
+}
+
 impl Audited for rpc::SecureRequest {
     fn summary(&self) -> String {
         "secure".to_owned()

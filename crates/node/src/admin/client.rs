@@ -369,6 +369,17 @@ impl AdminClient {
         self.change(Change::BackedUp(rpc::BackedUp { at_ms, scheduled })).await
     }
 
+    /// See [`Node::correct_clock`](crate::Node::correct_clock).
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn correct_clock(&mut self) -> BoxFuture<'_, Result<u64, AdminError>> {
+        Box::pin(async move {
+            let reply = self.client.correct_clock(rpc::CorrectClockRequest {}).await;
+            reply.map(|reply| reply.into_inner().corrected_ms).map_err(|status| self.error(&status))
+        })
+    }
+
     /// Makes all servers require TLS on their peer ports.
     ///
     /// # Errors

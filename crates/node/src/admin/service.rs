@@ -384,6 +384,14 @@ impl Admin for AdminService {
         Ok(Response::new(rpc::SecureReply {}))
     }
 
+    async fn correct_clock(
+        &self,
+        request: Request<rpc::CorrectClockRequest>,
+    ) -> Result<Response<rpc::CorrectClockReply>, Status> {
+        log_request(&request);
+        Ok(Response::new(rpc::CorrectClockReply { corrected_ms: self.node.correct_clock().await? }))
+    }
+
     async fn failover_events(
         &self,
         _: Request<rpc::FailoverEventsRequest>,

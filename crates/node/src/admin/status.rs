@@ -49,6 +49,9 @@ pub struct Description {
     pub restores: bool,
     /// The restored cluster that it is prepared to start.
     pub staged_cluster: Option<String>,
+    /// How its leaders confirm reads: `lease` or `quorum`. Empty for a release that does not report it.
+    #[serde(default)]
+    pub read_mode: String,
 }
 
 impl Description {
@@ -84,6 +87,7 @@ impl From<rpc::DescribeReply> for Description {
             claimed_by: Some(reply.claimed_by).filter(|id| !id.is_empty()),
             standalone: reply.standalone,
             restores: reply.restores,
+            read_mode: reply.read_mode,
             staged_cluster: Some(reply.staged_cluster).filter(|id| !id.is_empty()),
             zone: Some(reply.zone).filter(|zone| !zone.is_empty()),
             build: Build::reported(reply.build),
@@ -129,6 +133,7 @@ impl From<Description> for rpc::DescribeReply {
             claimed_by: description.claimed_by.unwrap_or_default(),
             standalone: description.standalone,
             restores: description.restores,
+            read_mode: description.read_mode,
             staged_cluster: description.staged_cluster.unwrap_or_default(),
             zone: description.zone.unwrap_or_default(),
             build: Some((&description.build).into()),
@@ -225,6 +230,9 @@ pub struct ServerStatus {
     /// Whether its disk is full, so that the server accepts no more data.
     #[serde(default)]
     pub disk_full: bool,
+    /// `lease` or `quorum`; `None` if it does not answer or is older than version 0.4.
+    #[serde(default)]
+    pub read_mode: Option<String>,
     /// Whether it runs with the setting `standalone`.
     #[serde(default)]
     pub standalone: bool,
@@ -305,6 +313,7 @@ impl Node {
             claimed_by: self.claimed_by(),
             standalone: self.config().standalone,
             restores: self.config().restores,
+            read_mode: self.config().read_mode.name().to_owned(),
             staged_cluster: self.0.local.staged_cluster.lock().clone(),
         }
     }
@@ -369,6 +378,11 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         up: view.is_server_up(server.id),
         tenure: server.tenure,
         disk_full: node.0.resources.has_full_disk(server.id),
+        read_mode: described
+            .iter()
+            .flatten()
+            .find(|it| it.server_id == server.id.0 && !it.read_mode.is_empty())
+            .map(|it| it.read_mode.clone()),
         standalone: described.iter().flatten().any(|it| it.server_id == server.id.0 && it.standalone),
         build: build_of(server.id),
         zone: server.zone.clone(),

@@ -112,6 +112,8 @@ pub enum Rejection {
     NeedsUpgrade { level: u16 },
     #[error("backup times are not recorded until the upgrade is finished")]
     BackupTimesUnsupported,
+    #[error("the clock of shard {0} is unknown; try again when the shard has a leader")]
+    ClockUnknown(ShardId),
 
     // Resharding
     #[error("at least one shard must be added")]

@@ -68,12 +68,10 @@ impl Account {
 
 /// The copies of one server.
 pub(crate) struct CopyLedger {
-    pool: MemoryPool,
+    pub(super) pool: MemoryPool,
     pub(super) spill_directory: SpillDirectory,
     /// Signalled while streams may have to hurry.
     pub(super) pressure: Notify,
-    /// Accounted bytes of all replicas.
-    data_bytes: AtomicU64,
     has_copies: AtomicBool,
     books: Mutex<Books>,
 }
@@ -112,7 +110,6 @@ impl CopyLedger {
             pool,
             spill_directory,
             pressure: Notify::new(),
-            data_bytes: AtomicU64::new(0),
             has_copies: AtomicBool::new(false),
             books: Mutex::new(books),
         })
@@ -159,13 +156,6 @@ impl CopyLedger {
 
     pub(super) fn count(&self, kind: CopyKind) -> usize {
         self.books.lock().accounts.iter().filter(|account| account.kind == kind).count()
-    }
-
-    /// The data of a replica has changed its size.
-    pub(super) fn resize_data(&self, old: u64, new: u64) {
-        if old != new {
-            self.data_bytes.fetch_add(new.wrapping_sub(old), Relaxed);
-        }
     }
 
     /// Makes the current streams run at full speed, because the blocks that they retain prevent defragmentation.
@@ -250,7 +240,7 @@ impl CopyLedger {
     }
 
     fn free_data_bytes(&self) -> u64 {
-        self.pool.data_limit().saturating_sub(self.data_bytes.load(Relaxed))
+        self.pool.data_limit().saturating_sub(self.pool.data_bytes())
     }
 
     fn share(&self, bytes: u64) -> f64 {

@@ -118,7 +118,7 @@ impl ReplicaCopies {
     }
 
     fn record_data(&self, bytes: u64) {
-        self.ledger.resize_data(self.data_bytes.swap(bytes, Relaxed), bytes);
+        self.ledger.pool.resize_data(self.data_bytes.swap(bytes, Relaxed), bytes);
     }
 
     fn wait_while(&self, must_wait: impl Fn() -> bool) {

@@ -10,4 +10,5 @@ pub(crate) mod placement;
 pub(crate) mod pool;
 pub(crate) mod ready;
 pub(crate) mod redundancy;
+pub(crate) mod scratch;
 pub(crate) mod staging;

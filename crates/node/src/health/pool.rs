@@ -7,6 +7,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+/// Running commands leave this much for requests and replies, unless the pool is small.
+const CLIENT_FLOOR_BYTES: u64 = 8 << 20;
+
 /// What memory is reserved for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemoryUse {
@@ -16,7 +19,7 @@ pub enum MemoryUse {
     Clients,
     /// The keys that CLIENT TRACKING remembers.
     Tracking,
-    /// Running scripts.
+    /// Running and compiled scripts.
     Scripts,
     /// Backlogs of slot migrations.
     Migration,
@@ -26,11 +29,13 @@ pub enum MemoryUse {
     Sessions,
     /// Log segments on their way to the archive.
     Archive,
+    /// The temporary memory of running commands.
+    Scratch,
 }
 
 impl MemoryUse {
     /// Every use.
-    pub const ALL: [MemoryUse; 8] = [
+    pub const ALL: [MemoryUse; 9] = [
         MemoryUse::Copies,
         MemoryUse::Clients,
         MemoryUse::Tracking,
@@ -39,6 +44,7 @@ impl MemoryUse {
         MemoryUse::Log,
         MemoryUse::Sessions,
         MemoryUse::Archive,
+        MemoryUse::Scratch,
     ];
 
     /// Its name in INFO and in metrics.
@@ -52,6 +58,7 @@ impl MemoryUse {
             MemoryUse::Log => "log",
             MemoryUse::Sessions => "sessions",
             MemoryUse::Archive => "archive",
+            MemoryUse::Scratch => "scratch",
         }
     }
 
@@ -90,6 +97,9 @@ struct Counters {
     copies_limit: AtomicU64,
     log_limit: AtomicU64,
     shared_limit: AtomicU64,
+    /// The accounted bytes of all replicas: now, and when the limits were set.
+    data_bytes: AtomicU64,
+    limited_data_bytes: AtomicU64,
 }
 
 impl Default for MemoryPool {
@@ -112,6 +122,19 @@ impl MemoryPool {
         self.0.copies_limit.store(limits.copies, Relaxed);
         self.0.log_limit.store(limits.log, Relaxed);
         self.0.shared_limit.store(limits.shared, Relaxed);
+        self.0.limited_data_bytes.store(self.data_bytes(), Relaxed);
+    }
+
+    /// The data of a replica has changed its size.
+    pub(crate) fn resize_data(&self, old: u64, new: u64) {
+        if old != new {
+            self.0.data_bytes.fetch_add(new.wrapping_sub(old), Relaxed);
+        }
+    }
+
+    /// The accounted bytes of all replicas.
+    pub fn data_bytes(&self) -> u64 {
+        self.0.data_bytes.load(Relaxed)
     }
 
     /// See [`PoolLimits::data`].
@@ -138,6 +161,7 @@ impl MemoryPool {
             MemoryUse::Log => return self.0.log_limit.load(Relaxed),
             _ if shared == u64::MAX => return shared,
             MemoryUse::Clients => shared,
+            MemoryUse::Scratch => shared - (shared / 8).min(CLIENT_FLOOR_BYTES),
             MemoryUse::Scripts => shared - shared / 4,
             MemoryUse::Migration => shared / 2,
             MemoryUse::Tracking | MemoryUse::Archive => shared / 4,
@@ -149,9 +173,19 @@ impl MemoryPool {
         let shared = shared - borrowed.min(shared.saturating_sub(copies));
         let others = MemoryUse::ALL.into_iter().filter(|other| other.is_shared() && *other != purpose);
         let left = others.fold(shared, |left, other| left.saturating_sub(self.used(other)));
-        // The other uses give way to clients.
-        let least = if purpose == MemoryUse::Clients { shared / 4 } else { 0 };
-        left.clamp(least, most)
+        match purpose {
+            // The other uses give way to clients, but a running command cannot.
+            MemoryUse::Clients => {
+                let beside_commands = shared.saturating_sub(self.used(MemoryUse::Scratch)) / 4;
+                left.clamp(beside_commands.max(CLIENT_FLOOR_BYTES).min(shared / 4), most)
+            }
+            // A command that has waited for a write starts before the limits reflect that write's result.
+            MemoryUse::Scratch => {
+                let growth = self.data_bytes().saturating_sub(self.0.limited_data_bytes.load(Relaxed));
+                left.min(most).saturating_sub(growth)
+            }
+            _ => left.min(most),
+        }
     }
 
     fn counter(&self, purpose: MemoryUse) -> &AtomicU64 {

@@ -11,6 +11,7 @@ use crate::data_dir::identity::{Identity, IdentityError, Membership};
 use crate::data_dir::topology::TopologyFile;
 use crate::defrag::Defragmenter;
 use crate::health::pool::MemoryPool;
+use crate::health::scratch::ServerScratch;
 use crate::platform::Platform;
 use crate::shard::large_writes::LargeWrites;
 use crate::shard::sessions::ReplyCaches;
@@ -48,6 +49,7 @@ pub(crate) struct LocalServer {
     pub(crate) awaits_replicas: AtomicBool,
     memory_pool: MemoryPool,
     large_writes: LargeWrites,
+    scratch: Arc<ServerScratch>,
     reply_caches: Arc<ReplyCaches>,
     copy_ledger: Arc<CopyLedger>,
     defragmenter: Option<Arc<Defragmenter>>,
@@ -68,6 +70,7 @@ impl LocalServer {
             awaits_replicas: AtomicBool::new(false),
             copy_ledger,
             defragmenter,
+            scratch: ServerScratch::new(memory_pool.clone()),
             large_writes: LargeWrites::new(memory_pool.clone()),
             reply_caches: ReplyCaches::new(memory_pool.clone()),
             memory_pool,
@@ -97,6 +100,10 @@ impl LocalServer {
 
     pub(crate) fn large_writes(&self) -> &LargeWrites {
         &self.large_writes
+    }
+
+    pub(crate) fn scratch(&self) -> &Arc<ServerScratch> {
+        &self.scratch
     }
 
     pub(crate) fn reply_caches(&self) -> &Arc<ReplyCaches> {

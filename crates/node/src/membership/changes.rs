@@ -16,8 +16,8 @@ use crate::peer::liveness::Peers;
 use crate::peer::rpc::Rpc;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    ClusterSetting, Feature, FeatureLevel, IMPORT_MODE, MetaCommand, ReplicaId, ServerId, ServerState,
-    SettingValue, SettingValues, ShardId, Topology, View, spread,
+    CLOCK_OFFSET, ClusterSetting, Feature, FeatureLevel, IMPORT_MODE, MetaCommand, ReplicaId, ServerId,
+    ServerState, SettingValue, SettingValues, ShardId, Topology, View, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -479,7 +479,9 @@ fn command_for(
             if let Some(level) = level.filter(|level| *level > topology.level) {
                 return Err(Rejection::NeedsUpgrade { level });
             }
-            if settings.get(IMPORT_MODE).is_some_and(|value| value.number() != 0)
+            if [IMPORT_MODE, CLOCK_OFFSET]
+                .iter()
+                .any(|name| settings.get(*name).is_some_and(|value| value.number() != 0))
                 && !topology.moves.queue.is_empty()
             {
                 return Err(Rejection::MigrationInProgress);

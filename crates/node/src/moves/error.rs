@@ -10,6 +10,10 @@ use std::io;
 pub(super) enum AttemptError {
     #[error(transparent)]
     NoRoom(#[from] NoRoom),
+    #[error(
+        "the clocks of the two shards differ by {0} s, so keys would expire early; see `kvorum cluster status`"
+    )]
+    ClocksDiffer(u64),
     /// The target cannot take the slots. Holds its message.
     #[error("{0}")]
     TargetRejected(String),
@@ -59,7 +63,7 @@ impl AttemptError {
 
     pub(super) fn remedy(&self) -> Remedy {
         match self {
-            Self::NoRoom(_) | Self::TargetRejected(_) => Remedy::Abort,
+            Self::NoRoom(_) | Self::ClocksDiffer(_) | Self::TargetRejected(_) => Remedy::Abort,
             Self::ChunkRejected(_) | Self::Export(_) | Self::RedoGap(_) | Self::UnexpectedState(_) => {
                 Remedy::Restart
             }

@@ -1,4 +1,5 @@
-//! Fails a running migration whose slots do not fit any more, because the data has grown since the plan.
+//! Fails a running migration whose slots do not fit any more, because the data has grown since the plan, or
+//! whose shards disagree about the time.
 //!
 //! The source's leader decides, because only the source can undo a migration. It knows the sizes on other servers
 //! from their announcements, so it misses what was written there since the last one.
@@ -8,6 +9,7 @@ use super::room::Room;
 use super::{Moves, TURN};
 use crate::control::NoRoom;
 use crate::shard::Shard;
+use crate::shard::clock::MAX_AHEAD_MS;
 use kvorum_cluster::{Feature, FeatureLevel, SlotMove};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -42,6 +44,27 @@ impl Moves {
             if let Err(error) = self.check_room(source, wanted) {
                 return error.into();
             }
+            if let Err(error) = self.check_clocks(source, wanted) {
+                return error;
+            }
+        }
+    }
+
+    /// The target continues with the later of the two clocks, which would shorten the TTLs from the other one.
+    pub(super) fn check_clocks(&self, source: &Shard, wanted: &SlotMove) -> Result<(), AttemptError> {
+        let target = wanted.transfer.target;
+        let leads = source.clock().lead_ms().zip(source.clock().clocks.lead_ms(target));
+        let Some((source_ms, target_ms)) = leads.filter(|(a, b)| a.abs_diff(*b) > 2 * MAX_AHEAD_MS) else {
+            return Ok(());
+        };
+        let is_empty = self
+            .views
+            .current()
+            .is_some_and(|view| view.topology.shard(target).is_some_and(|shard| shard.slots.is_empty()));
+        if is_empty && target_ms < source_ms {
+            Ok(())
+        } else {
+            Err(AttemptError::ClocksDiffer(source_ms.abs_diff(target_ms) / 1000))
         }
     }
 

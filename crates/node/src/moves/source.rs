@@ -53,10 +53,14 @@ impl Moves {
                 _ => {
                     let is_cancelled =
                         |topology: &Topology| topology.moves.queued(id).is_none_or(|it| it.cancelled);
+                    let send = async {
+                        self.check_clocks(shard, &wanted)?;
+                        Stream::send(self, shard, &wanted).await
+                    };
                     let sent = tokio::select! {
                         biased;
                         () = self.until(is_cancelled) => Ok(()),
-                        sent = Stream::send(self, shard, &wanted) => sent,
+                        sent = send => sent,
                     };
                     let Err(error) = sent else { continue };
                     let remedy = error.remedy();

@@ -4,6 +4,7 @@
 //! requests on to all parts, has the whole server.
 
 mod api;
+mod clocks;
 mod drain;
 mod join;
 mod open;

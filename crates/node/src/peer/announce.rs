@@ -70,6 +70,7 @@ impl Announcements {
                 _ = turn.tick() => {
                     turn.reset_at(self.local.environment().next_turn(ANNOUNCE_INTERVAL));
                     self.clocks.learn_own(me);
+                    self.clocks.learn_leads(self.clock_leads());
                     turns += 1;
                     if turns.is_multiple_of(CHECK_TURNS) {
                         self.divergence.check_replicas();
@@ -166,12 +167,19 @@ impl Announcements {
             memory_short: self.resources.room().memory_short,
             synced_frame: self.wal.stats().synced_frame,
             topology: self.views.note(),
+            clock_leads_ms: self.clock_leads().collect(),
             holdings: Some(self.budgets.holdings()),
             disk_free_bytes: self.placement.disk_free_bytes(),
             location: Some(self.addresses.own_claim()),
             stopping: self.views.is_stopping(me),
             unreachable: self.peers.unreachable(),
         }
+    }
+
+    /// How far the clocks of the shards that this server leads are ahead of the wall clocks.
+    fn clock_leads(&self) -> impl Iterator<Item = (u32, u64)> {
+        let led = self.shards.all().into_iter().filter(|shard| shard.serves());
+        led.filter_map(|shard| Some((shard.id().0.into(), shard.clock().lead_ms()?)))
     }
 
     /// Tells all other servers which start of this one was the last.
@@ -231,6 +239,7 @@ impl Announcements {
         let (disk_full, memory_short) = (request.disk_full, request.memory_short);
         self.capacity.learn(from, Room { disk_full, memory_short }, self.local.now());
         self.budgets.learn(from, request.holdings.as_ref());
+        self.clocks.learn_leads(request.clock_leads_ms.clone());
         self.placement.learn(request);
         self.readiness.learn(from, request.topology.map_or(0, |note| note.version));
         self.running.learn_frame(from.0, request.synced_frame);

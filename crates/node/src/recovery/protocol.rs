@@ -229,7 +229,7 @@ impl ShardRecoveries {
         let survivor = open.with_loaded(|machine| Survivor {
             server,
             keys: (0..machine.keyspace().databases()).map(|db| machine.keyspace().len(db) as u64).sum(),
-            clock_ms: machine.clock_ms(),
+            clock_ms: machine.wall_ms(),
             slots: machine.configured().map(|configured| configured.slots.clone()),
             replica,
             term: status.term,

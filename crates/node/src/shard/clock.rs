@@ -9,16 +9,21 @@
 //! Servers announce the readings of their wall clocks to each other. A clock without a recent announcement may show any
 //! time. The majority's time is then known only within bounds, and the estimate is corrected only when it is outside of
 //! them.
+//!
+//! After `kvorum cluster correct-clock`, the estimate follows the majority's time plus the shard's *offset*.
 
 use crate::time::TimeSource;
-use kvorum_cluster::ServerId;
+use kvorum_cluster::{ServerId, ShardId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A clock that is ahead of the majority's time runs slower by one part in this many.
 const SLEW_DIVISOR: u64 = 10;
+
+/// A shard whose clock is further ahead rejects absolute TTLs, and is reported.
+pub(crate) const MAX_AHEAD_MS: u64 = 5_000;
 
 /// Upper limit for the reading of a wall clock: 35,000 years, with room for sums in microseconds.
 const WALL_MS_MAX: u64 = 1 << 50;
@@ -41,6 +46,8 @@ pub(crate) struct WallClocks {
     /// When this server began to receive announcements of other servers.
     since_us: u64,
     told: Mutex<BTreeMap<ServerId, Told>>,
+    /// The [lead](LogClock::lead_ms) that the leader of each shard has announced, and when.
+    leads: Mutex<BTreeMap<ShardId, (u64, u64)>>,
 }
 
 /// A reading of a server's wall clock. Times are in microseconds of this server's monotonic clock.
@@ -59,7 +66,7 @@ struct Majority {
 
 impl WallClocks {
     pub(crate) fn new(time: Arc<dyn TimeSource>) -> WallClocks {
-        WallClocks { since_us: time.monotonic_us(), time, told: Mutex::default() }
+        WallClocks { since_us: time.monotonic_us(), time, told: Mutex::default(), leads: Mutex::default() }
     }
 
     /// The reading of this server's monotonic clock.
@@ -96,6 +103,21 @@ impl WallClocks {
         known.map(|(server, told)| (*server, (told.ahead_us - median) / 1_000)).collect()
     }
 
+    /// Records the leads that the leader of these shards has announced.
+    pub(crate) fn learn_leads(&self, leads_ms: impl IntoIterator<Item = (u32, u64)>) {
+        let now_us = self.monotonic_us();
+        let known = |(id, lead_ms): (u32, u64)| {
+            Some((ShardId(u16::try_from(id).ok()?), (lead_ms.min(WALL_MS_MAX), now_us)))
+        };
+        self.leads.lock().extend(leads_ms.into_iter().filter_map(known));
+    }
+
+    /// The recently announced lead of a shard.
+    pub(crate) fn lead_ms(&self, shard: ShardId) -> Option<u64> {
+        let (lead_ms, at_us) = *self.leads.lock().get(&shard)?;
+        (self.monotonic_us().saturating_sub(at_us) <= KNOWN_US).then_some(lead_ms)
+    }
+
     fn majority(&self, servers: &[ServerId]) -> Majority {
         let now_us = self.monotonic_us();
         let told = self.told.lock();
@@ -118,7 +140,9 @@ fn reached_by_majority(mut clocks: Vec<i64>) -> Option<i64> {
 
 /// One replica's estimate of its shard's log clock.
 pub(crate) struct LogClock {
-    clocks: Arc<WallClocks>,
+    pub(crate) clocks: Arc<WallClocks>,
+    /// The lead beyond the offset, when the wall clocks were last checked.
+    ahead_ms: AtomicU64,
     state: Mutex<State>,
     /// Whether the replica may lead with this clock in this term; see [`LogClock::is_set`].
     set: AtomicBool,
@@ -127,7 +151,9 @@ pub(crate) struct LogClock {
 struct State {
     /// The servers whose clocks count: those of the shard's voters.
     voters: Vec<ServerId>,
+    /// Includes the offset.
     majority: Majority,
+    offset_ms: u64,
     /// Monotonic time at which `majority` was determined.
     looked_us: u64,
     /// The term of the last entry, and the monotonic time at which the first entry of that term was applied.
@@ -154,13 +180,19 @@ impl LogClock {
         let state = State {
             voters: Vec::new(),
             majority: clocks.majority(&[]),
+            offset_ms: 0,
             looked_us: at_us,
             term: 0,
             entered_us: at_us,
             applied: none,
             estimate: none,
         };
-        LogClock { clocks, state: Mutex::new(state), set: AtomicBool::new(false) }
+        LogClock {
+            clocks,
+            ahead_ms: AtomicU64::new(0),
+            state: Mutex::new(state),
+            set: AtomicBool::new(false),
+        }
     }
 
     /// Sets the servers whose wall clocks count from now on.
@@ -224,6 +256,37 @@ impl LogClock {
         clock_us
     }
 
+    /// How far the clock is ahead of its offset, if that exceeds [`MAX_AHEAD_MS`]. Cheap enough for every batch.
+    pub(crate) fn ahead_ms(&self) -> Option<u64> {
+        Some(self.ahead_ms.load(Ordering::Relaxed)).filter(|ahead_ms| *ahead_ms > MAX_AHEAD_MS)
+    }
+
+    /// How far the clock is ahead of the majority's time, including its offset; `None` while that time is unknown.
+    pub(crate) fn lead_ms(&self) -> Option<u64> {
+        self.now_us();
+        let state = self.state.lock();
+        (state.majority.most < i64::MAX).then(|| state.ahead_ms() + state.offset_ms)
+    }
+
+    /// How far the clock would jump with a higher offset; `None` while the majority's time is unknown.
+    pub(crate) fn jump_ms(&self, offset_ms: u64) -> Option<u64> {
+        self.now_us();
+        let state = self.state.lock();
+        let least = Some(state.majority.least).filter(|least| *least > i64::MIN)?;
+        let target_us = state.estimate.at_us.saturating_add_signed(least)
+            + 1_000 * offset_ms.saturating_sub(state.offset_ms);
+        Some(target_us.saturating_sub(state.estimate.clock_us) / 1_000)
+    }
+
+    /// Sets the offset of the applied configuration.
+    pub(crate) fn set_offset(&self, offset_ms: u64) {
+        let mut state = self.state.lock();
+        if state.offset_ms != offset_ms {
+            state.offset_ms = offset_ms;
+            self.look(&mut state);
+        }
+    }
+
     /// An entry of this term was applied. The first entry of a term restarts the estimate. This server's own estimate,
     /// from the time when it followed another leader or was isolated, is not part of the log.
     pub(crate) fn entered(&self, term: u64) {
@@ -265,7 +328,20 @@ impl LogClock {
         if kvorum_bugs::has(kvorum_bugs::Bug::IdleTimeLost) {
             state.majority = Majority { least: i64::MIN, most: i64::MAX };
         }
+        for bound in [&mut state.majority.least, &mut state.majority.most] {
+            if *bound > i64::MIN {
+                *bound = bound.saturating_add_unsigned(1_000 * state.offset_ms);
+            }
+        }
+        self.ahead_ms.store(state.ahead_ms(), Ordering::Relaxed);
         state.majority
+    }
+}
+
+impl State {
+    fn ahead_ms(&self) -> u64 {
+        self.estimate.clock_us.saturating_sub(self.estimate.at_us.saturating_add_signed(self.majority.most))
+            / 1_000
     }
 }
 

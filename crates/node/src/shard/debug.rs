@@ -6,7 +6,9 @@ use super::proposer::header;
 use super::scripts::{Place, ReadSite, Scripts, Terms};
 use super::state::longest_string_bytes;
 use crate::copies::{CopyKind, CopyLease};
+use crate::health::scratch::ReplicaScratch;
 use kvorum_cluster::{Feature, FeatureLevel, Header, Refusal, ShardMachine};
+use kvorum_keyspace::scratch::{Demand, Scope};
 use kvorum_keyspace::{Args, CaptureGuard, Command, DebugConsole, Sink};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,6 +47,7 @@ pub struct DebugCopy {
     lease: Arc<CopyLease>,
     header: Header,
     scripts: Arc<Scripts>,
+    scratch: Arc<ReplicaScratch>,
 }
 
 impl Shard {
@@ -76,6 +79,7 @@ impl Shard {
                 lease,
                 header: Header { feature_level: machine.level(), ..header },
                 scripts: Arc::clone(&self.0.replica.scripts),
+                scratch: Arc::clone(&self.0.replica.scratch),
             })
         };
         self.with_loaded(copy).ok_or(CopyError::TooStale)?
@@ -100,6 +104,7 @@ impl DebugCopy {
             place: Place::Copy(Rc::new(is_attended), Arc::clone(&self.lease)),
         };
         let supervisor = self.scripts.supervise_with(command, terms, Some(console));
+        let _scratch = Scope::enter(self.scratch.clone(), Demand::Optional);
         let mut trial = self.fork.trial(self.header, |work| work());
         trial.script((command, db, args), &supervisor, out).map_err(|refusal| match refusal {
             Refusal::NotOwner(_) => DebugError::NotOwner,

@@ -139,6 +139,9 @@ const FIRST_ANSWER_PAUSE: Duration = Duration::from_millis(10);
 /// A write that waits behind a script looks at most this often whether it gets BUSY.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A write waits for at most this many write time-outs while a long command is applied.
+const MAX_TIMEOUTS: u32 = 12;
+
 /// Interval at which WAIT checks what the followers have.
 const WAIT_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -325,6 +328,11 @@ impl Shard {
         self.0.replica.clock.follow(members.map(|member| ServerId(member.server)));
     }
 
+    /// The log's clock.
+    pub(crate) fn clock(&self) -> &clock::LogClock {
+        &self.0.replica.clock
+    }
+
     /// Writes the current time of the log's clock into the log, if this replica leads and a majority answers soon. The
     /// next leader continues from there, whatever the wall clocks show.
     pub(crate) async fn write_clock(&self) {
@@ -502,13 +510,14 @@ impl Shard {
     /// See [`SubmitError`]. Only [`SubmitError::Unknown`] is indefinite.
     pub async fn submit(
         &self,
-        batch: Batch,
+        mut batch: Batch,
         mut out: Box<dyn ReplySink>,
     ) -> Result<Box<dyn ReplySink>, SubmitError> {
         let (replica, asker) = (&self.0.replica, (out.author(), out.busy_after()));
         if let Some(busy) = replica.scripts.busy(|| asker) {
             return Err(SubmitError::Busy(busy));
         }
+        replica.take_precautions(&mut batch);
         let is_tried = batch.runs_lua() && replica.active_level().supports(Feature::ScriptEffects);
         let only_reads = is_tried && batch.may_only_read() && !replica.scripts.probably_writes(&batch);
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
@@ -577,7 +586,7 @@ impl Shard {
     }
 
     /// Waits for the outcome of a batch until the write time-out, or until it gets BUSY. The time of long trials does not count, and neither does
-    /// as much again for applying their writes.
+    /// as much again for applying their writes. A long command in the log extends the time-out.
     async fn outcome<T>(
         &self,
         mut replied: oneshot::Receiver<Result<T, SubmitError>>,
@@ -587,6 +596,7 @@ impl Shard {
         let scripts = &self.0.replica.scripts;
         let (began, stalled_before) = (tokio::time::Instant::now(), scripts.stalled_in_all());
         let mut left = self.0.write_timeout;
+        let mut timeouts = 1;
         while !left.is_zero() {
             let until_busy =
                 busy_after.saturating_sub(scripts.stalled(client).map_or(Duration::ZERO, |(time, _)| time));
@@ -599,7 +609,12 @@ impl Shard {
                 return Err(SubmitError::Busy(busy));
             }
             let stalled = scripts.stalled_in_all().saturating_sub(stalled_before);
-            left = (self.0.write_timeout + 2 * stalled).saturating_sub(began.elapsed());
+            left = (timeouts * self.0.write_timeout + 2 * stalled).saturating_sub(began.elapsed());
+            if left.is_zero() && timeouts < MAX_TIMEOUTS && self.0.replica.is_applying() && self.holds_lease()
+            {
+                timeouts += 1;
+                left = self.0.write_timeout;
+            }
         }
         Err(if cancellation.cancel() { SubmitError::TimedOut } else { SubmitError::Unknown })
     }

@@ -337,6 +337,10 @@ impl Surroundings for Watch {
         next(last)
     }
 
+    fn clock_ahead_ms(&self) -> Option<u64> {
+        self.scripts.clock.ahead_ms()
+    }
+
     fn console(&self) -> Option<&dyn DebugConsole> {
         self.console.as_deref()
     }

@@ -160,6 +160,7 @@ mod tests {
             failed: failed.map(str::to_owned),
         };
         Description {
+            read_mode: String::new(),
             server_hex: String::new(),
             cluster_id: cluster.then(|| "c".to_owned()),
             server_id: 1,

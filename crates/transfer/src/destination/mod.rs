@@ -75,6 +75,15 @@ impl Target {
         Ok(self.leader(0).run(|connection| connection.info("server", "kvorum_version"))?.is_some())
     }
 
+    /// Fails if the target would shorten the TTLs of imported keys.
+    pub(crate) fn check_clock(&self) -> Result<()> {
+        let ahead_ms = self.leader(0).run(|connection| connection.info("server", "kvorum_clock_ahead_ms"))?;
+        match ahead_ms.and_then(|text| text.parse::<u64>().ok()) {
+            Some(ahead_ms @ 1..) => Err(TargetError::ClockAhead(ahead_ms / 1000).into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if slots have migrated since the discovery. Batches and markers are bound to shards.
     fn check_slots(&self) -> Result<()> {
         if self.slots.is_cluster && self.leader(0).run(Slots::read)?.fingerprint() != self.slots.fingerprint()

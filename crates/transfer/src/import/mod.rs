@@ -160,6 +160,7 @@ impl<'a> Plan<'a> {
     fn new(args: &'a Args) -> Result<Plan<'a>> {
         let selection = args.selection.load(args.flush)?;
         let target = Target::discover(&args.to, args.credentials.load()?)?;
+        target.check_clock()?;
         let existing = match args {
             Args { flush: true, .. } => Existing::Flush,
             Args { replace: true, .. } => Existing::Replace,

@@ -49,6 +49,7 @@ fn plan<'a>(url: &Url, options: &export::Args, args: &'a Args) -> Result<Plan<'a
     let access = options.target_credentials.load(url)?;
     let mut version = redis::rdb_version(&mut Connection::open(&url.address, &access)?)?;
     let target = Target::discover(&args.to, access)?;
+    target.check_clock()?;
     let existing = match options.server {
         export::ServerArgs { flush: true, .. } => Existing::Flush,
         export::ServerArgs { mirror: true, .. } => Existing::Replace,

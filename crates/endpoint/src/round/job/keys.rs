@@ -20,7 +20,7 @@ impl<S: Shards> Job<S> {
         &self,
         routed: &'static RoutedCommand,
         args: Args<'_>,
-        merge: fn(&[Reply]) -> Option<Reply>,
+        merge: impl FnOnce(&[Reply]) -> Option<Reply>,
     ) -> Reply {
         let batch = |slots: &SlotSet| self.routed_batch(routed, slots.to_string().as_bytes(), args);
         let replies = self.cover(Remaining::all_slots(), batch).await;
@@ -61,7 +61,8 @@ impl<S: Shards> Job<S> {
         }
         reply::concatenate(
             &pages,
-            [format!("*2\r\n${}\r\n", cursor.len()).as_bytes(), &cursor, b"\r\n"].concat(),
+            &[format!("*2\r\n${}\r\n", cursor.len()).as_bytes(), &cursor, b"\r\n"].concat(),
+            self.shards.meter(),
         )
     }
 
@@ -77,11 +78,6 @@ impl<S: Shards> Job<S> {
 fn scan_count(args: Args<'_>) -> Option<u64> {
     let option = args[2..].chunks_exact(2).rfind(|option| option[0].eq_ignore_ascii_case(b"count"))?;
     u64::try_from(integer(option[1]).ok()?).ok().filter(|count| *count > 0)
-}
-
-/// Merges the replies of KEYS.
-pub(super) fn concatenate(parts: &[Reply]) -> Option<Reply> {
-    reply::concatenate(parts, Vec::new())
 }
 
 /// Chooses one of the shards' random keys, in proportion to their numbers of keys.

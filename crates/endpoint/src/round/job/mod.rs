@@ -118,7 +118,12 @@ impl<S: Shards> Job<S> {
         let args = &self.command().args()[..];
         JobResult::Done(match kind {
             JobKind::DbSize => self.on_all_slots(&routed::DBSIZE, args, reply::sum).await,
-            JobKind::Keys => self.on_all_slots(&routed::KEYS, args, keys::concatenate).await,
+            JobKind::Keys => {
+                self.on_all_slots(&routed::KEYS, args, |parts| {
+                    reply::concatenate(parts, b"", self.shards.meter())
+                })
+                .await
+            }
             JobKind::RandomKey => self.on_all_slots(&routed::RANDOMKEY, args, keys::choose).await,
             JobKind::FlushDb => self.on_all_slots(&routed::FLUSHDB, args, reply::first).await,
             JobKind::FlushAll => self.on_all_slots(&routed::FLUSHALL, args, reply::first).await,

@@ -9,7 +9,7 @@ mod push;
 use super::job::{JobKind, JobResult};
 use super::reply::Reply;
 use super::split::Merge;
-use super::{Output, RoundOptions, classify};
+use super::{Output, RoundOptions, Shards, classify};
 use crate::{BatchCommand, MAX_BATCH_BYTES, Outcome, Replies, Routes, ShardBatch};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::transaction;
@@ -235,7 +235,7 @@ impl Queue {
     }
 
     /// Passes on the replies that are complete and next in order.
-    pub(super) fn deliver(&mut self, out: &mut impl Output) {
+    pub(super) fn deliver(&mut self, shards: &impl Shards, out: &mut impl Output) {
         self.limit_split_reply(out);
         while self.parts.get(self.head).is_some_and(|part| matches!(part.state, State::Done(_))) {
             self.head += 1;
@@ -249,7 +249,7 @@ impl Queue {
                     replies.push(reply);
                 }
             }
-            let reply = request.merge.apply(request.command, &replies);
+            let reply = request.merge.apply(request.command, &replies, shards);
             drop(replies);
             out.reply(request.command, &reply.encoded, reply.ran);
             self.answered += 1;

@@ -61,6 +61,10 @@ impl Future for Pending {
 impl Shards for Model {
     type Pending = Pending;
 
+    fn meter(&self) -> Box<dyn kvorum_resp::BufferMeter> {
+        Box::new(crate::wire::SizeLimit(usize::MAX))
+    }
+
     fn routes(&self) -> Option<Arc<Routes>> {
         Some(Arc::clone(&self.0.lock().routes))
     }

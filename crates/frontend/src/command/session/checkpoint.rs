@@ -22,6 +22,7 @@ type Names = [BTreeSet<Vec<u8>>; 3];
 #[derive(Debug)]
 pub(crate) struct Checkpoint {
     db: u16,
+    has_rejected_select: bool,
     protocol: Protocol,
     login: Login,
     authenticated: bool,
@@ -54,6 +55,7 @@ impl Session {
         let client = &self.client;
         self.checkpoint = Some(Box::new(Checkpoint {
             db: client.db(),
+            has_rejected_select: self.has_rejected_select,
             protocol: client.protocol(),
             login: client.login(),
             authenticated: self.authenticated,
@@ -145,6 +147,7 @@ impl Session {
         self.replies = checkpoint.replies;
         let client = &self.client;
         client.select(checkpoint.db);
+        self.has_rejected_select = checkpoint.has_rejected_select;
         client.set_protocol(checkpoint.protocol);
         client.set_login(checkpoint.login.clone());
         // The user may have been changed or deleted meanwhile.

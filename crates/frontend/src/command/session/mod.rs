@@ -4,6 +4,7 @@
 //! caller keeps its [`Timing`].
 
 mod checkpoint;
+mod select;
 #[cfg(test)]
 mod tests;
 
@@ -56,6 +57,8 @@ pub(crate) struct Session {
     pub(crate) is_forwarded: bool,
     /// It belongs to the endpoint, in cluster mode.
     pub(crate) checks_slots: bool,
+    /// Its last SELECT has failed.
+    pub(super) has_rejected_select: bool,
     /// The shards that it has written over links, in ascending order.
     pub(crate) written_shards: Vec<ShardId>,
     pub(crate) replies: Replies,
@@ -164,6 +167,7 @@ impl Session {
             caching: Caching::Unset,
             multi: None,
             checkpoint: None,
+            has_rejected_select: false,
             watches: Watches::default(),
             export: Default::default(),
             debugging: Debugging::default(),
@@ -397,7 +401,10 @@ impl Session {
             return Action::Queue(command);
         }
         match command.run {
-            Run::Read(_) | Run::Write(_) => Action::Run(command),
+            Run::Read(_) | Run::Write(_) => match self.check_database(command, port) {
+                Ok(()) => Action::Run(command),
+                Err(error) => Action::Refuse { command: Some(command), error },
+            },
             Run::Server(_) | Run::Container => {
                 let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order(port)
                     || self.needs_checkpoint(command)
@@ -527,6 +534,7 @@ impl Session {
         self.muted = false;
         self.multi = None;
         self.forget_watched();
+        self.has_rejected_select = false;
         // An empty name is never refused.
         let _ = self.set_name(b"", port);
         let client = &self.client;

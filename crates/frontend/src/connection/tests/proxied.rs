@@ -27,6 +27,8 @@ impl Upstream for Discovered {
         Box::pin(pending())
     }
 
+    fn report_select(&self, _: &Arc<Peer>, _: &[u8]) {}
+
     fn run(
         &self,
         _: &Arc<Peer>,

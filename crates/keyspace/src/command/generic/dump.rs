@@ -38,6 +38,9 @@ pub(super) fn dump(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
         if len + copy_bytes > most_bytes {
             return Err(Error::OVER_SERVER_MEMORY);
         }
+        reader.keyspace().hold(len + copy_bytes)?;
+    } else {
+        reader.keyspace().hold(4 * size)?;
     }
     out.bulk(&rdb::dump(record.value, record.form, format, len));
     Ok(())
@@ -64,7 +67,7 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
     writer.admit_result(args[1], value.content().size_at(writer.rules().level))?;
     let deadline = match ttl {
         0 => None,
-        ttl if options.absolute => Some(ttl),
+        ttl if options.absolute => Some(writer.keyspace().clock_offset().to_shard_signed(ttl)),
         // A time that is too large wraps into the past, as in Redis.
         ttl => Some(ttl.wrapping_add_unsigned(writer.now_ms())),
     };

@@ -7,6 +7,7 @@ mod scan;
 mod sort;
 mod transfer;
 
+use super::expiry::Origin;
 use super::{
     Command, Run, Work,
     expiry::{Conditions, Expiry},
@@ -158,7 +159,7 @@ pub(super) static COMMANDS: &[Command] =
             .about("generic", "2.8.0", "Scans the keys with a cursor"),
         cluster_scan::CLUSTERSCAN,
         object::OBJECT,
-    write("sort", -2, sort::sort).flags("denyoom movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Sorts the elements of a list, set or sorted set"),
+    write("sort", -2, sort::sort).flags("denyoom movablekeys sorts stores_result").keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Sorts the elements of a list, set or sorted set"),
     read("sort_ro", -2, sort::sort_ro).flags("movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]").about("generic", "7.0.0", "Sorts a list, set or sorted set, read-only"),
     ];
 
@@ -212,7 +213,7 @@ fn expire_by(
     out: &mut dyn Sink,
 ) -> Outcome {
     let conditions = Conditions::parse(&args[3..])?;
-    let deadline = expiry.deadline(args[2], writer.now_ms(), command)?;
+    let deadline = expiry.deadline(args[2], Origin::of(writer), command)?;
     let key = writer.key(args[1]);
     let set = match writer.get(key) {
         Some(record) => conditions.allow(record.deadline_ms, deadline),
@@ -237,12 +238,14 @@ fn pttl(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 }
 
 fn expiretime(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    out.int(time_of(reader, args[1], |deadline| (deadline + 500) / 1000));
+    out.int(time_of(reader, args[1], |deadline| {
+        (reader.keyspace().clock_offset().to_wall(deadline) + 500) / 1000
+    }));
     Ok(())
 }
 
 fn pexpiretime(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    out.int(time_of(reader, args[1], |deadline| deadline));
+    out.int(time_of(reader, args[1], |deadline| reader.keyspace().clock_offset().to_wall(deadline)));
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use super::{COMMANDS, number};
 use crate::value::HELD_MEMBER_BYTES;
+use crate::value::collect_within;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{Command, partial_sort::sort_first, work::SHORT},
@@ -175,6 +176,7 @@ fn sorted<'a>(
         reader.keyspace().admit_scratch(record.value.texts(), SORTED_BYTES)?;
     }
     let elements = if options.keeps_order && !needs_order {
+        reader.keyspace().hold(wanted.len().min(record.value.texts()) * HELD_MEMBER_BYTES)?;
         elements(record.value, wanted, options.is_descending)?
     } else {
         let all = elements(record.value, 0..usize::MAX, false)?;
@@ -188,9 +190,14 @@ fn sorted<'a>(
             arrange(abbreviated((0..all.len()).map(weight)), weight, wanted, options, is_stable)
         } else {
             let parse = |text| parse(text, &reader.keyspace().rules);
-            let numbers = (0..all.len()).map(|n| Ok((ordered(weight(n).map_or(Ok(0.0), parse)?), n)));
-            arrange(numbers.collect::<Result<_, Error>>()?, |n| &*all[n], wanted, options, true)
+            let mut numbers = Vec::with_capacity(all.len());
+            for n in 0..all.len() {
+                numbers.push((ordered(weight(n).map_or(Ok(0.0), parse)?), n));
+            }
+            arrange(numbers, |n| &*all[n], wanted, options, true)
         };
+        // The result takes their share of the scratch space.
+        drop(weights);
         order.into_iter().map(|(_, n)| all[n].clone()).collect()
     };
     if options.get.is_empty() {
@@ -199,6 +206,7 @@ fn sorted<'a>(
     let get: Vec<Pattern<'_>> = options.get.iter().map(|pattern| Pattern::parse(pattern)).collect();
     let count = elements.len().saturating_mul(get.len());
     reader.keyspace().admit_scratch(count, HELD_MEMBER_BYTES)?;
+    reader.keyspace().hold((elements.len() + count) * HELD_MEMBER_BYTES)?;
     let mut values = Vec::with_capacity(count);
     values.extend(elements.iter().flat_map(|element| get.iter().map(move |get| get.value(reader, element))));
     Ok(values)
@@ -207,20 +215,25 @@ fn sorted<'a>(
 /// The elements with these ranks in the collection's own order. That of a set is never reversed.
 fn elements(value: ValueRef<'_>, ranks: Range<usize>, is_reversed: bool) -> Result<Vec<Member<'_>>, Error> {
     let (skipped, most) = (ranks.start, ranks.len());
+    let take = |left: usize, all: &mut dyn Iterator<Item = _>| {
+        collect_within(most.min(left), all.take(most.min(left)))
+    };
     Ok(match value {
         ValueRef::List(list) => {
             let left = list.len().saturating_sub(skipped);
             match is_reversed {
-                true => list.iter_back(left).take(most.min(left)).collect(),
-                false => list.iter(skipped).take(most.min(left)).collect(),
+                true => take(left, &mut list.iter_back(left)),
+                false => take(left, &mut list.iter(skipped)),
             }
         }
         ValueRef::SortedSet(scored) => {
             let left = scored.len().saturating_sub(skipped);
             let entries = if is_reversed { scored.iter_back(left) } else { scored.iter(skipped) };
-            entries.take(most.min(left)).map(|(member, _)| Member::Text(member)).collect()
+            take(left, &mut entries.map(|(member, _)| Member::Text(member)))
         }
-        ValueRef::Set(members) => members.iter().skip(skipped).take(most).collect(),
+        ValueRef::Set(members) => {
+            take(members.len().saturating_sub(skipped), &mut members.iter().skip(skipped))
+        }
         _ => return Err(Error::WRONG_TYPE),
     })
 }
@@ -286,7 +299,12 @@ pub(super) fn sort(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
         let reader = writer.reader();
         let found = sorted(&reader, args[1], &options)?;
         let texts = || found.iter().map(|value| value.as_deref().unwrap_or_default());
-        writer.admit_collection(destination, Encoding::List, texts().map(<[u8]>::len))?;
+        writer.admit_collection(
+            destination,
+            Encoding::List,
+            texts().map(<[u8]>::len),
+            found.len() * HELD_MEMBER_BYTES,
+        )?;
         (found.len(), list::build(texts()))
     };
     // Redis sorts only skiplists. Without STORE, the command is a read, which cannot convert its source.

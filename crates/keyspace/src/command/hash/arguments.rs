@@ -5,6 +5,7 @@
 
 use super::level_2;
 use crate::argv::lowercase;
+use crate::command::expiry::Origin;
 use crate::{
     Args, Error, Outcome,
     command::{
@@ -48,18 +49,23 @@ pub(super) struct Arguments<'a> {
 
 impl<'a> Arguments<'a> {
     /// Parses the arguments after the key. The arity has been checked.
-    pub(super) fn parse(args: Args<'a>, syntax: Syntax, now_ms: u64, rules: &Rules) -> Result<Self, Error> {
+    pub(super) fn parse(
+        args: Args<'a>,
+        syntax: Syntax,
+        origin: Origin,
+        rules: &Rules,
+    ) -> Result<Self, Error> {
         if !rules.follows_8_6() {
-            return level_2::parse(args, syntax, now_ms);
+            return level_2::parse(args, syntax, origin);
         }
         let mut parsed = Arguments::default();
         match syntax {
             Syntax::Show | Syntax::Change => parsed.fields = only_fields(args)?,
             Syntax::Expire(expiry, command) => {
-                parsed.set_deadline(expiry, args[0], now_ms, command)?;
+                parsed.set_deadline(expiry, args[0], origin, command)?;
                 parsed.read_conditions(&args[1..])?;
             }
-            Syntax::GetEx | Syntax::SetEx => parsed.read_options(args, syntax == Syntax::SetEx, now_ms)?,
+            Syntax::GetEx | Syntax::SetEx => parsed.read_options(args, syntax == Syntax::SetEx, origin)?,
         }
         if parsed.fields.is_empty() {
             return Err(MISSING_FIELDS);
@@ -88,7 +94,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// The fields and options of HGETEX, or with `sets` of HSETEX, in any order.
-    fn read_options(&mut self, mut rest: Args<'a>, sets: bool, now_ms: u64) -> Outcome {
+    fn read_options(&mut self, mut rest: Args<'a>, sets: bool, origin: Origin) -> Outcome {
         let (command, fixed, words) = if sets { ("hsetex", "KEEPTTL", 2) } else { ("hgetex", "PERSIST", 1) };
         let conflict = || {
             Error::owned(format!("ERR Only one of EX, PX, EXAT, PXAT or {fixed} arguments can be specified"))
@@ -120,7 +126,7 @@ impl<'a> Arguments<'a> {
                         return Err(conflict());
                     }
                     let time = rest.split_off_first().ok_or(Error::new("ERR missing expire time"))?;
-                    self.set_deadline(expiry, time, now_ms, command)?;
+                    self.set_deadline(expiry, time, origin, command)?;
                 }
             }
         }
@@ -130,11 +136,11 @@ impl<'a> Arguments<'a> {
         Ok(())
     }
 
-    fn set_deadline(&mut self, expiry: Expiry, time: &[u8], now_ms: u64, command: &str) -> Outcome {
+    fn set_deadline(&mut self, expiry: Expiry, time: &[u8], origin: Origin, command: &str) -> Outcome {
         if number::integer(time)? < 0 {
             return Err(Error::new("ERR invalid expire time, must be >= 0"));
         }
-        self.deadline = Some(Ok(expiry.natural_deadline(time, now_ms, command)?));
+        self.deadline = Some(Ok(expiry.natural_deadline(time, origin, command)?));
         Ok(())
     }
 }

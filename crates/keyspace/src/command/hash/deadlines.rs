@@ -4,6 +4,7 @@ use super::{
     arguments::{Arguments, Syntax},
     of_record, read_hash, remove, set,
 };
+use crate::command::expiry::Origin;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::expiry::Expiry,
@@ -27,7 +28,7 @@ type Changed<'a> = BTreeMap<&'a [u8], usize>;
 
 /// The arguments of a write. Redis reports a wrong type before their errors, except in HSETEX.
 fn parse<'a>(writer: &Writer<'_>, args: Args<'a>, syntax: Syntax) -> Result<Arguments<'a>, Error> {
-    let parsed = Arguments::parse(&args[2..], syntax, writer.now_ms(), writer.rules());
+    let parsed = Arguments::parse(&args[2..], syntax, Origin::of(writer), writer.rules());
     if parsed.is_err() && syntax != Syntax::SetEx && writer.rules().follows_8_6() {
         of_record(writer.reader().peek(args[1]))?;
     }
@@ -122,7 +123,7 @@ pub(super) fn hpexpireat(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
 /// Replies with a number for the deadline of each field.
 fn show(reader: &Reader<'_>, args: Args<'_>, number: impl Fn(u64) -> u64, out: &mut dyn Sink) -> Outcome {
     let rules = &reader.keyspace().rules;
-    let parsed = Arguments::parse(&args[2..], Syntax::Show, reader.now_ms(), rules);
+    let parsed = Arguments::parse(&args[2..], Syntax::Show, Origin::default(), rules);
     if parsed.is_err() && rules.follows_8_6() {
         read_hash(reader, args[1])?;
     }
@@ -153,11 +154,11 @@ pub(super) fn hpttl(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
 }
 
 pub(super) fn hexpiretime(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    show(reader, args, |deadline| seconds(reader, deadline), out)
+    show(reader, args, |deadline| seconds(reader, reader.keyspace().clock_offset().to_wall(deadline)), out)
 }
 
 pub(super) fn hpexpiretime(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    show(reader, args, |deadline| deadline, out)
+    show(reader, args, |deadline| reader.keyspace().clock_offset().to_wall(deadline), out)
 }
 
 pub(super) fn hpersist(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

@@ -1,6 +1,7 @@
 //! The arguments of the hash field TTL commands below level 3, with the syntax and errors of Valkey 9.1. The corpus freezes this.
 
 use super::arguments::{Arguments, Syntax};
+use crate::command::expiry::Origin;
 use crate::{
     Args, Error,
     command::{
@@ -13,7 +14,7 @@ const NUMBER_OF_FIELDS: Error =
     Error::new("ERR numfields should be greater than 0 and match the provided number of fields");
 
 /// Parses the arguments after the key. The time of HGETEX and HSETEX is checked later, after the key's type.
-pub(super) fn parse(args: Args<'_>, syntax: Syntax, now_ms: u64) -> Result<Arguments<'_>, Error> {
+pub(super) fn parse(args: Args<'_>, syntax: Syntax, origin: Origin) -> Result<Arguments<'_>, Error> {
     let mut parsed = Arguments::default();
     parsed.fields = match syntax {
         Syntax::Show => fields(args, 1, Error::SYNTAX)?,
@@ -21,13 +22,13 @@ pub(super) fn parse(args: Args<'_>, syntax: Syntax, now_ms: u64) -> Result<Argum
         Syntax::Expire(expiry, command) => {
             let (options, rest) = split_options(&args[1..]);
             parsed.conditions = Conditions::parse(options)?;
-            parsed.deadline = Some(Ok(expiry.natural_deadline(args[0], now_ms, command)?));
+            parsed.deadline = Some(Ok(expiry.natural_deadline(args[0], origin, command)?));
             fields(rest, 1, NUMBER_OF_FIELDS)?
         }
         Syntax::GetEx | Syntax::SetEx => {
             let sets = syntax == Syntax::SetEx;
             let (options, rest) = split_options(args);
-            parsed = parse_options(options, sets, now_ms)?;
+            parsed = parse_options(options, sets, origin)?;
             fields(rest, if sets { 2 } else { 1 }, NUMBER_OF_FIELDS)?
         }
     };
@@ -52,7 +53,7 @@ fn split_options(args: Args<'_>) -> (Args<'_>, Args<'_>) {
 }
 
 /// The options of HGETEX, or with `sets` of HSETEX.
-fn parse_options(mut options: Args<'_>, sets: bool, now_ms: u64) -> Result<Arguments<'_>, Error> {
+fn parse_options(mut options: Args<'_>, sets: bool, origin: Origin) -> Result<Arguments<'_>, Error> {
     let mut parsed = Arguments::default();
     let command = if sets { "hsetex" } else { "hgetex" };
     let keeps: &[u8] = if sets { b"keepttl" } else { b"persist" };
@@ -68,7 +69,7 @@ fn parse_options(mut options: Args<'_>, sets: bool, now_ms: u64) -> Result<Argum
             word => {
                 let expiry = Expiry::of_option(word).filter(|_| !has_life).ok_or(Error::SYNTAX)?;
                 let [time, rest @ ..] = rest else { return Err(Error::SYNTAX) };
-                parsed.deadline = Some(expiry.natural_deadline(time, now_ms, command));
+                parsed.deadline = Some(expiry.natural_deadline(time, origin, command));
                 options = rest;
             }
         }

@@ -3,7 +3,7 @@
 use super::errors::{BAD_INTEGER, WRONG_KEY_TYPE};
 use crate::access::module::{Edit, ModuleEvent};
 use crate::command::{number, series::wrong_arity};
-use crate::{Args, Error, Keyspace, Reader, Writer};
+use crate::{Args, Error, Feature, FeatureLevel, Keyspace, Reader, Writer};
 use kvorum_json::{Budget, Document, Path};
 use std::borrow::Cow;
 
@@ -17,10 +17,23 @@ const ARGUMENT_OVERHEAD: usize = 128;
 pub(super) fn budget(keyspace: &Keyspace, args: Args<'_>) -> Budget {
     let own_bytes = args.iter().map(|arg| ARGUMENT_FACTOR * (arg.len() + ARGUMENT_OVERHEAD)).sum();
     let scratch_bytes = usize::try_from(keyspace.scratch_bytes()).unwrap_or(usize::MAX);
-    Budget::new(
+    let mut budget = Budget::new(
         scratch_bytes.saturating_add(own_bytes),
         keyspace.allowance().bytes().saturating_add(own_bytes),
-    )
+    );
+    if keyspace.rules.level.supports(Feature::MeteredJsonSearch) {
+        budget.meter_searches();
+    }
+    budget
+}
+
+/// A read is limited by the server's pool, which cannot reject a write.
+pub(super) fn write_budget(writer: &Writer<'_>, args: Args<'_>) -> Budget {
+    let mut budget = budget(writer.keyspace(), args);
+    if writer.rules().level.supports(Feature::PeakMemory) {
+        budget.limit_peak();
+    }
+    budget
 }
 
 pub(super) fn document<'a>(reader: &'a Reader<'_>, key: &[u8]) -> Result<Option<Cow<'a, Document>>, Error> {
@@ -37,7 +50,7 @@ pub(super) fn edit(
     path: &[u8],
     change: Change<'_>,
 ) -> Result<bool, Error> {
-    let mut budget = budget(writer.keyspace(), args);
+    let mut budget = write_budget(writer, args);
     let event = ModuleEvent::notified(event, &args[2..]);
     writer
         .edit_module(args[1], event, |document, _| {

@@ -1,6 +1,6 @@
 //! Writes that can create or delete a key.
 
-use super::access::{at_most, budget, edit, path_or_root};
+use super::access::{at_most, edit, path_or_root, write_budget};
 use super::errors::{NOT_AT_ROOT, WRONG_KEY_TYPE};
 use crate::access::module::{Edit, ModuleEvent};
 use crate::command::series::wrong_arity;
@@ -21,7 +21,7 @@ pub(super) fn set(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -
         && condition != Condition::IfAbsent
         && let Ok(Some(old_bytes)) = writer.module::<Document>(args[1]).map(|old| Some(old?.allocated()))
     {
-        let budget = &mut budget(writer.keyspace(), args);
+        let budget = &mut write_budget(writer, args);
         let value = Document::parse_within(args[3], budget)?;
         budget.resize(old_bytes, value.allocated())?;
         writer.put_module(args[1], ModuleEvent::notified("json.set", &args[2..]), value)?;
@@ -56,7 +56,7 @@ fn store(
         Ok(is_stored.into())
     })?;
     if !exists {
-        let budget = &mut budget(writer.keyspace(), args);
+        let budget = &mut write_budget(writer, args);
         let value = Document::parse_within(args[3], budget)?;
         if condition != Condition::IfPresent {
             admit_creation(args[2], &value, budget)?;
@@ -81,7 +81,7 @@ fn admit_creation(path: &[u8], value: &Document, budget: &mut Budget) -> Outcome
 /// Works on clones, so an error changes nothing. As in Redis, a value whose parent did not exist before the command is skipped.
 pub(super) fn set_all(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (triples, []) = args[1..].as_chunks::<3>() else { return Err(wrong_arity(args)) };
-    let budget = &mut budget(writer.keyspace(), args);
+    let budget = &mut write_budget(writer, args);
     let mut drafts = BTreeMap::new();
     let mut stored = Vec::new();
     for triple @ [key, path, text] in triples {

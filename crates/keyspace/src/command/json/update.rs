@@ -8,10 +8,15 @@ use super::inspect::write_number;
 use crate::access::module::Edit;
 use crate::command::series::wrong_arity;
 use crate::{Args, Error, Outcome, Sink, Writer};
+use crate::{Feature, FeatureLevel};
 use kvorum_json::{Arithmetic, Document, Number, Path, View};
 use smallvec::SmallVec;
 
 pub(super) fn clear(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    // A command that fails in a trial stays out of the log.
+    if writer.rules().level.supports(Feature::StrictJsonArity) || writer.context().logs_effects() {
+        at_most(args, 3)?;
+    }
     update(writer, "json.clear", args, &mut |document, path, budget| {
         let count = document.clear(path, budget)?;
         out.count(count);

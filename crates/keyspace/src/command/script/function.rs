@@ -85,8 +85,7 @@ fn fcall(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     let (stored, function) = data.keyspace().scripts.function(args[1]).ok_or(NOT_FOUND)?;
     let (stored, name, permissions) = (Arc::clone(stored), function.name.clone(), Some(function.flags));
     let (keys, others) = split(args, BAD_NUMBER)?;
-    let version = data.keyspace().scripts.version();
-    let library = data.context().run(!stored.is_compiled(version), || stored.compiled(version))?;
+    let library = data.keyspace().scripts.compiled_library(&stored, data.context())?;
     // A library that was loaded at level 1 may register other functions when it sees another version.
     if !library.has(&name) {
         return Err(NOT_FOUND);

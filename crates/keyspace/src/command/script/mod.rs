@@ -133,7 +133,8 @@ fn eval(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     match (&mut data, replication) {
         (Data::Writes(writer), ScriptReplication::Effects(_)) => {
             writer.savepoint();
-            if is_new {
+            // On a full server, the script runs from this server's cache, and a failover loses it.
+            if is_new && writer.keyspace().admit_growth(args[1].len()).is_ok() {
                 records::add_script(writer, args[1], false)?;
             }
         }

@@ -10,6 +10,7 @@ use crate::access::supervisor::ScriptMemory;
 use crate::{
     Args, Called, Error, Halt, Outcome, Reader, Run, SLOTS, Sink, Slot, Supervisor,
     command::{Command, Flags, routed, work},
+    scratch,
 };
 use kvorum_script::{Answer, Budget, End, Host, Level, Protocol, Reply, Watchdog};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,6 +41,8 @@ pub(super) fn run(
     call: Call<'_>,
     out: &mut dyn Sink,
 ) -> Outcome {
+    // The reservation for compiling would otherwise last as long as the script.
+    scratch::release();
     let level = data.keyspace().rules.level;
     let (setting, free) = (data.keyspace().limits().supervised_memory, data.keyspace().scratch_bytes());
     let access = Access::new(data, call.permissions, call.keys);
@@ -153,21 +156,25 @@ impl Supervised<'_, '_, '_> {
             (Run::Write(run), Data::Writes(writer)) => writer.with_db(*db, |writer| {
                 self.supervisor.record_write();
                 writer.admit_part(command, args)?;
+                writer.admit_expiry(command, args)?;
                 let is_long = is_long(&writer.reader());
-                let outcome = context.run(is_long, || writer.run_recorded(run, args, reply));
+                let outcome = context.run(is_long, || writer.try_recorded((command, run), args, reply));
+                scratch::release();
+                let Some(outcome) = outcome else {
+                    self.supervisor.run_out_of_memory();
+                    return Ok(());
+                };
                 match writer.keyspace().journal.as_deref() {
-                    Some(journal)
-                        if journal.recorded_bytes() > self.effect_bytes
-                            || !writer.keyspace().trial_fits() =>
-                    {
+                    Some(journal) if journal.recorded_bytes() > self.effect_bytes => {
                         self.supervisor.halt(Halt::Effects)
+                    }
+                    Some(journal) if !writer.keyspace().trial_fits() => {
+                        let is_retention = journal.retained_bytes() > journal.recorded_bytes();
+                        self.supervisor.halt(if is_retention { Halt::Copies } else { Halt::Effects })
                     }
                     Some(journal)
                         if journal.saved_bytes() > self.memory
-                            || !self.supervisor.hold(
-                                ScriptMemory::Journal,
-                                journal.saved_bytes() + journal.recorded_bytes(),
-                            ) =>
+                            || !self.supervisor.hold_trial(writer.keyspace()) =>
                     {
                         self.supervisor.halt(Halt::Memory)
                     }
@@ -200,7 +207,8 @@ impl Supervised<'_, '_, '_> {
                 reply.ok();
             }
             (b"time", []) => {
-                let now_us = self.supervisor.surroundings.now_us();
+                let offset_us = 1000 * self.access.data.keyspace().clock_offset().0;
+                let now_us = self.supervisor.surroundings.now_us().saturating_sub(offset_us);
                 reply.array(2);
                 for number in [now_us / 1_000_000, now_us % 1_000_000] {
                     reply.bulk(itoa::Buffer::new().format(number).as_bytes());
@@ -237,6 +245,7 @@ impl Host for Supervised<'_, '_, '_> {
         let mut reply = Collector::limited(protocol, self.memory);
         reply.supervisor = Some(Rc::clone(self.supervisor));
         let outcome = self.run(arguments, &mut reply);
+        scratch::release();
         self.supervisor.release(ScriptMemory::Reply);
         if reply.is_cut() {
             self.supervisor.halt(Halt::Memory);

@@ -1,6 +1,7 @@
 //! Samples and labels as replies, and the limit of their size.
 
 pub use crate::access::budget::MAX_REPLY_BYTES;
+use crate::access::budget::reserve;
 use crate::value::series::integer;
 use crate::value::series::query::Rows;
 use crate::{Error, Outcome, Reader, Sink};
@@ -14,20 +15,23 @@ pub const TOO_LARGE: Error = Error::new(
 
 /// The bytes that a result may still take: 8 for each timestamp and value, and the texts.
 #[derive(Clone)]
-pub(super) struct Room(usize);
+pub(super) struct Room {
+    left: usize,
+    taken: usize,
+}
 
 impl Room {
     pub(super) fn of(reader: &Reader<'_>) -> Room {
-        Room(reader.keyspace().reply_bytes())
+        Room { left: reader.keyspace().reply_bytes(), taken: 0 }
     }
 
     pub(super) fn at_most(self, bytes: u64) -> Room {
-        Room(self.0.min(bytes as usize))
+        Room { left: self.left.min(bytes as usize), ..self }
     }
 
     /// Number of rows that fit, with `width` values each.
     pub(super) fn rows(&self, width: usize) -> usize {
-        self.0 / (8 * (1 + width))
+        self.left / (8 * (1 + width))
     }
 
     pub(super) fn take_rows(&mut self, rows: usize, width: usize) -> Outcome {
@@ -35,8 +39,14 @@ impl Room {
     }
 
     pub(super) fn take(&mut self, bytes: usize) -> Outcome {
-        self.0 = self.0.checked_sub(bytes).ok_or(TOO_LARGE)?;
-        Ok(())
+        self.left = self.left.checked_sub(bytes).ok_or(TOO_LARGE)?;
+        self.taken += bytes;
+        self.expect_rows(0, 0)
+    }
+
+    /// Reserves memory before up to this many rows are built. A vector that grows takes three times its content.
+    pub(super) fn expect_rows(&self, rows: usize, width: usize) -> Outcome {
+        reserve(3 * (self.taken + rows.saturating_mul(8 * (1 + width)).min(self.left)))
     }
 }
 

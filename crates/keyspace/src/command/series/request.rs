@@ -128,6 +128,7 @@ impl Request {
         room: &mut Room,
     ) -> Result<Rows, Error> {
         let view = rules::view(reader, key, series, self.with_latest);
+        room.expect_rows(self.query.max_rows(view.series), self.width(list))?;
         let rows = self.query.run(&view, &self.aggregators[list], room.rows(self.width(list)) + 1);
         room.take_rows(rows.times.len(), self.width(list))?;
         Ok(rows)

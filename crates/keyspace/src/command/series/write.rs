@@ -254,7 +254,7 @@ fn timestamp(writer: &Writer<'_>, text: &[u8]) -> Result<u64, Error> {
     match number::parse(text) {
         Some(time @ 0..) => Ok(time.cast_unsigned()),
         Some(_) => Err(Error::new("ERR TSDB: invalid timestamp, must be a nonnegative integer")),
-        None if text == b"*" => Ok(writer.now_ms().min(MAX_TIME)),
+        None if text == b"*" => Ok(writer.wall_ms().min(MAX_TIME)),
         None => Err(Error::new("ERR TSDB: invalid timestamp")),
     }
 }

@@ -67,6 +67,12 @@ fn digest_value(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
 /// The address is derived from the key's hash. It has no meaning, but differs between keys.
 fn object(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let record = reader.peek(args[2]).ok_or(Error::NO_SUCH_KEY)?;
+    // Other types are measured in pieces.
+    reader.keyspace().hold(match record.value {
+        ValueRef::String(string) => 2 * string.len(),
+        ValueRef::Module(value) => 3 * value.rdb_bytes(),
+        _ => 0,
+    })?;
     out.simple(&format!(
         "Value at:{:#x} refcount:{} encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}",
         reader.hash_of(args[2]) >> 16 | 1,

@@ -19,7 +19,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("[ASYNC | SYNC]")
         .about("server", "1.0.0", "Empties all databases"),
     write("flushdb", -1, flushdb)
-        .flags("audited all_keys")
+        .flags("audited all_keys flushes_database")
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")

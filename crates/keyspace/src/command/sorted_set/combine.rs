@@ -1,11 +1,13 @@
 //! Unions, intersections and differences of sorted sets and sets.
 
 use super::reply;
+use crate::value::collect_within;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
     value::{Encoding, Member, Members, Rules, Scored, ValueRef, double, set, sorted_set},
 };
+use crate::{Keyspace, scratch};
 use kvorum_value::allocation::charge;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -107,8 +109,15 @@ struct Combination<'a> {
     aggregate: Aggregate,
     with_scores: bool,
     limit: usize,
-    rules: &'a Rules,
+    /// The most members that it holds at once.
+    held: usize,
+    keyspace: &'a Keyspace,
 }
+
+/// A member with its score, behind the hash by which a union merges it.
+type Entry<'a> = (u32, (Member<'a>, f64));
+
+const HELD_BYTES: usize = charge::<Entry<'_>>(56);
 
 impl<'a> Combination<'a> {
     fn parse(
@@ -121,13 +130,15 @@ impl<'a> Combination<'a> {
             return Err(Error::owned(format!("ERR at least 1 input key is needed for '{name}' command")));
         };
         let (keys, mut options) = args[1..].split_at_checked(count).ok_or(Error::SYNTAX)?;
+        reader.keyspace().hold(2 * count * size_of::<(Source<'_>, f64)>())?;
         let sources = keys.iter().map(|key| Ok((Source::of(reader, key)?, 1.0)));
         let mut parsed = Combination {
             sources: sources.collect::<Result<_, Error>>()?,
             aggregate: Aggregate::Sum,
             with_scores: false,
             limit: usize::MAX,
-            rules: &reader.keyspace().rules,
+            held: 0,
+            keyspace: reader.keyspace(),
         };
         let has_scores = operation != Operation::Difference && used != Use::Count;
         while let [option, rest @ ..] = options {
@@ -160,26 +171,32 @@ impl<'a> Combination<'a> {
             };
         }
         let mut lens = parsed.sources.iter().map(|(source, _)| source.len());
-        let held = match operation {
+        parsed.held = match operation {
             Operation::Union => lens.fold(0, usize::saturating_add),
             Operation::Intersection => lens.min().unwrap_or(0).min(parsed.limit),
             Operation::Difference => lens.next().unwrap_or(0),
         };
         // Sorting takes half as much again.
-        reader.keyspace().admit_scratch(held, 3 * const { charge::<(u32, (Member<'_>, f64))>(56) } / 2)?;
+        reader.keyspace().admit_scratch(parsed.held, 3 * HELD_BYTES / 2)?;
+        if operation == Operation::Union {
+            let bytes = parsed.held * HELD_BYTES;
+            reader.keyspace().hold(bytes + scratch::sort_bytes(bytes))?;
+        }
         Ok(parsed)
     }
 
     /// The members of the result, by score and name.
-    fn sorted(self, operation: Operation) -> Vec<(Member<'a>, f64)> {
+    fn sorted(self, operation: Operation) -> Vec<Entry<'a>> {
         let mut result = self.run(operation);
-        result
-            .sort_unstable_by(|(a, score_a), (b, score_b)| sorted_set::compare((a, *score_a), (b, *score_b)));
+        result.sort_unstable_by(|(_, (a, score_a)), (_, (b, score_b))| {
+            sorted_set::compare((a, *score_a), (b, *score_b))
+        });
         result
     }
 
     /// The members of the result, in any order.
-    fn run(mut self, operation: Operation) -> Vec<(Member<'a>, f64)> {
+    fn run(mut self, operation: Operation) -> Vec<Entry<'a>> {
+        let rules: &Rules = &self.keyspace.rules;
         let weighted = |score: f64, weight: f64| number_or_zero(score * weight);
         // Scores are added in the order that Redis has, because the order decides how a sum is rounded.
         if operation != Operation::Difference {
@@ -188,14 +205,15 @@ impl<'a> Combination<'a> {
         let Some(((first, first_weight), others)) = self.sources.split_first() else { return Vec::new() };
         match operation {
             Operation::Difference => {
-                let all = others.iter().flat_map(|(source, _)| source.iter()).map(|(member, _)| member);
+                let fits = |bytes| self.keyspace.can_spare(self.held * HELD_BYTES + bytes);
+                let all = || others.iter().flat_map(|(source, _)| source.iter()).map(|(member, _)| member);
                 let merged =
-                    set::merged(first.len(), others.iter().map(|(source, _)| source.len()), all, self.rules);
+                    set::merged(first.len(), others.iter().map(|(source, _)| source.len()), all, fits, rules);
                 let is_left = |(member, _): &(Member<'_>, f64)| match &merged {
                     Some(others) => others.get(member).is_none(),
                     None => !others.iter().any(|(source, _)| source.score(member).is_some()),
                 };
-                first.iter().filter(is_left).collect()
+                collect_within(self.held, first.iter().filter(is_left).map(|entry| (0, entry)))
             }
             Operation::Intersection => {
                 let in_all = |(member, score): (Member<'a>, f64)| {
@@ -204,17 +222,16 @@ impl<'a> Combination<'a> {
                         // May be NaN; then a sum is 0, and the least and the greatest stay what they were.
                         total = self.aggregate.of(total, source.score(&member)? * weight);
                     }
-                    Some((member, total))
+                    Some((0, (member, total)))
                 };
-                first.iter().filter_map(in_all).take(self.limit).collect()
+                collect_within(self.held, first.iter().filter_map(in_all).take(self.limit))
             }
             Operation::Union => {
                 let all = self.sources.iter().flat_map(|(source, weight)| {
                     source.iter().map(|(member, score)| (member, weighted(score, *weight)))
                 });
-                let hashed = all.map(|entry| (self.rules.hash(&entry.0), entry));
-                let mut all = Vec::with_capacity(self.sources.iter().map(|(source, _)| source.len()).sum());
-                all.extend(hashed);
+                let hashed = all.map(|entry| (rules.hash(&entry.0), entry));
+                let mut all = collect_within(self.held, hashed);
                 // In the order of hashes, the members of large sources only have to be merged.
                 all.sort_by(|(hash_a, (a, _)), (hash_b, (b, _))| hash_a.cmp(hash_b).then_with(|| a.cmp(b)));
                 all.dedup_by(|(_, (member, score)), (_, (kept, total))| {
@@ -224,7 +241,7 @@ impl<'a> Combination<'a> {
                     }
                     is_same
                 });
-                all.into_iter().map(|(_, entry)| entry).collect()
+                all
             }
         }
     }
@@ -239,7 +256,13 @@ fn show(
     let combination = Combination::parse(reader, &args[1..], (name, operation, Use::Reply))?;
     let with_scores = combination.with_scores;
     let members = combination.sorted(operation);
-    reply(reader.keyspace().rules.level, members.len(), members.into_iter(), with_scores, out);
+    reply(
+        reader.keyspace().rules.level,
+        members.len(),
+        members.into_iter().map(|(_, entry)| entry),
+        with_scores,
+        out,
+    );
     Ok(())
 }
 
@@ -252,13 +275,15 @@ fn store(
     let (len, (form, data)) = {
         let reader = writer.reader();
         let combination = Combination::parse(&reader, &args[2..], (name, operation, Use::Store))?;
+        let held_bytes = combination.held * HELD_BYTES;
         let members = combination.sorted(operation);
         writer.admit_collection(
             args[1],
             Encoding::SortedSet,
-            members.iter().map(|(member, _)| member.len()),
+            members.iter().map(|(_, (member, _))| member.len()),
+            held_bytes,
         )?;
-        let entries = members.iter().map(|(member, score)| (&**member, *score));
+        let entries = members.iter().map(|(_, (member, score))| (&**member, *score));
         (members.len(), sorted_set::build(entries, writer.rules()))
     };
     let key = writer.key(args[1]);

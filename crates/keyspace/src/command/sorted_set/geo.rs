@@ -71,7 +71,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         )
         .about("geo", "6.2.0", "Finds locations in a circle or box"),
     write("geosearchstore", -8, |writer, args, out| store(writer, args, Form::SearchStore, out))
-        .flags("denyoom")
+        .flags("denyoom stores_result")
         .keys(&[key(1, "OW update"), key(2, "RO access")])
         .usage(
             "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
@@ -80,7 +80,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         )
         .about("geo", "6.2.0", "Stores the locations in a circle or box"),
     write("georadius", -6, |writer, args, out| store(writer, args, Form::RadiusStore, out))
-        .flags("denyoom movablekeys")
+        .flags("denyoom movablekeys stores_result")
         .keys(&[key(1, "RO access"), after("STORE", 6), after("STOREDIST", 6)])
         .reads_as(|args| (stores(args, 6) == 0).then_some(&GEORADIUS_RO))
         .refused_in_cluster(|args, _| (stores(args, 6) > 1).then_some(Error::SYNTAX))
@@ -91,7 +91,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         )
         .about("geo", "3.2.0", "Finds or stores locations near a point"),
     write("georadiusbymember", -5, |writer, args, out| store(writer, args, Form::RadiusByMemberStore, out))
-        .flags("denyoom movablekeys")
+        .flags("denyoom movablekeys stores_result")
         .keys(&[key(1, "RO access"), after("STORE", 5), after("STOREDIST", 5)])
         .reads_as(|args| (stores(args, 5) == 0).then_some(&GEORADIUSBYMEMBER_RO))
         .refused_in_cluster(|args, _| (stores(args, 5) > 1).then_some(Error::SYNTAX))
@@ -429,7 +429,7 @@ impl<'a> Search<'a> {
         });
         let most = if self.any { self.count } else { usize::MAX };
         // The vector is copied when it grows, and sorting needs a buffer.
-        let match_bytes = 3 * const { charge::<Found<'_>>(48) };
+        let match_bytes = 3 * FOUND_BYTES;
         let capacity = reader.keyspace().result_bytes() / match_bytes;
         let mut found = Vec::new();
         let mut matches = 0;
@@ -441,12 +441,14 @@ impl<'a> Search<'a> {
                 }
                 self.keep_best(&mut found, true);
             }
+            reader.keyspace().hold((found.len() + 1) * match_bytes)?;
             found.push(one);
         }
         // Redis's order of ties needs all matches at once. The result must not depend on the budget, which the target of a slot
         // migration does not know.
         let always_fits = matches <= SCRATCH_BYTES / match_bytes as u64;
         self.keep_best(&mut found, !(always_fits && reader.keyspace().rules.follows_8_6()));
+        found.shrink_to_fit();
         Ok(found)
     }
 
@@ -490,6 +492,9 @@ impl<'a> Search<'a> {
     }
 }
 
+/// The memory of one result.
+const FOUND_BYTES: usize = charge::<Found<'_>>(48);
+
 fn show(reader: &Reader<'_>, args: Args<'_>, form: Form, out: &mut dyn Sink) -> Outcome {
     let members = of_record(reader.get(args[1]))?;
     let search = Search::parse(args, form, members)?;
@@ -510,7 +515,12 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, form: Form, out: &mut dyn Sink
             return Ok(());
         };
         let lens = found.iter().map(|one| one.member.len());
-        writer.admit_collection(destination, crate::value::Encoding::SortedSet, lens)?;
+        writer.admit_collection(
+            destination,
+            crate::value::Encoding::SortedSet,
+            lens,
+            found.len() * FOUND_BYTES,
+        )?;
         let score = |one: &Found<'_>| if has_distances { one.distance / search.unit } else { one.score };
         let entries = found.iter().map(|one| (one.member, score(one)));
         (destination, found.len(), sorted_set::build(entries, writer.rules()))

@@ -66,7 +66,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]")
         .about("sorted-set", "1.2.0", "Returns a range of a sorted set"),
     write("zrangestore", -5, range::zrangestore)
-        .flags("denyoom")
+        .flags("denyoom stores_result")
         .keys(&[key(1, "OW update"), key(2, "RO access")])
         .work(Work::Part(|value, args| range::selected(value, &args[3..], (None, None))))
         .usage("dst src min:string max:string [BYSCORE | BYLEX] [REV] [LIMIT offset count]")
@@ -174,7 +174,7 @@ pub(super) static COMMANDS: &[Command] = &[
         )
         .about("sorted-set", "6.2.0", "Computes a sorted set union"),
     write("zunionstore", -4, combine::zunionstore)
-        .flags("denyoom movablekeys")
+        .flags("denyoom movablekeys stores_result")
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
@@ -188,7 +188,7 @@ pub(super) static COMMANDS: &[Command] = &[
         )
         .about("sorted-set", "6.2.0", "Computes a sorted set intersection"),
     write("zinterstore", -4, combine::zinterstore)
-        .flags("denyoom movablekeys")
+        .flags("denyoom movablekeys stores_result")
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
@@ -205,7 +205,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("numkeys key [key ...] [WITHSCORES]")
         .about("sorted-set", "6.2.0", "Computes a sorted set difference"),
     write("zdiffstore", -4, combine::zdiffstore)
-        .flags("denyoom movablekeys")
+        .flags("denyoom movablekeys stores_result")
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage("destination numkeys key [key ...]")
         .about("sorted-set", "6.2.0", "Stores a sorted set difference"),

@@ -262,7 +262,7 @@ pub(super) fn zrangestore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn
         let ranks = selection.ranks(members);
         let entries = || members.iter(ranks.start).take(ranks.len());
         let lens = entries().map(|(member, _)| member.len());
-        writer.admit_collection(args[1], crate::value::Encoding::SortedSet, lens)?;
+        writer.admit_collection(args[1], crate::value::Encoding::SortedSet, lens, 0)?;
         (ranks.len(), sorted_set::part(entries(), ranks.len(), writer.rules()))
     };
     let key = writer.key(args[1]);

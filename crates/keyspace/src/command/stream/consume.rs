@@ -100,7 +100,8 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
                 rest
             }
             (b"time", [time, rest @ ..]) => {
-                delivered = Some(integer(time, "ERR Invalid TIME option argument for XCLAIM")?);
+                let wall_ms = integer(time, "ERR Invalid TIME option argument for XCLAIM")?;
+                delivered = Some(writer.keyspace().clock_offset().to_shard_signed(wall_ms));
                 rest
             }
             (b"retrycount", [count, rest @ ..]) => {

@@ -4,6 +4,7 @@ use super::{
     Command, Run, Work, key, no_group_of_key, of_record, reading, reply_entries, reply_entry, reply_id,
 };
 use crate::command::help;
+use crate::value::Rules;
 use crate::{
     Args, Error, Feature, FeatureLevel, Outcome, Reader, Sink,
     command::number,
@@ -108,7 +109,9 @@ fn stream(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
             reply_entries(|| entries.iter(), count, out);
             out.bulk(b"groups");
             out.array(stream.groups().len());
-            stream.groups().for_each(|(name, group)| whole_group((name, group), entries, count, level, out));
+            stream.groups().for_each(|(name, group)| {
+                whole_group((name, group), entries, count, &reader.keyspace().rules, out)
+            });
         }
     }
     Ok(())
@@ -139,9 +142,11 @@ fn whole_group(
     (name, group): (&[u8], &Group),
     entries: &Entries,
     count: usize,
-    level: u16,
+    rules: &Rules,
     out: &mut dyn Sink,
 ) {
+    let level = rules.level;
+    let wall = |shard_ms| rules.limits.clock_offset.to_wall_signed(shard_ms);
     let most = if count == 0 { usize::MAX } else { count };
     let shows_activity = level.supports(Feature::ConsumerActivity);
     out.map(7);
@@ -156,7 +161,7 @@ fn whole_group(
         out.array(4);
         reply_id(pending.id, out);
         out.bulk(group.name(pending.consumer));
-        out.int(pending.delivered_ms);
+        out.int(wall(pending.delivered_ms));
         out.int(pending.deliveries.cast_signed());
     }
     out.bulk(b"consumers");
@@ -166,10 +171,10 @@ fn whole_group(
         out.bulk(b"name");
         out.bulk(name);
         out.bulk(b"seen-time");
-        out.int(group.seen_ms(consumer));
+        out.int(wall(group.seen_ms(consumer)));
         if shows_activity {
             out.bulk(b"active-time");
-            out.int(group.active_ms(consumer));
+            out.int(wall(group.active_ms(consumer)));
         }
         let len = group.len_of(consumer);
         number_field("pel-count", len as u64, out);
@@ -178,7 +183,7 @@ fn whole_group(
         for pending in group.owned(consumer, Id::MIN).take(most).filter_map(|id| group.get(id)) {
             out.array(3);
             reply_id(pending.id, out);
-            out.int(pending.delivered_ms);
+            out.int(wall(pending.delivered_ms));
             out.int(pending.deliveries.cast_signed());
         }
     }

@@ -6,7 +6,7 @@ mod group;
 mod idempotency;
 mod idle;
 mod info;
-mod read;
+pub(super) mod read;
 
 use super::{
     Command, KeySpec, Run, Work, key,
@@ -463,7 +463,7 @@ fn xadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         let text = "ERR The stream has exhausted the last possible ID, unable to add more items";
         return Err(Error::new(text));
     }
-    let id = options.id.after(last, writer.now_ms()).ok_or(Error::new(
+    let id = options.id.after(last, writer.wall_ms()).ok_or(Error::new(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     ))?;
     if fields.iter().map(|text| text.len()).sum::<usize>() > MOST_BYTES {

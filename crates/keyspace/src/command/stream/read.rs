@@ -3,6 +3,7 @@
 use super::{
     change, exact_id, idle, no_group, of_record, reply_entries, reply_entry, reply_id, see_consumer,
 };
+use crate::access::budget::SMALL_BYTES;
 use crate::argv::lowercase;
 use crate::{
     ArgVec, Args, Error, FEATURE_LEVEL, Feature, FeatureLevel, Outcome, Reader, Sink, Writer,
@@ -86,6 +87,13 @@ impl<'a> Request<'a> {
             return Err(Error::new("ERR Missing GROUP option for XREADGROUP"));
         }
         Ok(Request { count, group, is_acknowledged, waits, min_idle_ms, keys, ids })
+    }
+
+    /// The arguments of this request with another COUNT. The last one counts.
+    fn with_count(&self, args: Args<'_>, count: usize) -> Vec<Vec<u8>> {
+        let (options, streams) = args.split_at(args.len() - 2 * self.keys.len() - 1);
+        let count = count.to_string();
+        [options, &[b"COUNT", count.as_bytes()], streams].concat().into_iter().map(<[u8]>::to_vec).collect()
     }
 }
 
@@ -244,7 +252,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         };
         wanted.push((name, after));
     }
-    let limit = if request.count == 0 { usize::MAX } else { request.count };
+    let mut limit = if request.count == 0 { usize::MAX } else { request.count };
     if !request.is_acknowledged {
         let mut names: ArgVec<'_> =
             wanted.iter().filter(|(_, after)| *after == NEW).map(|(name, _)| **name).collect();
@@ -252,7 +260,12 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
             names.sort_unstable();
             names.dedup();
         }
-        admit_pending(writer, names.iter().copied(), group, limit)?;
+        if let Err(error) = admit_pending(writer, names.iter().copied(), group, limit) {
+            let fitting =
+                level.supports(Feature::PartialDelivery).then(|| fitting_count(writer, &names, group));
+            limit = fitting.filter(|count| *count > 0).ok_or(error)?.min(limit);
+            writer.redo_as(|| request.with_count(args, limit));
+        }
     }
     let now_ms = writer.now_ms().cast_signed();
     let mut delivered = Vec::new();
@@ -370,6 +383,40 @@ fn admit_pending<'a>(
     // The new entries are counted only when it matters.
     admit(streams.clone().map(|stream| stream.entries.len().min(limit)).sum())
         .or_else(|_| admit(streams.map(new).sum()))
+}
+
+/// The COUNT that fits into a full shard. A group may always have a few pending entries, because consumers that
+/// acknowledge and delete them are what frees the memory.
+fn fitting_count(writer: &Writer<'_>, names: Args<'_>, group: &[u8]) -> usize {
+    const ALWAYS_PENDING: usize = 1024;
+    let reader = writer.reader();
+    let pending = |name: &&[u8]| Some(reader.peek(name)?.value.stream().ok()?.group(group)?.len());
+    let most_pending = names.iter().filter_map(pending).max().unwrap_or(0);
+    let fitting = writer.keyspace().growth_bytes() / PENDING_CHARGE;
+    fitting.max(ALWAYS_PENDING.saturating_sub(most_pending)).div_ceil(names.len())
+}
+
+/// Below [`Feature::PartialDelivery`]: the arguments of an XREADGROUP with a lower COUNT, if the shard is so full that
+/// it might reject the original ones.
+pub(crate) fn with_fitting_count(
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    free_bytes: usize,
+) -> Option<Vec<Vec<u8>>> {
+    let request = Request::parse(args, true, reader.keyspace().rules.level).ok()?;
+    // Half of the free memory is left for the entries in flight.
+    let count = ((free_bytes / 2).max(SMALL_BYTES) / PENDING_CHARGE / request.keys.len()).max(1);
+    let is_longer = |key: &&[u8]| {
+        reader
+            .peek(key)
+            .and_then(|record| record.value.stream().ok())
+            .is_some_and(|stream| stream.entries.len() > count)
+    };
+    let may_fail = !request.is_acknowledged
+        && !(1..=count).contains(&request.count)
+        && request.ids.contains(&&b">"[..])
+        && request.keys.iter().any(is_longer);
+    may_fail.then(|| request.with_count(args, count))
 }
 
 /// Delivers at most `limit` entries of one stream to a consumer.

@@ -3,6 +3,7 @@
 mod compare;
 mod substring;
 
+use super::expiry::Origin;
 use super::{
     Command, KeySpec, Work,
     expiry::Expiry,
@@ -182,7 +183,7 @@ fn get(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 
 fn set(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let options = SetOptions::parse(&args[3..], Extended::Set, writer.rules())?;
-    let deadline = options.deadline(writer.now_ms(), "set")?;
+    let deadline = options.deadline(Origin::of(writer), "set")?;
     let key = writer.key(args[1]);
     let (store, kept) =
         if options.get || options.condition.is_some() || options.comparison.is_some() || options.keep_ttl {
@@ -301,8 +302,8 @@ impl<'a> SetOptions<'a> {
         Ok(parsed)
     }
 
-    fn deadline(&self, now_ms: u64, command: &str) -> Result<Option<u64>, Error> {
-        self.expiry.map(|(expiry, time)| expiry.positive_deadline(time, now_ms, command)).transpose()
+    fn deadline(&self, origin: Origin, command: &str) -> Result<Option<u64>, Error> {
+        self.expiry.map(|(expiry, time)| expiry.positive_deadline(time, origin, command)).transpose()
     }
 }
 
@@ -331,7 +332,7 @@ fn set_expiring(
     command: &str,
     out: &mut dyn Sink,
 ) -> Outcome {
-    let deadline = expiry.positive_deadline(args[2], writer.now_ms(), command)?;
+    let deadline = expiry.positive_deadline(args[2], Origin::of(writer), command)?;
     let key = writer.key(args[1]);
     writer.put(key, args[3], Some(deadline));
     out.ok();
@@ -362,14 +363,14 @@ fn reply_string(record: Option<Record<'_>>, out: &mut dyn Sink) -> Outcome {
 
 fn getex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let options = SetOptions::parse(&args[2..], Extended::GetEx, writer.rules())?;
-    let now_ms = writer.now_ms();
+    let origin = Origin::of(writer);
     let key = writer.key(args[1]);
     let Some(record) = writer.read(key) else {
         out.null();
         return Ok(());
     };
     let value = record.value.string()?;
-    let deadline = options.deadline(now_ms, "getex")?;
+    let deadline = options.deadline(origin, "getex")?;
     out.bulk(value);
     if deadline.is_some() || options.persist && record.deadline_ms.is_some() {
         writer.set_deadline(key, deadline);
@@ -494,7 +495,7 @@ fn split_pairs<'a>(args: Args<'a>, rules: &Rules) -> Result<(Args<'a>, Args<'a>)
 fn msetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (pairs, options) = split_pairs(args, writer.rules())?;
     let options = SetOptions::parse(options, Extended::MSetEx, writer.rules())?;
-    let deadline = options.deadline(writer.now_ms(), "msetex")?;
+    let deadline = options.deadline(Origin::of(writer), "msetex")?;
     let is_stored = match options.condition {
         None => true,
         Some(condition) => {

@@ -87,6 +87,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Ou
     } else {
         "ERR Insufficient memory, failed allocating transient memory for LCS"
     };
+    reader.keyspace().hold(Lcs::peak_bytes(a.len(), b.len(), !options.len).ok_or(Error::new(too_long))?)?;
     let common = Lcs::of(a, b, !options.len).ok_or(Error::new(too_long))?;
     if options.idx {
         let matches: Vec<&Match> =

@@ -51,7 +51,7 @@ impl Keyspace {
     }
 
     /// Updates the timer of a key. A trial has no tick and is rolled back, so it leaves the timers alone.
-    pub(super) fn schedule_claims(&mut self, db: u16, key: &[u8]) {
+    pub(crate) fn schedule_claims(&mut self, db: u16, key: &[u8]) {
         if self.waiters.undo.is_none() && self.waiters.has_claims(db, key) {
             let due_ms = self.claim_due_ms(db, key);
             self.waiters.timers.set(db, key, due_ms);

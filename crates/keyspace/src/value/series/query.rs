@@ -97,6 +97,17 @@ impl Query {
         }
     }
 
+    /// About the most rows of the result.
+    pub(crate) fn max_rows(&self, series: &Series) -> usize {
+        if self.count <= super::chunk::SAMPLES {
+            return self.count;
+        }
+        let first = series.samples.first_time().unwrap_or(0).max(self.from);
+        let last = series.samples.newest().map_or(0, |sample| sample.time).min(self.to);
+        let steps = last.saturating_sub(first) / self.buckets.map_or(1, |buckets| buckets.grid.duration);
+        self.work(series).min(self.count).min(steps as usize + 2)
+    }
+
     /// The first rows, `most` at most. `aggregators` has one for each value of a bucket.
     pub(crate) fn run(&self, view: &View<'_>, aggregators: &[Aggregator], most: usize) -> Rows {
         let count = self.count.min(most);

@@ -5,7 +5,7 @@ use super::block::Block;
 use crate::rdb::listpack;
 use crate::value::tree::{At, Edit, Tree};
 use kvorum_value::allocation;
-use kvorum_value::{DefragStep, Defragment};
+use kvorum_value::{DefragStep, Defragment, scratch};
 use std::ops::ControlFlow;
 
 /// The last block stands alone, because nearly every change is at its end.
@@ -25,8 +25,11 @@ fn split(element: (u64, &[u8])) -> Option<(Id, &[u8])> {
     Some((Id { ms: element.0, seq: u64::from_be_bytes(*seq) }, bare))
 }
 
-fn join(id: Id, bare: &[u8]) -> Vec<u8> {
-    [&id.seq.to_be_bytes(), bare].concat()
+/// The element of a block, and the size of its bare form. A block may hold one large entry, so only two copies exist at once.
+fn join(id: Id, block: Vec<u8>) -> (Vec<u8>, usize) {
+    let bare = listpack::bare(&block);
+    drop(block);
+    ([&id.seq.to_be_bytes(), &bare[..]].concat(), bare.len())
 }
 
 impl Blocks {
@@ -73,9 +76,10 @@ impl Blocks {
     pub(super) fn push(&mut self, id: Id, block: Vec<u8>) {
         self.bytes += ID_BYTES + block.len();
         if let Some((id, block)) = self.last.replace((id, block)) {
-            let bare = listpack::bare(&block);
-            self.bytes = self.bytes + bare.len() - block.len();
-            let element = join(id, &bare);
+            scratch::require(block.len());
+            self.bytes -= block.len();
+            let (element, bytes) = join(id, block);
+            self.bytes += bytes;
             self.before.edit(At::Key(id.ms, &element), Edit::Insert(&element), |_| ());
         }
     }
@@ -103,6 +107,7 @@ impl Blocks {
             if let Some(index) = self.before.len().checked_sub(1)
                 && let Some((id, bare)) = self.before.get(At::Index(index)).and_then(split)
             {
+                scratch::require(bare.len());
                 let block = listpack::whole(bare);
                 self.bytes = self.bytes + block.len() - bare.len();
                 self.last = Some((id, block));
@@ -111,12 +116,13 @@ impl Blocks {
             return;
         }
         let Some((id, bare)) = self.before.get(At::Index(index)).and_then(split) else { return };
+        scratch::require(3 * bare.len());
         let mut block = listpack::whole(bare);
         self.bytes -= bare.len();
         if edit(id, &mut block) {
-            let bare = listpack::bare(&block);
-            self.bytes += bare.len();
-            self.before.edit(At::Index(index), Edit::Put(&join(id, &bare)), |_| ());
+            let (element, bytes) = join(id, block);
+            self.bytes += bytes;
+            self.before.edit(At::Index(index), Edit::Put(&element), |_| ());
         } else {
             self.bytes -= ID_BYTES;
             self.before.edit(At::Index(index), Edit::Remove, |_| ());

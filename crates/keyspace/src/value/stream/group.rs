@@ -184,10 +184,13 @@ impl Group {
         self.numbers.remove_mut(name);
         self.names_allocated -= name_block(name);
         self.names -= name.len();
-        let ids: Vec<Id> = self.owned(number, Id::MIN).collect();
-        ids.iter().for_each(|id| _ = self.acknowledge(*id));
+        let before = self.len();
+        loop {
+            let Some(id) = self.owned(number, Id::MIN).next() else { break };
+            self.acknowledge(id);
+        }
         self.consumers.remove_mut(&number);
-        ids.len()
+        before - self.len()
     }
 
     /// Number of pending entries.

@@ -4,6 +4,7 @@
 //! age. An IID counts until it is removed, so deduplication does not read the clock.
 
 use super::Id;
+use crate::ClockOffset;
 use crate::value::tree::{At, Edit, Tree};
 use kvorum_value::allocation::block;
 use kvorum_value::defragment_fields;
@@ -157,6 +158,18 @@ impl Idempotency {
         let (oldest_ms, _) = self.by_age.iter(0).next()?;
         let deadline_ms = oldest_ms.checked_add(self.duration_ms())?.checked_next_multiple_of(EXPIRY_STEP_MS);
         deadline_ms.map(|ms| ms.max(self.grace_until_ms)).filter(|ms| i64::try_from(*ms).is_ok())
+    }
+
+    /// Like [`expire`](Self::expire). Entry IDs are wall times, so with an offset the deadline comes too early, and
+    /// this postpones it. That counts as one removal.
+    pub(crate) fn expire_by_shard_clock(&mut self, now_ms: u64, offset: ClockOffset, limit: usize) -> usize {
+        let removed = self.expire(offset.to_wall(now_ms), limit);
+        if offset.0 == 0 {
+            return removed;
+        }
+        self.grace_until_ms = 0;
+        self.grace_until_ms = self.next_deadline().map_or(0, |wall_ms| offset.to_shard(wall_ms));
+        removed.max(1)
     }
 
     /// Removes at most `limit` expired IIDs, and returns their number.

@@ -471,6 +471,7 @@ impl<const W: usize> Pack<W> {
     /// Moves the elements to an allocation with room for so many bytes.
     #[cold]
     fn resize(&mut self, size: usize) {
+        kvorum_value::scratch::require(size);
         let front = &self.0[..Self::HEAD + self.element_bytes()];
         let slots = &self.0[self.parts().slot_end(self.len())..];
         *self = Pack::allocate(size, |bytes| {

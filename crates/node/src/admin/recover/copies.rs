@@ -114,7 +114,7 @@ pub(super) fn choose(
         slots: shard.slots.to_string(),
         from,
         reached,
-        clock_ms: machine.clock_ms(),
+        clock_ms: machine.wall_ms(),
         keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
         memory_bytes: keyspace.used_memory_at(FEATURE_LEVEL),
         absent: had.difference(&here).copied().collect(),

@@ -4,7 +4,7 @@
 use super::entry::{Completion, InFlight};
 use super::eviction::Eviction;
 use super::{Proposer, TICK_LIMIT};
-use kvorum_cluster::{Configure, EntryBuilder};
+use kvorum_cluster::{Configure, EntryBuilder, clock_offset};
 use kvorum_keyspace::{argv, command::blocking};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl Proposer {
         let configure = self.missing_configuration();
         let mut entry = EntryBuilder::new(self.header());
         if let Some(configure) = &configure {
-            entry.configure(configure);
+            self.add_configuration(&mut entry, configure);
         }
         entry.tick(self.tick_limit());
         entry
@@ -40,8 +40,23 @@ impl Proposer {
         let configure = self.missing_configuration()?;
         info!(shard = configure.shard.0, version = configure.version, "configuring the shard");
         let mut entry = EntryBuilder::new(self.header());
-        entry.configure(&configure);
-        Some(entry)
+        self.add_configuration(&mut entry, &configure).then_some(entry)
+    }
+
+    /// All shards get the clock offset of the one that is furthest ahead. The clock of another would jump and expire
+    /// its keys, so its times are shifted first. Returns false, and adds nothing, while that jump is unknown.
+    fn add_configuration(&self, entry: &mut EntryBuilder, configure: &Configure) -> bool {
+        let offset = clock_offset(&configure.settings);
+        if self.replica.is_configured()
+            && offset > self.replica.with(|machine| machine.keyspace().clock_offset())
+        {
+            let Some(jump_ms) = self.replica.clock.jump_ms(offset.0) else { return false };
+            if jump_ms > 0 {
+                entry.shift(offset.0, jump_ms);
+            }
+        }
+        entry.configure(configure);
+        true
     }
 
     /// A tick with all periodic work that is due, if there is any. `may_check` allows a checksum comparison.

@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{CHUNKED_BYTES_MAX, EntryBuilder, Header};
 use kvorum_keyspace::Decoded;
+use kvorum_keyspace::scratch::Demand;
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, Proposal, ProposeError, blocking};
 use std::collections::VecDeque;
@@ -201,6 +202,7 @@ impl Uploader {
         blocking(&self.environment, move || {
             let decoder = replica.with(|machine| machine.keyspace().decoder());
             let args = submission.batch.large(chunk_bytes).and_then(|item| item.argv().ok());
+            let _scratch = replica.scratch_scope(Demand::Optional);
             let decoded = args.map(|args| Box::new(decoder.decode(&args)));
             (submission, decoded)
         })

@@ -7,6 +7,7 @@ use crate::shard::state::{ChangeListener, INCOMPLETE, NO_ROOM};
 use bytes::Bytes;
 use kvorum_cluster::{BatchTag, LoggedReply, ReadTerms, Refusal, ShardMachine};
 use kvorum_keyspace::command::transaction::{Transaction, refused};
+use kvorum_keyspace::scratch::{self, Demand};
 use kvorum_keyspace::{Command, Sink, Watched, argv, lookup};
 use kvorum_raft::block_in_place;
 use kvorum_resp::{BufferMeter, Protocol, RespSink};
@@ -87,7 +88,8 @@ impl<'a> Recorder<'a> {
         let is_long = machine.is_long(command, db, (&args, None), &mut self.work);
         begins(command, is_long);
         let terms = ReadTerms { touches: false, ..machine.terms(machine.clock_ms()) };
-        let mut read = || machine.read_on(terms, db, command, &args, self);
+        let mut read =
+            || scratch::with_demand(Demand::Optional, || machine.read_on(terms, db, command, &args, self));
         let outcome = if is_long { block_in_place(read) } else { read() };
         self.is_incomplete |= outcome.is_err();
     }

@@ -9,6 +9,7 @@ use crate::shard::memory::Size;
 use crate::shard::proposer::submission::Submission;
 use bytes::Bytes;
 use kvorum_cluster::{Loading, Phase, ShardMachine, ShardSnapshot};
+use kvorum_keyspace::scratch::Demand;
 use kvorum_keyspace::{Effect, Garbage, Purpose};
 use kvorum_raft::{Committed, Fatal, Image, Local, Machine};
 use parking_lot::Mutex;
@@ -64,6 +65,7 @@ impl Machine for ShardState {
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         self.copies.before_entry();
         self.make_room(entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES + self.passing_bytes());
+        let _scratch = self.scratch_scope(Demand::Required);
         self.apply_now(entry)
     }
 
@@ -203,6 +205,7 @@ impl ShardState {
 
     pub(super) fn applied(&self, after: After) {
         self.clock.observe(after.term, after.clock_ms);
+        self.clock.set_offset(after.clock_offset_ms);
         self.next_deadline_ms.store(after.next_deadline_ms, Ordering::Relaxed);
         self.level.store(after.level, Ordering::Relaxed);
         self.term.store(after.term, Ordering::Relaxed);
@@ -294,6 +297,7 @@ pub(super) struct After {
     term: u64,
     level: u16,
     clock_ms: u64,
+    clock_offset_ms: u64,
     next_deadline_ms: u64,
     size: Size,
     configured: bool,
@@ -308,6 +312,7 @@ impl After {
             term: machine.term(),
             level: machine.level(),
             clock_ms: machine.clock_ms(),
+            clock_offset_ms: machine.keyspace().clock_offset().0,
             next_deadline_ms: machine
                 .next_deadline()
                 .into_iter()

@@ -15,9 +15,11 @@ use crate::copies::ReplicaCopies;
 use crate::data_dir::applying::Applying;
 use crate::defrag::Defragmenter;
 use crate::health::pool::MemoryPool;
+use crate::health::scratch::ReplicaScratch;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::platform::Observer;
+use crate::shard::batch::Batch;
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
 use crate::shard::large_writes::{LargeWrites, WriteTicket};
@@ -27,8 +29,11 @@ use crate::shard::memory::{Memory, Occupancy};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
 use crate::shard::sessions::LocalSessions;
-use kvorum_cluster::{BASE_LEVEL, Durability, ReplicaId, ShardId, ShardMachine, Topology};
-use kvorum_keyspace::{Budget, DefragCounts, DefragStep, Effect, Keyspace};
+use kvorum_cluster::{
+    BASE_LEVEL, Durability, Feature, FeatureLevel, ReplicaId, ShardId, ShardMachine, Topology,
+};
+use kvorum_keyspace::scratch::{Demand, Scope};
+use kvorum_keyspace::{Budget, Command, DefragCounts, DefragStep, Effect, Keyspace};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -75,6 +80,7 @@ pub(crate) struct ShardState {
     pub(crate) memory: Memory,
     /// The memory of the server beside its data.
     pub(crate) pool: MemoryPool,
+    pub(crate) scratch: Arc<ReplicaScratch>,
     /// Copy of the machine's term.
     term: AtomicU64,
     /// The last term in which this replica was elected.
@@ -141,6 +147,7 @@ impl ShardState {
             level: AtomicU16::new(BASE_LEVEL),
             memory: Memory::new(),
             pool,
+            scratch: local.scratch().for_replica(),
             term: AtomicU64::new(0),
             led_term: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
@@ -195,6 +202,36 @@ impl ShardState {
     /// Reads the state under its lock. `look` must be short. While a long write has the lock, other tasks run.
     pub(crate) fn with<R>(&self, look: impl FnOnce(&ShardMachine) -> R) -> R {
         look(&self.machine.read())
+    }
+
+    /// Commands on this thread reserve their temporary memory until the result is dropped.
+    pub(crate) fn scratch_scope(&self, demand: Demand) -> Scope {
+        Scope::enter(self.scratch.clone(), demand)
+    }
+
+    /// Whether an entry is being applied.
+    pub(crate) fn is_applying(&self) -> bool {
+        self.machine.try_read().is_none()
+    }
+
+    /// Guards the writes that `apply` cannot check. Level 1 has no trials, and so no precautions.
+    pub(crate) fn take_precautions(&self, batch: &mut Batch) {
+        let level = self.level();
+        if !level.supports(Feature::ScriptEffects) {
+            return;
+        }
+        if self.clock.ahead_ms().is_some() {
+            batch.take_precautions(Command::is_write, |command, _, args| command.clock_precaution(args));
+        }
+        if level.supports(Feature::PeakMemory) {
+            return;
+        }
+        batch.take_precautions(Command::may_need_precaution, |command, db, args| {
+            let machine = self.machine.try_read().filter(|machine| db < machine.keyspace().databases());
+            let reader = machine.as_ref().map(|it| it.keyspace().reader(db, it.clock_ms(), it.clock_ms()));
+            let free_bytes = self.budget().room.saturating_sub(self.used_bytes());
+            command.precaution(reader.as_ref(), args, usize::try_from(free_bytes).unwrap_or(usize::MAX))
+        });
     }
 
     /// Uses the redo stream between two entries. `work` must be short, and must change no data.

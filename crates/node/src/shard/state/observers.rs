@@ -227,7 +227,10 @@ impl ApplyObserver for Replies<'_, '_> {
         self.running = None;
         self.watch.restart();
         let Some(Submission { out, drafts, .. }) = self.submissions.get_mut(self.batch) else { return };
-        match drafts.pop_front().filter(|draft| draft.changes == after.keyspace().changes()) {
+        match drafts
+            .pop_front()
+            .filter(|draft| draft.changes.is_none_or(|changes| changes == after.keyspace().changes()))
+        {
             Some(draft) => {
                 out.append_draft(draft.out);
                 out.place_messages(after.keyspace().effects());

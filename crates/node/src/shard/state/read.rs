@@ -9,6 +9,7 @@ use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{Mode, ReadTerms, Refusal, ShardMachine};
 use kvorum_keyspace::command::function_stats;
 use kvorum_keyspace::command::transaction::refused;
+use kvorum_keyspace::scratch::{self, Demand};
 use kvorum_keyspace::{Args, Flags, Halt, Keys, argv, slot_of};
 use kvorum_raft::block_in_place;
 use parking_lot::RwLockReadGuard;
@@ -86,6 +87,7 @@ impl ShardState {
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
+        let _scratch = self.scratch_scope(Demand::Optional);
         let (mut next, mut work) = (from, 0);
         while next < batch.len() {
             let (command, busy) =
@@ -168,6 +170,7 @@ impl ShardState {
         let mut watch = Stopwatch::start(out);
         out.begins_long_read();
         let outcome = block_in_place(|| {
+            let _scratch = self.scratch_scope(Demand::Optional);
             let outcome = read_one(&frozen.machine, batch, n, terms, out);
             drop(frozen);
             outcome
@@ -211,6 +214,7 @@ impl ShardState {
     ) -> Result<(), Pause> {
         out.begins_long_read();
         block_in_place(move || {
+            let _scratch = self.scratch_scope(Demand::Optional);
             let place = Place::Copy(Rc::new(|| true), frozen.lease.clone());
             let outcome = self.run_script(&frozen.machine, place, batch, command, now_ms, out);
             drop(frozen);
@@ -361,7 +365,8 @@ pub(super) fn read_between(
 ) {
     let argv = item.argv().expect("a batch holds what it packed itself");
     let is_long = item.runs_lua || machine.is_long(item.command, item.db, (&argv, None), work);
-    let mut read = || read_item(machine, batch, (item, &argv), terms, out);
+    let mut read =
+        || scratch::with_demand(Demand::Optional, || read_item(machine, batch, (item, &argv), terms, out));
     if let Err(refusal) = if is_long { block_in_place(read) } else { read() } {
         refuse(out, refusal);
     }

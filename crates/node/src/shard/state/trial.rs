@@ -9,7 +9,9 @@ use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::sessions::BatchLog;
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{EntryBuilder, Header, Refusal, ShardMachine, Trial};
-use kvorum_keyspace::{Flags, Halt, Keyspace, argv};
+use kvorum_keyspace::command::transaction::refused;
+use kvorum_keyspace::scratch::Demand;
+use kvorum_keyspace::{Error, Flags, Halt, Keyspace, argv};
 use kvorum_raft::block_in_place;
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,7 +27,8 @@ const LOCK_TIME: Duration = Duration::from_millis(50);
 pub(crate) struct Draft {
     pub(super) out: Box<dyn ReplySink>,
     /// The [changes](kvorum_keyspace::Keyspace::changes) of the data behind the command and the clients that it served.
-    pub(super) changes: (u64, u64),
+    /// `None` if it did not run.
+    pub(super) changes: Option<(u64, u64)>,
 }
 
 /// The result of a trial.
@@ -92,6 +95,7 @@ impl ShardState {
         let is_in_doubt = next_deadline.is_some_and(|deadline| deadline <= header.clock_ms);
         let terms =
             Terms { limit: machine.keyspace().limits().supervised_time, site: ReadSite::Proposer, place };
+        let _scratch = self.scratch_scope(Demand::Optional);
         let mut trial = machine.trial(header, |work| block_in_place(work));
         let (began, mut batches, mut halt) = (self.scripts.now(), 0, None);
         for submission in submissions {
@@ -124,6 +128,7 @@ impl ShardState {
         if admission.is_some() {
             return Ok(());
         }
+        let is_first = trial.len_bytes() == 0;
         batch.set_tried(true);
         let mut log = BatchLog::of(batch);
         for part in log.iter().flat_map(|log| log.header(&**out)) {
@@ -146,10 +151,17 @@ impl ShardState {
             let argv = item.argv().expect("a batch holds what it packed itself");
             let (mut draft, mut watch) = (out.draft(), Stopwatch::start(&**out));
             let supervisor = self.scripts.supervise(item.command, terms.clone());
-            match trial.script((item.command, item.db, &argv), &supervisor, &mut *draft) {
-                Ok(()) => {}
-                Err(Refusal::Halted(halt)) => return Err(halt),
-                Err(refusal) => refuse(&mut *draft, refusal),
+            let runs = trial.catch_up();
+            match runs.then(|| trial.script((item.command, item.db, &argv), &supervisor, &mut *draft)) {
+                Some(Ok(())) => {}
+                Some(Err(Refusal::Halted(halt))) => return Err(halt),
+                Some(Err(refusal)) => refuse(&mut *draft, refusal),
+                // The next trial does not have to keep the old values of other clients' writes.
+                None if !is_first => return Err(Halt::Long),
+                None => {
+                    trial.skip_script();
+                    draft.error(&refused(item.command, Error::OVER_SERVER_MEMORY.text()));
+                }
             }
             watch.ran(batch, n, true, &mut *draft);
             self.scripts.record_run(item.packed, supervisor.has_written());
@@ -158,13 +170,14 @@ impl ShardState {
             {
                 trial.session(part);
             }
-            drafts.push_back(Draft { out: draft, changes });
+            drafts.push_back(Draft { out: draft, changes: runs.then_some(changes) });
         }
         Ok(())
     }
 
     /// Answers the batches of an [idle](Tried::is_idle) trial, whose clock was `clock_ms`.
     pub(crate) fn answer_tried(&self, mut submissions: Vec<Submission>, clock_ms: u64) {
+        let _scratch = self.scratch_scope(Demand::Optional);
         let machine = self.machine.read();
         // Only the entries of a new leader can have brought a key that expires before the trial's time.
         let terms = Some(machine.terms(clock_ms.max(machine.clock_ms())))

@@ -140,6 +140,15 @@ pub(super) async fn require_peer_tls(admin: &Admin, server: &str) -> Result<()> 
     Ok(admin.connect(server).await?.secure().await?)
 }
 
+pub(super) async fn correct_clock(admin: &Admin, server: &str) -> Result<()> {
+    match admin.connect(server).await?.correct_clock().await? {
+        0 => print("no shard clock is ahead; nothing was changed\n"),
+        ms => {
+            print(&format!("corrected the shard clocks by {} s; remaining TTLs are unchanged\n", ms / 1000))
+        }
+    }
+}
+
 pub(super) async fn trust_log(admin: &Admin, args: &TrustLogArgs) -> Result<()> {
     let shard = match args.shard.as_str() {
         "all" => None,

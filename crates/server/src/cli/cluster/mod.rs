@@ -66,6 +66,8 @@ pub(crate) enum Command {
     Upgrade(upgrade::Args),
     /// Require TLS between servers; all of them must already have the cluster secret
     Secure(ServerArgs),
+    /// Make absolute times follow the servers' clocks again, after those were ahead; they must be right now
+    CorrectClock(ServerArgs),
     /// Show a server's failover history, with times and causes
     Events(events::Args),
     /// Force replicas with possibly truncated logs to start when a shard has no quorum without them
@@ -91,7 +93,7 @@ impl Command {
             Command::Moves(args) => &mut args.server,
             Command::Replicas(args) => &mut args.server,
             Command::Upgrade(args) => &mut args.server,
-            Command::Secure(args) => &mut args.server,
+            Command::Secure(args) | Command::CorrectClock(args) => &mut args.server,
             Command::RecoverShard(args) => &mut args.server,
             Command::Rebalance(args) => &mut args.plan.moves.server,
             Command::AddShard(args) => &mut args.plan.moves.server,
@@ -126,6 +128,7 @@ pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) ->
             Command::Prefer(args) => members::prefer(admin, &args).await,
             Command::Upgrade(args) => print(&upgrade::run(admin, &args).await?),
             Command::Secure(args) => members::secure(admin, &args.server).await,
+            Command::CorrectClock(args) => members::correct_clock(admin, &args.server).await,
             Command::Events(args) => print(&events::report(admin, &args).await?),
             Command::TrustLog(args) => members::trust_log(admin, &args).await,
             Command::RecoverShard(args) => recover_shard::run(admin, args).await,

@@ -55,6 +55,8 @@ pub(crate) struct ServerRow {
     pub(crate) tenure: ServerState,
     /// Whether its disk is full, so that its data cannot grow.
     pub(crate) disk_full: bool,
+    /// `lease` or `quorum`, if it has answered.
+    pub(crate) read_mode: Option<String>,
     /// Its last known version.
     pub(crate) build: Option<Build>,
     /// Its zone.
@@ -170,6 +172,7 @@ impl From<ClusterStatus> for Overview {
                 up: server.up,
                 tenure: server.tenure,
                 disk_full: server.disk_full,
+                read_mode: server.read_mode,
                 build: server.build,
                 zone: server.zone,
             })

@@ -1,5 +1,6 @@
 //! `kvorum cluster status`: prints the state of a cluster as tables or as JSON.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use anyhow::{Context, Result};
@@ -26,8 +27,14 @@ pub(super) async fn run(admin: &Admin, args: &StatusArgs) -> Result<()> {
 fn table(overview: &Overview) -> String {
     let Overview { cluster_id, mode, durability, topology_version, servers, shards, to_do, upgrade, .. } =
         overview;
+    let read_modes: BTreeSet<&str> =
+        servers.iter().filter_map(|server| server.read_mode.as_deref()).collect();
     let mut text =
-        format!("cluster {cluster_id}: {mode} mode, {durability}, topology version {topology_version}\n\n");
+        format!("cluster {cluster_id}: {mode} mode, {durability}, topology version {topology_version}");
+    if !read_modes.is_empty() {
+        let _ = write!(text, ", {} reads", Vec::from_iter(read_modes).join(" and "));
+    }
+    text.push_str("\n\n");
     let rows = servers.iter().map(|s| {
         let up = match (s.up, s.disk_full) {
             (true, true) => "up, disk full",
@@ -117,6 +124,7 @@ mod tests {
             up,
             tenure: ServerState::Settled,
             disk_full: false,
+            read_mode: None,
             standalone: false,
             zone: None,
             build: up.then(|| Build { version: "0.2.0".to_owned(), commit: "0a1b2c3".to_owned(), level: 2 }),

@@ -154,6 +154,9 @@ pub(super) fn import(location: &str, args: &Args) -> Result<()> {
         gauge: &progress.gauges[0],
     };
     let survey = import.check()?;
+    if survey.has_ttls {
+        target.check_clock()?;
+    }
     let capacity = import.capacity()?;
     let fit = import.check_memory(&survey, &capacity)?;
     let libraries = survey.libraries.check(&mut import.client, replaces_libraries(args))?;

@@ -26,6 +26,8 @@ pub(super) struct Survey<'a> {
     pub(super) files: Vec<FileSurvey<'a>>,
     pub(super) libraries: Libraries<'a>,
     pub(super) rules: CompactionRules,
+    /// Whether a key that would be imported has a TTL.
+    pub(super) has_ttls: bool,
     /// By database and slot of the target.
     growth: BTreeMap<(u32, Slot), Growth>,
     working_bytes: u64,
@@ -79,6 +81,7 @@ impl<'a> Survey<'a> {
                     mapping.with_target_key(key, |key| {
                         require_permissions(&mut permissions, router, candidate.db, key)
                     })?;
+                    survey.has_ttls |= key.has_ttls();
                     page.push(candidate);
                 }
                 if page.len() >= PAGE_KEYS {

@@ -1,0 +1,33 @@
+//! Orders the backups of one cluster by their position in its logs, because their times may come from a wrong clock.
+
+use crate::read::Backup;
+use anyhow::Result;
+
+/// Sorts backups that are in the order of their times, so that the newest one is last.
+///
+/// # Errors
+/// When times and log indexes disagree, and a shard file that decides between them cannot be read.
+pub(crate) fn sort_by_position(backups: &mut Vec<Backup<'_>>) -> Result<()> {
+    let Some(first) = backups.first() else { return Ok(()) };
+    let has = |backup: &Backup<'_>, shard| backup.manifest.shards.iter().any(|file| file.shard == shard);
+    let shards = first.manifest.shards.iter().map(|file| file.shard);
+    let common: Vec<u16> = shards.filter(|shard| backups.iter().all(|backup| has(backup, *shard))).collect();
+    let index = |backup: &Backup<'_>| -> u128 {
+        let files = backup.manifest.shards.iter().filter(|file| common.contains(&file.shard));
+        files.map(|file| u128::from(file.index)).sum()
+    };
+    if backups.is_sorted_by_key(index) {
+        return Ok(());
+    }
+    // A shard that was recovered in place continues from an earlier index, in a higher term.
+    let mut positions = Vec::new();
+    for backup in backups.iter() {
+        let files = backup.manifest.shards.iter().filter(|file| common.contains(&file.shard));
+        let terms: u128 = files.map(|file| backup.term_of(file).map(u128::from)).sum::<Result<_>>()?;
+        positions.push((terms, index(backup)));
+    }
+    let mut all: Vec<_> = positions.into_iter().zip(backups.drain(..)).collect();
+    all.sort_by_key(|(position, _)| *position);
+    backups.extend(all.into_iter().map(|(_, backup)| backup));
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! Keeps a client that has ignored a rejected SELECT from flushing the database that it is still in.
+
+use super::Session;
+use crate::port::Port;
+use kvorum_keyspace::command::integer;
+use kvorum_keyspace::{Args, Command, Error, Flags, Outcome};
+
+const WRONG_DATABASE: Error = Error::new(
+    "ERR the last SELECT of this connection was rejected, so this command would use another database; select a \
+     database that exists, or create the cluster with --mode standalone",
+);
+
+impl Session {
+    /// A SELECT has failed. A data port ignores that, as Redis does.
+    #[cold]
+    pub(crate) fn reject_select(&mut self, args: Args<'_>, port: &Port) {
+        let client = &self.client;
+        if !port.is_endpoint() || args.get(1).and_then(|db| integer(db).ok()) == Some(client.db().into()) {
+            return;
+        }
+        self.has_rejected_select = true;
+        if self.lacks_password(port) {
+            return;
+        }
+        let address = format!("addr={} user=", client.peer);
+        let description = [address.as_bytes(), client.login().name(), b" name=", &client.name()].concat();
+        if port.server.rejected_selects.record(&description)
+            && let Some(upstream) = port.upstream()
+        {
+            upstream.report_select(client, &description);
+        }
+    }
+
+    /// Rejects a command that must not run in the wrong database.
+    #[inline]
+    pub(crate) fn check_database(&self, command: &Command, port: &Port) -> Outcome {
+        let is_strict =
+            || port.settings.endpoint_strict_select.get() && (command.is_read() || command.is_write());
+        if self.has_rejected_select && (command.flags.has(Flags::FLUSHES_DATABASE) || is_strict()) {
+            Err(WRONG_DATABASE)
+        } else {
+            Ok(())
+        }
+    }
+}
