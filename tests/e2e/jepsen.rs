@@ -29,6 +29,11 @@ async fn scenarios_of_clients_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scenarios_of_silent_hosts_hold() {
+    assert_hold(&["silent-proxy", "silent-endpoint"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scenarios_of_outages_hold() {
     assert_hold(&["night-off", "never-sent", "killed-at-creation", "last-one-left"]).await;
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::{Connection, Value, words};
 use kvorum_testkit::cluster::{info_fields, succeed};
+use kvorum_testkit::os::binary;
 use kvorum_testkit::os::process::peak_resident_bytes;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Shape};
@@ -174,5 +175,53 @@ async fn copies_stay_within_their_limit_while_all_keys_change() -> Result<()> {
     let reply = client.call_within(TIMEOUT, &["EVAL", &format!("{script} return 1"), "0"]).await?;
     assert_eq!(reply, Value::Integer(1));
     assert!(client.call(&["TTL", "6000"]).await?.integer() > Some(0));
+    Ok(())
+}
+
+/// At level 3, the leader keeps these commands out of the log, or rewrites them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oversized_results_are_rejected_and_a_full_server_feeds_consumers() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    for program in [binary::at_level(dir.path(), 3)?, binary::kvorum().to_owned()] {
+        let settings = vec!["server-memory = \"128mb\"".to_owned()];
+        let cluster =
+            Cluster::start_program(&program, Shape { settings, ..Shape::standalone(1, "none") }).await?;
+        let mut client = cluster.connect(1, 0).await?;
+        for batch in 0..80 {
+            let members = (0..10_000).map(|n| (batch * 10_000 + n).to_string());
+            client
+                .call(&Vec::from_iter(["SADD".to_owned(), "ids".to_owned()].into_iter().chain(members)))
+                .await?;
+        }
+        let mut call =
+            async |line: &str| client.call_within(wait::TIMEOUT, &Vec::from_iter(line.split(' '))).await;
+        // The scratch space and the result would each fit alone.
+        let reply = call("ZUNIONSTORE union 2 ids none").await?;
+        assert!(reply.error().is_some_and(|error| error.starts_with("OOM")), "{reply}");
+
+        call(r#"JSON.SET doc $ {"a":1,"b":2}"#).await?;
+        assert!(call("JSON.CLEAR doc $.a $.b").await?.to_string().contains("wrong number of arguments"));
+        assert_eq!(call("JSON.GET doc $.a").await?, Value::bulk("[1]"));
+
+        call("XGROUP CREATE jobs workers 0 MKSTREAM").await?;
+        for bytes in [50_000, 1_000] {
+            while call(&format!("XADD jobs * f {}", "x".repeat(bytes))).await?.error().is_none() {}
+        }
+        let reply = call("XREADGROUP GROUP workers one COUNT 100 STREAMS jobs >").await?;
+        assert!(reply.items().is_some(), "{reply}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn info_shows_a_rewrite_until_the_next_snapshot_can_start() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "quorum-fsync")).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    client.call(&["DEBUG", "POPULATE", "100000"]).await?;
+    assert_eq!(client.call(&["BGREWRITEAOF"]).await?.error(), None);
+    let is_done = |info: Value| info.to_string().contains("aof_rewrite_in_progress:0");
+    wait::until("the rewrite ends", async || client.call(&["INFO", "persistence"]).await.is_ok_and(is_done))
+        .await?;
+    assert_eq!(client.call(&["BGSAVE"]).await?.error(), None);
     Ok(())
 }

@@ -13,6 +13,7 @@
 mod backups;
 mod driver;
 mod episodes;
+mod large_commands;
 mod probes;
 mod processes;
 mod sessions;

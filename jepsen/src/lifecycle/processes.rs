@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::backups::BackupCheck;
+use super::large_commands::LargeCommands;
 use super::sessions::SessionLoad;
 use super::{
     ClusterMember, ClusterStatus, Deployment, Length, MACHINES, OperatorCommand, Summary, Violation, run,
@@ -29,8 +30,13 @@ pub async fn on_processes(program: &Path, seed: u64, length: Length, memory: Opt
         let shape =
             Shape { spares: MACHINES - 3, shards: 2, network: Network::Proxied, memory, ..Shape::default() };
         let cluster = Cluster::start_program(program, shape).await?;
-        let mut processes =
-            Processes { cluster, origin: Instant::now(), sessions: None, backups: BackupCheck::new(program) };
+        let mut processes = Processes {
+            cluster,
+            origin: Instant::now(),
+            sessions: None,
+            large_commands: None,
+            backups: BackupCheck::new(program),
+        };
         let outcome = processes.test(seed, length).await;
         // A dead server explains other failures.
         let outcome = processes.check().and(outcome);
@@ -50,16 +56,20 @@ struct Processes {
     cluster: Cluster,
     origin: Instant,
     sessions: Option<SessionLoad>,
+    large_commands: Option<LargeCommands>,
     backups: BackupCheck,
 }
 
 impl Processes {
     async fn test(&mut self, seed: u64, length: Length) -> Result<Summary> {
         if self.cluster.shape().memory.is_some() {
+            let large_commands = LargeCommands::prepare(&self.cluster).await?;
             self.sessions =
                 Some(SessionLoad::start(&self.cluster, || self.client(), Random::new(seed)).await?);
+            self.large_commands.insert(large_commands).start(Random::new(seed));
         }
         let summary = run(self, Random::new(seed), length).await?;
+        self.large_commands.take().map_or(Ok(()), LargeCommands::finish)?;
         if let Some(sessions) = self.sessions.take() {
             sessions.finish(self.client()).await?;
         }
@@ -76,6 +86,7 @@ impl Processes {
             let evidence = format!("machine {machine} ended with {status}");
             return Err(Violation { invariant: "no server exits or is OOM-killed", evidence }.into());
         }
+        self.large_commands.as_mut().map_or(Ok(()), LargeCommands::check)?;
         self.sessions.as_mut().map_or(Ok(()), SessionLoad::check)
     }
 

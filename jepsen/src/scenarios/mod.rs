@@ -7,6 +7,7 @@ mod forgotten;
 mod loads;
 mod members;
 mod networks;
+mod silent_host;
 mod time;
 
 use crate::Scenario;
@@ -19,6 +20,7 @@ pub(crate) const ALL: &[&[Scenario]] = &[
     networks::ALL,
     members::ALL,
     clients::ALL,
+    silent_host::ALL,
     loads::ALL,
     answers::ALL,
 ];

@@ -334,6 +334,7 @@ async fn waits_and_scripts_delay_no_other_batch(cluster: &Cluster, admin: &mut C
         assert_eq!(link.status().await?, CANCELLED);
     }
     assert_has(link.call("CLIENT UNPAUSE").await?, "+OK");
+    assert_eq!(link.run("BLPOP queue 0.01").await?, CANCELLED, "the leader has a timer of its own");
 
     // The script may be killed before it reaches the default threshold.
     assert_eq!(call(admin, "CONFIG SET slowlog-log-slower-than 0").await?, Value::ok());

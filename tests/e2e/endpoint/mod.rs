@@ -12,6 +12,7 @@ mod one_keyspace;
 mod one_redis;
 mod planned;
 mod proxy;
+mod rejections;
 mod rounds;
 
 use anyhow::{Context, Result};

@@ -2,6 +2,7 @@
 
 mod prometheus;
 mod remedies;
+mod wrong_clock;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_jepsen::{FaultPhase, fault, observe_fault};

@@ -11,6 +11,7 @@ mod bounds;
 mod cache;
 mod client;
 mod clock;
+mod clock_steps;
 mod detour;
 mod endpoint;
 mod entropy;
@@ -36,9 +37,9 @@ use std::process::{Command, ExitCode, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Time limit in processor time: a simulation normally takes a few seconds.
+/// Time limit in CPU time: a simulation normally takes a few seconds.
 const LONGEST_RUN: Duration = Duration::from_secs(120);
-/// Time limit in real time: a simulation that is stuck takes no processor time. It is long, because other programs may keep
+/// Time limit in real time: a simulation that is stuck takes no CPU time. It is long, because other programs may keep
 /// the machine busy.
 const LONGEST_WAIT: Duration = Duration::from_secs(15 * 60);
 
@@ -84,7 +85,14 @@ enum Arguments {
         #[arg(long, default_value_t = 14)]
         seeds: u64,
     },
-    /// Measure the messages and the processor time of an idle server, in clusters of these sizes
+    /// Simulate wall clocks that step forward and back, and their correction
+    Clocks {
+        #[arg(long, default_value_t = 1)]
+        first: u64,
+        #[arg(long, default_value_t = 20)]
+        seeds: u64,
+    },
+    /// Measure the messages and the CPU time of an idle server, in clusters of these sizes
     Scale {
         #[arg(long, value_delimiter = ',', default_value = "3,12,25,50,100")]
         #[arg(value_parser = clap::value_parser!(u16).range(3..=250))]
@@ -162,6 +170,11 @@ fn main() -> Result<ExitCode> {
                 "{seeds} caches: {evictions} evictions, {aborted} transactions aborted, {woken} waits ended"
             );
             ensure!(evictions > 0 && aborted > 0 && woken > 0, "too little happened");
+            Ok(ExitCode::SUCCESS)
+        }
+        Arguments::Clocks { first, seeds } => {
+            let rejections: u64 = (first..first + seeds).map(clock_steps::run).sum::<Result<_>>()?;
+            println!("{seeds} clusters: {rejections} absolute TTLs rejected, and none shortened");
             Ok(ExitCode::SUCCESS)
         }
         Arguments::Scale { servers } => {

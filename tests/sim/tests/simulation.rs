@@ -76,6 +76,11 @@ fn endpoints_run_every_write_once_and_hide_faults() {
 }
 
 #[test]
+fn stepped_clocks_discard_nothing_silently() {
+    assert_passes(&simulator(&["clocks", "--first", &first_seed(), "--seeds", by_stage("4", "20")]));
+}
+
+#[test]
 fn caches_evict_under_faults_and_stay_equal() {
     assert_passes(&simulator(&["cache", "--first", &first_seed(), "--seeds", by_stage("7", "14")]));
 }

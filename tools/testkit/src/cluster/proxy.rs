@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use super::{Cluster, LOOPBACK, Wires, print_log_tail, remove_test_variables};
 use crate::client::addresses::join;
 use crate::client::connection::Connection;
+use crate::fault::memory::MemoryGroup;
 use crate::wait::{self, Fatal};
 
 /// Offsets from the first port of a cluster. Each proxy takes two ports.
@@ -42,10 +43,12 @@ pub struct Proxy {
     process: Child,
     port: u16,
     log: PathBuf,
+    _group: Option<MemoryGroup>,
 }
 
 impl Proxy {
-    /// Starts a proxy with all servers as seeds and with additional flags, and waits until it listens.
+    /// Starts a proxy with all servers as seeds and with additional flags, and waits until it listens. If the
+    /// servers have a memory limit, the proxy gets half of it.
     ///
     /// # Errors
     /// When it exits or does not listen; with its log.
@@ -65,8 +68,12 @@ impl Proxy {
         let port = cluster.ports.base() + offset;
         let log = cluster.dir().join(format!("proxy-{}.log", index + 1));
         let output = File::create(&log).with_context(|| format!("{}", log.display()))?;
+        let name = format!("kvorum-proxy-{}-{port}", std::process::id());
+        let group = cluster.shape.memory.map(|bytes| MemoryGroup::make(&name, bytes / 2)).transpose()?;
         // Not `Cluster::kvorum`: a proxy must work without the cluster secret.
-        let mut command = Command::new(&cluster.program);
+        let mut command = group
+            .as_ref()
+            .map_or_else(|| Command::new(&cluster.program), |group| group.command(&cluster.program));
         command.args(["proxy", "--seeds", &seeds.join(",")]);
         command.args(["--port", &port.to_string(), "--http-port", &(port + 1).to_string()]);
         command.args(["--exit-with-parent", &std::process::id().to_string()]).args(flags);
@@ -75,7 +82,8 @@ impl Proxy {
         }
         remove_test_variables(&mut command);
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        let mut proxy = Proxy { process: command.spawn().context("starting the proxy")?, port, log };
+        let mut proxy =
+            Proxy { process: command.spawn().context("starting the proxy")?, port, log, _group: group };
         wait::until("the proxy listens", async || {
             if let Some(status) = proxy.exit_status() {
                 return Err(anyhow!("the proxy exited ({status}):\n{}", proxy.log()).context(Fatal));

@@ -1,0 +1,80 @@
+//! What follows a rejected SELECT or WATCH on the same connection.
+
+use anyhow::Result;
+use kvorum_testkit::{Connection, Proxy, Shape, wait};
+
+use super::{call, start};
+
+async fn expect(client: &mut Connection, exchanges: &[(&str, &str)]) -> Result<()> {
+    for (lines, expected) in exchanges {
+        let mut reply = String::new();
+        for line in lines.split("; ") {
+            reply = call(client, line).await?.to_string();
+        }
+        assert!(reply.contains(expected), "{lines}: {reply}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
+    let cluster = start(Shape { servers: 1, ..Shape::default() }, &[]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    for mut client in [proxy.connect().await?, cluster.connect_endpoint(1).await?] {
+        expect(
+            &mut client,
+            &[
+                ("CLIENT SETNAME cache; SET session 1; SELECT 1", "(error)"),
+                ("FLUSHDB", "the last SELECT"),
+                ("MULTI; FLUSHDB; EXEC", "EXECABORT"),
+                ("EXISTS session", "(integer) 1"),
+                ("SELECT 0; FLUSHDB; EXISTS session", "(integer) 0"),
+            ],
+        )
+        .await?;
+        let names_client = |status: serde_json::Value| status["problems"].to_string().contains("name=cache");
+        wait::until("the status names the client", async || cluster.status().is_ok_and(names_client)).await?;
+    }
+    wait::until("both logs name the client", async || {
+        [proxy.log(), cluster.log(1)].iter().all(|log| log.contains("name=cache"))
+    })
+    .await?;
+
+    let strict = Proxy::start(&cluster, &["--endpoint-strict-select=true"]).await?;
+    expect(
+        &mut strict.connect().await?,
+        &[
+            ("SELECT 1; GET k", "the last SELECT"),
+            ("EVAL return 0", "the last SELECT"),
+            ("PING", "PONG"),
+            ("SELECT 0; SET k v", "OK"),
+        ],
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_known_cross_slot_watch_aborts_only_transactions_on_its_keys() -> Result<()> {
+    let cluster = start(Shape { servers: 1, shards: 1, ..Shape::default() }, &[]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    for mut client in
+        [proxy.connect().await?, cluster.connect_endpoint(1).await?, cluster.connect(1, 0).await?]
+    {
+        expect(
+            &mut client,
+            &[
+                ("WATCH cart stock", "CROSSSLOT"),
+                ("MULTI; SET clicks 1; EXEC", "[OK]"),
+                ("WATCH cart stock; MULTI; SET cart 1; EXEC", "(nil)"),
+                ("WATCH clicks; WATCH cart stock; SET clicks 2; MULTI; SET clicks 1; EXEC", "(nil)"),
+            ],
+        )
+        .await?;
+        client.send_raw(b"WATCH cart stock\r\nMULTI\r\n").await?;
+        for _ in 0..2 {
+            client.receive().await?;
+        }
+        expect(&mut client, &[("SET clicks 1; EXEC", "(nil)")]).await?;
+    }
+    Ok(())
+}

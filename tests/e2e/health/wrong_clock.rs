@@ -1,0 +1,112 @@
+//! A server whose clock was two hours ahead, and has been corrected.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::binary;
+use kvorum_testkit::{Cluster, Shape, Value, wait};
+
+async fn call(cluster: &Cluster, line: &str) -> Result<Value> {
+    Ok(cluster.connect_endpoint(1).await?.call_within(wait::TIMEOUT, &words(line)).await?)
+}
+
+fn operate(cluster: &Cluster, line: &str) -> Result<String> {
+    let line = line.replace("PEER", &cluster.peer_addr(1)).replace("DATA", &cluster.addr(1, 0));
+    succeed(cluster.kvorum(&[]).args(line.split(' ')).current_dir(cluster.dir()))
+}
+
+async fn restart(cluster: &mut Cluster, offset_ms: i64) -> Result<()> {
+    cluster.stop(1).await?;
+    cluster.set_clock(1, offset_ms);
+    cluster.spawn(1)?;
+    cluster.ready().await
+}
+
+async fn until_reported(cluster: &Cluster, is_ahead: bool) -> Result<()> {
+    let matches = |status| super::problem_in(&status, "shard-clock-ahead").is_ok() == is_ahead;
+    wait::until("the status shows the clock", async || cluster.status().is_ok_and(matches)).await
+}
+
+/// The reply is a number of seconds, which may have fallen while the test ran.
+async fn assert_seconds(cluster: &Cluster, line: &str, expected: i64) -> Result<()> {
+    let reply = call(cluster, line).await?;
+    let seconds = reply.items().map_or(&reply, |items| &items[0]).integer().context(reply.to_string())?;
+    assert!((expected - 600..=expected + 1).contains(&seconds), "{line}: {seconds}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let shape = Shape::standalone(1, "quorum-fsync").with_leader_endpoints();
+    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape).await?;
+    cluster.set_client_program(binary::kvorum());
+    restart(&mut cluster, 7_200_000).await?;
+    call(&cluster, "SET relative v EX 3000").await?;
+    restart(&mut cluster, 0).await?;
+    until_reported(&cluster, true).await?;
+
+    let at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 1800;
+    let rdb =
+        [&b"REDIS0009\xfe\x00\xfc"[..], &(at * 1000).to_le_bytes(), b"\x00\x08imported\x01v\xff", &[0; 8]];
+    std::fs::write(cluster.dir().join("dump.rdb"), rdb.concat())?;
+    let import = "import --from dump.rdb --to DATA --flush";
+    let writes = [
+        (format!("SET a v EXAT {at}"), "TTL a"),
+        (format!("PEXPIREAT relative {at}000"), "TTL relative"),
+        (format!("HSETEX h EXAT {at} FIELDS 1 f v"), "HTTL h FIELDS 1 f"),
+        (format!("EVAL return(redis.call('SET','s','v','EXAT',{at})) 0"), "TTL s"),
+    ];
+    for (write, _) in &writes {
+        let reply = call(&cluster, write).await?;
+        assert!(reply.error().is_some_and(|error| error.contains("clock")), "{write}: {reply}");
+    }
+    let correct = "cluster correct-clock --server PEER";
+    for (line, cause) in [(import, "ahead"), (correct, "upgrade")] {
+        let error = operate(&cluster, line).unwrap_err();
+        assert!(format!("{error:#}").contains(cause), "{error:#}");
+    }
+
+    cluster.set_program(1, binary::kvorum());
+    restart(&mut cluster, 0).await?;
+    for line in ["cluster upgrade --finish --server PEER", correct] {
+        wait::until(line, async || operate(&cluster, line)).await?;
+    }
+    until_reported(&cluster, false).await?;
+    call(&cluster, "SAVE").await?;
+    restart(&mut cluster, 0).await?;
+    assert_seconds(&cluster, "TTL relative", 3000).await?;
+    for (write, read) in &writes {
+        call(&cluster, write).await?;
+        assert_seconds(&cluster, read, 1800).await?;
+    }
+    assert_eq!(call(&cluster, "EXPIRETIME a").await?.integer(), Some(at.cast_signed()));
+    operate(&cluster, "backup --server PEER --to backups")?;
+    operate(&cluster, import)?;
+    assert_seconds(&cluster, "TTL imported", 1800).await?;
+    operate(&cluster, "import --from backups --to DATA --flush")?;
+    for (_, read) in &writes {
+        assert_seconds(&cluster, read, 1800).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_with_a_future_date_is_kept_and_ordered_by_its_log_position() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::standalone(1, "quorum-fsync").with_leader_endpoints()).await?;
+    let backups = cluster.dir().join("backups");
+    let mut listings = Vec::new();
+    for (offset_ms, value) in [(7_200_000, "first"), (0, "second"), (0, "third")] {
+        restart(&mut cluster, offset_ms).await?;
+        call(&cluster, &format!("SET balance {value}")).await?;
+        operate(&cluster, "backup --server PEER --to backups --keep 2")?;
+        operate(&cluster, "import --from backups --to DATA --flush")?;
+        assert_eq!(call(&cluster, "GET balance").await?, Value::bulk(value));
+        listings.push(Vec::from_iter(backups.read_dir()?.flatten().map(|entry| entry.file_name())));
+    }
+    let kept = listings.iter().map(|names| (names.len(), names.contains(&listings[0][0])));
+    assert_eq!(Vec::from_iter(kept), [(1, true), (2, true), (2, false)]);
+    Ok(())
+}
