@@ -48,10 +48,10 @@ impl Usage {
 /// How far each figure rises during `work`.
 pub(crate) fn measure(pool: &MemoryPool, work: impl FnOnce()) -> Usage {
     let mut before = Usage::default();
-    before.raise(pool, settled());
+    before.raise(pool, settled(pool));
     *MEASUREMENT.lock().unwrap() = Some((pool.clone(), before));
     work();
-    let after = settled();
+    let after = settled(pool);
     let (_, mut peak) = MEASUREMENT.lock().unwrap().take().unwrap();
     peak.raise(pool, after);
     Usage {
@@ -62,12 +62,13 @@ pub(crate) fn measure(pool: &MemoryPool, work: impl FnOnce()) -> Usage {
     }
 }
 
-/// The allocated bytes, once deleted values have been freed.
-fn settled() -> i64 {
+/// The allocated bytes, once the last command has ended and its garbage has been freed.
+fn settled(pool: &MemoryPool) -> i64 {
     loop {
         let before = ALLOCATED.load(Relaxed);
-        std::thread::sleep(Duration::from_millis(1));
-        if (ALLOCATED.load(Relaxed) - before).abs() < STEP {
+        let is_idle = pool.used(MemoryUse::Scratch) == 0;
+        std::thread::sleep(Duration::from_millis(3));
+        if is_idle && (ALLOCATED.load(Relaxed) - before).abs() < STEP {
             return before;
         }
     }

@@ -4,6 +4,7 @@
 //! runs no others.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+#![expect(clippy::cast_possible_wrap, reason = "sizes of memory are far below 2^63")]
 
 mod allocator;
 mod client;
@@ -27,7 +28,7 @@ const REQUEST_COPIES: i64 = 3;
 /// Lua unpacks fewer than 8,000 values.
 const SCRIPT_REPETITIONS: usize = 1_500;
 /// Background work, such as a snapshot, can only add to a peak.
-const ATTEMPTS: usize = 4;
+const ATTEMPTS: usize = 3;
 const ENDPOINT: u16 = 90;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -63,6 +64,10 @@ fn split(case: &str) -> (Vec<&str>, &str) {
     let mut lines: Vec<&str> = case.split(" ; ").collect();
     let measured = lines.pop().unwrap();
     (lines, measured)
+}
+
+fn is_selected(case: &str) -> bool {
+    std::env::var("KVORUM_PEAKS").unwrap_or_default().split(',').any(|word| case.contains(word))
 }
 
 impl Fixture {
@@ -121,7 +126,7 @@ impl Fixture {
     fn measure(&mut self, what: &str, requests: &[Vec<u8>], way: Way) -> Result<(), String> {
         let client = if way == Way::Endpoint { &mut self.endpoint } else { &mut self.data_port };
         let mut outcome = Ok(());
-        let usage = allocator::measure(&self.server.node.memory_pool(), || {
+        let usage = allocator::measure(self.server.node.memory_pool(), || {
             outcome = requests.iter().try_for_each(|request| client.send(request).map(drop));
         });
         let request = requests[0].len() as i64;
@@ -162,9 +167,7 @@ impl Fixture {
     }
 
     fn run_section(&mut self, name: &str, ways: &[Way]) {
-        let filter = std::env::var("KVORUM_PEAKS").unwrap_or_default();
-        let cases = section(name).filter(|case| filter.split(',').any(|word| case.contains(word)));
-        for (index, case) in cases.enumerate() {
+        for (index, case) in section(name).enumerate().filter(|(_, case)| is_selected(case)) {
             let flags = command_of(split(case).1).flags;
             let ways =
                 Vec::from_iter(ways.iter().filter(|way| **way != Way::Script || !flags.has(Flags::NOSCRIPT)));
@@ -189,7 +192,7 @@ impl Fixture {
         self.data_port.line(&format!("CONFIG SET server-memory {}", repetitions("128mb", "256mb")));
         let mut fillers = 0..;
         for way in WAYS {
-            for line in section("full server") {
+            for line in section("full server").filter(|line| is_selected(line)) {
                 for bytes in [1 << 20, 4000] {
                     let filler = |n| format!("SETRANGE filler:{n} {bytes} x\r\n");
                     let error =
@@ -199,7 +202,7 @@ impl Fixture {
                 let request = self.request(line, way);
                 let client = if way == Way::Endpoint { &mut self.endpoint } else { &mut self.data_port };
                 let mut error = None;
-                let usage = allocator::measure(&self.server.node.memory_pool(), || {
+                let usage = allocator::measure(self.server.node.memory_pool(), || {
                     error = client.send(&request).err()
                 });
                 if error.is_some() || usage.scratch > SLACK_BYTES {
