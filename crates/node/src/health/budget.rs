@@ -105,6 +105,15 @@ impl Announced {
     }
 }
 
+/// The sizes of a server's replicas, but no more than at their leaders. A lagging replica may still have slots that
+/// have migrated, and they would count twice.
+fn caught_up(sizes: &Sizes, at_leader: impl Fn(ShardId) -> Option<u64>) -> Sizes {
+    sizes
+        .iter()
+        .map(|(id, bytes)| (*id, at_leader(*id).map_or(*bytes, |newest| newest.min(*bytes))))
+        .collect()
+}
+
 fn from_wire(sizes: impl IntoIterator<Item = (u32, u64)>) -> Sizes {
     sizes.into_iter().filter_map(|(id, bytes)| Some((ShardId(u16::try_from(id).ok()?), bytes))).collect()
 }
@@ -277,8 +286,15 @@ impl Budgets {
             server
         };
         let here = server(&own, &sizes);
-        let others: BTreeMap<u64, Server> =
-            announced.iter().map(|(id, (it, there))| (id.0, server(it, there))).collect();
+        let at_leader = |id: ShardId| {
+            let view = view.as_ref()?;
+            let (_, leader) = view.topology.replica(view.leaders.last(id)?.replica)?;
+            announced.get(&leader.server)?.1.get(&id).copied()
+        };
+        let others: BTreeMap<u64, Server> = announced
+            .iter()
+            .map(|(id, (it, there))| (id.0, server(it, &caught_up(there, at_leader))))
+            .collect();
         for (sized_at, mark, shard) in shards {
             let status = shard.status();
             let used = sizes.get(&shard.id()).copied().unwrap_or(0);
@@ -428,6 +444,14 @@ mod tests {
             let server = announced.server(&there, &from_wire([(1, 1000 + bytes)]), 3);
             assert_eq!((server.memory, server.all), (limit, 3000));
         }
+    }
+
+    #[test]
+    fn slots_that_migrated_while_a_server_was_down_count_once() {
+        let announced =
+            Announced { limit: 160.into(), measured: None, staged: Sizes::new(), is_migrating: false };
+        let there = caught_up(&from_wire([(0, 140), (1, 0)]), |id| (id.0 == 0).then_some(70));
+        assert_eq!(announced.server(&there, &from_wire([(1, 70)]), 3).all, 140);
     }
 
     #[test]
