@@ -79,7 +79,7 @@ impl<'a> Catalog<'a> {
             return Err(unreadable.unwrap_or_else(|| CatalogError::Empty(store.to_string())).into());
         }
         for cluster in &mut catalog.clusters {
-            sort_by_position(&mut cluster.backups)?;
+            sort_by_position(&mut cluster.backups);
             let folder = &cluster.newest().folder;
             cluster.is_retired = !folder.is_empty() && store.len(&format!("{folder}{RETIRED}"))?.is_some();
         }

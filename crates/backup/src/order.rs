@@ -4,11 +4,8 @@ use crate::read::Backup;
 use anyhow::Result;
 
 /// Sorts backups that are in the order of their times, so that the newest one is last.
-///
-/// # Errors
-/// When times and log indexes disagree, and a shard file that decides between them cannot be read.
-pub(crate) fn sort_by_position(backups: &mut Vec<Backup<'_>>) -> Result<()> {
-    let Some(first) = backups.first() else { return Ok(()) };
+pub(crate) fn sort_by_position(backups: &mut Vec<Backup<'_>>) {
+    let Some(first) = backups.first() else { return };
     let has = |backup: &Backup<'_>, shard| backup.manifest.shards.iter().any(|file| file.shard == shard);
     let shards = first.manifest.shards.iter().map(|file| file.shard);
     let common: Vec<u16> = shards.filter(|shard| backups.iter().all(|backup| has(backup, *shard))).collect();
@@ -17,17 +14,19 @@ pub(crate) fn sort_by_position(backups: &mut Vec<Backup<'_>>) -> Result<()> {
         files.map(|file| u128::from(file.index)).sum()
     };
     if backups.is_sorted_by_key(index) {
-        return Ok(());
+        return;
     }
     // A shard that was recovered in place continues from an earlier index, in a higher term.
+    backups.sort_by_key(index);
     let mut positions = Vec::new();
+    let mut terms: u128 = 0;
     for backup in backups.iter() {
         let files = backup.manifest.shards.iter().filter(|file| common.contains(&file.shard));
-        let terms: u128 = files.map(|file| backup.term_of(file).map(u128::from)).sum::<Result<_>>()?;
+        // A damaged backup stays behind its predecessor. It fails when it is used.
+        terms = files.map(|file| backup.term_of(file).map(u128::from)).sum::<Result<_>>().unwrap_or(terms);
         positions.push((terms, index(backup)));
     }
     let mut all: Vec<_> = positions.into_iter().zip(backups.drain(..)).collect();
     all.sort_by_key(|(position, _)| *position);
     backups.extend(all.into_iter().map(|(_, backup)| backup));
-    Ok(())
 }

@@ -95,7 +95,7 @@ fn remove_old_except(
     // The position of a backup with a corrupt manifest is unknown, so it keeps the place that its time gives it.
     let name = |opened: &Backup<'_>| opened.folder.trim_end_matches('/').to_owned();
     let names: Vec<String> = readable.iter().map(name).collect();
-    sort_by_position(&mut readable)?;
+    sort_by_position(&mut readable);
     for (place, opened) in complete.iter_mut().filter(|folder| names.contains(folder)).zip(&readable) {
         *place = name(opened);
     }

@@ -38,6 +38,9 @@ struct ReplayedShard {
     clock_ms: u64,
 }
 
+/// The clocks of marks and entries may differ by this much without being wrong.
+const CLOCK_SKEW_MS: u64 = 1_000;
+
 /// Writes a cluster's state at `target` as a backup at the root of `into`.
 ///
 /// # Errors
@@ -59,7 +62,7 @@ pub(crate) fn materialize(
     };
     let plan = ReplayPlan::find(&histories, wanted_ms.unwrap_or(u64::MAX)).map_err(explained)?;
     let mut plan = plan.ok_or(ReplayError::TooEarly)?;
-    let reached_ms = plan.reached_ms();
+    let mut reached_ms = plan.reached_ms();
     if let Some(wanted_ms) = wanted_ms.filter(|wanted_ms| wanted_ms.saturating_sub(reached_ms) > TOLERANCE_MS)
     {
         return Err(ReplayError::NotCovered { wanted: Timestamp(wanted_ms), last: Timestamp(reached_ms) });
@@ -70,6 +73,13 @@ pub(crate) fn materialize(
         reached = target;
     }
     let mut shards = replay(&plan, Some(into)).map_err(explained)?;
+    // The entries of a shard whose clock was ahead all seem too late, so it has stopped at the mark.
+    if matches!(plan.tail, Tail::Until { .. })
+        && shards.iter().any(|shard| shard.clock_ms > reached_ms + CLOCK_SKEW_MS)
+    {
+        reached_ms = plan.mark.at_ms;
+        reached = RecoveryTarget::Time(reached_ms);
+    }
     let stops_at_migration = target == RecoveryTarget::EndOfLogs && !each_slot_has_one_owner(&shards);
     if stops_at_migration {
         plan.tail = Tail::WhileSlotsStay;

@@ -229,6 +229,18 @@ fn one_shard_stops_at_any_entry() {
 }
 
 #[test]
+fn a_shard_whose_clock_is_ahead_reports_the_mark_that_it_reached() {
+    let mut cluster = Cluster::new(1);
+    for mark_ms in [2_000, 4_000] {
+        cluster.now_ms = 7_200_000 + mark_ms;
+        cluster.add_key(0);
+        cluster.now_ms = mark_ms - 2_000;
+        cluster.run(1);
+    }
+    assert_eq!(cluster.recover(at(3_500)), Ok((2_000, vec![2])));
+}
+
+#[test]
 fn a_time_in_a_gap_is_rejected() {
     let mut cluster = Cluster::new(2);
     cluster.run(1);
