@@ -209,6 +209,15 @@ async fn oversized_results_are_rejected_and_a_full_server_feeds_consumers() -> R
         }
         let reply = call("XREADGROUP GROUP workers one COUNT 100 STREAMS jobs >").await?;
         assert!(reply.items().is_some(), "{reply}");
+        let reply = call("XREADGROUP GROUP workers one NOACK STREAMS jobs >").await?;
+        let entries = reply.items().and_then(|streams| streams[0].items()?[1].items()).context("entries")?;
+        assert!((1..100).contains(&entries.len()), "the reply has {} entries of 50 KB", entries.len());
+
+        let keys = Vec::from_iter((0..30_000).map(|n| n.to_string())).join(" ");
+        for line in [format!("BLPOP {keys} 0.01"), format!("XREAD BLOCK 10 STREAMS {keys} {keys}")] {
+            let reply = call(&line).await?;
+            assert!(reply.error().is_some_and(|error| error.starts_with("OOM")), "{reply}");
+        }
     }
     Ok(())
 }

@@ -143,6 +143,7 @@ fn memory_is_bounded() {
     commands_do_not_duplicate_a_large_collection();
     results_that_do_not_fit_are_rejected();
     a_large_filter_is_not_duplicated();
+    times_are_shifted_in_place();
 }
 
 /// A keyspace without free memory. `command` has added `len` elements, in which `#` is their number.
@@ -396,4 +397,28 @@ fn memory_follows_what_was_read() {
         let (peak, _) = peak_of(&wrong);
         assert!(peak < ALWAYS, "{peak} with a promise at {at}");
     }
+}
+
+fn times_are_shifted_in_place() {
+    let mut bare = Bare::new();
+    for n in 1..=30_000 {
+        bare.line(&format!("HSETEX large EX {n} FIELDS 1 {n} v"));
+        bare.line(&format!("XADD stream {n} f v"));
+    }
+    bare.line("HSETEX small EX 50 FIELDS 2 b 1 a 2");
+    bare.line("XGROUP CREATE stream g 0");
+    bare.line("XREADGROUP GROUP g c STREAMS stream >");
+    let reads = [
+        "HTTL large FIELDS 2 1 30000",
+        "HLEN large",
+        "HGETALL small",
+        "XPENDING stream g 29999 + 5",
+        "XINFO CONSUMERS stream g",
+    ];
+    let before = reads.map(|line| bare.line(line));
+    bare.now_ms += 7_200_000;
+    let (peak, ()) = peak_while(|| bare.keyspace.shift_times(7_200_000, bare.now_ms));
+    assert!(peak < 512 << 10, "{peak}");
+    bare.reload();
+    assert_eq!(reads.map(|line| bare.line(line)), before);
 }

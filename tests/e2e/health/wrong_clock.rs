@@ -63,6 +63,7 @@ async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
         let reply = call(&cluster, write).await?;
         assert!(reply.error().is_some_and(|error| error.contains("clock")), "{write}: {reply}");
     }
+    assert_eq!(call(&cluster, &format!("HSETEX other EX 9 FIELDS 1 exat {at}")).await?, Value::Integer(1));
     let correct = "cluster correct-clock --server PEER";
     for (line, cause) in [(import, "ahead"), (correct, "upgrade")] {
         let error = operate(&cluster, line).unwrap_err();
@@ -105,6 +106,10 @@ async fn a_backup_with_a_future_date_is_kept_and_ordered_by_its_log_position() -
         operate(&cluster, "import --from backups --to DATA --flush")?;
         assert_eq!(call(&cluster, "GET balance").await?, Value::bulk(value));
         listings.push(Vec::from_iter(backups.read_dir()?.flatten().map(|entry| entry.file_name())));
+        if value == "first" {
+            // A damaged old backup must not make the others unusable.
+            std::fs::remove_file(backups.join(&listings[0][0]).join("shard-0.snapshot"))?;
+        }
     }
     let kept = listings.iter().map(|names| (names.len(), names.contains(&listings[0][0])));
     assert_eq!(Vec::from_iter(kept), [(1, true), (2, true), (2, false)]);

@@ -91,13 +91,22 @@ impl<'a> Writer<'a> {
         self.serving.is_some()
     }
 
-    /// The command has found nothing. It waits if it may, and otherwise its reply is null. `args` are its arguments from now on, if they differ.
-    pub(crate) fn wait(&mut self, args: Option<Vec<Vec<u8>>>, out: &mut dyn Sink) {
-        if self.context.may_wait {
-            self.wait = Some(args);
-        } else {
+    /// The command has found nothing. It waits if it may, and otherwise its reply is null. `rewritten` are its arguments from now on.
+    pub(crate) fn wait(
+        &mut self,
+        args: Args<'_>,
+        rewritten: Option<Vec<Vec<u8>>>,
+        out: &mut dyn Sink,
+    ) -> Outcome {
+        if !self.context.may_wait {
             out.null_array();
+            return Ok(());
         }
+        if !self.has_waited() {
+            self.keyspace.hold(self.keyspace.waiters.index_bytes_with(args))?;
+        }
+        self.wait = Some(rewritten);
+        Ok(())
     }
 
     /// Whether the command waits. Then it has written no reply; its arguments are in here if they differ from those that it got.

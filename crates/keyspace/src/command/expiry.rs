@@ -35,7 +35,18 @@ impl Command {
         };
         let absolute =
             |pair: &[&[u8]]| parse(Expiry::of_option(pair[0]).filter(|expiry| !expiry.relative)?, pair[1]);
-        args.get(first_option..)?.windows(2).filter_map(absolute).max()
+        let options = args.get(first_option..)?;
+        // Options may stand on both sides of the fields, whose names are no options.
+        let fields = options.iter().position(|word| word.eq_ignore_ascii_case(b"fields"));
+        let (before, after) = match (self.name, fields) {
+            ("hgetex" | "hsetex", Some(at)) => {
+                let count = usize::try_from(number::parse(options.get(at + 1)?)?).ok()?;
+                let words = count.checked_mul(if self.name == "hsetex" { 2 } else { 1 })?;
+                (&options[..at], options[at + 2..].get(words..)?)
+            }
+            _ => (options, &[][..]),
+        };
+        before.windows(2).chain(after.windows(2)).filter_map(absolute).max()
     }
 }
 

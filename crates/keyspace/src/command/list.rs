@@ -532,7 +532,7 @@ fn move_or_wait(writer: &mut Writer<'_>, args: Args<'_>, ends: (End, End), out: 
         return Ok(());
     }
     if writer.context().may_wait {
-        writer.wait(None, out);
+        writer.wait(args, None, out)?;
     } else {
         out.null();
     }
@@ -563,14 +563,13 @@ fn pop_or_wait(writer: &mut Writer<'_>, args: Args<'_>, end: End, out: &mut dyn 
             return Ok(());
         }
     }
-    writer.wait(None, out);
-    Ok(())
+    writer.wait(args, None, out)
 }
 
 fn blmpop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     blocking::check_timeout(args[1], writer)?;
     if !pop_several(writer, &args[2..], out)? {
-        writer.wait(None, out);
+        writer.wait(args, None, out)?;
     }
     Ok(())
 }

@@ -2,6 +2,8 @@
 //! because only the leader knows the servers' clocks.
 
 use super::{Command, Run, lookup, stream, transaction};
+use crate::access::budget::SCRATCH_BYTES;
+use crate::keyspace::waiters::Waiters;
 use crate::{Args, Error, Flags, Outcome, Reader, Sink, Writer};
 
 /// More than a command holds for each unit of its [work](Command::estimate).
@@ -48,7 +50,7 @@ impl Command {
     /// Whether the command has a [`precaution`](Self::precaution) for some arguments and data.
     pub fn may_need_precaution(&self) -> bool {
         self.transaction && self.is_write()
-            || [Flags::READS_GROUP, Flags::WAS_VARIADIC, Flags::STORES_RESULT]
+            || [Flags::BLOCKING, Flags::READS_GROUP, Flags::WAS_VARIADIC, Flags::STORES_RESULT]
                 .into_iter()
                 .any(|flag| self.flags.has(flag))
     }
@@ -60,6 +62,13 @@ impl Command {
         args: Args<'_>,
         free_bytes: usize,
     ) -> Option<Precaution> {
+        if self.flags.has(Flags::BLOCKING) {
+            let none = Waiters::default();
+            let waiters = reader.map_or(&none, |reader| &reader.keyspace().waiters);
+            if waiters.index_bytes_with(args) > free_bytes.max(SCRATCH_BYTES as usize) {
+                return Some(Precaution::Trial);
+            }
+        }
         if self.flags.has(Flags::READS_GROUP) {
             return stream::read::with_fitting_count(reader?, args, free_bytes).map(Precaution::Rewrite);
         }
@@ -89,5 +98,9 @@ impl Command {
 pub fn run_in_trial(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let command = lookup(args[0]).ok_or(Error::SYNTAX)?;
     let Run::Write(run) = command.run else { return Err(Error::SYNTAX) };
+    // A blocking command comes here only if its wait does not fit.
+    if command.flags.has(Flags::BLOCKING) {
+        return Err(Error::OVER_SERVER_MEMORY);
+    }
     transaction::speculate(writer, (command, run), args, out)
 }

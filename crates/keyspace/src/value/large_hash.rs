@@ -313,6 +313,22 @@ impl LargeHash {
         was_there
     }
 
+    /// Converts all deadlines, one field at a time, so that no copy of the hash is needed.
+    pub(super) fn convert_deadlines(&mut self, convert: &dyn Fn(u64) -> u64) {
+        for rank in 0..self.len() {
+            let Some((name, packed)) = self.fields.at(rank) else { break };
+            let Field { value, deadline_ms: Some(deadline_ms) } = Field::unpack(packed) else { continue };
+            crate::scratch::require(3 * value.len());
+            let name = name.to_vec();
+            let value = value.to_vec();
+            self.put(
+                &name,
+                Field { value: &value, deadline_ms: Some(convert(deadline_ms)) },
+                Moment::default(),
+            );
+        }
+    }
+
     fn record_deadline(&mut self, name: &[u8], field: Field<'_>) {
         if let Some(deadline) = field.deadline_ms {
             let index = self.index.get_or_insert_default();

@@ -2,8 +2,8 @@
 //!
 //! A shard's clock never goes back. After the servers' clocks were ahead, it therefore keeps a fixed lead.
 
-use super::stream::{self, Id, Pending};
-use super::{Data, Encoding, Rules, ValueRef, hash};
+use super::stream::{self, Group, Id, Pending};
+use super::{Data, Encoding, Large, Rules, ValueRef, hash};
 
 /// How far a shard's clock is ahead of the wall clocks, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -52,7 +52,14 @@ pub(crate) fn convert_times(
     rules: &Rules,
     convert: &dyn Fn(u64) -> u64,
 ) -> Encoding {
+    if let Data::Large(Large::Hash(hash)) = data
+        && !hash.is_ordered()
+    {
+        hash.convert_deadlines(convert);
+        return form;
+    }
     match ValueRef::of(form, data.content()) {
+        // A small hash is rebuilt, which keeps its order.
         ValueRef::Hash(fields) => {
             let Some(fields) = fields.with_deadlines() else { return form };
             let fields = fields.map(|(name, field)| (name, field.value, field.deadline_ms.map(convert)));
@@ -62,22 +69,24 @@ pub(crate) fn convert_times(
             form
         }
         ValueRef::Stream(old) => {
-            for (name, old) in old.clone().groups() {
-                stream::edit(data).edit_group(name, |group, _| {
-                    for pending in old.pending(Id::MIN) {
-                        group.deliver(
-                            Pending { delivered_ms: signed(pending.delivered_ms, convert), ..pending },
-                            rules.level,
-                        );
-                    }
-                    for (name, consumer) in old.consumers() {
-                        group.see(name, signed(old.seen_ms(consumer), convert));
-                        group.set_active_ms(consumer, signed(old.active_ms(consumer), convert));
-                    }
-                });
+            for name in Vec::from_iter(old.groups().map(|(name, _)| name.to_vec())) {
+                stream::edit(data).edit_group(&name, |group, _| convert_group(group, rules.level, convert));
             }
             form
         }
         _ => form,
+    }
+}
+
+fn convert_group(group: &mut Group, level: u16, convert: &dyn Fn(u64) -> u64) {
+    let mut from = Some(Id::MIN);
+    while let Some(pending) = from.and_then(|from| group.pending(from).next()) {
+        group.deliver(Pending { delivered_ms: signed(pending.delivered_ms, convert), ..pending }, level);
+        from = pending.id.next();
+    }
+    let old = group.clone();
+    for (name, consumer) in old.consumers() {
+        group.see(name, signed(old.seen_ms(consumer), convert));
+        group.set_active_ms(consumer, signed(old.active_ms(consumer), convert));
     }
 }

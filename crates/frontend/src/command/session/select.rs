@@ -7,7 +7,7 @@ use kvorum_keyspace::{Args, Command, Error, Flags, Outcome};
 
 const WRONG_DATABASE: Error = Error::new(
     "ERR the last SELECT of this connection was rejected, so this command would use another database; select a \
-     database that exists, or create the cluster with --mode standalone",
+     database that exists (cluster mode has only database 0)",
 );
 
 impl Session {

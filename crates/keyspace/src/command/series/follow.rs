@@ -142,10 +142,9 @@ pub(super) fn wait(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
     if !may_wait {
         return Err(CANNOT_BLOCK);
     }
-    let mut args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
-    args[2] = from.to_string().into_bytes();
-    writer.wait(Some(args), out);
-    Ok(())
+    let mut waiting: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
+    waiting[2] = from.to_string().into_bytes();
+    writer.wait(args, Some(waiting), out)
 }
 
 /// What a blocked TS.READ waits for.

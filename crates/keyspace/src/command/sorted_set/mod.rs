@@ -540,7 +540,7 @@ fn zmpop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
 fn bzmpop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     blocking::check_timeout(args[1], writer)?;
     if !pop_several(writer, &args[2..], out)? {
-        writer.wait(None, out);
+        writer.wait(args, None, out)?;
     }
     Ok(())
 }
@@ -574,8 +574,7 @@ fn pop_or_wait(writer: &mut Writer<'_>, args: Args<'_>, end: End, out: &mut dyn 
             return Ok(());
         }
     }
-    writer.wait(None, out);
-    Ok(())
+    writer.wait(args, None, out)
 }
 
 /// Removes members of the first sorted set that has any; returns false when there is none. `args` begin with the number of keys.

@@ -3,7 +3,7 @@
 use super::{
     change, exact_id, idle, no_group, of_record, reply_entries, reply_entry, reply_id, see_consumer,
 };
-use crate::access::budget::SMALL_BYTES;
+use crate::access::budget::{SCRATCH_BYTES, SMALL_BYTES};
 use crate::argv::lowercase;
 use crate::{
     ArgVec, Args, Error, FEATURE_LEVEL, Feature, FeatureLevel, Outcome, Reader, Sink, Writer,
@@ -150,8 +150,7 @@ pub(super) fn xread_or_wait(writer: &mut Writer<'_>, args: Args<'_>, out: &mut d
     // `$` means the last entry now, not the last one when the command runs again.
     let mut waiting: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
     resolve_ids(&writer.reader(), args, &mut waiting)?;
-    writer.wait(Some(waiting), out);
-    Ok(())
+    writer.wait(args, Some(waiting), out)
 }
 
 /// Replaces each `$` of XREAD by the last ID. `+` stays, because it asks for only the newest entry.
@@ -253,6 +252,14 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         wanted.push((name, after));
     }
     let mut limit = if request.count == 0 { usize::MAX } else { request.count };
+    if level.supports(Feature::PartialDelivery) {
+        let names = wanted.iter().filter(|(_, after)| *after == NEW).map(|(name, _)| **name);
+        let count = count_within(&writer.reader(), names, group, limit, writer.keyspace().scratch_bytes());
+        if count < limit {
+            limit = count;
+            writer.redo_as(|| request.with_count(args, limit));
+        }
+    }
     if !request.is_acknowledged {
         let mut names: ArgVec<'_> =
             wanted.iter().filter(|(_, after)| *after == NEW).map(|(name, _)| **name).collect();
@@ -311,7 +318,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
     }
     if delivered.is_empty() {
         if request.waits {
-            writer.wait(None, out);
+            writer.wait(args, None, out)?;
         } else {
             out.null_array();
         }
@@ -385,6 +392,34 @@ fn admit_pending<'a>(
         .or_else(|_| admit(streams.map(new).sum()))
 }
 
+/// Lowers `limit`, to 1 at least, until the new entries take a quarter of this memory. A larger reply might close the
+/// connection after they were consumed.
+fn count_within<'a>(
+    reader: &Reader<'_>,
+    names: impl Iterator<Item = &'a [u8]> + Clone,
+    group: &[u8],
+    limit: usize,
+    memory_bytes: u64,
+) -> usize {
+    let streams = names.filter_map(|name| reader.peek(name)?.value.stream().ok());
+    let unread = streams.filter_map(|stream| {
+        let last = stream.group(group)?.last;
+        (stream.entries.newest() > Some(last)).then_some((stream, last.next()?))
+    });
+    let share = memory_bytes / 4 / unread.clone().count().max(1) as u64;
+    unread.fold(limit, |limit, (stream, from)| {
+        if limit == 1 || stream.size() as u64 <= share {
+            return limit;
+        }
+        let mut bytes = 0;
+        let excess = stream.entries.range(from, Id::MAX).take(limit).position(|entry| {
+            bytes += entry.fields().map(|(name, value)| (name.len() + value.len()) as u64).sum::<u64>();
+            bytes > share
+        });
+        excess.map_or(limit, |count| count.max(1))
+    })
+}
+
 /// The COUNT that fits into a full shard. A group may always have a few pending entries, because consumers that
 /// acknowledge and delete them are what frees the memory.
 fn fitting_count(writer: &Writer<'_>, names: Args<'_>, group: &[u8]) -> usize {
@@ -416,7 +451,11 @@ pub(crate) fn with_fitting_count(
         && !(1..=count).contains(&request.count)
         && request.ids.contains(&&b">"[..])
         && request.keys.iter().any(is_longer);
-    may_fail.then(|| request.with_count(args, count))
+    let requested = if request.count == 0 { usize::MAX } else { request.count };
+    let names = request.keys.iter().zip(request.ids).filter(|(_, id)| **id == b">").map(|(key, _)| *key);
+    let limit = if may_fail { count } else { requested };
+    let count = count_within(reader, names, request.group?.0, limit, SCRATCH_BYTES.max(free_bytes as u64));
+    (count < requested).then(|| request.with_count(args, count))
 }
 
 /// Delivers at most `limit` entries of one stream to a consumer.

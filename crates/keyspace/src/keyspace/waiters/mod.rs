@@ -174,6 +174,13 @@ impl Waiters {
         self.waiting.waiters.len()
     }
 
+    /// The memory of the index if this command waits too; 0 for a command with few keys, which may always wait.
+    pub(crate) fn index_bytes_with(&self, args: crate::Args<'_>) -> usize {
+        const FEW_ARGUMENTS: usize = 256;
+        const KEY_BYTES: usize = 1024;
+        if args.len() <= FEW_ARGUMENTS { 0 } else { (self.waiting.by_key.len() + args.len()) * KEY_BYTES }
+    }
+
     /// Adds a command behind all others; returns its number.
     fn add(&mut self, waiter: Arc<Waiter>) -> u64 {
         let waiting = Arc::make_mut(&mut self.waiting);

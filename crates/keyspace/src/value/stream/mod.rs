@@ -268,7 +268,7 @@ impl Stream {
     }
 
     /// Nominal bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.entries.blocks.bytes()
             + self.groups_size
             + self.idempotency.as_ref().map_or(0, |state| state.size())
