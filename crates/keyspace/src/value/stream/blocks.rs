@@ -76,7 +76,7 @@ impl Blocks {
     pub(super) fn push(&mut self, id: Id, block: Vec<u8>) {
         self.bytes += ID_BYTES + block.len();
         if let Some((id, block)) = self.last.replace((id, block)) {
-            scratch::require(block.len());
+            scratch::require(2 * block.len());
             self.bytes -= block.len();
             let (element, bytes) = join(id, block);
             self.bytes += bytes;
