@@ -44,7 +44,7 @@ async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
     let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape).await?;
     cluster.set_client_program(binary::kvorum());
     restart(&mut cluster, 7_200_000).await?;
-    call(&cluster, "SET relative v EX 3000").await?;
+    assert_eq!(call(&cluster, "SET relative v EX 3000").await?, Value::ok());
     restart(&mut cluster, 0).await?;
     until_reported(&cluster, true).await?;
 
