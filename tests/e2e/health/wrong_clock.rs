@@ -47,6 +47,10 @@ async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
     assert_eq!(call(&cluster, "SET relative v EX 3000").await?, Value::ok());
     restart(&mut cluster, 0).await?;
     until_reported(&cluster, true).await?;
+    // INFO is refreshed later than the status. Until then, an import fails only after its flush.
+    let is_ahead = |info: Value| info.to_string().contains("kvorum_clock_ahead_ms:7");
+    let shows_lead = async || call(&cluster, "INFO server").await.is_ok_and(is_ahead);
+    wait::until("INFO shows the clock", shows_lead).await?;
 
     let at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 1800;
     let rdb =
