@@ -46,11 +46,10 @@ async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
     restart(&mut cluster, 7_200_000).await?;
     assert_eq!(call(&cluster, "SET relative v EX 3000").await?, Value::ok());
     restart(&mut cluster, 0).await?;
+    assert_seconds(&cluster, "TTL relative", 3000).await?;
+    // An import relies on INFO before it flushes, so the first answer must be right.
+    assert!(call(&cluster, "INFO server").await?.to_string().contains("kvorum_clock_ahead_ms:7"));
     until_reported(&cluster, true).await?;
-    // INFO is refreshed later than the status. Until then, an import fails only after its flush.
-    let is_ahead = |info: Value| info.to_string().contains("kvorum_clock_ahead_ms:7");
-    let shows_lead = async || call(&cluster, "INFO server").await.is_ok_and(is_ahead);
-    wait::until("INFO shows the clock", shows_lead).await?;
 
     let at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 1800;
     let rdb =
@@ -73,6 +72,7 @@ async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
         let error = operate(&cluster, line).unwrap_err();
         assert!(format!("{error:#}").contains(cause), "{error:#}");
     }
+    assert_seconds(&cluster, "TTL relative", 3000).await?;
 
     cluster.set_program(1, binary::kvorum());
     restart(&mut cluster, 0).await?;

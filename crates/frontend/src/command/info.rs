@@ -159,6 +159,7 @@ fn server(facts: &Facts<'_>) -> String {
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let file = port.settings.file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
     let mode = facts.mode;
+    let clock_ahead_ms = facts.context.node.and_then(|node| node.clocks_ahead_ms().into_values().max());
     section(
         "Server",
         &[
@@ -169,7 +170,7 @@ fn server(facts: &Facts<'_>) -> String {
             ("redis_mode", &mode),
             ("kvorum_version", &env!("CARGO_PKG_VERSION")),
             ("kvorum_git_sha1", &port.server.commit),
-            ("kvorum_clock_ahead_ms", &port.server.clock_ahead_ms.load(Ordering::Relaxed)),
+            ("kvorum_clock_ahead_ms", &clock_ahead_ms.unwrap_or(0)),
             ("os", &kvorum_platform::machine::operating_system()),
             ("arch_bits", &usize::BITS),
             ("monotonic_clock", &"POSIX clock_gettime"),

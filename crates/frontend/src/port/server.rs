@@ -24,7 +24,6 @@ use kvorum_config::{ClusterValues, Password, Settings};
 use kvorum_keyspace::{Args, Command, Outcome, Sink};
 use kvorum_resp::Protocol;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use tokio::sync::watch;
 
 /// The state of a server that does not belong to one port. A process has one.
@@ -53,8 +52,6 @@ pub(crate) struct ServerContext {
     pub(crate) commit: String,
     /// Whether the server has `restore-from`, and no cluster yet.
     pub(crate) is_restoring: Flag,
-    /// The most that a shard's clock is ahead, if absolute TTLs are rejected; otherwise 0.
-    pub(crate) clock_ahead_ms: AtomicU64,
     pub(crate) rejected_selects: RejectedSelects,
 }
 

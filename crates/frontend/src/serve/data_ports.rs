@@ -27,7 +27,6 @@ use kvorum_node::MemoryUse;
 use kvorum_node::{Node, next_turn, peer_port_files};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -343,8 +342,6 @@ impl DataPorts {
             .iter()
             .filter_map(|shard| shard.occupancy().limit)
             .reduce(u64::saturating_add);
-        let ahead_ms = self.node.clocks_ahead_ms().into_values().max();
-        self.server.clock_ahead_ms.store(ahead_ms.unwrap_or(0), Relaxed);
         process::look_at_data(
             !self.server.settings.start.disable_thp,
             limit,

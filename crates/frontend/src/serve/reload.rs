@@ -83,7 +83,6 @@ impl LiveSettings {
     /// The context of a server that follows these settings.
     pub(crate) fn context(&self, control: Control, pool: MemoryPool, commit: &str) -> Arc<ServerContext> {
         Arc::new(ServerContext {
-            clock_ahead_ms: 0.into(),
             rejected_selects: RejectedSelects::default(),
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,

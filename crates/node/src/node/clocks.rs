@@ -16,7 +16,9 @@ impl Node {
     pub fn clocks_ahead_ms(&self) -> BTreeMap<ShardId, u64> {
         let Some(view) = self.view() else { return BTreeMap::new() };
         let offset_ms = clock_offset(&view.topology.settings).0;
-        let ahead = |id| Some((id, self.0.clocks.lead_ms(id)?.saturating_sub(offset_ms)));
+        // A new leader knows its lead before it has announced it.
+        let own = |id| self.shard(id).filter(crate::Shard::serves)?.clock().lead_ms();
+        let ahead = |id| Some((id, own(id).or(self.0.clocks.lead_ms(id))?.saturating_sub(offset_ms)));
         view.topology
             .shards
             .iter()

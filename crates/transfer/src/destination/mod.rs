@@ -77,11 +77,13 @@ impl Target {
 
     /// Fails if the target would shorten the TTLs of imported keys.
     pub(crate) fn check_clock(&self) -> Result<()> {
-        let ahead_ms = self.leader(0).run(|connection| connection.info("server", "kvorum_clock_ahead_ms"))?;
-        match ahead_ms.and_then(|text| text.parse::<u64>().ok()) {
-            Some(ahead_ms @ 1..) => Err(TargetError::ClockAhead(ahead_ms / 1000).into()),
-            _ => Ok(()),
+        for mut leader in self.leaders() {
+            let ahead_ms = leader.run(|connection| connection.info("server", "kvorum_clock_ahead_ms"))?;
+            if let Some(ahead_ms @ 1..) = ahead_ms.and_then(|text| text.parse::<u64>().ok()) {
+                return Err(TargetError::ClockAhead(ahead_ms / 1000).into());
+            }
         }
+        Ok(())
     }
 
     /// Fails if slots have migrated since the discovery. Batches and markers are bound to shards.

@@ -682,3 +682,19 @@ fn field_order_and_conversions_reach_the_target() {
     attempt.finish(&mut source, &mut target);
     assert_same(&target.machine, &before, &moving(), "after the migration");
 }
+
+#[test]
+fn a_partial_delivery_to_a_group_reaches_the_target_as_it_was_made() {
+    let (mut source, mut target) = pair();
+    source.run(&["XADD {b}s * f v"; 5000]);
+    source.run(&["XGROUP CREATE {b}s g 0"]);
+    let mut attempt = Attempt::open(1, &mut source, &mut target);
+    attempt.catch_up(&mut source, &mut target);
+    let full = source.machine.keyspace().used_memory();
+    source.header.budget = Budget { ceiling: full, room: full, ..Budget::NONE };
+    let reply = source.run(&["XREADGROUP GROUP g c STREAMS {b}s >"]).concat();
+    assert!((1..5000).contains(&reply.matches("1000000-").count()), "{reply:.200}");
+    let before = source.copy();
+    attempt.finish(&mut source, &mut target);
+    assert_same(&target.machine, &before, &moving(), "after the migration");
+}

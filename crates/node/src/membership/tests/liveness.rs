@@ -298,3 +298,24 @@ async fn one_server_without_durability_answers_writes_in_their_order() {
     let (first, second, third) = tokio::join!(submit(), submit(), submit());
     assert_eq!([text(first), text(second), text(third)], ["4", "5", "6"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_long_command_extends_the_write_timeout() {
+    let town = Town::new(Durability::QuorumFsync).await;
+    let leader = town.leader(&[1, 2, 3]).await;
+    let shard = town.shard(leader).unwrap();
+    for other in (1..=3).filter(|other| *other != leader) {
+        town.machines[&other].disk.set_delays(Duration::from_secs(3), Duration::from_secs(3), 1);
+    }
+    let [mut plain, mut extended] = ["SET a 1", "SET b 1"]
+        .map(|line| Box::pin(shard.submit(batch(line), Box::new(Text::default()) as _)));
+    assert!((&mut plain).now_or_never().is_none() && (&mut extended).now_or_never().is_none());
+    sleep(Duration::from_millis(2100)).await;
+    for machine in town.machines.values() {
+        machine.disk.set_delays(Duration::ZERO, Duration::ZERO, 1);
+    }
+    assert!(plain.now_or_never().unwrap().is_err());
+    // The outlet holds the same lock as `apply`.
+    assert!(shard.with_outlet(|_| (&mut extended).now_or_never()).is_none());
+    assert!(extended.await.is_ok());
+}
