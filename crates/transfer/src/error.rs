@@ -101,6 +101,8 @@ pub(crate) enum ServerError {
     NotMaster(Address),
     #[error("{0} is loading its data or waiting for its master")]
     Synchronizing(Address),
+    #[error("the source failed over during the comparison")]
+    FailedOver,
     #[error("not every slot has exactly one master")]
     SlotsNotCovered,
     #[error("{0} is an endpoint or proxy, which hides the cluster's shards; use a server's base port")]
@@ -144,7 +146,9 @@ pub(crate) enum SourceError {
     CheckFailed,
     #[error("cannot import {reason} (key {}); {SKIP_HINT}", quoted(key))]
     Unsupported { reason: String, key: Vec<u8> },
-    #[error("notify-keyspace-events on {address} is \"{flags}\"; add the flags E and A")]
+    #[error(
+        "notify-keyspace-events on {address} is \"{flags}\"; add the flags E and A, or stop the writers and use --once"
+    )]
     NotificationsDisabled { address: Address, flags: String },
     #[error("expected a bulk string in the reply")]
     ExpectedDump,
@@ -166,9 +170,10 @@ pub(crate) enum SourceError {
     )]
     HistoryChanged(Address),
     #[error(
-        "{0} hides run_id and master_replid in INFO, so a restart during the interruption cannot be ruled out"
+        "{0} hides master_replid in INFO, so a failover cannot be verified, and a restart that lost data cannot be \
+         ruled out. If the source is intact, as after planned maintenance, add --accept-failover"
     )]
-    IdentityHidden(Address),
+    UnverifiedFailover(Address),
     #[error(
         "{0} is a replica without a confirmed link to its master, so it may lack writes; import from the master"
     )]
@@ -250,6 +255,8 @@ pub(crate) enum TargetError {
 /// A problem with a local file or directory, whose path [`Context::in_file`] adds.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
+    #[error("expected a password of at most 16 KiB in the first line")]
+    NoPassword,
     #[error("not a regular file")]
     NotRegular,
     #[error("file exists; use --replace to overwrite it")]
@@ -340,7 +347,8 @@ impl Error {
             Error::Delivery(cause) => cause.has_lost_server(),
             error => matches!(
                 error,
-                Error::RetriesExhausted { .. } | Error::Source(SourceError::HistoryChanged(_))
+                Error::RetriesExhausted { .. }
+                    | Error::Source(SourceError::HistoryChanged(_) | SourceError::UnverifiedFailover(_))
             ),
         }
     }

@@ -10,6 +10,7 @@ from disturbances import Relay
 from make_files import DATA
 from object_stores import ObjectStore
 from processes import Kvorum, Redis, World, connect, wait
+from rdb import snapshot, string_key
 
 
 def administer(world: World, cluster: Kvorum, *words: Any, env: dict[str, str] | None = None) -> None:
@@ -276,3 +277,32 @@ def resharding(world: World) -> None:
     cluster.kill_leader()
     importer.finish("Restored 10,000 keys")
     assert digest([connect(cluster.leader_port(shard)) for shard in (0, 2)]) == expected
+
+
+def few_scripts(world: World) -> None:
+    """A script writes the keys of many slots, and those of a slot that migrates meanwhile are still written."""
+    cluster = Kvorum(world, 1, shards=2)
+    keys = (string_key(b"key:%d" % n, b"v") for n in range(3000))
+    world.importer(world.file(snapshot(*keys)), cluster).finish()
+    expected = digest(cluster.leaders())
+    location = back_up(world, cluster)
+    on_all_shards(cluster, "FLUSHALL", "CONFIG RESETSTAT")
+    world.importer(location, cluster).finish("Restored 3,000 keys")
+    statistics: list[Any] = [leader.info("commandstats") for leader in cluster.leaders()]
+    assert sum(it["cmdstat_eval"]["calls"] for it in statistics) < 40, statistics
+
+    store = ObjectStore(world, "s3")
+    administer(world, cluster, "backup", "--to", store.url, env=store.env)
+    on_all_shards(cluster, "FLUSHALL")
+    reads = []
+
+    def migrate_before_the_second_pass(request: Any) -> int:
+        if request.command == "GET" and request.name.endswith("shard-0.snapshot"):
+            reads.append(request.name)
+            if len(reads) == 2:
+                administer(world, cluster, "cluster", "move-slots", "--slots", "100-400", "--to", 1)
+        return 0
+
+    store.fault = migrate_before_the_second_pass
+    world.kvorum("import", "--from", store.url, "--to", cluster.address, env=store.env).finish("Restored 3,000 keys")
+    assert len(reads) >= 2 and digest(cluster.leaders()) == expected

@@ -4,6 +4,7 @@
 
 use std::io;
 
+use super::lease::FENCE;
 use crate::format::payload::Payload;
 use crate::format::value::{DUMP_FOOTER_BYTES, Dump};
 use crate::format::{CRC, number};
@@ -19,12 +20,16 @@ pub(crate) enum Delivery {
     AtLeastOnce,
     /// Through the script that checks the shard's marker.
     ExactlyOnce,
+    /// As a script for each key, under a [lease](super::lease). A command may run twice, but not after later ones.
+    Leased,
 }
 
 /// Bytes to send, and the number of their replies.
 pub(super) struct Request {
     pub(super) parts: Vec<Payload>,
     pub(super) replies: usize,
+    /// The parts that the end of the lease must follow, as the last argument of a command.
+    pub(super) fenced_parts: Vec<usize>,
     /// The part and the offset at which each command of a pipeline begins.
     starts: Vec<(usize, usize)>,
 }
@@ -52,10 +57,11 @@ impl Request {
 /// Commands that begin and end in database 0.
 pub(super) struct Batch {
     delivery: Delivery,
-    /// The bytes before `tail`. Only large values make parts.
+    /// The bytes before `tail`. Only large values and leased commands make parts.
     parts: Vec<Payload>,
     tail: Vec<u8>,
     commands: usize,
+    fenced_parts: Vec<usize>,
     starts: Vec<(usize, usize)>,
     words: usize,
     db: u32,
@@ -72,6 +78,7 @@ impl Batch {
             parts,
             tail,
             commands: 0,
+            fenced_parts: Vec::new(),
             starts: Vec::new(),
             words: 0,
             db: 0,
@@ -87,8 +94,8 @@ impl Batch {
     pub(super) fn command(&mut self, db: u32, words: &[&[u8]]) {
         self.select(db);
         self.close_mset();
-        self.begin(words.len());
-        words.iter().for_each(|word| put(word, &mut self.tail));
+        self.begin(words.len(), words);
+        self.end();
     }
 
     /// Adds a string to an MSET, which only a target without slots accepts.
@@ -122,8 +129,7 @@ impl Batch {
         checksum.update(&version);
         self.select(db);
         self.close_mset();
-        self.begin(before.len() + 1 + after.len());
-        before.iter().for_each(|word| put(word, &mut self.tail));
+        self.begin(before.len() + 1 + after.len(), before);
         put_head(b'$', 1 + head.len() as u64 + dump.body.len() + DUMP_FOOTER_BYTES, &mut self.tail);
         self.tail.push(dump.kind);
         self.tail.extend(head);
@@ -135,15 +141,21 @@ impl Batch {
             self.tail.extend_from_slice(bytes);
         }
         after.iter().for_each(|word| put(word, &mut self.tail));
+        self.end();
         Ok(())
     }
 
-    /// The request of a batch for [`Delivery::AtLeastOnce`].
+    /// The request of a batch for [`Delivery::AtLeastOnce`] or [`Delivery::Leased`].
     pub(super) fn into_pipeline(mut self) -> Request {
         self.close_mset();
         self.select(0);
         self.parts.push(self.tail.into());
-        Request { parts: self.parts, replies: self.commands, starts: self.starts }
+        Request {
+            parts: self.parts,
+            replies: self.commands,
+            fenced_parts: self.fenced_parts,
+            starts: self.starts,
+        }
     }
 
     /// The request of a batch for [`Delivery::ExactlyOnce`]. `head` has the marker and the script's first arguments.
@@ -154,7 +166,7 @@ impl Batch {
         ["EVAL", APPLY, "1"].iter().chain(head).for_each(|word| put(word.as_bytes(), &mut start));
         self.parts.insert(0, start.into());
         self.parts.push(self.tail.into());
-        Request { parts: self.parts, replies: 1, starts: Vec::new() }
+        Request { parts: self.parts, replies: 1, fenced_parts: Vec::new(), starts: Vec::new() }
     }
 
     fn select(&mut self, db: u32) {
@@ -167,13 +179,12 @@ impl Batch {
     fn close_mset(&mut self) {
         if self.pair_count > 0 {
             let words = 1 + 2 * std::mem::take(&mut self.pair_count);
-            self.begin(words);
-            put(b"MSET", &mut self.tail);
+            self.begin(words, &[b"MSET"]);
             self.tail.append(&mut self.pairs);
         }
     }
 
-    fn begin(&mut self, words: usize) {
+    fn begin(&mut self, words: usize, first_words: &[&[u8]]) {
         self.commands += 1;
         self.words += words;
         match self.delivery {
@@ -182,6 +193,24 @@ impl Batch {
                 put_head(b'*', words as u64, &mut self.tail);
             }
             Delivery::ExactlyOnce => put(itoa::Buffer::new().format(words).as_bytes(), &mut self.tail),
+            Delivery::Leased => {
+                assert_eq!(self.db, 0, "a target with hidden shards has one database");
+                let script: [&[u8]; 4] = [b"EVAL", FENCE.as_bytes(), b"1", first_words[1]];
+                put_head(b'*', (script.len() + words + 1) as u64, &mut self.tail);
+                for word in script {
+                    put(word, &mut self.tail);
+                }
+            }
+        }
+        for word in first_words {
+            put(word, &mut self.tail);
+        }
+    }
+
+    fn end(&mut self) {
+        if self.delivery == Delivery::Leased {
+            self.fenced_parts.push(self.parts.len());
+            self.parts.push(std::mem::take(&mut self.tail).into());
         }
     }
 }

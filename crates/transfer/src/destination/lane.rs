@@ -12,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Target;
 use super::batch::Request;
+use super::lease::WriteLease;
 use crate::error::{Context, Error, Result};
 use crate::net::retry::{Retry, lacks_server_memory};
 
@@ -55,12 +56,17 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    pub(super) fn start(target: &Arc<Target>, shard: usize, backlog: &Arc<Backlog>) -> Result<Lane> {
+    pub(super) fn start(
+        target: &Arc<Target>,
+        shard: usize,
+        lease: Option<WriteLease>,
+        backlog: &Arc<Backlog>,
+    ) -> Result<Lane> {
         let (requests, receiver) = channel();
         let shared = Arc::clone(backlog);
         let target = Arc::clone(target);
         let work = move || {
-            if let Err(error) = deliver(&target, shard, &receiver, &shared) {
+            if let Err(error) = deliver(&target, shard, lease, &receiver, &shared) {
                 shared.change(|state| state.failure = Some(Arc::new(error)));
             }
         };
@@ -75,16 +81,30 @@ impl Lane {
     }
 }
 
-fn deliver(target: &Target, shard: usize, requests: &Receiver<Request>, backlog: &Backlog) -> Result<()> {
+fn deliver(
+    target: &Target,
+    shard: usize,
+    mut lease: Option<WriteLease>,
+    requests: &Receiver<Request>,
+    backlog: &Backlog,
+) -> Result<()> {
     let mut leader = target.leader(shard);
     let (mut window, mut sent, mut retry) = (VecDeque::new(), 0, Retry::default());
+    let window_len = if lease.is_some() { 1 } else { WINDOW };
     loop {
         if window.is_empty() {
             let Ok(request) = requests.recv() else { return Ok(()) };
             window.push_back(request);
         }
-        window.extend(requests.try_iter().take(WINDOW - window.len()));
+        window.extend(requests.try_iter().take(window_len - window.len()));
         let outcome = leader.attempt(|connection| {
+            if sent == 0 {
+                connection.renew_login()?;
+            }
+            if let Some(lease) = &lease {
+                lease.send(connection, &window[0])?;
+                sent = 1;
+            }
             let mut parts = window.range(sent..).flat_map(|request| &request.parts);
             let written: Result<()> =
                 parts.try_for_each(|part| part.pass(|piece| Ok(connection.client.send_encoded(piece)?)));
@@ -103,6 +123,9 @@ fn deliver(target: &Target, shard: usize, requests: &Receiver<Request>, backlog:
             }
             Err(error) => {
                 sent = 0;
+                if let Some(lease) = &mut lease {
+                    lease.abandon();
+                }
                 if error.code() == Some(ErrorCode::Moved) {
                     target.check_slots()?;
                 }

@@ -6,6 +6,7 @@
 mod batch;
 pub(crate) mod import_mode;
 mod lane;
+mod lease;
 pub(crate) mod marker;
 pub(crate) mod model;
 pub(crate) mod modules;
@@ -21,6 +22,7 @@ use crate::error::{Error, Result, ServerError, TargetError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::Connection;
 use crate::net::endpoint;
+use crate::net::info::Info;
 use crate::net::retry::Retry;
 use crate::net::slots::{self, Slots};
 
@@ -29,6 +31,7 @@ const MAX_NODES: usize = 32;
 
 pub(crate) struct Target {
     access: Access,
+    seed: Address,
     pub(crate) slots: Slots,
 }
 
@@ -54,11 +57,12 @@ impl Target {
         };
         if !slots.is_cluster {
             // Each later client can then find the leader, also when the first one has died.
-            let mut leader = Leader { access: access.clone(), nodes: seeds.to_vec(), connection: None };
+            let mut leader =
+                Leader { access: access.clone(), nodes: seeds.to_vec(), lookup: None, connection: None };
             leader.run(|_| Ok(()))?;
             slots.nodes = vec![leader.nodes];
         }
-        Ok(Arc::new(Target { access, slots }))
+        Ok(Arc::new(Target { access, seed: seeds[0].clone(), slots }))
     }
 
     /// A field of INFO server, from each replica that answers.
@@ -96,7 +100,13 @@ impl Target {
     }
 
     pub(crate) fn leader(&self, shard: usize) -> Leader {
-        Leader { access: self.access.clone(), nodes: self.slots.nodes[shard].clone(), connection: None }
+        let nodes = self.slots.nodes[shard].clone();
+        let lookup = (self.slots.is_cluster && nodes.len() == 1).then(|| MasterLookup {
+            seed: self.seed.clone(),
+            slots: self.slots.fingerprint(),
+            shard,
+        });
+        Leader { access: self.access.clone(), nodes, lookup, connection: None }
     }
 
     pub(crate) fn leaders(&self) -> Vec<Leader> {
@@ -109,7 +119,23 @@ pub(crate) struct Leader {
     access: Access,
     /// The known replicas, in the order in which they are tried.
     nodes: Vec<Address>,
+    lookup: Option<MasterLookup>,
     connection: Option<Connection>,
+}
+
+/// Finds the successor of a master in a managed cluster, which lists no replicas.
+struct MasterLookup {
+    seed: Address,
+    /// The fingerprint of the slot map in which `shard` is an index.
+    slots: u64,
+    shard: usize,
+}
+
+impl MasterLookup {
+    fn master(&self, access: &Access) -> Option<Address> {
+        let slots = Slots::read(&mut Connection::open(&self.seed, access).ok()?).ok()?;
+        (slots.fingerprint() == self.slots).then(|| slots.nodes[self.shard][0].clone())
+    }
 }
 
 impl Leader {
@@ -151,13 +177,27 @@ impl Leader {
                 Err(error) => return Err(error),
             }
         }
+        if let Some(master) = self.lookup.as_ref().and_then(|lookup| lookup.master(&self.access)) {
+            self.prefer(master);
+        }
         Err(failure)
     }
 
     /// Returns a connection if the first node leads. Otherwise the leader that it names becomes the first node.
     fn ask_first_node(&mut self) -> Result<Option<Connection>> {
         let mut connection = Connection::open(&self.nodes[0], &self.access)?;
-        let role = connection.call(&["ROLE"])?;
+        let role = match connection.call(&["ROLE"]) {
+            // Redis Enterprise has no ROLE. On Kvorum, only ROLE names the replicas that a failover needs.
+            Err(error) if error.is_permanent_rejection() && !error.rejects_connection() => {
+                let info = Info::read(&mut connection, &["server", "replication"])?;
+                return match info.text("role").filter(|_| info.text("kvorum_version").is_none()) {
+                    Some("master") => Ok(Some(connection)),
+                    Some(_) => Err(ServerError::NotMaster(connection.address).into()),
+                    None => Err(error),
+                };
+            }
+            role => role?,
+        };
         if role.element(0).bytes() != b"master" {
             let leader = slots::address(&role, 1, &connection.address).ok().filter(|leader| leader.port != 0);
             self.prefer(leader.ok_or(ServerError::NoLeader(connection.address))?);

@@ -47,7 +47,10 @@ struct Probe {
 impl PermissionCheck {
     /// Begins with the commands that every transfer runs on its temporary keys.
     pub(crate) fn new(target: &Target, router: &Router, flushes: bool) -> Result<PermissionCheck> {
-        let mut check = PermissionCheck { is_cluster: target.slots.is_cluster, ..PermissionCheck::default() };
+        let mut check = PermissionCheck {
+            is_cluster: target.slots.is_cluster || router.has_hidden_shards,
+            ..PermissionCheck::default()
+        };
         // Each master of a Redis Cluster has its own users.
         let shards = if router.redis_version.is_some() { router.shards() } else { 1 };
         for shard in 0..shards {

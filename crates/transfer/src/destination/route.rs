@@ -54,6 +54,8 @@ struct KeyRange {
 
 /// The abilities of a target, and the part of the source that it gets.
 pub(crate) struct Router {
+    /// Whether a proxy hides shards of the target, so that a script cannot reach all keys of a master.
+    pub(crate) has_hidden_shards: bool,
     slots: Slots,
     databases: u32,
     commands: HashMap<Vec<u8>, KeyRange>,
@@ -91,6 +93,7 @@ impl Router {
             selection: Selection::default(),
             value_limits: ValueLimits::default(),
             redis_version: None,
+            has_hidden_shards: false,
             level,
             series: SeriesSupport::of_kvorum(level),
             modules: ModuleRequirements::of_kvorum(level),
@@ -117,7 +120,7 @@ impl Router {
     }
 
     pub(crate) fn rule_filter(&self) -> RuleFilter<'_> {
-        RuleFilter { selection: &self.selection, has_slots: self.slots.is_cluster }
+        RuleFilter { selection: &self.selection, has_slots: self.slots.is_cluster || self.has_hidden_shards }
     }
 
     /// The databases of the target.
@@ -414,6 +417,7 @@ pub(crate) mod tests {
             selection: Selection::default(),
             value_limits: ValueLimits::default(),
             redis_version: None,
+            has_hidden_shards: false,
             level: FEATURE_LEVEL,
             series: SeriesSupport::FULL,
             modules: ModuleRequirements::default(),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::batch::Batch;
 pub(crate) use super::batch::Delivery;
 use super::lane::{Backlog, Lane};
+use super::lease::WriteLease;
 use super::marker::{Claim, Place, is_marker};
 use crate::error::Result;
 use crate::format::rdb::{Entry, Usage};
@@ -49,7 +50,8 @@ impl Sink {
         let mut shards = Vec::new();
         for (shard, places) in claim.places.iter().enumerate() {
             let recorded = places.get(stream).copied().unwrap_or_default();
-            let lane = Lane::start(&claim.target, shard, &backlog)?;
+            let lease = (delivery == Delivery::Leased).then(|| WriteLease::acquire(claim, shard, stream));
+            let lane = Lane::start(&claim.target, shard, lease.transpose()?, &backlog)?;
             shards.push(Shard { lane, batch: Batch::new(delivery), sequence: 0, recorded });
         }
         let backlog_bytes = BACKLOG_BYTES / claim.places[0].len().max(1) as u64;
@@ -105,7 +107,8 @@ impl Sink {
     pub(crate) fn key(&mut self, entry: Entry) -> Result<()> {
         let Entry { db, key, value, deadline_ms, usage } = entry;
         let slots = &self.claim.target.slots;
-        let (shard, is_cluster) = (slots.shard_of(&key), slots.is_cluster);
+        let shard = slots.shard_of(&key);
+        let has_slots = slots.is_cluster || self.delivery == Delivery::Leased;
         let Some(batch) = self.batch(shard).filter(|_| !is_marker(&key)) else { return Ok(()) };
         let mut digits = itoa::Buffer::new();
         // For RESTORE, 0 means no deadline.
@@ -116,7 +119,7 @@ impl Sink {
             Value::Text(text) => {
                 match deadline_ms {
                     Some(_) => batch.command(db, &[b"SET", &key, &text, b"PXAT", deadline]),
-                    None if is_cluster => batch.command(db, &[b"SET", &key, &text]),
+                    None if has_slots => batch.command(db, &[b"SET", &key, &text]),
                     None => batch.string(db, &key, &text),
                 }
                 return Ok(());
@@ -186,14 +189,14 @@ impl Sink {
 
     /// Ends the current unit, and waits until every shard has all units and has recorded the place.
     pub(crate) fn settle(&mut self) -> Result<()> {
-        if self.delivery == Delivery::AtLeastOnce {
+        if self.delivery != Delivery::ExactlyOnce {
             (0..self.shards.len()).for_each(|shard| self.send(shard));
             self.backlog.wait(0)?;
         }
         for shard in 0..self.shards.len() {
             if self.batch(shard).is_some() {
                 let batch = match self.delivery {
-                    Delivery::AtLeastOnce => Batch::new(Delivery::ExactlyOnce),
+                    Delivery::AtLeastOnce | Delivery::Leased => Batch::new(Delivery::ExactlyOnce),
                     Delivery::ExactlyOnce => self.take(shard),
                 };
                 self.send_script(shard, batch);
@@ -216,7 +219,7 @@ impl Sink {
         let batch = self.take(shard);
         match self.delivery {
             _ if batch.len() == 0 => {}
-            Delivery::AtLeastOnce => self.shards[shard].lane.send(batch.into_pipeline()),
+            Delivery::AtLeastOnce | Delivery::Leased => self.shards[shard].lane.send(batch.into_pipeline()),
             Delivery::ExactlyOnce => self.send_script(shard, batch),
         }
     }

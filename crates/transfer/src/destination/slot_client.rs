@@ -118,7 +118,7 @@ impl SlotClient {
         let server = server.as_ref().unwrap_or(nodes[self.refreshes % nodes.len()]);
         let access = self.target.access.clone();
         let slots = Slots::read(&mut Connection::open(server, &access)?)?;
-        self.target = Arc::new(Target { access, slots });
+        self.target = Arc::new(Target { access, seed: self.target.seed.clone(), slots });
         self.leaders = self.target.leaders();
         Ok(())
     }

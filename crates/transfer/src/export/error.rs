@@ -45,6 +45,10 @@ pub(crate) enum ExportError {
         "the target has function libraries; --flush or --mirror allows overwriting those with the same name"
     )]
     HasLibraries,
+    #[error(
+        "--flush cannot empty a target that shards behind a proxy; use --mirror, or run FLUSHALL there first"
+    )]
+    FlushOfHiddenShards,
     #[error("the target cannot hold all data, so nothing was written; {SKIP_HINT}")]
     CheckFailed,
     #[error("cannot export {reason} (key {}); {SKIP_HINT}", quoted(key))]

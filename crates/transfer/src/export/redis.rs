@@ -72,6 +72,14 @@ pub(crate) fn check_commands(connection: &mut Connection, key: &str) -> Result<(
     }
 }
 
+/// Whether a script may be unable to reach all keys of this master, as in a clustered Redis Enterprise.
+pub(crate) fn hides_shards(connection: &mut Connection, is_cluster: bool) -> Result<bool> {
+    // Redis Cluster also rejects declared keys of two slots, so there the lack of ROLE identifies the proxy.
+    let [first, second] = [0, 1].map(|tag| format!("{}{tag}}}", crate::destination::marker::PREFIX));
+    let probe: &[&str] = if is_cluster { &["ROLE"] } else { &["EVAL", "return 1", "2", &first, &second] };
+    Ok(connection.call_if_allowed(probe)?.is_none())
+}
+
 /// Finds the number of databases by bisection with SELECT.
 pub(crate) fn count_databases(connection: &mut Connection) -> Result<u32> {
     let mut unknown = 1..MAX_DATABASES;

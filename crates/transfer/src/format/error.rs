@@ -55,6 +55,10 @@ pub enum FormatError {
     SlotMigration,
     #[error("unknown value type or opcode {0}; the file is corrupt, or uses an unsupported feature")]
     UnknownType(u8),
+    #[error(
+        "cannot skip Dragonfly's value type or opcode {0}; write the file with SAVE RDB, or import the running server"
+    )]
+    DragonflyExtension(u8),
     #[error("invalid database number")]
     InvalidDatabase,
     #[error("invalid length encoding")]

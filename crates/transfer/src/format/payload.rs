@@ -16,7 +16,7 @@ struct SpillError(io::Error);
 
 /// An unnamed file in `TMPDIR`, or else in the working directory, because a container may have no `/tmp`.
 pub(crate) fn temporary_file() -> io::Result<File> {
-    tempfile::tempfile().or_else(|_| tempfile::tempfile_in("."))
+    tempfile::tempfile().or_else(|_| tempfile::tempfile_in(kvorum_backup::temporary_dir()))
 }
 
 /// Adds the remedy to an error of a temporary file.

@@ -33,6 +33,8 @@ const EOF: u8 = 255;
 // Hints of Redis Enterprise, each with one number.
 const RAM_LRU: u8 = 107;
 const SLOT_NUM: u8 = 121;
+/// Dragonfly's flags of the next key: 1 exempts it from eviction, and 2 adds four bytes of Memcached flags.
+const DRAGONFLY_FLAGS: u8 = 220;
 
 #[derive(Debug)]
 pub(crate) enum Record {
@@ -84,12 +86,16 @@ pub(crate) struct Ending {
     /// The database in which the replication stream goes on.
     pub(crate) stream_db: u32,
     pub(crate) has_search_indexes: bool,
+    pub(crate) has_dragonfly_flags: bool,
 }
 
 pub(crate) struct Reader<'a, R> {
     input: &'a mut Input<R>,
     values: Values,
     db: u32,
+    is_of_dragonfly: bool,
+    /// A series that an auxiliary field has named, and that is the next record.
+    omitted_series: Option<Vec<u8>>,
     pub(crate) version: u16,
     /// Complete when [`next`](Self::next) has returned `None`.
     pub(crate) ending: Ending,
@@ -106,7 +112,16 @@ impl<'a, R: Read> Reader<'a, R> {
             None => (&header == b"VALKEY080").then_some(OF_VALKEY),
         };
         let version = version.ok_or_else(|| input.malformed(FormatError::UnsupportedHeader(header)))?;
-        Ok(Reader { input, values, db: 0, version, ending: Ending::default(), failed_key: None })
+        Ok(Reader {
+            input,
+            values,
+            db: 0,
+            is_of_dragonfly: false,
+            omitted_series: None,
+            version,
+            ending: Ending::default(),
+            failed_key: None,
+        })
     }
 
     /// The offset behind the last record.
@@ -119,6 +134,10 @@ impl<'a, R: Read> Reader<'a, R> {
         let (mut deadline_ms, mut usage) = (None, None);
         let is_valkey = self.version == OF_VALKEY;
         loop {
+            if let Some(key) = self.omitted_series.take() {
+                let value = Value::Unsupported(value::SERIES_BELOW_LEVEL_3.to_owned());
+                return Ok(Some(Record::Key(Entry { db: self.db, key, value, deadline_ms, usage })));
+            }
             let kind = self.input.byte()?;
             let mut walker = Walker::skipping(self.input);
             match kind {
@@ -136,16 +155,11 @@ impl<'a, R: Read> Reader<'a, R> {
                 RAM_LRU | SLOT_NUM => walker.lens(1)?,
                 RESIZEDB => walker.lens(2)?,
                 SLOT_INFO => walker.lens(3)?,
-                AUX => {
-                    let (name, value) = (walker.name()?, walker.name()?);
-                    if name == b"kvorum-series" {
-                        let (key, value) =
-                            (value, Value::Unsupported(value::SERIES_BELOW_LEVEL_3.to_owned()));
-                        return Ok(Some(Record::Key(Entry { db: self.db, key, value, deadline_ms, usage })));
-                    }
-                    if name == b"repl-stream-db" {
-                        self.ending.stream_db = number(&value).unwrap_or(0);
-                    }
+                AUX => _ = self.auxiliary_field()?,
+                DRAGONFLY_FLAGS => {
+                    let flags = u32::from_le_bytes(self.input.array()?);
+                    self.input.skip(if flags & 2 == 0 { 0 } else { 4 })?;
+                    self.ending.has_dragonfly_flags = true;
                 }
                 MODULE_AUX => self.ending.has_search_indexes |= walker.module_aux()?,
                 FUNCTION2 => return Ok(Some(Record::Library(walker.name()?))),
@@ -155,23 +169,50 @@ impl<'a, R: Read> Reader<'a, R> {
                 }
                 KEY_META => walker.key_metadata()?,
                 _ => {
-                    let (key, value) = self.key_and_value(kind)?;
+                    let (key, mut value) = self.key_and_value(kind)?;
+                    // KeyDB writes the TTLs of members after their key.
+                    while self.omitted_series.is_none() && self.input.peek()?.first() == Some(&AUX) {
+                        self.input.byte()?;
+                        if self.auxiliary_field()? == b"keydb-subexpire-key" {
+                            value = Value::Unsupported("keys with KeyDB's member TTLs".to_owned());
+                        }
+                    }
                     return Ok(Some(Record::Key(Entry { db: self.db, key, value, deadline_ms, usage })));
                 }
             }
         }
     }
 
+    /// Returns the field's name.
+    fn auxiliary_field(&mut self) -> Result<Vec<u8>, ReadError> {
+        let mut walker = Walker::skipping(self.input);
+        let name = walker.name()?;
+        let value = walker.name()?;
+        match &name[..] {
+            b"kvorum-series" => self.omitted_series = Some(value),
+            b"repl-stream-db" => self.ending.stream_db = number(&value).unwrap_or(0),
+            b"df-ver" => self.is_of_dragonfly = true,
+            b"search-index" => self.ending.has_search_indexes = true,
+            _ => {}
+        }
+        Ok(name)
+    }
+
     fn key_and_value(&mut self, kind: u8) -> Result<(Vec<u8>, Value), ReadError> {
         let offset = self.input.offset() - 1;
-        let unknown = || ReadError::Malformed { offset, problem: FormatError::UnknownType(kind) };
+        let problem =
+            if self.is_of_dragonfly { FormatError::DragonflyExtension } else { FormatError::UnknownType };
+        let unknown = || ReadError::Malformed { offset, problem: problem(kind) };
         if kind >= FIRST_OPCODE {
             return Err(unknown());
         }
         let key = Walker::skipping(self.input).name()?;
-        let value = match kind {
-            HASH_OF_VALKEY if self.version != OF_VALKEY => Ok(None),
-            _ => value::read(self.input, kind, self.version, self.values),
+        let value = match value::forks::name(kind, self.version) {
+            Some(name) => Walker::skipping(self.input)
+                .fork_value(kind)
+                .map(|()| Some(Value::Unsupported(name.to_owned()))),
+            None if kind == HASH_OF_VALKEY && self.version != OF_VALKEY => Ok(None),
+            None => value::read(self.input, kind, self.version, self.values),
         };
         match value.and_then(|value| value.ok_or_else(unknown)) {
             Ok(value) => Ok((key, value)),

@@ -97,6 +97,9 @@ struct LiveArgs {
     /// Cut over without prompting once the target has caught up; stop writes to the source first
     #[arg(long)]
     once: bool,
+    /// Continue after a failover that the source's INFO cannot verify; the target then loses what the source lost
+    #[arg(long)]
+    accept_failover: bool,
     /// Give up the unfinished import: turn import-mode off and delete the spool, but keep the imported keys
     #[arg(long, conflicts_with_all = ["from", "dry_run", "flush", "replace"])]
     abandon: bool,

@@ -72,9 +72,16 @@ fn plan<'a>(url: &Url, options: &export::Args, args: &'a Args) -> Result<Plan<'a
             }
         }
     }
-    let databases = if target.slots.is_cluster { 1 } else { target.leader(0).run(redis::count_databases)? };
+    let is_cluster = target.slots.is_cluster;
+    let has_hidden_shards = target.leader(0).run(|connection| redis::hides_shards(connection, is_cluster))?;
+    if has_hidden_shards && args.flush {
+        return Err(ExportError::FlushOfHiddenShards.into());
+    }
+    let databases =
+        if is_cluster || has_hidden_shards { 1 } else { target.leader(0).run(redis::count_databases)? };
     let mut router =
         Router::of(&target)?.with_selection(selection).for_redis(version, series, modules, databases);
+    router.has_hidden_shards = has_hidden_shards;
     router.value_limits = ValueLimits::read(&target, u64::from(args.validation_memory) << 20)?;
     Ok(Plan { args, router: Arc::new(router), capacity: Capacity::read(&target)?, inspection, target })
 }

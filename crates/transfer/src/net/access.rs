@@ -4,9 +4,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 
 use kvorum_tls::Dialer;
 
+use super::password_file::PasswordFile;
 pub(crate) use super::url::{Url, UrlError};
 use crate::error::Result;
 
@@ -49,7 +51,7 @@ impl fmt::Display for Address {
 }
 
 /// A text that may hold a password.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret(pub(crate) String);
 
 impl From<String> for Secret {
@@ -69,6 +71,8 @@ impl fmt::Debug for Secret {
 pub(crate) struct Access {
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Secret>,
+    /// Takes precedence over `password`.
+    password_file: Option<Arc<PasswordFile>>,
     pub(crate) tls: Option<Dialer>,
     /// The name in the certificates of nodes that announce only their IP address, as those of managed services do.
     pub(crate) certified_name: Option<String>,
@@ -77,6 +81,10 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    pub(super) fn current_password(&self) -> Option<Secret> {
+        self.password_file.as_ref().map(|file| file.current()).or_else(|| self.password.clone())
+    }
+
     /// The name that the certificate of this server must have.
     pub(crate) fn name_of<'a>(&'a self, address: &'a Address) -> &'a str {
         let is_ip = address.host.parse::<IpAddr>().is_ok();
@@ -124,8 +132,11 @@ impl KvorumArgs {
 
 /// The credentials for a source, beside those in its URL.
 #[derive(Debug, Default, clap::Args)]
-#[command(next_help_heading = "TLS for a rediss:// source")]
+#[command(next_help_heading = "Credentials for a Redis source")]
 pub(crate) struct SourceArgs {
+    /// File with the source's password or access token; read again when it changes
+    #[arg(long, value_name = "FILE")]
+    source_password_file: Option<PathBuf>,
     /// CA certificate for verifying the source [default: system trust store]
     #[arg(long, value_name = "FILE")]
     source_cacert: Option<PathBuf>,
@@ -140,14 +151,23 @@ pub(crate) struct SourceArgs {
 impl SourceArgs {
     pub(crate) fn load(&self, url: &Url) -> Result<Access> {
         let identity = self.source_cert.as_deref().zip(self.source_key.as_deref());
-        Access::of_url(url, self.source_cacert.as_deref(), identity, "KVORUM_SOURCE_PASSWORD")
+        Access::of_url(
+            url,
+            self.source_cacert.as_deref(),
+            identity,
+            self.source_password_file.as_deref(),
+            "KVORUM_SOURCE_PASSWORD",
+        )
     }
 }
 
 /// The credentials for the target of an export, beside those in its URL.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "TLS for a rediss:// target")]
+#[command(next_help_heading = "Credentials for a Redis target")]
 pub(crate) struct TargetArgs {
+    /// File with the target's password or access token; read again when it changes
+    #[arg(long, value_name = "FILE")]
+    target_password_file: Option<PathBuf>,
     /// CA certificate for verifying the target [default: system trust store]
     #[arg(long, value_name = "FILE")]
     target_cacert: Option<PathBuf>,
@@ -162,7 +182,13 @@ pub(crate) struct TargetArgs {
 impl TargetArgs {
     pub(crate) fn load(&self, url: &Url) -> Result<Access> {
         let identity = self.target_cert.as_deref().zip(self.target_key.as_deref());
-        Access::of_url(url, self.target_cacert.as_deref(), identity, "KVORUM_TARGET_PASSWORD")
+        Access::of_url(
+            url,
+            self.target_cacert.as_deref(),
+            identity,
+            self.target_password_file.as_deref(),
+            "KVORUM_TARGET_PASSWORD",
+        )
     }
 }
 
@@ -172,6 +198,7 @@ impl Access {
         url: &Url,
         cacert: Option<&Path>,
         identity: Option<(&Path, &Path)>,
+        password_file: Option<&Path>,
         password_variable: &str,
     ) -> Result<Access> {
         if (cacert.is_some() || identity.is_some()) && !url.has_tls {
@@ -180,6 +207,7 @@ impl Access {
         Ok(Access {
             user: url.user.clone(),
             password: password(url.password.clone(), &[password_variable]),
+            password_file: password_file.map(PasswordFile::open).transpose()?.map(Arc::new),
             tls: url.has_tls.then(|| Dialer::load(cacert, identity)).transpose()?,
             tls_name: url.tls_name.clone(),
             certified_name: Some(url.address.host.clone()).filter(|host| host.parse::<IpAddr>().is_err()),

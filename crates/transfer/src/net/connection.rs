@@ -6,7 +6,7 @@ use kvorum_resp::client::{BlockingClient, Client, ClientError, ClientLimits, Err
 use kvorum_tls::Stream;
 use tokio::net::TcpStream;
 
-use super::access::{Access, Address};
+use super::access::{Access, Address, Secret};
 use super::info::Info;
 use super::runtime;
 use crate::error::{Context, Result, ServerError};
@@ -21,6 +21,9 @@ pub(crate) struct Connection {
     pub(crate) address: Address,
     pub(crate) client: BlockingClient,
     db: u32,
+    access: Access,
+    /// The password with which it has last authenticated.
+    password: Option<Secret>,
 }
 
 impl Connection {
@@ -42,14 +45,39 @@ impl Connection {
         };
         let connect = Client::connect(dial, Some(CONNECT_TIMEOUT), limits);
         let mut client = runtime.block_on(connect).on_server("request", address)?;
-        let password = access.password.as_ref().map(|password| password.0.as_str());
-        let login = runtime.block_on(client.authenticate(access.user.as_deref(), password));
+        let password = access.current_password();
+        let text = password.as_ref().map(|password| password.0.as_str());
+        let login = runtime.block_on(client.authenticate(access.user.as_deref(), text));
         login.map_err(without_arguments).on_server("AUTH", address)?;
-        Ok(Connection { address: address.clone(), client: BlockingClient::new(client, runtime), db: 0 })
+        Ok(Connection {
+            address: address.clone(),
+            client: BlockingClient::new(client, runtime),
+            db: 0,
+            access: access.clone(),
+            password,
+        })
+    }
+
+    pub(crate) fn has_outdated_login(&self) -> bool {
+        self.password != self.access.current_password()
+    }
+
+    /// Authenticates with a changed password, because the server closes the connection when a token expires.
+    /// No reply may be outstanding.
+    pub(crate) fn renew_login(&mut self) -> Result<()> {
+        if self.has_outdated_login() {
+            self.password = self.access.current_password();
+            let password = self.password.as_ref().map(|password| password.0.as_str());
+            let words = [Some("AUTH"), self.access.user.as_deref(), password];
+            self.client.queue(&Vec::from_iter(words.into_iter().flatten()));
+            self.client.read_reply().map_err(without_arguments).on_server("AUTH", &self.address)?;
+        }
+        Ok(())
     }
 
     /// Sends a command and returns its reply. Errors name the command and the server.
     pub(crate) fn call(&mut self, command: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        self.renew_login()?;
         self.client.queue(command);
         self.client.read_reply().on_server(&String::from_utf8_lossy(command[0].as_ref()), &self.address)
     }
@@ -63,6 +91,7 @@ impl Connection {
     }
 
     pub(crate) fn select(&mut self, db: u32) -> Result<()> {
+        self.renew_login()?;
         if db != self.db {
             self.call(&["SELECT", &db.to_string()])?;
             self.db = db;

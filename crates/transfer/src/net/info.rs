@@ -18,7 +18,7 @@ impl Info {
     }
 
     pub(crate) fn text(&self, field: &str) -> Option<&str> {
-        self.0.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+        self.0.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::trim_end)
     }
 
     pub(crate) fn number<T: FromStr>(&self, field: &str) -> Option<T> {

@@ -5,6 +5,7 @@ pub(crate) mod connection;
 pub(crate) mod endpoint;
 pub(crate) mod info;
 pub(crate) mod keyspace;
+mod password_file;
 pub(crate) mod retry;
 pub(crate) mod slots;
 pub(crate) mod snapshot;

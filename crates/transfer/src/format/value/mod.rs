@@ -3,6 +3,7 @@
 //! A value is not decoded, except a short string and the head of a time series. Streams of Redis 8.8 become streams of Redis 8.6.
 
 mod convert;
+pub(super) mod forks;
 pub(crate) mod kinds;
 mod module;
 pub(crate) mod rdb_type;
@@ -165,6 +166,8 @@ pub(crate) fn read_dump<R: Read>(input: &mut Input<R>, len: u64) -> Result<Value
     input.skip(8)?;
     if let Value::Dump(dump) = &mut value {
         dump.version = restorable(version);
+    } else if let Some(name) = forks::name(kind, version) {
+        value = Value::Unsupported(name.to_owned());
     }
     if input.offset() == end { Ok(value) } else { Err(input.malformed(FormatError::TrailingBytes)) }
 }

@@ -43,7 +43,7 @@ pub(super) struct BackupSourceArgs {
     /// Cluster ID, or its beginning, if the location holds backups of several clusters
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
-    /// Directory for the temporary backup that --at builds [default: TMPDIR]
+    /// Directory for the temporary backup that --at builds [default: TMPDIR, or KVORUM_DIR if that is not writable]
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
     /// Give keys and hash fields the remaining TTL that they had in the backup, instead of skipping expired ones
@@ -278,7 +278,8 @@ impl<'a> BackupImport<'a> {
     }
 
     fn check_memory(&mut self, survey: &Survey<'_>, capacity: &Capacity) -> Result<Fit> {
-        let merge = if self.args.flush || self.is_target_empty()? { Merge::Exclusive } else { Merge::Add };
+        let merge =
+            if self.args.flush || is_empty(&mut self.client)? { Merge::Exclusive } else { Merge::Add };
         let footprint = survey.footprint(&self.client.target().slots);
         if !self.args.ignore_memory && survey.expected().written > 0 {
             capacity.check_disks(&footprint, merge, self.args)?;
@@ -287,15 +288,6 @@ impl<'a> BackupImport<'a> {
             Err(_) if self.args.ignore_memory || survey.expected().written == 0 => Ok(Fit::Loose),
             fit => Ok(fit?),
         }
-    }
-
-    fn is_target_empty(&mut self) -> Result<bool> {
-        let mut is_empty = true;
-        self.client.on_every_shard(|connection, _, _| {
-            is_empty &= keyspace::sizes(connection)?.values().all(|keys| *keys == 0);
-            Ok(())
-        })?;
-        Ok(is_empty)
     }
 
     /// Other clients may have used up the memory that was free `before` the import.
@@ -334,6 +326,15 @@ impl<'a> BackupImport<'a> {
             say(format_args!("Skipped {}{hint}.", counted(outcomes.expired, "expired key")));
         }
     }
+}
+
+fn is_empty(client: &mut SlotClient) -> Result<bool> {
+    let mut is_empty = true;
+    client.on_every_shard(|connection, _, _| {
+        is_empty &= keyspace::sizes(connection)?.values().all(|keys| *keys == 0);
+        Ok(())
+    })?;
+    Ok(is_empty)
 }
 
 fn replaces_libraries(args: &Args) -> bool {

@@ -14,10 +14,14 @@ local now, at = time[1] * 1000 + math.floor(time[2] / 1000), 3
 outcomes = earlier or ''
 while at <= #ARGV do
   local condition, key, expires, commands = unpack(ARGV, at, at + 3)
-  local exists, outcome = redis.call('EXISTS', key) == 1, 'w'
+  local count, outcome = redis.pcall('EXISTS', key), 'w'
+  local exists = count == 1
   at = at + 4
   local has_begun = at < resume
-  if expires ~= '' and tonumber(expires) <= now then outcome = 'e'
+  if not exists and count ~= 0 then
+    -- The key's slot has migrated away from the ticket's shard, or the other way round.
+    outcome = string.find(count.err, 'non local key') and 'm' or '!' .. count.err
+  elseif expires ~= '' and tonumber(expires) <= now then outcome = 'e'
   elseif exists and condition == 'missing' and not has_begun then outcome = 'k'
   elseif not exists and condition == 'present' then outcome = LOST end
   for _ = 1, tonumber(commands) do
@@ -32,7 +36,7 @@ while at <= #ARGV do
   end
   if at > resume then
     outcomes = outcomes .. outcome
-    if outcome == LOST then break end
+    if #outcome > 1 then break end
   end
 end
 redis.call('SET', ticket, step .. ':' .. outcomes, 'PX', ARGV[2])

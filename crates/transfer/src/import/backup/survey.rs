@@ -31,6 +31,8 @@ pub(super) struct Survey<'a> {
     /// By database and slot of the target.
     growth: BTreeMap<(u32, Slot), Growth>,
     working_bytes: u64,
+    /// Whether the target is empty or will be flushed, so that no key has to be looked up.
+    starts_empty: bool,
 }
 
 pub(super) struct FileSurvey<'a> {
@@ -67,7 +69,7 @@ impl<'a> Survey<'a> {
         args: &Args,
         gauge: &Gauge,
     ) -> Result<Survey<'a>> {
-        let mut survey = Survey::default();
+        let mut survey = Survey { starts_empty: args.flush || super::is_empty(client)?, ..Survey::default() };
         let router = mapping.router;
         let mut permissions = PermissionCheck::new(client.target(), router, args.flush)?;
         permissions.require_on_marker(router, &["GET", "SET value", "UNLINK"])?;
@@ -169,8 +171,10 @@ impl<'a> Survey<'a> {
             let names = of_db.iter().map(|candidate| &candidate.name);
             let commands: Vec<_> =
                 names.map(|key| KeyedCommand { key, words: vec![b"MEMORY", b"USAGE", key] }).collect();
-            for (candidate, usage) in of_db.iter().zip(client.call_all(of_db[0].db, &commands)?) {
-                let existing_bytes = usage.integer::<u64>().filter(|_| !args.flush);
+            let usages =
+                if self.starts_empty { Vec::new() } else { client.call_all(of_db[0].db, &commands)? };
+            for (index, candidate) in of_db.iter().enumerate() {
+                let existing_bytes = usages.get(index).and_then(kvorum_resp::client::Reply::integer::<u64>);
                 if existing_bytes.is_some() && !args.replace {
                     outcomes.kept += 1;
                 } else {

@@ -1,9 +1,10 @@
 //! Exactly-once writes to a cluster that serves clients and migrates slots.
 //!
 //! Repeating a write after a lost reply could overwrite a client's newer value, or bring back a key that a client has deleted. So each write
-//! needs a ticket: a temporary key in the same slot, in which a script records the last step and its outcomes. A repeated step only returns
+//! needs a ticket: a temporary key in the same shard, in which a script records the last step and its outcomes. A repeated step only returns
 //! these, and a step that arrives after the ticket's removal does nothing. The ticket migrates with its slot, and expires if the importer dies.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use kvorum_keyspace::{SLOTS, Slot, slot_of};
@@ -59,14 +60,20 @@ impl std::ops::AddAssign for Outcomes {
 pub(super) struct Ticket {
     name: Vec<u8>,
     steps: u64,
-    /// For each write, the key that an error names.
-    subjects: Vec<Vec<u8>>,
+    writes: Vec<EncodedWrite>,
+    /// The writes that did not run, because their keys are in another shard than the ticket.
+    moved: Vec<EncodedWrite>,
+}
+
+struct EncodedWrite {
+    /// The key that an error names.
+    subject: Vec<u8>,
     arguments: Vec<Vec<u8>>,
 }
 
 impl Ticket {
     pub(super) fn new(slot: Slot) -> Ticket {
-        Ticket { name: temporary_key(slot), steps: 0, subjects: Vec::new(), arguments: Vec::new() }
+        Ticket { name: temporary_key(slot), steps: 0, writes: Vec::new(), moved: Vec::new() }
     }
 
     /// Adds a write on behalf of the key `subject`.
@@ -78,12 +85,12 @@ impl Ticket {
         };
         let expires = write.expires_at_ms.map(|at| at.to_string()).unwrap_or_default();
         let commands = write.commands.len().to_string();
-        self.subjects.push(subject.to_vec());
-        self.arguments.extend([condition.into(), write.key, expires.into(), commands.into()]);
+        let mut arguments = vec![condition.into(), write.key, expires.into(), commands.into()];
         for words in write.commands {
-            self.arguments.push(words.len().to_string().into());
-            self.arguments.extend(words);
+            arguments.push(words.len().to_string().into());
+            arguments.extend(words);
         }
+        self.writes.push(EncodedWrite { subject: subject.to_vec(), arguments });
     }
 
     /// Reads the reply of a step. It has a letter for each write, or `!` and a message for one that failed.
@@ -93,12 +100,27 @@ impl Ticket {
             reply => reply.text(),
         };
         let (letters, reason) = text.split_once('!').unwrap_or((&text, "unexpected reply"));
-        if let Some(key) = self.subjects.get(letters.len()) {
+        if let Some(EncodedWrite { subject: key, .. }) = self.writes.get(letters.len()) {
             return Err(BackupImportError::Rejected { key: key.clone(), reason: reason.to_owned() }.into());
         }
         let count = |letter: char| letters.matches(letter).count() as u64;
         Ok(Outcomes { written: count('w'), kept: count('k'), expired: count('e') })
     }
+}
+
+/// Runs the only step of each ticket. A write that a slot migration has separated from its ticket gets one in its own slot.
+pub(super) fn run_batch(client: &mut SlotClient, db: u32, mut tickets: Vec<Ticket>) -> Result<Outcomes> {
+    let mut outcomes = Outcomes::default();
+    while !tickets.is_empty() {
+        outcomes += with_tickets(client, db, &mut tickets, |client, tickets| run_steps(client, db, tickets))?;
+        let mut by_slot = BTreeMap::new();
+        for write in tickets.into_iter().flat_map(|ticket| ticket.moved) {
+            let slot = slot_of(&write.subject);
+            by_slot.entry(slot).or_insert_with(|| Ticket::new(slot)).writes.push(write);
+        }
+        tickets = by_slot.into_values().collect();
+    }
+    Ok(outcomes)
 }
 
 /// Creates the tickets on the target, runs `work`, and removes them.
@@ -141,11 +163,11 @@ pub(super) fn run_steps(client: &mut SlotClient, db: u32, tickets: &mut [Ticket]
     for (ticket, number) in tickets.iter().zip(&numbers) {
         let mut words: Vec<&[u8]> =
             vec![b"EVAL", SCRIPT, b"1", &ticket.name, number.as_bytes(), TEMPORARY_TTL_MS];
-        words.extend(ticket.arguments.iter().map(Vec::as_slice));
+        words.extend(ticket.writes.iter().flat_map(|write| &write.arguments).map(Vec::as_slice));
         commands.push(KeyedCommand { key: &ticket.name, words });
     }
     let mut retry = Retry::default();
-    let outcomes = 'attempt: loop {
+    let (outcomes, replies) = 'attempt: loop {
         let replies = client.try_all(db, &commands)?;
         let mut outcomes = Outcomes::default();
         // A script that was aborted has not recorded its progress.
@@ -159,12 +181,12 @@ pub(super) fn run_steps(client: &mut SlotClient, db: u32, tickets: &mut [Ticket]
                 of_ticket => outcomes += of_ticket?,
             }
         }
-        break outcomes;
+        break (outcomes, replies);
     };
-    for ticket in tickets {
+    for (ticket, reply) in tickets.iter_mut().zip(replies) {
         ticket.steps += 1;
-        ticket.subjects.clear();
-        ticket.arguments.clear();
+        let writes = ticket.writes.drain(..).zip(reply.bytes());
+        ticket.moved.extend(writes.filter(|(_, letter)| **letter == b'm').map(|(write, _)| write));
     }
     Ok(outcomes)
 }
@@ -216,7 +238,8 @@ mod tests {
     #[test]
     fn a_failure_names_the_key_of_its_write() {
         let mut ticket = Ticket::new(slot_of(b"a"));
-        ticket.subjects = vec![b"a".to_vec(), b"b".to_vec(), b"c\n".to_vec()];
+        ticket.writes =
+            ["a", "b", "c\n"].map(|key| EncodedWrite { subject: key.into(), arguments: Vec::new() }).into();
         let error = ticket.outcomes(&Reply::String("wk!OOM".into())).unwrap_err();
         assert_eq!(error.to_string(), r#"cannot restore key "c\n": OOM"#);
         let outcomes = ticket.outcomes(&Reply::String("wew".into())).unwrap();

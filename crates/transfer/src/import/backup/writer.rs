@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use kvorum_keyspace::{Slot, StoredKey, slot_of};
+use kvorum_keyspace::StoredKey;
 
 use super::rules::CompactionRules;
 use super::ticket::{self, Condition, Outcomes, TEMPORARY_TTL_MS, Ticket, Write};
@@ -37,7 +37,8 @@ pub(super) struct KeyWriter<'a> {
 #[derive(Default)]
 struct Batch {
     db: u32,
-    tickets: BTreeMap<Slot, Ticket>,
+    /// By shard.
+    tickets: BTreeMap<usize, Ticket>,
     keys: usize,
     bytes: usize,
 }
@@ -70,9 +71,8 @@ impl<'a> KeyWriter<'a> {
             "ABSTTL".into(),
         ];
         let write = self.write_of(key, vec![restore]);
-        // In standalone mode, one ticket serves all slots.
-        let slot = if self.client.target().slots.is_cluster { key.slot } else { slot_of(b"") };
-        self.batch.tickets.entry(slot).or_insert_with(|| Ticket::new(slot)).push(key.name, write);
+        let shard = self.client.target().slots.owner(key.slot);
+        self.batch.tickets.entry(shard).or_insert_with(|| Ticket::new(key.slot)).push(key.name, write);
         self.batch.db = db;
         self.batch.keys += 1;
         self.batch.bytes += key.name.len() + key.value_bytes();
@@ -81,10 +81,7 @@ impl<'a> KeyWriter<'a> {
 
     pub(super) fn send_batch(&mut self) -> Result<()> {
         let Batch { db, tickets, .. } = std::mem::take(&mut self.batch);
-        let mut tickets: Vec<_> = tickets.into_values().collect();
-        self.outcomes += ticket::with_tickets(self.client, db, &mut tickets, |client, tickets| {
-            ticket::run_steps(client, db, tickets)
-        })?;
+        self.outcomes += ticket::run_batch(self.client, db, tickets.into_values().collect())?;
         Ok(())
     }
 

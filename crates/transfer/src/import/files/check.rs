@@ -42,6 +42,11 @@ impl Files {
                     if ending.lacks_checksum {
                         warn(format_args!("{name} has no checksum, so corrupt values may go undetected"));
                     }
+                    if ending.has_dragonfly_flags {
+                        warn(format_args!(
+                            "{name} has keys with Dragonfly's STICK or Memcached flags, which they lose"
+                        ));
+                    }
                     if ending.has_search_indexes {
                         warn(format_args!(
                             "{name} has search indexes, which are not imported; Kvorum has no FT commands"

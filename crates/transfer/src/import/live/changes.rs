@@ -125,8 +125,7 @@ impl Changes {
     }
 
     fn subscribe(&self, source: &Source, master: usize) -> Result<Connection> {
-        let mut connection = source.connect(master)?;
-        connection.call(&["PSUBSCRIBE", "__key*@*__:*"])?;
+        let connection = subscription(source, master)?;
         self.add_all_keys();
         Ok(connection)
     }
@@ -140,10 +139,15 @@ impl Changes {
         threads: &Threads,
     ) -> Result<()> {
         let (mut pinged, mut is_answered) = (Instant::now(), true);
+        let mut successor = None;
         let mut expiring_hash: Option<Vec<u8>> = None;
         while !threads.is_stopping() {
             if is_answered && pinged.elapsed() >= PING_INTERVAL {
                 migration.source.check_address(master, connection)?;
+                // A subscriber cannot send AUTH. Its successor subscribes before its last PING, so nothing is missed.
+                if connection.has_outdated_login() {
+                    successor = Some(subscription(&migration.source, master)?);
+                }
                 (pinged, is_answered) = (Instant::now(), false);
                 connection.client.queue(&["PING"]);
             }
@@ -157,6 +161,9 @@ impl Changes {
             if message.element(0).bytes() != b"pmessage" {
                 self.complete_until(pinged);
                 is_answered = true;
+                if let Some(successor) = successor.take() {
+                    *connection = successor;
+                }
             } else if let Some((db, key, event)) =
                 notification(message.element(2).bytes(), message.element(3).bytes())
                 && migration.router.selection().contains(db, key)
@@ -178,6 +185,12 @@ impl Changes {
         }
         Ok(())
     }
+}
+
+fn subscription(source: &Source, master: usize) -> Result<Connection> {
+    let mut connection = source.connect(master)?;
+    connection.call(&["PSUBSCRIBE", "__key*@*__:*"])?;
+    Ok(connection)
 }
 
 /// The database, key and event of a message, in either form of notification.

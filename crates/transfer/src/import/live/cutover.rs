@@ -20,7 +20,7 @@ use super::compare::{Comparison, Differences};
 use super::info::{ServerInfo, WriteActivity};
 use super::{Migration, Threads};
 use crate::destination::import_mode;
-use crate::error::{Error, Result, SourceError, TargetError};
+use crate::error::{Error, Result, ServerError, SourceError, TargetError};
 use crate::import::capacity::Capacity;
 use crate::import::progress::Phase;
 use crate::import::{Args, Compare};
@@ -106,6 +106,7 @@ pub(super) struct Cutover<'a> {
 struct Baseline {
     masters: Vec<ServerInfo>,
     observed_writes: u64,
+    accepted_failovers: u64,
 }
 
 impl Cutover<'_> {
@@ -139,9 +140,13 @@ impl Cutover<'_> {
         for master in 0..source.masters() {
             self.await_replica(master)?;
         }
+        let accepted_failovers = source.accepted_failovers();
         self.catch_up(Duration::ZERO)?;
-        let baseline =
-            Baseline { masters: source.check()?, observed_writes: progress.sum(|gauge| &gauge.writes) };
+        let baseline = Baseline {
+            accepted_failovers,
+            masters: source.check()?,
+            observed_writes: progress.sum(|gauge| &gauge.writes),
+        };
         progress.enter(Phase::Comparing);
         let mut comparison = Comparison::new(self.migration, self.changes)?;
         if self.changes.is_empty() && source.deadlines == Deadlines::Computed {
@@ -279,6 +284,9 @@ impl Cutover<'_> {
                 return Err(SourceError::StaleReplica(source.address(master)).into());
             }
             activity = activity.max(info.activity_since(earlier));
+        }
+        if source.accepted_failovers() != baseline.accepted_failovers {
+            return Err(ServerError::FailedOver.into());
         }
         if !router.selection().is_everything() {
             // Clients may keep writing outside the selection.

@@ -27,6 +27,11 @@ impl SourceIdentity {
         self.run_id.is_empty() && self.replication_id.is_empty()
     }
 
+    /// Whether a successor cannot prove that it has this server's data.
+    pub(super) fn hides_history(&self) -> bool {
+        self.replication_id.is_empty() && self.kvorum_history.is_empty()
+    }
+
     /// Accepts a replication ID that the same server has announced, unless its INFO would never confirm it.
     pub(super) fn rename(&mut self, replication_id: &str) {
         if !self.replication_id.is_empty() {

@@ -39,7 +39,7 @@ impl ServerInfo {
 
     pub(super) fn parse(text: &str) -> ServerInfo {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
-        ServerInfo(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        ServerInfo(fields.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect())
     }
 
     /// Fills in the replication section from other commands.

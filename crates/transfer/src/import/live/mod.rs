@@ -65,7 +65,7 @@ struct Migration {
     key_sizes: KeySizes,
     rule_reader: RuleReader,
     eviction_guard: Option<EvictionGuard>,
-    /// False for an export without `--follow`.
+    /// False with `--once`, which relies on the comparison of all keys.
     needs_notifications: bool,
     skips_unsupported: bool,
     /// Whether this importer or an earlier one has replayed a module command.
@@ -99,7 +99,7 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
 pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<()> {
     let args = plan.args;
     let requests = CutoverRequests::listen(!args.live.once && !args.dry_run)?;
-    let source = Arc::new(Source::discover(seeds, access)?);
+    let source = Arc::new(Source::discover(seeds, access, args.live.accept_failover)?);
     retrying(|| source.check_apart_from(&plan.target))?;
     retrying(|| source.check_complete())?;
     let evictions = EvictionWatch::start(&source, &plan)?;
@@ -123,7 +123,7 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
         key_sizes: KeySizes::default(),
         rule_reader: RuleReader::new(retrying(|| source.info(0))?.is_kvorum(), &plan.router),
         eviction_guard: EvictionGuard::of(&plan),
-        needs_notifications: !args.live.once || plan.router.redis_version.is_none(),
+        needs_notifications: !args.live.once,
         skips_unsupported: args.skip_unsupported,
         has_replayed_modules: AtomicBool::new(false),
         diverged_keys: Mutex::default(),
@@ -281,8 +281,9 @@ impl Migration {
         writers: &Arc<Threads>,
     ) -> Result<Vec<Arc<Changes>>> {
         let mut all = Vec::new();
+        let delivery = if self.router.has_hidden_shards { Delivery::Leased } else { Delivery::ExactlyOnce };
         for (master, gauge) in self.progress.gauges.iter().enumerate() {
-            let sink = Sink::open(claim, master, Delivery::ExactlyOnce)?;
+            let sink = Sink::open(claim, master, delivery)?;
             let replay = Replay::new(sink, &self.router, gauge, self.skips_unsupported);
             let changes = match feed {
                 Feed::Psync(spool, streams) if spool.is_replayed() => {

@@ -145,7 +145,12 @@ impl Copier {
     fn run(&mut self, threads: &Threads) -> Result<()> {
         let connection = &mut self.migration.source.connect(self.master)?;
         let mut used = Instant::now();
+        let mut failovers = self.migration.source.accepted_failovers();
         while !threads.is_stopping() {
+            // Behind a proxy, connections survive a failover.
+            if std::mem::replace(&mut failovers, self.migration.source.accepted_failovers()) != failovers {
+                self.changes.add_all_keys();
+            }
             let pending = self.changes.take();
             if pending.needs_all_keys || pending.needs_functions {
                 self.copy_functions(connection)?;
@@ -226,6 +231,11 @@ impl Copier {
                     let mut keys: Vec<_> = selected.map(|(_, key)| key.to_vec()).collect();
                     keys.retain(|key| migration.source.slots.shard_of(key) == self.master);
                     let missing = missing_keys(connection, db, keys)?;
+                    // `--accept-failover` must not mirror a server that has restarted without its data.
+                    let is_unverified = !missing.is_empty() && migration.source.accepted_failovers() > 0;
+                    if is_unverified && database_sizes(connection)?.is_empty() {
+                        return Err(SourceError::HistoryChanged(connection.address.clone()).into());
+                    }
                     self.delete(connection, db, &missing)?;
                 }
             }

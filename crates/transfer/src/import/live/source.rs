@@ -4,6 +4,7 @@
 //! Kvorum, connections follow failovers. A standalone Redis is always reached at the given address, and may be a replica.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_resp::client::ErrorCode;
@@ -20,6 +21,7 @@ use crate::net::endpoint;
 use crate::net::keyspace::{self, Deadlines};
 use crate::net::retry::retrying;
 use crate::net::slots::Slots;
+use crate::report::warn;
 
 /// Most addresses that are remembered for a master.
 const MAX_NODES: usize = 32;
@@ -36,6 +38,8 @@ pub(super) struct Source {
     pub(super) deadlines: Deadlines,
     pub(super) has_field_ttls: bool,
     follows_failovers: bool,
+    /// `None` without `--accept-failover`.
+    accepted_failovers: Option<AtomicU64>,
     /// How far the source's clock is ahead of this machine's.
     clock_skew_ms: i64,
     masters: Vec<Master>,
@@ -53,13 +57,19 @@ struct Master {
 
 impl Source {
     /// Learns the masters from the first of these servers that answers.
-    pub(super) fn discover(seeds: &[Address], access: Access) -> Result<Source> {
+    pub(super) fn discover(seeds: &[Address], access: Access, accepts_failovers: bool) -> Result<Source> {
         let mut connection = Err(Error::from(TargetError::NoAddress));
         for seed in seeds {
             connection = connection.or_else(|_| Connection::open(seed, &access));
         }
         let mut connection = endpoint::bypass(connection?, &access)?;
         let info = ServerInfo::read(&mut connection)?;
+        if info.number("mvcc_depth").is_some() {
+            warn(
+                "the source is KeyDB, whose DUMP omits member TTLs (EXPIREMEMBER), so copied members never expire; \
+                 a dry run with its RDB file reports the keys that have any",
+            );
+        }
         let clock_skew_ms = clock_skew_ms(&mut connection, &info)?;
         let slots = Slots::read(&mut connection)?;
         let master = |nodes: &Vec<Address>| Master { nodes: Mutex::new(nodes.clone()), ..Master::default() };
@@ -71,6 +81,7 @@ impl Source {
             has_field_ttls: !field_ttl_probe
                 .is_err_and(|error| error.code() == Some(ErrorCode::UnknownCommand)),
             follows_failovers: slots.is_cluster || info.is_kvorum(),
+            accepted_failovers: accepts_failovers.then(AtomicU64::default),
             clock_skew_ms,
             masters: slots.nodes.iter().map(master).collect(),
             slots,
@@ -118,11 +129,14 @@ impl Source {
         if self.follows_failovers && (info.is_replica() || is_starting) {
             return Err(ServerError::NotMaster(address).into());
         }
-        if identity.as_ref().is_some_and(|known| !known.is_continued_by(&info)) {
-            return Err(match info.is_disconnected_replica() || info.text("loading") == "1" {
-                true => ServerError::Synchronizing(address).into(),
-                false => SourceError::HistoryChanged(address).into(),
-            });
+        if let Some(known) = identity.as_ref().filter(|known| !known.is_continued_by(&info)) {
+            if info.is_disconnected_replica() || info.text("loading") == "1" {
+                return Err(ServerError::Synchronizing(address).into());
+            }
+            if !known.hides_history() {
+                return Err(SourceError::HistoryChanged(address).into());
+            }
+            self.accept_failover(address)?;
         }
         let copied_offset = identity.as_ref().map_or(0, |known| known.copied_offset);
         *identity = Some(SourceIdentity::of(&info, copied_offset));
@@ -148,9 +162,24 @@ impl Source {
     /// Fails if a restart during an interruption would go unnoticed.
     pub(super) fn require_identity(&self, master: usize) -> Result<()> {
         if self.with_identity(master, |identity| identity.is_hidden()) {
-            return Err(SourceError::IdentityHidden(self.address(master)).into());
+            self.accept_failover(self.address(master))?;
         }
         Ok(())
+    }
+
+    fn accept_failover(&self, address: Address) -> Result<()> {
+        let Some(accepted) = &self.accepted_failovers else {
+            return Err(SourceError::UnverifiedFailover(address).into());
+        };
+        if accepted.fetch_add(1, Relaxed) == 0 {
+            warn(format_args!("accepting an unverified failover of {address}; copying all keys again"));
+        }
+        Ok(())
+    }
+
+    /// A number that rises whenever a failover is accepted without proof.
+    pub(super) fn accepted_failovers(&self) -> u64 {
+        self.accepted_failovers.as_ref().map_or(0, |accepted| accepted.load(Relaxed))
     }
 
     /// A fresh report of a master, whose identity is checked.
@@ -248,6 +277,8 @@ impl Source {
         candidates.rotate_left(1);
         candidates
             .extend((0..self.masters()).filter(|other| *other != master).map(|other| self.address(other)));
+        // A managed cluster may list no replicas, and keep only its main address.
+        candidates.push(self.seed.clone());
         let mut named = candidates.iter().filter_map(|node| self.master_named_by(node, master));
         if let Some(successor) = named.find(|named| *named != failed) {
             let mut nodes = self.masters[master].nodes.lock();
