@@ -1,9 +1,15 @@
 #!/bin/sh
 # Like `docker compose up`, but recreates one server at a time, and only while all others are ready.
-# Usage: rolling-up.sh [SERVICE...]; the default is all servers. Run it where you run `docker compose`.
+# Usage: rolling-up.sh [--force] [SERVICE...]; the default is all servers. Run it where you run `docker compose`.
+# With --force, it does not wait for the other servers, and so can stop a majority.
 set -eu
 
 attempts=${KVORUM_READY_ATTEMPTS:-300}
+is_forced=false
+if [ "${1:-}" = --force ]; then
+    is_forced=true
+    shift
+fi
 
 compose() {
     if docker compose version >/dev/null 2>&1; then
@@ -19,6 +25,7 @@ wait_until_ready() {
     until reason=$(docker exec "$container" kvorum healthcheck --ready 2>&1); do
         if [ "$attempt" -ge "$attempts" ]; then
             echo "$1 is not ready, so no further server is restarted: $reason" >&2
+            echo "Repair it, update it alone with '$0 $1', or accept an outage with --force." >&2
             exit 1
         fi
         attempt=$((attempt + 1))
@@ -31,7 +38,7 @@ servers=$(echo "$services" | grep -E '^kvorum-[0-9]+$' | sort)
 selected=${*:-$servers}
 for server in $selected; do
     for other in $servers; do
-        [ "$other" = "$server" ] || wait_until_ready "$other"
+        [ "$other" = "$server" ] || $is_forced || wait_until_ready "$other"
     done
     compose up --detach --no-deps "$server"
 done

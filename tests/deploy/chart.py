@@ -10,6 +10,7 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+from chart_rollouts import rollouts
 from chart_runbooks import recover_and_scale_down, restore_and_disaster_recovery
 from control_plane import control_plane
 from nodes import ZONE, nodes
@@ -93,7 +94,7 @@ def cluster_with_tls(release: Release) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--image", default="kvorum:latest")
-    scenarios = [standalone, cluster_with_tls, recover_and_scale_down, restore_and_disaster_recovery]
+    scenarios = [standalone, rollouts, cluster_with_tls, recover_and_scale_down, restore_and_disaster_recovery]
     parser.add_argument("--only", choices=[scenario.__name__ for scenario in scenarios])
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, network(), control_plane(folder := Path(name)) as api, nodes(api, folder, ZONES):

@@ -123,13 +123,18 @@ def scale_down(release: Release) -> None:
 def restore_and_disaster_recovery(release: Release) -> None:
     release.create("persistentvolumeclaim", "backups", spec={"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}})
     values = {
-        "backup": {"existingClaim": "backups", "to": LOCATION},
+        "backup": {"existingClaim": "backups", "to": LOCATION, "log": True},
         "podUser": {"runAsUser": 1000680000, "runAsGroup": 2000, "fsGroup": 3000},
         "serviceAccount": {"create": True},
     }
     placeholders = {"LOCATION": LOCATION, "values.yaml": str(release.values_file(values))}
     release.upgrade("--wait", **values)
     wait("a scheduled backup exists", lambda: release.kvorum("restore", "--from", LOCATION, "--verify"))
+    for _ in range(2):
+        restore_and_recover(release, placeholders)
+
+
+def restore_and_recover(release: Release, placeholders: dict[str, str]) -> None:
     write(release, "saved")
     follow(release, "Back up", placeholders)
     release.redis(endpoint(release), "flushall")
@@ -137,9 +142,11 @@ def restore_and_disaster_recovery(release: Release) -> None:
     check_data(release, 3, "saved")
     print("backups go to a shared volume, and bring back deleted keys")
 
-    write(release, "unsaved")
+    write(release, "archived")
+    release.kvorum("backup", "--to", LOCATION)
+    release.kvorum("restore", "--from", LOCATION, "--verify", "--at", "latest")
     follow(release, "Restore the cluster", placeholders)
-    restored = check_data(release, 3, "saved")
+    restored = check_data(release, 3, "archived")
     print("the cluster is restored on new volumes")
 
     write(release, "latest")

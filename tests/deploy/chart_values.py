@@ -35,6 +35,23 @@ def pod_template(release: Release) -> Any:
     return release.get("statefulset", "kvorum")["spec"]["template"]
 
 
+def released_fields(pod: Any) -> Any:
+    """A pod spec without what the released charts lack."""
+    [container] = pod["containers"]
+    env = [it for it in container["env"] if it["name"] not in ("KVORUM_NODE_NAME", "KVORUM_SHUTDOWN_QUORUM_WAIT")]
+    return pod | {"containers": [container | {"env": env}], "terminationGracePeriodSeconds": None}
+
+
+def changes_of_the_cluster_values_are_noticed(release: Release) -> None:
+    release.upgrade()
+    contains(refusal(lambda: release.upgrade(cluster={"mode": "cluster"})), "would close port 6379")
+    notes = release.upgrade(cluster={"mode": "cluster", "replicas": 2}, endpoint={"enabled": True}, settings={"maxmemory-polcy": "x"})
+    contains(notes, "cluster.mode was standalone", "cluster.replicas was 3", 'unknown setting "maxmemory-polcy"')
+    contains(release.upgrade(cluster={"mode": "cluster", "shards": 6}), "cluster.shards was 3")
+    manifest = render(release, serviceMonitor={"enabled": True, "apiVersion": "azmonitoring.coreos.com/v1"})
+    contains(manifest, 'apiVersion: "azmonitoring.coreos.com/v1"', "fieldPath: spec.nodeName")
+
+
 def invalid_values_are_rejected(release: Release) -> None:
     for values, cause in [
         ({"servers": 2}, "at least cluster.replicas"),
@@ -81,7 +98,7 @@ def numbers_keep_their_digits(release: Release) -> None:
 def upgrades_keep_password_and_claims(release: Release) -> None:
     def state() -> object:
         spec = release.get("statefulset", "kvorum")["spec"]
-        return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], spec["replicas"], spec["template"]["spec"]
+        return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], spec["replicas"], released_fields(spec["template"]["spec"])
 
     values = {
         "password": 12345678, "replicaCount": 5, "auth": {"password": "ignored"}, "service": {"port": "6380"},
@@ -103,7 +120,7 @@ def an_installation_of_0_3_upgrades_unchanged(release: Release) -> None:
     def state() -> object:
         spec = release.get("statefulset", "kvorum")["spec"]
         service = release.get("service", "kvorum")["spec"]
-        return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], spec["template"]["spec"], service
+        return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], released_fields(spec["template"]["spec"]), service
 
     values = {"servers": 5, "cluster": {"mode": "cluster"}, "extraEnv": [{"name": "A", "value": "b"}]}
     release.upgrade(chart=ROOT / "tests/released/9df63f1-chart.tar.gz", **values)
@@ -190,6 +207,7 @@ def main() -> None:
         for number, scenario in enumerate([
             invalid_values_are_rejected,
             doubtful_values_get_warnings,
+            changes_of_the_cluster_values_are_noticed,
             numbers_keep_their_digits,
             upgrades_keep_password_and_claims,
             an_installation_of_0_3_upgrades_unchanged,

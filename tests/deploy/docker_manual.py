@@ -178,6 +178,27 @@ def stopped_server():
     check(before == [container(f"kvorum-{number}") for number in (1, 2, 3)], "a container was recreated")
 
 
+def broken_start():
+    before = [container(f"kvorum-{number}") for number in (2, 3)]
+    stopped = refusal(lambda: sh(f"KVORUM_READY_ATTEMPTS=2 KVORUM_MAXMEMORY=invalid {ROLLING_UP}"))
+    check("kvorum-1 is not ready" in stopped, stopped)
+    sh(f"{ROLLING_UP} --force kvorum-2")
+    check(before == [container(f"kvorum-{number}") for number in (2, 3)], "a second server was stopped")
+    sh(ROLLING_UP)
+    settled(3)
+
+
+def rotate_secret():
+    def secret():
+        return sh(f"docker cp {container('kvorum-1')}:/etc/kvorum/secret - | tar -xO")
+
+    old = secret()
+    follow("rotate-secret")
+    check(old not in secret(), "the old secret is still trusted")
+    sh("docker compose restart kvorum-2")
+    settled(3)
+
+
 def rolling_change():
     # One rolling restart applies both recipes.
     follow("schedule", {ROLLING_UP: ""})
@@ -298,8 +319,9 @@ def password():
     retry(ping, secret)
 
 
-STEPS = [single_server, first_start, more_shards, wrong_variables, stopped_server, rolling_change, backup_and_restore,
-         disaster_recovery, replace_server, more_servers, recover_shard, certificates, password]
+STEPS = [single_server, first_start, more_shards, wrong_variables, stopped_server, rolling_change, broken_start, rotate_secret,
+         *[backup_and_restore, disaster_recovery, replace_server] * 2, more_servers, recover_shard, recover_shard,
+         certificates, password]
 
 
 def main():

@@ -64,6 +64,7 @@ class Runner:
         self.api, self.folder = api, folder
         # The IP address of each container that was started.
         self.addresses: dict[str, str] = {}
+        self.stopping: dict[str, threading.Thread] = {}
         self.next_probe: dict[str, float] = {}
         self.uses_cgroupfs = run("docker", "info", "--format={{.CgroupDriver}}") == "cgroupfs"
 
@@ -82,8 +83,10 @@ class Runner:
         container, path = container_of(pod), self.path(pod, "pods", pod["metadata"]["name"])
         if "deletionTimestamp" in pod["metadata"]:
             if self.addresses.pop(container, None) is not None:
-                run("docker", "stop", "-t", str(pod["spec"]["terminationGracePeriodSeconds"]), container)
-                run("docker", "rm", "--volumes", container)
+                self.stopping[container] = threading.Thread(target=terminate, args=[pod])
+                self.stopping[container].start()
+            if container in self.stopping and self.stopping[container].is_alive():
+                return
             self.api.call("DELETE", path, {"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}})
         elif "nodeName" in pod["spec"]:
             if container not in self.addresses:
@@ -122,6 +125,7 @@ class Runner:
 
     def environment(self, pod: Any) -> dict[str, str]:
         fields = {"metadata.name": pod["metadata"]["name"], f"metadata.labels['{ZONE}']": pod["metadata"]["labels"].get(ZONE, "")}
+        fields["spec.nodeName"] = pod["spec"]["nodeName"]
         values: dict[str, str] = {}
         for variable in pod["spec"]["containers"][0]["env"]:
             match variable:
@@ -172,6 +176,11 @@ class Runner:
             conditions = [{**ready, "lastTransitionTime": run("date", "--utc", "+%FT%TZ")}]
             status = {"phase": "Running", "podIP": address, "podIPs": [{"ip": address}], "conditions": conditions}
             self.api.call("PATCH", f"{path}/status", {"status": status})
+
+
+def terminate(pod: Any) -> None:
+    run("docker", "stop", "-t", str(pod["spec"]["terminationGracePeriodSeconds"]), container_of(pod))
+    run("docker", "rm", "--volumes", container_of(pod))
 
 
 def probe(pod: Any, name: str, address: str) -> None:

@@ -13,6 +13,10 @@ image:
 servers: 3
 # When a Job checks that no cluster member loses its pod: `auto` (if an upgrade lowers `servers`), `always` or `never`.
 scaleDownCheck: auto
+# `auto` rejects an upgrade that would restart pods while another one is not ready; `never` allows it.
+rolloutCheck: auto
+# A stopping server keeps serving while a majority needs it, until 30 seconds before this period ends.
+terminationGracePeriodSeconds: 300
 
 # These values apply only when the cluster is created.
 cluster:
@@ -100,6 +104,8 @@ serviceAccount:
 # Requires the Prometheus Operator.
 serviceMonitor:
   enabled: false
+  # Azure's managed Prometheus needs azmonitoring.coreos.com/v1.
+  apiVersion: monitoring.coreos.com/v1
   labels: {}
   # Additional fields of the scrape endpoint, such as `interval`, `tlsConfig` or `basicAuth`.
   endpoint: {}

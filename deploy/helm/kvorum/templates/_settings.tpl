@@ -9,6 +9,7 @@
   "bootstrap-durability" $cluster.durability
   "cluster-secret-file" "/etc/kvorum/secret/cluster-secret"
   "zone" "$(POD_ZONE)"
+  "shutdown-quorum-wait" (max 0 (sub (include "kvorum.gracePeriod" .) 30))
 -}}
 {{- if or (eq $cluster.mode "standalone") (.Values.endpoint).enabled -}}
   {{- /* The name of `endpoint-port` that older images understand too. */ -}}
@@ -46,6 +47,17 @@
 - name: KVORUM_REQUIREPASS
   valueFrom: {secretKeyRef: {name: {{ include "kvorum.secret" . | quote }}, key: password}}
 {{- $taken := list "POD_NAME" "POD_ZONE" "KVORUM_REQUIREPASS" }}
+{{- if not (hasKey $settings "node-name") }}
+- name: KVORUM_NODE_NAME
+  valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+{{- end }}
+{{- /* A setting can refer only to variables that precede it. */}}
+{{- range .Values.extraEnv | default list }}
+{{- if .valueFrom }}
+- name: {{ quote .name }}
+  valueFrom: {{ toJson .valueFrom }}
+{{- end }}
+{{- end }}
 {{- range $name, $value := $settings }}
 {{- $variable := printf "KVORUM_%s" ($name | upper | replace "-" "_") }}
 {{- $taken = append $taken $variable }}
@@ -54,11 +66,9 @@
 {{- end }}
 {{- range .Values.extraEnv | default list }}
 {{- if has .name $taken }}{{ fail (printf "extraEnv: the chart already sets %s" .name) }}{{ end }}
+{{- if not .valueFrom }}
 - name: {{ quote .name }}
-  {{- if .valueFrom }}
-  valueFrom: {{ toJson .valueFrom }}
-  {{- else }}
   value: {{ include "kvorum.text" .value | quote }}
-  {{- end }}
+{{- end }}
 {{- end }}
 {{- end -}}

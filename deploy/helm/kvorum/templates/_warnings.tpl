@@ -22,13 +22,15 @@ podUser: [runAsUser, runAsGroup, fsGroup]
 priorityClassName: []
 recovery: [from, into, flags]
 resources: []
+rolloutCheck: []
 scaleDownCheck: []
 servers: []
 service: [type, port, annotations]
 serviceAccount: [create, name, annotations]
-serviceMonitor: [enabled, labels, endpoint]
+serviceMonitor: [enabled, apiVersion, labels, endpoint]
 settings: []
 spread: []
+terminationGracePeriodSeconds: []
 tls: []
 tolerations: []
 {{- end -}}
@@ -69,6 +71,15 @@ WARNING: unknown value {{ quote . }} is ignored{{ with get $suggestions . }}; th
 {{/* All warnings, each after a line break. None contains a configured password. */}}
 {{- define "kvorum.warnings" -}}
 {{- include "kvorum.unknownValues" . -}}
+{{- include "kvorum.clusterChanges" . -}}
+{{- if eq (toString .Values.rolloutCheck) "never" }}
+WARNING: rolloutCheck is never, so an upgrade can stop a majority. Set it to auto again.
+{{- end -}}
+{{- range $name, $_ := .Values.settings -}}
+  {{- if not (has ($name | lower | replace "_" "-") ($.Files.Get "settings.txt" | replace "\r" "" | splitList "\n")) }}
+WARNING: unknown setting {{ quote $name }}; the servers of this chart's version ignore it.
+  {{- end -}}
+{{- end -}}
 {{- $password := (include "kvorum.credentials" . | fromJson).password | default "" | b64dec -}}
 {{- $configured := include "kvorum.text" .Values.password -}}
 {{- if .Values.existingSecret -}}

@@ -14,7 +14,7 @@
 }}
 {{- $_ := set $endpoint "relabelings" (concat $relabelings ($endpoint.relabelings | default list)) }}
 # Only the headless Service has the port `http`, so each pod is scraped once, ready or not.
-apiVersion: monitoring.coreos.com/v1
+apiVersion: {{ .Values.serviceMonitor.apiVersion | default "monitoring.coreos.com/v1" | quote }}
 kind: ServiceMonitor
 metadata:
   name: {{ $name }}

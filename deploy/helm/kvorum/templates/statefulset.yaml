@@ -1,5 +1,6 @@
 {{- include "kvorum.validate" . }}
 {{- if not (.Values.recovery).from }}
+{{- include "kvorum.checkRollout" . }}
 {{- /* `helm template` prints no notes, so the warnings are also comments. */}}
 {{- include "kvorum.warnings" . | replace "\n" "\n# " }}
 apiVersion: apps/v1
@@ -9,6 +10,7 @@ metadata:
   labels: {{- include "kvorum.labels" . | nindent 4 }}
   annotations:
     kvorum/retired-claims: {{ include "kvorum.retiredClaims" . | quote }}
+    kvorum/template-checksum: {{ include "kvorum.server" . | sha256sum | quote }}
 spec:
   serviceName: {{ include "kvorum.name" . }}-servers
   replicas: {{ .Values.servers }}
@@ -17,75 +19,7 @@ spec:
   minReadySeconds: 5
   selector:
     matchLabels: {{- include "kvorum.selector" . | nindent 6 }}
-  template:
-    metadata:
-      labels:
-        {{- include "kvorum.selector" . | nindent 8 }}
-        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
-      annotations:
-        # A new password restarts the pods. The hash includes the cluster secret, so it does not help to guess the password.
-        kvorum/credentials-checksum: {{ include "kvorum.credentials" . | sha256sum | quote }}
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
-    spec:
-      {{- include "kvorum.pod" . | nindent 6 }}
-      {{- with include "kvorum.serviceAccount" . }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
-      topologySpreadConstraints:
-        {{- range $level, $label := dict "zones" "topology.kubernetes.io/zone" "nodes" "kubernetes.io/hostname" }}
-        - topologyKey: {{ $label }}
-          maxSkew: 1
-          whenUnsatisfiable: {{ get $.Values.spread $level }}
-          # Otherwise a tainted node, such as a control plane node, would limit all others to one pod.
-          nodeTaintsPolicy: Honor
-          labelSelector:
-            matchLabels: {{- include "kvorum.selector" $ | nindent 14 }}
-        {{- end }}
-      {{- with .Values.affinity }}
-      affinity: {{ toJson . }}
-      {{- end }}
-      containers:
-        - name: kvorum
-          {{- include "kvorum.container" . | nindent 10 }}
-          ports:
-            # In cluster mode, the base port redirects clients to the ports of the other shards.
-            - {name: redis, containerPort: {{ ternary 6379 7100 (eq .Values.cluster.mode "standalone") }}}
-            {{- if and (.Values.endpoint).enabled (eq .Values.cluster.mode "cluster") }}
-            - {name: endpoint, containerPort: 6379}
-            {{- end }}
-            - {name: peer, containerPort: 7198}
-            - {name: http, containerPort: 7199}
-            - {name: sentinel, containerPort: 26379}
-          # Allow 15 minutes for replaying the write-ahead log.
-          startupProbe:
-            tcpSocket: {port: http}
-            periodSeconds: 2
-            failureThreshold: 450
-          {{- /* The kubelet has no client certificate, and does not check that of the server. */}}
-          {{- $needsCertificate := or (hasKey .Values.settings "tls-ca-cert-file") (hasKey .Values.settings "tls-ca-cert-dir") }}
-          {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) }}
-          # Checks only that the process responds, because a restart cannot restore a lost quorum.
-          livenessProbe:
-            {{- if $needsCertificate }}
-            tcpSocket: {port: http}
-            {{- else }}
-            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
-            {{- end }}
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            {{- if $needsCertificate }}
-            exec: {command: [kvorum, healthcheck, --ready]}
-            {{- else }}
-            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
-            {{- end }}
-            periodSeconds: 3
-            timeoutSeconds: 3
-          resources: {{ toJson .Values.resources }}
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            {{- include "kvorum.mounts" . | nindent 12 }}
-      volumes: {{- include "kvorum.volumes" . | nindent 8 }}
+  template: {{- include "kvorum.server" . | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data

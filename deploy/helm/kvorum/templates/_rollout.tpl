@@ -1,0 +1,53 @@
+{{- define "kvorum.gracePeriod" -}}
+{{- .Values.terminationGracePeriodSeconds | default 300 | int -}}
+{{- end -}}
+
+{{/*
+Fails if the upgrade would stop a ready pod while another is down. The controller goes from the highest ordinal to the
+lowest, and waits only for those that it has passed. So unready pods at the top, as after a broken image, are safe.
+*/}}
+{{- define "kvorum.checkRollout" -}}
+{{- $installed := include "kvorum.installed" . | fromJson -}}
+{{- $checksum := dig "metadata" "annotations" "kvorum/template-checksum" "" $installed -}}
+{{- $restarts := ne $checksum (include "kvorum.server" . | sha256sum) -}}
+{{- $pods := int ($installed.spec).replicas -}}
+{{- if and $restarts (lt (int ($installed.status).readyReplicas) $pods) (ne (toString .Values.rolloutCheck) "never") -}}
+  {{- $unready := "" -}}
+  {{- range until (int (min $pods .Values.servers)) -}}
+    {{- $name := printf "%s-%d" (include "kvorum.name" $) . -}}
+    {{- $isReady := false -}}
+    {{- range lookup "v1" "Pod" $.Release.Namespace $name | dig "status" "conditions" list -}}
+      {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) -}}
+    {{- end -}}
+    {{- if not $isReady -}}
+      {{- $unready = $name -}}
+    {{- else if $unready -}}
+      {{- fail (printf "pod %s is not ready, so restarting the others could stop a majority. Repair it first, or accept that with --set rolloutCheck=never" $unready) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* One warning for each changed value under `cluster`. Fails if the change would close the clients' port. */}}
+{{- define "kvorum.clusterChanges" -}}
+{{- range include "kvorum.installed" . | fromJson | dig "spec" "template" "spec" "containers" list -}}
+  {{- $old := dict -}}
+  {{- range .env }}{{ $_ := set $old .name .value }}{{ end -}}
+  {{- $new := dict -}}
+  {{- range include "kvorum.settings" $ | fromYamlArray }}{{ $_ := set $new .name .value }}{{ end -}}
+  {{- range .ports -}}
+    {{- if eq .name "redis" }}{{ $_ := set $old "mode" (ternary "standalone" "cluster" (eq (int .containerPort) 6379)) }}{{ end -}}
+  {{- end -}}
+  {{- $_ := set $new "mode" $.Values.cluster.mode -}}
+  {{- if and (eq (get $old "mode") "standalone") (not $new.KVORUM_LEADER_PORT) -}}
+    {{- fail "cluster.mode applies only when the cluster is created, and changing it would close port 6379. Keep cluster.mode=standalone" -}}
+  {{- end -}}
+  {{- $variables := dict "mode" "mode" "shards" "KVORUM_BOOTSTRAP_SHARDS" "replicas" "KVORUM_BOOTSTRAP_REPLICAS" "durability" "KVORUM_BOOTSTRAP_DURABILITY" -}}
+  {{- $remedies := dict "mode" " The Service now targets another port." "shards" " Use `kvorum cluster add-shard` or `remove-shard`." "replicas" " Use `kvorum cluster replicas`." -}}
+  {{- range $name, $variable := $variables -}}
+    {{- if and (get $old $variable) (get $new $variable) (ne (get $old $variable) (get $new $variable)) }}
+WARNING: cluster.{{ $name }} was {{ get $old $variable }}; changing it does not change the running cluster.{{ get $remedies $name }}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
