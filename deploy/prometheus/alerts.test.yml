@@ -221,3 +221,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvorumProxyCertificateExpiring"}', value: 1}
       - {expr: *firing, eval_time: 25m}
+
+  - name: a rotation locks out clients and restarted servers, and is corrected
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_problems{job="kvorum", instance="server", kind="certificate-mismatch", level="bad"}', values: 1+0x20 0+0x5}
+      - {series: 'kvorum_problems{job="kvorum", instance="server", kind="peer-trust-mismatch", level="risk"}', values: 1+0x20 0+0x5}
+      - {series: 'kvorum_problems{job="kvorum", instance="server", kind="node-crowded", level="risk"}', values: 1+0x20 0+0x5}
+      - {series: 'kvorum_tls_certificate_regressions{job="kvorum", instance="server"}', values: 1+0x20 0+0x5}
+      - {series: 'kvorum_tls_certificate_regressions{job="kvorum", instance="proxy"}', values: 1+0x20 0+0x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="KvorumOutage"}', value: 1}
+          - {labels: '{alertname="KvorumOutageImminent"}', value: 1}
+          - {labels: '{alertname="KvorumAtRisk"}', value: 1}
+          - {labels: '{alertname="KvorumProxyCertificateMismatch"}', value: 1}
+      - {expr: *firing, eval_time: 23m}

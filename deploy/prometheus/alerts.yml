@@ -215,6 +215,14 @@ groups:
           summary: The {{ $labels.role }} certificate of proxy {{ $labels.instance }} for {{ $labels.side }} has expired or expires within a week
           description: Renew it. See "Rotate certificates" in docs/security.md.
 
+      - alert: KvorumProxyCertificateMismatch
+        expr: kvorum_tls_certificate_regressions > 0 unless on (job, instance) kvorum_problems
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: The new certificate of proxy {{ $labels.instance }} lacks a name, purpose or issuer of its predecessor
+          description: Its log names what is missing. See "Rotate certificates" in docs/security.md.
+
       - alert: KvorumSlotMigrationStalled
         expr: >-
           max by (job) (kvorum_slot_migration_pending_slots) > 0
@@ -239,7 +247,7 @@ groups:
       - alert: KvorumOutageImminent
         expr: >-
           max by (job, kind) (kvorum_problems{level="risk",
-          kind=~"server-(down|data-lost|unreachable|memory-low)|replica-(stopped|stalled)|meta-no-quorum|foreign-cluster|topology-divergence|certificate-expired"}) > 0
+          kind=~"server-(down|data-lost|unreachable|memory-low)|replica-(stopped|stalled)|meta-no-quorum|foreign-cluster|topology-divergence|certificate-(expired|mismatch)|peer-trust-mismatch"}) > 0
           unless on (job, kind) ALERTS{alertstate="firing", severity="page", alertname!="KvorumOutageImminent"}
         for: 2m
         labels: {severity: page}

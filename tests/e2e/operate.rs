@@ -301,3 +301,18 @@ async fn console_top_and_status_name_servers_that_cannot_be_reached() -> Result<
     };
     cluster.wait("top fits its terminal", shows_it).await
 }
+
+#[test]
+fn a_certificate_is_compared_with_its_predecessor() -> Result<()> {
+    super::transfer::run("operations.certificates")
+}
+
+#[test]
+fn a_missed_rotation_of_the_secret_is_reported() -> Result<()> {
+    super::transfer::run("operations.secrets")
+}
+
+#[test]
+fn zones_and_majorities_are_kept() -> Result<()> {
+    super::transfer::run("operations.zones")
+}

@@ -237,10 +237,10 @@ async fn the_listed_time_undoes_a_flush() -> Result<()> {
     let place = dir.path().join("backups");
     let cluster = archiving_cluster(&place, 3600).await?;
     let mut endpoint = cluster.connect_endpoint(1).await?;
+    archived(&cluster, &place).await?;
     for key in ["a", "b", "c"] {
         assert_eq!(endpoint.call(&["SET", key, "kept"]).await?, Value::ok());
     }
-    archived(&cluster, &place).await?;
     assert_eq!(endpoint.call(&["FLUSHALL"]).await?, Value::ok());
     let mut leader = Connection::open(&cluster.leader(0).await?).await?;
     leader.pipeline(&["SET b 1", "MULTI", "FLUSHDB", "EXEC", "SET b 2"].map(words)).await?;

@@ -352,3 +352,38 @@ fn module_values_are_exported_to_their_modules() -> Result<()> {
 fn data_of_redis_8_moves_in_and_back() -> Result<()> {
     run("redis_8.round_trip")
 }
+
+#[test]
+fn every_clustering_policy_of_azure_is_a_source_and_a_target() -> Result<()> {
+    run("managed.policies")
+}
+
+#[test]
+fn a_late_write_to_hidden_shards_is_rejected() -> Result<()> {
+    run("managed.late_write")
+}
+
+#[test]
+fn an_unverified_failover_needs_a_flag() -> Result<()> {
+    run("managed.failover")
+}
+
+#[test]
+fn a_transfer_outlives_its_token() -> Result<()> {
+    run("managed.tokens")
+}
+
+#[test]
+fn data_of_keydb_and_dragonfly_is_named() -> Result<()> {
+    run("managed.forks")
+}
+
+#[test]
+fn retention_works_in_a_protected_container() -> Result<()> {
+    run("stores.protected_container")
+}
+
+#[test]
+fn one_script_restores_many_slots() -> Result<()> {
+    run("from_backup.few_scripts")
+}

@@ -33,6 +33,11 @@ class ObjectStore(ThreadingHTTPServer):
         self.endpoint = f"http://127.0.0.1:{self.server_port}/account"
         self.objects: dict[str, bytes] = {}
         self.parts: dict[tuple[str, str], bytes] = {}
+        # Object Lock in S3, and an immutability policy in Azure.
+        self.is_locked = False
+        # Those of Azure's hierarchical namespace, each with a final slash.
+        self.directories: set[str] | None = None
+        self.overwrites: list[str] = []
         self.token_requests: list[str] = []
         self.fault: Callable[[Request], int] = lambda _: 0
         self.env = {name: "" for name in os.environ if name.startswith(("AWS_", "AZURE_"))} | {
@@ -79,6 +84,7 @@ class Request(BaseHTTPRequestHandler):
         if self.command == "POST":
             self.reply(400, "bulk requests are not supported")
         elif self.command == "PUT":
+            self.server.overwrites += [self.name] * (self.name in objects)
             objects[self.name] = self.body
             self.reply(201)
         elif self.name not in objects:
@@ -99,7 +105,8 @@ class Request(BaseHTTPRequestHandler):
         prefix = self.query.get("prefix", "")
         pattern = re.escape(prefix) + ("[^/]*/?" if "delimiter" in self.query else ".*")
         objects = self.server.objects.copy()
-        names = sorted({found[0] for name in objects if (found := re.match(pattern, name))})
+        directories = set(self.server.directories or ()) - {prefix} if "delimiter" in self.query else set()
+        names = sorted({found[0] for name in [*objects, *directories] if (found := re.match(pattern, name))})
         names = [name for name in names if name >= self.query.get(token, "")]
         entries = [file.format(name, len(objects[name])) if name in objects else folder.format(name) for name in names]
         return "".join(entries[:PAGE_ENTRIES]), "".join(names[PAGE_ENTRIES:][:1])
@@ -124,7 +131,9 @@ class Request(BaseHTTPRequestHandler):
 
 class S3(Request):
     def serve(self) -> None:
-        if "list-type" in self.query:
+        if self.command == "PUT" and self.server.is_locked != ("x-amz-checksum-sha256" in self.headers):
+            self.reply(400, "Content-MD5 OR x-amz-checksum- HTTP header is required" if self.server.is_locked else "unknown header")
+        elif "list-type" in self.query:
             file = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>"
             entries, token = self.page("continuation-token", file, "<CommonPrefixes><Prefix>{}</Prefix></CommonPrefixes>")
             more = token and f"<NextContinuationToken>{token}</NextContinuationToken>"
@@ -147,11 +156,23 @@ class Azure(Request):
 
     def serve(self) -> None:
         operation = self.query.get("comp")
+        directories = self.server.directories
+        if directories is not None and self.command == "PUT":
+            directories.update(self.name[: slash.end()] for slash in re.finditer("/", self.name))
         if self.name.endswith("/token"):
             self.server.token_requests.append(self.path + self.body.decode())
             self.reply(200, json.dumps({"access_token": SECRET, "expires_in": 3600, "expires_on": "7258118400"}))
         elif not self.is_authorized():
             self.reply(403)
+        elif self.server.is_locked and self.command in ("PUT", "DELETE") and self.name in self.server.objects:
+            self.server.overwrites += [self.name] * (self.command == "PUT")
+            self.reply(409, "<Error><Code>BlobImmutableDueToPolicy</Code></Error>", x_ms_error_code="BlobImmutableDueToPolicy")
+        elif self.command == "DELETE" and directories and (folder := f"{self.name}/") in directories:
+            if any(name.startswith(folder) and name != folder for name in [*self.server.objects, *directories]):
+                self.reply(409, x_ms_error_code="DirectoryIsNotEmpty")
+            else:
+                directories.remove(folder)
+                self.reply(202)
         elif operation == "list":
             file = "<Blob><Name>{}</Name><Properties><Content-Length>{}</Content-Length><Content-Type>x</Content-Type>"
             file += f"<Last-Modified>{self.date_time_string()}</Last-Modified></Properties></Blob>"

@@ -93,7 +93,7 @@ impl<'a> Catalog<'a> {
         }
     }
 
-    /// The cluster whose ID starts with `id`, or else the only one that is not retired.
+    /// The cluster whose ID starts with `id`, or else the [latest successor](Self::latest_successor).
     ///
     /// # Errors
     /// When there is none or more than one.
@@ -102,10 +102,13 @@ impl<'a> Catalog<'a> {
             Some(id) => self.named(id)?,
             None => self.active()?,
         };
-        match candidates[..] {
-            [only] => Ok(only),
-            _ => Err(CatalogError::Ambiguous { store: self.store.to_string(), clusters: self.lines() }),
-        }
+        let chosen = match candidates[..] {
+            [only] => Some(only),
+            _ if id.is_none() => self.latest_successor(&[]).ok(),
+            _ => None,
+        };
+        chosen
+            .ok_or_else(|| CatalogError::Ambiguous { store: self.store.to_string(), clusters: self.lines() })
     }
 
     fn named(&self, id: &str) -> Result<Vec<&ClusterBackups<'a>>, CatalogError> {

@@ -23,14 +23,14 @@ mod store;
 mod take;
 mod visit;
 
-pub use archive::{ParseTargetError, RecoveryTarget, Timeline};
+pub use archive::{FlushId, ParseTargetError, RecoveryTarget, Timeline};
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};
 pub use restore::{Overrides, Restoration, Shape};
-pub use retention::remove_old;
+pub use retention::{ExpiredBackups, remove_old};
 pub use schedule::Schedule;
-pub use select::{BackupSelector, SelectedBackup, holds_backups};
+pub use select::{BackupSelector, SelectedBackup, holds_backups, temporary_dir};
 pub use shard_data::ShardData;
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, take};

@@ -7,18 +7,28 @@ use crate::order::sort_by_position;
 use crate::read::Backup;
 use crate::schedule::Schedule;
 use crate::store::Store;
+use crate::store::unless_immutable;
 use crate::take::{CompletedBackup, Origin, TIME, folder_name};
 use anyhow::Result;
 
 /// An incomplete backup counts as abandoned when its cut is a day old.
 pub(crate) const ABANDONED_MS: u64 = 86_400_000;
 
+/// The numbers of backups that were due for deletion.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ExpiredBackups {
+    /// Those that are gone.
+    pub removed: usize,
+    /// Those that the store still protects.
+    pub immutable: usize,
+}
+
 /// Keeps the `keep` newest complete backups of the cluster and origin of `backup`, which always stays. Deletes
 /// the older ones, and returns their number. Also deletes abandoned ones.
 ///
 /// # Errors
 /// Those of the store.
-pub fn remove_old(store: &Store, backup: &CompletedBackup, keep: u64) -> Result<usize> {
+pub fn remove_old(store: &Store, backup: &CompletedBackup, keep: u64) -> Result<ExpiredBackups> {
     remove_old_except(store, backup, keep, |_| false)
 }
 
@@ -47,7 +57,7 @@ pub(crate) fn remove_old_with_logs(
         let is_current = cursor.as_ref().is_some_and(|cursor| cursor.history_ms == history.id_ms);
         trim(store, &history, is_current)?;
     }
-    Ok(())
+    crate::archive::cursors::remove_old(store, cluster_id)
 }
 
 /// Deletes the incomplete backups of one cluster and origin that were cut before `before_ms`.
@@ -60,7 +70,7 @@ pub(crate) fn remove_incomplete(
     let limit = folder_name(before_ms, cluster_id, origin);
     for folder in siblings(store, &limit)? {
         if folder < limit && !is_complete(store, &folder)? {
-            store.remove(&folder)?;
+            unless_immutable(store.remove(&folder))?;
         }
     }
     Ok(())
@@ -75,7 +85,7 @@ fn remove_old_except(
     backup: &CompletedBackup,
     keep: u64,
     is_needed: impl Fn(&str) -> bool,
-) -> Result<usize> {
+) -> Result<ExpiredBackups> {
     let abandoned = formatted(backup.manifest.at_ms.saturating_sub(ABANDONED_MS), TIME);
     let mut complete = Vec::new();
     let mut readable = Vec::new();
@@ -85,7 +95,7 @@ fn remove_old_except(
             Err(_) if is_complete(store, &folder)? => {}
             Ok(None) | Err(_) => {
                 if folder < abandoned {
-                    store.remove(&folder)?;
+                    unless_immutable(store.remove(&folder))?;
                 }
                 continue;
             }
@@ -100,12 +110,15 @@ fn remove_old_except(
         *place = name(opened);
     }
     let older = complete.iter().rev().skip_while(|folder| **folder != backup.folder);
-    let mut removed = 0;
+    let mut expired = ExpiredBackups::default();
     for folder in older.skip(keep.max(1) as usize).filter(|folder| !is_needed(folder)) {
-        store.remove(folder)?;
-        removed += 1;
+        if unless_immutable(store.remove(folder))? {
+            expired.removed += 1;
+        } else {
+            expired.immutable += 1;
+        }
     }
-    Ok(removed)
+    Ok(expired)
 }
 
 /// The folders of the same cluster and origin, in the order of their times.
@@ -124,7 +137,7 @@ fn trim(store: &Store, history: &History<'_>, is_current: bool) -> Result<()> {
         }
     }
     if !is_current {
-        history.remove()?;
+        unless_immutable(history.remove())?;
     }
     Ok(())
 }
@@ -177,7 +190,7 @@ mod tests {
                 held: Duration::ZERO,
                 unrecorded: None,
             };
-            assert_eq!(remove_old(&store, &backup, 2).unwrap(), 1);
+            assert_eq!(remove_old(&store, &backup, 2).unwrap().removed, 1);
             let mut left = [&others[..], &[own(3), own(4), own(5), own(6)]].concat();
             left.sort();
             assert_eq!(store.folders().unwrap(), left);
@@ -195,7 +208,7 @@ mod tests {
                 remove_old_with_logs(&store, &backup, &schedule).unwrap();
                 assert_eq!(is_complete(&store, &own(1)).unwrap(), stays);
             }
-            assert_eq!(remove_old(&store, &backup, 1).unwrap(), 1);
+            assert_eq!(remove_old(&store, &backup, 1).unwrap().removed, 1);
             assert!(store.folders().unwrap().contains(&own(4)), "it may still be written");
         }
     }

@@ -10,14 +10,14 @@ use kvorum_cluster::Mode;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// Which backup of a location to use. The default is the newest backup of its only cluster.
+/// Which backup of a location to use. The default is the newest backup of the cluster that has replaced all others.
 #[derive(Clone, Debug, Default)]
 pub struct BackupSelector {
     /// A cluster ID, or its beginning.
     pub cluster: Option<String>,
     /// A point in the log archive.
     pub at: Option<RecoveryTarget>,
-    /// The directory for a temporary copy of the backup. Default: that of the system.
+    /// The directory for a temporary copy of the backup. Default: [`temporary_dir`].
     pub work_dir: Option<PathBuf>,
 }
 
@@ -41,7 +41,7 @@ impl BackupSelector {
         let store = Store::open(location)?;
         let catalog = Catalog::read(&store)?;
         let newest = catalog.choose(self.cluster.as_deref())?.newest();
-        let work_dir = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let work_dir = self.work_dir.clone().unwrap_or_else(temporary_dir);
         let cluster_id = newest.manifest.cluster_id.clone();
         let mut target = self.at;
         let mut warning = archive::check_end(&store, &newest.manifest, target)?.unwrap_or_default();
@@ -127,6 +127,14 @@ pub fn holds_backups(store: &Store) -> Result<bool> {
         }
     }
     Ok(false)
+}
+
+/// The first writable one of TMPDIR, `KVORUM_DIR` and the current directory. In a container, only the data volume is.
+pub fn temporary_dir() -> PathBuf {
+    let candidates =
+        [Some(std::env::temp_dir()), std::env::var_os("KVORUM_DIR").map(PathBuf::from), Some(".".into())];
+    let writable = candidates.into_iter().flatten().find(|dir| tempfile::tempfile_in(dir).is_ok());
+    writable.unwrap_or_else(std::env::temp_dir)
 }
 
 fn temporary_store(work_dir: &Path) -> Result<(TempDir, Store)> {

@@ -51,6 +51,7 @@ pub use shard::{
     Trial, Unobserved, level_of, needs_upgrade,
 };
 pub use slots::{ParseSlotsError, SlotSet};
+pub use topology::choices::PlacementChoices;
 pub use topology::lineage::Lineage;
 pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
 pub use topology::moves::{EndedMove, MoveEnd, MoveRefusal, Moves, SlotMove, Transfer};
@@ -59,7 +60,7 @@ pub use topology::ports::REPLICAS_PER_SERVER;
 pub use topology::recovered::Successor;
 pub use topology::redundancy::{DEFAULT_REPLICAS, ObservedGroups, Shortage, ShortageCause};
 pub use topology::shard_recovery::{RecoveryDecision, RecoverySource, ShardRecovery};
-pub use topology::zones::is_zone;
+pub use topology::zones::{is_zone, tolerates_zone_loss};
 pub use topology::{
     Backups, Durability, Layout, Location, Mode, ParseDurabilityError, ParseModeError, Replica, Server,
     ServerState, Shard, Stage, Topology, TopologyError,

@@ -71,7 +71,7 @@ pub use stats::keyspace::{DatabaseStats, KeyspaceCounts, KeyspaceStats};
 pub use stats::slowlog::SlowLogEntry;
 pub use status::port::{ClientSnapshot, PortSnapshot, PortStatus};
 pub use status::{Permissions, ServerSnapshot, ServerStatus};
-pub use tls::{TlsSide, TlsStatus};
+pub use tls::{CertificateGap, TlsSide, TlsStatus};
 
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]

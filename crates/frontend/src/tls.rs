@@ -3,9 +3,11 @@
 //! Contract: it ends within [`HANDSHAKE_TIMEOUT`]. With `tls = optional`, a client that is silent for that long counts as one without TLS.
 
 use kvorum_config::{Settings, TlsMode};
-use kvorum_tls::{Acceptor, CertificateStatus, FileStamps, PeerTls, Stream, begins_handshake};
+use kvorum_tls::{
+    Acceptor, CertificateNeed, CertificateStatus, FileStamps, PeerTls, Stream, begins_handshake,
+};
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -53,6 +55,19 @@ pub struct TlsStatus {
     pub certificates: Vec<(TlsSide, CertificateStatus)>,
     /// Why changed files are not in use.
     pub reload_errors: BTreeMap<TlsSide, String>,
+    /// What the certificates lack.
+    pub gaps: Vec<CertificateGap>,
+}
+
+/// A name, purpose or issuer that a certificate lacks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CertificateGap {
+    /// The connections that verify the certificate.
+    pub side: TlsSide,
+    /// What it lacks.
+    pub need: CertificateNeed,
+    /// Whether an earlier certificate had it, so that somebody probably relies on it.
+    pub is_regression: bool,
 }
 
 impl TlsStatus {
@@ -76,6 +91,8 @@ pub(crate) struct ClientTls {
     warned: Mutex<Option<Instant>>,
     /// See [`TlsStatus::reload_errors`].
     pub(crate) reload_errors: Mutex<BTreeMap<TlsSide, String>>,
+    /// The needs that any certificate of this server has met, in the form of [`ClientTls::met_needs`].
+    pub(crate) once_met: Mutex<BTreeSet<String>>,
 }
 
 impl ClientTls {
@@ -88,6 +105,7 @@ impl ClientTls {
             refusals: AtomicU64::new(0),
             warned: Mutex::default(),
             reload_errors: Mutex::default(),
+            once_met: Mutex::default(),
         }
     }
 
@@ -99,8 +117,11 @@ impl ClientTls {
 
     pub(crate) fn status(&self, peers: Option<&PeerTls>) -> TlsStatus {
         let now = SystemTime::now();
-        let mut status =
-            TlsStatus { certificates: Vec::new(), reload_errors: self.reload_errors.lock().clone() };
+        let mut status = TlsStatus {
+            gaps: Vec::new(),
+            certificates: Vec::new(),
+            reload_errors: self.reload_errors.lock().clone(),
+        };
         if self.settings.tls.get() == TlsMode::Off {
             status.reload_errors.remove(&TlsSide::Clients);
         } else {
@@ -110,13 +131,45 @@ impl ClientTls {
             );
         }
         status.add(TlsSide::Peers, peers.map(|peers| peers.certificates(now)));
+        for (side, need) in self.needs(peers, false) {
+            let is_regression = self.once_met.lock().contains(&need_line(side, &need));
+            // The CA of the clients' certificates need not be that of the server's.
+            if is_regression || side == TlsSide::Peers || need != CertificateNeed::KnownIssuer {
+                status.gaps.push(CertificateGap { side, need, is_regression });
+            }
+        }
         status
+    }
+
+    /// One line for each need that the loaded certificates meet.
+    pub(crate) fn met_needs(&self, peers: Option<&PeerTls>) -> impl Iterator<Item = String> {
+        self.needs(peers, true).into_iter().map(|(side, need)| need_line(side, &need))
+    }
+
+    fn needs(&self, peers: Option<&PeerTls>, are_met: bool) -> Vec<(TlsSide, CertificateNeed)> {
+        use CertificateNeed::{ClientAuth, KnownIssuer, Name, ServerAuth};
+        let acceptor = self.acceptor.read().clone().filter(|_| self.settings.tls.get() != TlsMode::Off);
+        let of_clients = self.settings.client_certificate_needs().into_iter();
+        let of_clients =
+            of_clients.filter(|need| acceptor.as_ref().is_some_and(|it| it.meets(need) == are_met));
+        let of_peers =
+            [Name(self.settings.start.peer_host().to_owned()), ServerAuth, ClientAuth, KnownIssuer];
+        let of_peers =
+            of_peers.into_iter().filter(|need| peers.and_then(|it| it.meets(need)) == Some(are_met));
+        of_clients
+            .map(|need| (TlsSide::Clients, need))
+            .chain(of_peers.map(|need| (TlsSide::Peers, need)))
+            .collect()
     }
 
     /// The state of the certificate files when they were last loaded.
     pub(crate) fn loaded_stamps(&self) -> FileStamps {
         self.acceptor.read().as_ref().map(Acceptor::initial_stamps).unwrap_or_default()
     }
+}
+
+fn need_line(side: TlsSide, need: &CertificateNeed) -> String {
+    format!("{}: {need}\n", side.name())
 }
 
 /// The stream of an accepted connection, or `None` when it is refused or closed. `refusal` is sent to a client that lacks TLS.

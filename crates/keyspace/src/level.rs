@@ -95,6 +95,10 @@ pub enum Feature {
     StrictJsonArity,
     /// The log holds an offset between a shard's clock and the wall clocks.
     ClockOffset,
+    /// The log archive overwrites no object.
+    NumberedCursors,
+    /// The topology records the operator's choices of placement, and the rest is rebalanced automatically.
+    AutomaticPlacement,
 }
 
 impl Feature {
@@ -141,7 +145,9 @@ impl Feature {
             | Feature::PartialDelivery
             | Feature::MeteredJsonSearch
             | Feature::StrictJsonArity
-            | Feature::ClockOffset => 4,
+            | Feature::ClockOffset
+            | Feature::NumberedCursors
+            | Feature::AutomaticPlacement => 4,
         }
     }
 }

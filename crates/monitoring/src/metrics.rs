@@ -428,6 +428,10 @@ fn access(server: &ServerSnapshot, out: &mut dyn Metrics) {
 }
 
 fn certificates(tls: &TlsStatus, out: &mut dyn Metrics) {
+    let regressions = tls.gaps.iter().filter(|gap| gap.is_regression).count();
+    let help =
+        "Names, purposes and issuers that a loaded certificate lacks, although its predecessor had them.";
+    out.gauge("kvorum_tls_certificate_regressions", help, &[], regressions as f64);
     for (side, certificate) in &tls.certificates {
         out.gauge(
             "kvorum_tls_certificate_expiry_timestamp_seconds",

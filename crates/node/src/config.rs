@@ -172,12 +172,12 @@ impl NodeConfig {
     }
 
     /// Connects to other servers within `timeout`.
-    pub(crate) fn connector(&self, timeout: Duration) -> Connector {
+    pub fn connector(&self, timeout: Duration) -> Connector {
         Connector::new(timeout, self.peer_addresses.clone()).preferring(self.peer_tls.clone())
     }
 
     /// The peer address at which another server answers now. The topology learns a new one later.
-    pub(crate) fn address_of(&self, server: &Server) -> String {
+    pub fn address_of(&self, server: &Server) -> String {
         self.address_book.address_of(server.id.0, &server.peer_addr())
     }
 

@@ -3,6 +3,7 @@
 use crate::cipher_list;
 use crate::expiry::{CertificateStatus, Expiries};
 use crate::files::TlsError;
+use crate::fitness::{CertificateNeed, Fitness};
 use crate::handshake::{self, OF_CLIENTS};
 use crate::identity::Identity;
 use crate::stamps::FileStamps;
@@ -110,6 +111,7 @@ pub struct Acceptor {
     /// For clients that are restricted to P-384.
     fallback: Arc<ServerConfig>,
     initial_stamps: FileStamps,
+    fitness: Arc<Fitness>,
     expiries: Expiries,
 }
 
@@ -123,6 +125,7 @@ impl Acceptor {
         let identity = Identity::read(&config.certificate, &config.key)?;
         let trusted = TrustStore::read(config.authorities.iter().map(PathBuf::as_path))?;
         let expiries = Expiries::of(Some(&identity), &trusted);
+        let fitness = Arc::new(Fitness::of(identity.chain(), &trusted));
         let provider = Arc::new(config.provider()?);
         let verifier = match config.proof {
             ClientProof::None => WebPkiClientVerifier::no_client_auth(),
@@ -143,7 +146,12 @@ impl Acceptor {
             Ok(Arc::new(server))
         };
         let fast = server_config(Arc::new(crate::with_fast_key_exchanges((*provider).clone())))?;
-        Ok(Acceptor { fast, fallback: server_config(provider)?, initial_stamps, expiries })
+        Ok(Acceptor { fast, fallback: server_config(provider)?, initial_stamps, fitness, expiries })
+    }
+
+    /// Whether the loaded certificate has this property.
+    pub fn meets(&self, need: &CertificateNeed) -> bool {
+        self.fitness.meets(need)
     }
 
     /// The state of its files when they were read.

@@ -4,6 +4,7 @@
 
 use crate::expiry::{CertificateStatus, Expiries};
 use crate::files::TlsError;
+use crate::fitness::{CertificateNeed, Fitness};
 use crate::handshake::{self, OF_PEERS};
 use crate::identity::Identity;
 use crate::secret::{PEER_NAME, Secrets};
@@ -51,6 +52,7 @@ struct Configs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     expiries: Expiries,
+    fitness: Fitness,
 }
 
 impl PeerFiles {
@@ -71,6 +73,7 @@ impl PeerFiles {
             }
         };
         let expiries = Expiries::of(Some(&identity), &trusted);
+        let fitness = Fitness::of(identity.chain(), &trusted);
         let provider = Arc::new(crate::with_fast_key_exchanges(crate::provider()));
         let verifier = trusted.clone().client_verifier(true)?;
         let server =
@@ -82,7 +85,7 @@ impl PeerFiles {
         let mut client = client.with_client_cert_resolver(identity.resolver());
         // Every connection proves itself in full.
         (server.send_tls13_tickets, client.resumption) = (0, Resumption::disabled());
-        Ok(Configs { server: Arc::new(server), client: Arc::new(client), expiries })
+        Ok(Configs { server: Arc::new(server), client: Arc::new(client), expiries, fitness })
     }
 }
 
@@ -124,6 +127,11 @@ impl PeerTls {
     /// The loaded certificates that need renewal first, one for each role.
     pub fn certificates(&self, now: SystemTime) -> Vec<CertificateStatus> {
         self.configs.read().expiries.at(now)
+    }
+
+    /// Whether the loaded certificate has this property; `None` for a secret, whose certificate always fits.
+    pub fn meets(&self, need: &CertificateNeed) -> Option<bool> {
+        matches!(self.files, PeerFiles::Pki { .. }).then(|| self.configs.read().fitness.meets(need))
     }
 
     /// Forbids connections without TLS.

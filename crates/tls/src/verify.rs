@@ -77,6 +77,33 @@ impl TrustStore {
             .filter_map(|(certificate, file)| Some((file.as_deref()?, x509::parse(certificate)?)))
     }
 
+    /// Whether a chain leads to this store, or fails for another reason, such as its dates.
+    pub(crate) fn knows_issuer(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> bool {
+        let verified = ParsedCertificate::try_from(leaf).and_then(|parsed| {
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                intermediates,
+                UnixTime::now(),
+                self.algorithms.all,
+            )
+        });
+        let issuers =
+            std::iter::once(leaf).chain(intermediates).filter_map(x509::parse).map(|fields| fields.issuer);
+        let issuers = Vec::from_iter(issuers);
+        self.configured().any(|(_, authority)| issuers.contains(&authority.subject))
+            && !matches!(
+                verified,
+                Err(Error::InvalidCertificate(
+                    CertificateError::UnknownIssuer | CertificateError::BadSignature
+                ))
+            )
+    }
+
     pub(crate) fn verify_servers(
         self,
         builder: ConfigBuilder<ClientConfig, WantsVerifier>,

@@ -18,6 +18,8 @@ const STUTTER: Duration = Duration::from_millis(150);
 const ANSWER: Duration = Duration::from_secs(5);
 /// The time in which redundancy must return.
 const REPAIR: Duration = Duration::from_secs(120);
+/// How long an even placement is watched for further changes.
+const STEADY: Duration = Duration::from_secs(1);
 
 pub(super) struct Driver<'a, D> {
     pub(super) deployment: &'a mut D,
@@ -213,6 +215,40 @@ impl<'a, D: Deployment> Driver<'a, D> {
             "redundancy returns when the faults end",
             &format!("{} replicas are wanted", self.wanted),
         ))
+    }
+
+    pub(super) async fn expect_even_placement(&mut self) -> Result<()> {
+        let deadline = Instant::now() + REPAIR;
+        while !self.is_repaired() || !self.is_even() {
+            if Instant::now() > deadline {
+                return Err(
+                    self.violation("placement becomes even", "two servers differ by two replicas or leaders")
+                );
+            }
+            self.watch(POLL).await?;
+        }
+        let even = self.status.clone();
+        self.watch(STEADY).await?;
+        // A command without an answer may still add or remove a server or a shard.
+        let has_same_goal =
+            even.members == self.status.members && even.shards.keys().eq(self.status.shards.keys());
+        if has_same_goal && (even.shards != self.status.shards || even.preferred != self.status.preferred) {
+            return Err(self.violation("an even placement stops changing", &format!("it was {even:?}")));
+        }
+        Ok(())
+    }
+
+    fn is_even(&self) -> bool {
+        let replicas =
+            Vec::from_iter(self.status.shards.values().flat_map(|replicas| replicas.keys().copied()));
+        [&replicas, &self.status.preferred].into_iter().all(|hosts| {
+            let counts = self
+                .status
+                .members
+                .keys()
+                .map(|machine| hosts.iter().filter(|host| *host == machine).count());
+            counts.clone().max() <= counts.min().map(|fewest| fewest + 1)
+        })
     }
 
     fn is_repaired(&self) -> bool {

@@ -89,7 +89,8 @@ impl<D: Deployment> Driver<'_, D> {
         if self.is_count_changed {
             self.wanted = if self.random.chance(30) { 5 } else { 3 };
         }
-        self.repair(is_health_tested).await
+        self.repair(is_health_tested).await?;
+        self.expect_even_placement().await
     }
 
     /// As many servers fail as the groups tolerate. Then any command may come.

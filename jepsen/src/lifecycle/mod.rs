@@ -7,6 +7,7 @@
 //! - an accepted command never stops a serving group, and never deletes a replica that is needed;
 //! - when the status is healthy with three or more wanted replicas, any one server can be killed;
 //! - redundancy returns when the faults end;
+//! - placement then becomes even, and stops changing;
 //! - on real servers: every backup restores with its own configuration;
 //! - on real servers: none exits or is OOM-killed, and no write is rejected below the memory limit.
 
@@ -96,10 +97,12 @@ pub struct ClusterStatus {
     pub members: BTreeMap<u16, ClusterMember>,
     /// For each shard, the ids of its replicas by machine.
     pub shards: BTreeMap<u16, BTreeMap<u16, u64>>,
+    /// For each shard, the machine of its preferred leader.
+    pub preferred: Vec<u16>,
 }
 
 /// A server in a [`ClusterStatus`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterMember {
     /// Its server id.
     pub id: u64,

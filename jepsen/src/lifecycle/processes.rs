@@ -103,8 +103,10 @@ impl Processes {
         let replica =
             |row: &Value| Some((self.cluster.server_of(row["addr"].as_str()?), row["id"].as_u64()?));
         let mut shards = BTreeMap::new();
+        let mut preferred = Vec::new();
         for shard in status["shards"].as_array()? {
             let replicas = shard["replicas"].as_array()?.iter().map(replica).collect::<Option<_>>()?;
+            preferred.push(replica(&shard["replicas"][0])?.0);
             shards.insert(u16::try_from(shard["id"].as_u64()?).ok()?, replicas);
         }
         Some(ClusterStatus {
@@ -114,6 +116,7 @@ impl Processes {
             is_settled,
             members,
             shards,
+            preferred,
         })
     }
 }

@@ -176,6 +176,11 @@ impl Deployment for Machines {
                     .all(|(shard, replica)| !shard.leaving && replica.stage.is_settled())
                 && topology.moves.queue.is_empty()
                 && spread::meta_voters(topology, &voters) == voters,
+            preferred: topology
+                .shards
+                .iter()
+                .filter_map(|shard| machine_of(topology.server(shard.replicas[0].server)?))
+                .collect(),
             members: servers().filter_map(member).collect(),
             shards: topology.shards.iter().map(|shard| (shard.id.0, replicas(shard))).collect(),
         })

@@ -1,7 +1,7 @@
 """Backup, restore, export and import with S3 and Azure Blob Storage."""
 
 from checks import digest, noise
-from object_stores import SAS_TOKEN, SECRET, STALL, ObjectStore
+from object_stores import SAS_TOKEN, SECRET, STALL, ObjectStore, Request
 from processes import Kvorum, Process, World, connect, wait
 
 
@@ -22,6 +22,7 @@ def round_trip(world: World) -> None:
     expected = digest(cluster.leaders())
     for scheme in ("s3", "az"):
         store = ObjectStore(world, scheme)
+        store.is_locked = True
         back_up(world, cluster, store).finish()
         assert len(store.parts) == 2
         world.kvorum("restore", "--verify", "--from", f"{store.url}/a folder", env=store.env).finish("intact")
@@ -34,12 +35,13 @@ def round_trip(world: World) -> None:
 
 
 def log_archive(world: World) -> None:
-    """A server archives its log in each store, and the listed time undoes a FLUSHALL."""
+    """A server archives its log in each locked store without an overwrite, and the listed argument undoes a FLUSHALL."""
     for scheme in ("s3", "az"):
         undo_flush(world, world.hundred_ports(), ObjectStore(world, scheme))
 
 
 def undo_flush(world: World, port: int, store: ObjectStore) -> None:
+    store.is_locked = True
     (home := world.path("server")).mkdir()
     config = home / "kvorum.toml"
     config.write_text(f'sentinel-port = 0\nbackup-to = "{store.url}"\nbackup-log = true')
@@ -54,11 +56,34 @@ def undo_flush(world: World, port: int, store: ObjectStore) -> None:
     wait("a base backup", lambda: has("bases"))
     connect(port).mset({"a": 1, "b": 2})
     wait("the archived keys", lambda: "keys: 2," in restore("--verify", "--at", "latest"))
+    connect(port).set("last", 3)
     connect(port).flushall()
     wait("the archived flush", lambda: has("flushes"))
     before = restore("--list").split("--at ")[1].strip()
-    assert "keys: 2," in restore("--verify", "--at", before)
+    assert "keys: 3," in restore("--verify", "--at", before)
+    assert not store.overwrites, store.overwrites
     server.kill()
+
+
+def protected_container(world: World) -> None:
+    """Retention waits for an immutability policy, and then leaves no directory. A lost reply is no conflict."""
+    cluster, store = Kvorum(world, 1), ObjectStore(world, "az")
+    store.is_locked = True
+    store.directories = set()
+
+    def lose_reply(request: Request) -> int:
+        if request.command != "PUT" or request.name in store.objects:
+            return 0
+        store.objects[request.name] = request.body
+        return 503
+
+    back_up(world, cluster, store).finish()
+    store.directories |= {f"{folder}/{child}" for folder in folders(store) for child in ("a/", "a/b/")}
+    store.fault = lose_reply
+    back_up(world, cluster, store).finish("still keeps: 1")
+    store.is_locked = False
+    back_up(world, cluster, store).finish("removed: 2")
+    assert store.directories == {"a folder/"} | {f"{folder}/" for folder in folders(store)}, store.directories
 
 
 def resharding_restore(world: World) -> None:

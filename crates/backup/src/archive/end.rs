@@ -26,6 +26,7 @@ pub(crate) fn check_end(
             let end = end_ms.filter(|end_ms| *end_ms > newest.at_ms).map(Timestamp);
             Ok(end.map(|end| format!("The log archive continues to {end}; add --at latest to include it.\n")))
         }
+        Some(RecoveryTarget::BeforeFlush(_)) => Ok(None),
         Some(RecoveryTarget::Time(at_ms)) if at_ms < newest.at_ms => Ok(None),
         Some(_) => {
             check_base(store, newest)?;
@@ -62,7 +63,7 @@ fn check_base(store: &Store, newest: &Manifest) -> Result<()> {
 mod tests {
     use super::*;
     use crate::BackupSelector;
-    use crate::archive::cursor_name;
+    use crate::archive::cursors;
     use crate::manifest::tests::manifest;
 
     #[test]
@@ -84,7 +85,7 @@ mod tests {
 
         let history = History::new(&store, "a", 0);
         let cursor = br#"{"history_ms": 0, "mark_ms": 2000, "base": "19700101T000001.000Z-a", "shards": {}}"#;
-        store.put(&cursor_name("a"), cursor).unwrap();
+        store.put(&cursors::name("a", 0), cursor).unwrap();
         store.put(&history.base_name(1000), b"").unwrap();
         store.put(&history.mark_name(2000), b"").unwrap();
         assert!(select(None).unwrap().contains("continues to 1970-01-01T00:00:02.000Z"));

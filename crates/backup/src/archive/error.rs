@@ -57,6 +57,10 @@ pub(crate) enum ReplayError {
     #[error("nothing is recoverable at or before that time; `kvorum restore --list` shows what is")]
     TooEarly,
     #[error(
+        "the log archive has no such flush after a backup; `kvorum restore --list` shows those that it has"
+    )]
+    UnknownFlush,
+    #[error(
         "the log archive does not cover {wanted}; the last recoverable time before it is {last}. `kvorum \
          restore --list` shows all ranges"
     )]
@@ -74,7 +78,7 @@ pub(crate) enum ReplayError {
 impl ReplayError {
     /// Names the newest backup if the archive has nothing to offer, and the backup precedes `target`.
     pub(crate) fn or_backup(self, backup_ms: u64, target: RecoveryTarget) -> ReplayError {
-        let is_later = matches!(target, RecoveryTarget::Time(at_ms) if at_ms < backup_ms);
+        let is_later = matches!(target, RecoveryTarget::Time(at_ms) | RecoveryTarget::BeforeFlush(super::FlushId { at_ms, .. }) if at_ms < backup_ms);
         match self {
             ReplayError::Unrecoverable(error) if !is_later && !matches!(error, ArchiveError::Backup(_)) => {
                 ReplayError::OnlyBackup { error, last: Timestamp(backup_ms) }

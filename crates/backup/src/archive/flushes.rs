@@ -18,6 +18,12 @@ pub(super) struct Flush {
     pub(super) scope: FlushScope,
 }
 
+impl Flush {
+    pub(super) fn id(self) -> super::FlushId {
+        super::FlushId { at_ms: self.at_ms, group: self.group, index: self.index }
+    }
+}
+
 /// What a flush deletes. Persisted and frozen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

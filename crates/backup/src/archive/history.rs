@@ -5,6 +5,7 @@ use super::flushes::Flush;
 use super::record::{self, Base, ENVELOPE_BYTES, Gap, LastMark, Mark};
 use super::segment::{self, SEGMENT_ENTRIES, Segment, Span};
 use crate::manifest::{MANIFEST, formatted};
+use crate::store::unless_immutable;
 use crate::store::{Store, concurrent};
 use anyhow::{Context, Result};
 use chrono::NaiveDateTime;
@@ -27,11 +28,6 @@ const OBJECT_BYTES: u64 = 256 << 20;
 /// The folder of a cluster's archive.
 pub(crate) fn folder(cluster_id: &str) -> String {
     format!("log-{cluster_id}")
-}
-
-/// The name of the object in which the writer keeps its position.
-pub(crate) fn cursor_name(cluster_id: &str) -> String {
-    format!("{}/cursor.json", folder(cluster_id))
 }
 
 /// A warning line if the newest history has no base, as when the cluster was lost before its backup finished.
@@ -104,9 +100,9 @@ impl<'a> History<'a> {
         self.put_json(&self.base_name(base.mark.at_ms), base)
     }
 
-    /// Records why this history has ended.
+    /// Records why this history has ended. An immutable store keeps the first reason.
     pub(crate) fn put_gap(&self, gap: &Gap) -> Result<()> {
-        self.put_json(&self.name("gap"), gap)
+        unless_immutable(self.put_json(&self.name("gap"), gap)).map(drop)
     }
 
     /// The times of the bases, ascending.
@@ -149,7 +145,7 @@ impl<'a> History<'a> {
 
     /// The time of the last mark according to the writer's cursor, which is optional and may lag.
     pub(super) fn last_written_ms(&self, cluster_id: &str) -> Result<Option<u64>> {
-        let bytes = self.store.get(&cursor_name(cluster_id), OBJECT_BYTES)?.unwrap_or_default();
+        let bytes = super::cursors::newest(self.store, cluster_id)?.1.unwrap_or_default();
         let last = serde_json::from_slice::<LastMark>(&bytes).ok();
         Ok(last.filter(|last| last.history_ms == self.id_ms).map(|last| last.mark_ms))
     }
@@ -249,11 +245,11 @@ impl<'a> History<'a> {
     /// that an interruption leaves no time that only seems recoverable.
     pub(crate) fn remove_before(&self, kept: &Mark) -> Result<()> {
         for at_ms in self.bases()?.into_iter().filter(|at_ms| *at_ms < kept.at_ms) {
-            self.store.remove_file(&self.base_name(at_ms))?;
+            unless_immutable(self.store.remove_file(&self.base_name(at_ms)))?;
         }
         let kept_hour = formatted(kept.at_ms, HOUR);
         for hour in self.store.folders_in(&self.name("marks"))?.iter().filter(|hour| **hour < kept_hour) {
-            self.store.remove_folder(&self.name(&format!("marks/{hour}")))?;
+            unless_immutable(self.store.remove_folder(&self.name(&format!("marks/{hour}"))))?;
         }
         let (marks, _) = self.marks(0..=kept.at_ms.saturating_sub(1))?;
         self.remove_files(marks.into_iter().map(|at_ms| self.mark_name(at_ms)))?;
@@ -266,7 +262,7 @@ impl<'a> History<'a> {
         self.remove_files(flushed.map(|span| self.flushes_name(group, span)))?;
         for first in self.numbers_in(&format!("segments/{group}"))? {
             if is_obsolete(first.saturating_add(2 * SEGMENT_ENTRIES)) {
-                self.store.remove_folder(&self.segment_folder(group, first))?;
+                unless_immutable(self.store.remove_folder(&self.segment_folder(group, first)))?;
             } else if is_obsolete(first) {
                 let spans =
                     self.segments_near(group, first)?.into_keys().filter(|span| is_obsolete(span.last));
@@ -277,7 +273,10 @@ impl<'a> History<'a> {
     }
 
     fn remove_files(&self, names: impl Iterator<Item = String>) -> Result<()> {
-        concurrent::try_for_each(&Vec::from_iter(names), |name| self.store.remove_file(name))
+        unless_immutable(concurrent::try_for_each(&Vec::from_iter(names), |name| {
+            self.store.remove_file(name)
+        }))
+        .map(drop)
     }
 
     /// Removes the whole history, but no backup.

@@ -8,6 +8,7 @@
 //!
 //! Left out: when objects are written and removed.
 
+pub(crate) mod cursors;
 mod end;
 mod error;
 mod flushes;
@@ -22,12 +23,13 @@ mod target;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeline;
+mod undo;
 
 pub(crate) use end::check_end;
-pub(crate) use history::{History, cursor_name, end_ms, folder, supersedes, unusable_end};
+pub(crate) use history::{History, end_ms, folder, supersedes, unusable_end};
 pub(crate) use record::{Base, Gap, Mark, ShardMark};
 pub(crate) use replay::materialize;
 pub(crate) use segment::SegmentBuilder;
 pub(crate) use target::Timestamp;
-pub use target::{ParseTargetError, RecoveryTarget};
+pub use target::{FlushId, ParseTargetError, RecoveryTarget};
 pub use timeline::Timeline;

@@ -15,6 +15,8 @@ pub(super) struct ReplayPlan<'a> {
     /// The last cut at or before the requested time. It may be that of the base.
     pub(super) mark: Mark,
     pub(super) tail: Tail,
+    /// Whether the tail ends before a shard's slots change.
+    pub(super) keeps_slots: bool,
     /// The times of the marks after the base, up to `mark`.
     marks: Vec<u64>,
 }
@@ -27,10 +29,10 @@ pub(super) enum Tail {
         at_ms: u64,
         next: Box<Mark>,
     },
+    /// Those before a flush.
+    BeforeFlush(Box<super::undo::FlushCut>),
     /// All that were archived.
     All,
-    /// All before a shard's slots change.
-    WhileSlotsStay,
 }
 
 impl<'a> ReplayPlan<'a> {
@@ -70,13 +72,14 @@ impl<'a> ReplayPlan<'a> {
                 .map_err(|error| Fault { error, unaffected_ms: Some(mark.at_ms) })?,
             None => Tail::None,
         };
-        Ok(ReplayPlan { history: history.clone(), base, mark, tail, marks })
+        Ok(ReplayPlan { history: history.clone(), base, mark, tail, keeps_slots: false, marks })
     }
 
     /// The time up to which the result is complete and consistent.
     pub(super) fn reached_ms(&self) -> u64 {
         match self.tail {
             Tail::Until { at_ms, .. } => at_ms,
+            Tail::BeforeFlush(ref cut) => cut.at_ms,
             _ => self.mark.at_ms,
         }
     }

@@ -8,6 +8,7 @@ use super::history::{History, folder};
 use super::plan::{ReplayPlan, TOLERANCE_MS, Tail};
 use super::shard::ShardReplay;
 use super::target::{RecoveryTarget, Timestamp};
+use super::undo;
 use crate::manifest::{MANIFEST, Manifest, ShardFile};
 use crate::read::Backup;
 use crate::store::{NewFile, Store};
@@ -29,6 +30,8 @@ pub(crate) struct Replayed {
     base_location: String,
     shards: Vec<ReplayedShard>,
     stops_at_migration: bool,
+    /// No mark shows that all writes before a flush are archived.
+    lacks_next_mark: bool,
 }
 
 #[derive(Debug)]
@@ -58,10 +61,16 @@ pub(crate) fn materialize(
     let explained = |fault| explain(&histories, fault);
     let wanted_ms = match target {
         RecoveryTarget::Time(at_ms) => Some(at_ms),
-        RecoveryTarget::Latest | RecoveryTarget::EndOfLogs => None,
+        RecoveryTarget::Latest | RecoveryTarget::EndOfLogs | RecoveryTarget::BeforeFlush(_) => None,
     };
-    let plan = ReplayPlan::find(&histories, wanted_ms.unwrap_or(u64::MAX)).map_err(explained)?;
-    let mut plan = plan.ok_or(ReplayError::TooEarly)?;
+    let mut plan = match target {
+        RecoveryTarget::BeforeFlush(id) => {
+            undo::plan(&histories, id).map_err(explained)?.ok_or(ReplayError::UnknownFlush)?
+        }
+        _ => ReplayPlan::find(&histories, wanted_ms.unwrap_or(u64::MAX))
+            .map_err(explained)?
+            .ok_or(ReplayError::TooEarly)?,
+    };
     let mut reached_ms = plan.reached_ms();
     if let Some(wanted_ms) = wanted_ms.filter(|wanted_ms| wanted_ms.saturating_sub(reached_ms) > TOLERANCE_MS)
     {
@@ -80,16 +89,37 @@ pub(crate) fn materialize(
         reached_ms = plan.mark.at_ms;
         reached = RecoveryTarget::Time(reached_ms);
     }
-    let stops_at_migration = target == RecoveryTarget::EndOfLogs && !each_slot_has_one_owner(&shards);
+    let mut later_topology = None;
+    let mut lacks_next_mark = false;
+    if let Tail::BeforeFlush(cut) = &plan.tail {
+        reached = target;
+        lacks_next_mark = cut.next.is_none();
+        // Shards may have been added or removed since the mark.
+        if let Some(next) = cut.next.as_ref().filter(|_| !each_slot_has_one_owner(&shards)) {
+            shards = replay_shards(&plan, &next.topology.shards, Some(into)).map_err(explained)?;
+            later_topology = Some(next.topology.clone());
+        }
+    }
+    let stops_at_migration =
+        matches!(plan.tail, Tail::All | Tail::BeforeFlush(_)) && !each_slot_has_one_owner(&shards);
     if stops_at_migration {
-        plan.tail = Tail::WhileSlotsStay;
+        plan.keeps_slots = true;
+        later_topology = None;
         shards = replay(&plan, Some(into)).map_err(explained)?;
     }
     let files = shards.iter().map(|shard| shard.file.clone()).collect();
-    let manifest = Manifest::of(&plan.mark.topology, reached_ms, files);
+    let manifest = Manifest::of(later_topology.as_ref().unwrap_or(&plan.mark.topology), reached_ms, files);
     into.put(MANIFEST, manifest.encode().as_bytes())?;
     let base_location = store.location(&plan.base.folder);
-    Ok(Replayed { manifest, reached, requested: target, base_location, shards, stops_at_migration })
+    Ok(Replayed {
+        manifest,
+        reached,
+        requested: target,
+        base_location,
+        shards,
+        stops_at_migration,
+        lacks_next_mark,
+    })
 }
 
 /// Adds the last recoverable time to a fault.
@@ -118,8 +148,16 @@ fn last_recoverable(histories: &[History<'_>], mut at_ms: u64) -> Option<u64> {
 
 /// Replays all shards, and writes their files if there is a destination.
 fn replay(plan: &ReplayPlan<'_>, into: Option<&Store>) -> Result<Vec<ReplayedShard>, Fault> {
+    replay_shards(plan, &plan.mark.topology.shards, into)
+}
+
+fn replay_shards(
+    plan: &ReplayPlan<'_>,
+    wanted: &[Shard],
+    into: Option<&Store>,
+) -> Result<Vec<ReplayedShard>, Fault> {
     let mut shards = Vec::new();
-    for shard in &plan.mark.topology.shards {
+    for shard in wanted {
         let machine = load_base(plan, shard)
             .map_err(|error| ArchiveError::Backup(error).since(plan.base.mark.at_ms))?;
         let mut replay = ShardReplay::new(&plan.history, shard, machine);
@@ -149,7 +187,10 @@ fn replay_shard(
     into: Option<&Store>,
 ) -> Result<ReplayedShard, ArchiveError> {
     let first_index = replay.next_index();
-    replay.reach(&plan.mark)?;
+    if plan.mark.position_of(shard.group).is_some() {
+        replay.reach(&plan.mark)?;
+    }
+    let is_excluded = |entry: Entry<'_>| plan.keeps_slots && changes_slots(entry);
     match &plan.tail {
         Tail::None => {}
         Tail::Until { at_ms, next } => {
@@ -157,8 +198,8 @@ fn replay_shard(
             let offset = replay.machine.keyspace().clock_offset();
             replay.apply_through(end, &|entry| offset.to_wall(entry.header.clock_ms) > *at_ms)?;
         }
-        Tail::All => replay.apply_rest(&|_| false)?,
-        Tail::WhileSlotsStay => replay.apply_rest(&changes_slots)?,
+        Tail::All => replay.apply_through(replay.last_archived()?, &is_excluded)?,
+        Tail::BeforeFlush(cut) => cut.approach(shard.group, replay, &is_excluded)?,
     }
     let mut file = empty_file(shard, &replay.machine);
     if let Some(into) = into {
@@ -240,6 +281,22 @@ impl fmt::Display for Replayed {
             RecoveryTarget::Time(_) => writeln!(f, "Reached {reached}, the requested time."),
             RecoveryTarget::Latest => {
                 writeln!(f, "Reached {reached}, the end of the archive. Later writes are missing.")
+            }
+            RecoveryTarget::BeforeFlush(_) => {
+                writeln!(f, "Reached {reached}, just before the flush.")?;
+                if self.lacks_next_mark {
+                    writeln!(
+                        f,
+                        "Warning: the archive ends at the flush, so other shards may lack their last writes."
+                    )?;
+                }
+                if self.stops_at_migration {
+                    writeln!(
+                        f,
+                        "Warning: slots changed their shard during the flush, so the writes after that change are missing."
+                    )?;
+                }
+                Ok(())
             }
             RecoveryTarget::EndOfLogs => {
                 writeln!(

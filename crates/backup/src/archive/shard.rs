@@ -32,9 +32,9 @@ impl<'a> ShardReplay<'a> {
 
     /// Applies the entries up to a mark, and compares the result with it.
     pub(super) fn reach(&mut self, mark: &Mark) -> Result<(), ArchiveError> {
-        if let Some(position) = mark.position_of(self.shard.group) {
+        if let Some((shard, position)) = mark.positions().find(|(shard, _)| shard.group == self.shard.group) {
             self.apply_through(position.index, &|_| false)?;
-            let has_slots = self.machine.configured().is_some_and(|is| is.slots == self.shard.slots);
+            let has_slots = self.machine.configured().is_some_and(|is| is.slots == shard.slots);
             if has_slots && self.machine.checksum() == position.checksum {
                 return Ok(());
             }
@@ -43,10 +43,8 @@ impl<'a> ShardReplay<'a> {
         Err(ArchiveError::Diverged { object, shard: self.shard.id.0 })
     }
 
-    /// Applies all archived entries before the first one that `stops` accepts.
-    pub(super) fn apply_rest(&mut self, stops: &dyn Fn(Entry<'_>) -> bool) -> Result<(), ArchiveError> {
-        let end = self.history.segments(self.shard.group)?.iter().map(|span| span.last).max();
-        self.apply_through(end.unwrap_or(0), stops)
+    pub(super) fn last_archived(&self) -> Result<u64, ArchiveError> {
+        Ok(self.history.segments(self.shard.group)?.iter().map(|span| span.last).max().unwrap_or(0))
     }
 
     /// Applies the entries up to `end`, or those before the first one that `stops` accepts.

@@ -15,13 +15,25 @@ pub enum RecoveryTarget {
     Latest,
     /// All archived entries of each shard. The shards may end at different times.
     EndOfLogs,
+    /// Each shard just before a FLUSHALL or FLUSHDB reached it.
+    BeforeFlush(FlushId),
 }
+
+/// The log entry of a flush in one of its shards. The time tells histories apart, in which indexes can repeat.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FlushId {
+    pub(super) at_ms: u64,
+    pub(super) group: u64,
+    pub(super) index: u64,
+}
+
+const BEFORE_FLUSH: &str = "before-flush-";
 
 /// A text is not a [`RecoveryTarget`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "expected a time such as 2026-12-30T12:21:12Z, \"2026-12-30 13:21 +01:00\" or \"10 min ago\", a Unix \
-     timestamp, `latest` or `end-of-logs`"
+     timestamp, `latest`, `end-of-logs`, or a flush from `kvorum restore --list`"
 )]
 pub struct ParseTargetError;
 
@@ -39,9 +51,17 @@ impl FromStr for RecoveryTarget {
         match text.trim() {
             "latest" => Ok(RecoveryTarget::Latest),
             "end-of-logs" => Ok(RecoveryTarget::EndOfLogs),
+            flush if flush.starts_with(BEFORE_FLUSH) => {
+                parse_flush(flush).map(RecoveryTarget::BeforeFlush).ok_or(ParseTargetError)
+            }
             time => parse_time(time, SystemTime::now()).map(RecoveryTarget::Time).ok_or(ParseTargetError),
         }
     }
+}
+
+fn parse_flush(text: &str) -> Option<FlushId> {
+    let mut numbers = text.strip_prefix(BEFORE_FLUSH)?.splitn(3, '-').map(|number| number.parse().ok());
+    Some(FlushId { at_ms: numbers.next()??, group: numbers.next()??, index: numbers.next()?? })
 }
 
 fn parse_time(text: &str, now: SystemTime) -> Option<u64> {
@@ -75,6 +95,9 @@ impl fmt::Display for RecoveryTarget {
             RecoveryTarget::Time(at_ms) => write!(f, "{}", Timestamp(*at_ms)),
             RecoveryTarget::Latest => f.write_str("latest"),
             RecoveryTarget::EndOfLogs => f.write_str("end-of-logs"),
+            RecoveryTarget::BeforeFlush(FlushId { at_ms, group, index }) => {
+                write!(f, "{BEFORE_FLUSH}{at_ms}-{group}-{index}")
+            }
         }
     }
 }

@@ -284,7 +284,7 @@ fn the_cursor_reveals_that_the_newest_mark_is_missing() {
     let mut cluster = Cluster::new(2);
     cluster.run(2);
     let cursor = json!({"history_ms": START_MS, "mark_ms": START_MS + 4000});
-    cluster.store.put(&cursor_name(CLUSTER), cursor.to_string().as_bytes()).unwrap();
+    cluster.store.put(&cursors::name(CLUSTER, 1), cursor.to_string().as_bytes()).unwrap();
     let mark = cluster.history().mark_name(START_MS + 4000);
     cluster.store.remove_file(&mark).unwrap();
     cluster.assert_fails(RecoveryTarget::Latest, &format!("{mark} is missing"), 2000);
@@ -355,15 +355,30 @@ fn the_end_of_the_logs_stops_before_a_partly_archived_migration() {
 }
 
 #[test]
-fn the_time_before_a_flush_precedes_it_on_every_shard() {
-    let mut cluster = Cluster::new(2);
-    for shard in 0..2 {
+fn undoing_a_flush_keeps_every_earlier_write() {
+    for (flushed_shards, rounds_between, rounds_after, expected) in
+        [(2, 0, 1, [2, 2]), (2, 1, 1, [3, 4]), (2, 0, 0, [2, 2]), (1, 0, 1, [2, 2])]
+    {
+        let mut cluster = Cluster::new(2);
         cluster.run(1);
-        cluster
-            .append(shard, |entry| entry.command(0, &packed(&[b"flushall-slots", b"0-16383", b"FLUSHALL"])));
+        cluster.add_key(0);
+        cluster.add_key(1);
+        for shard in 0..flushed_shards {
+            cluster.run(rounds_between);
+            cluster.append(shard, |entry| {
+                entry.command(0, &packed(&[b"flushall-slots", b"0-16383", b"FLUSHALL"]))
+            });
+        }
+        cluster.run(rounds_after);
+        cluster.upload();
+        cluster.assert_lists(&format!("(shards: {flushed_shards})"));
+        let listing = Timeline::read(&cluster.store, CLUSTER).unwrap().to_string();
+        let target = listing.split_once("--at ").unwrap().1.parse().unwrap();
+        assert_eq!(cluster.recover(target).unwrap().1, expected);
+        assert!(
+            cluster.recover("before-flush-1-1-1".parse().unwrap()).unwrap_err().contains("no such flush")
+        );
     }
-    cluster.run(1);
-    cluster.assert_lists(&format!("FLUSHALL at {0} (shards: 2); before it: --at {0}", at(2000)));
 }
 
 #[test]
@@ -386,9 +401,9 @@ fn flushes_are_found_in_transactions_scripts_and_chunks() {
     cluster.run(1);
     for (name, at_ms) in [("FLUSHDB of database 0", 100), ("FLUSHALL", 200), ("or script", 300)] {
         cluster.assert_lists(&format!(
-            "{name} at {} (shards: 1); before it: --at {}",
+            "{name} at {} (shards: 1); before it: --at before-flush-{}-1-",
             at(at_ms),
-            at(at_ms - 1)
+            START_MS + at_ms
         ));
     }
     assert_eq!(Timeline::read(&cluster.store, CLUSTER).unwrap().to_string().matches("--at").count(), 3);

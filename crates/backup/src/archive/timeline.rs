@@ -9,14 +9,12 @@ use super::plan::TOLERANCE_MS;
 use super::record::Mark;
 use super::segment::Span;
 use super::target::Timestamp;
+use super::undo::{flush_commands, precedes};
 use crate::store::Store;
-use crate::store::concurrent::{self, BATCH_REQUESTS};
+use crate::store::concurrent::gather;
 use anyhow::Result;
 use std::collections::BTreeMap;
 use std::fmt;
-
-/// Equal flushes of different shards within this time count as one command. It allows for a failover.
-const SAME_FLUSH_MS: u64 = 10_000;
 
 /// The contents of a cluster's log archive. Its text is empty if there is none.
 #[derive(Debug)]
@@ -29,7 +27,7 @@ pub struct Timeline {
 enum Line {
     Range { from_ms: u64, to_ms: u64 },
     Gap(String),
-    Flush { first: Flush, shards: usize, before_ms: u64 },
+    Flush { first: Flush, shards: usize },
     Warning(String),
 }
 
@@ -58,7 +56,7 @@ impl Timeline {
             };
             let (marks, _) = history.marks(first_ms + 1..=u64::MAX)?;
             timeline.add_history(&history, &bases, &marks)?;
-            add_flushes(&history, first_ms, &marks, &mut flushes)?;
+            add_flushes(&history, first_ms, &mut flushes)?;
         }
         timeline.lines.append(&mut flushes);
         Ok(timeline)
@@ -124,18 +122,6 @@ impl Timeline {
     }
 }
 
-/// Concatenates the results of concurrent requests, in the order of `items`.
-fn gather<T: Sync, R: IntoIterator + Send>(
-    items: &[T],
-    request: impl Fn(&T) -> Result<R> + Sync,
-) -> Result<Vec<R::Item>> {
-    let mut all = Vec::new();
-    for outcome in items.chunks(BATCH_REQUESTS).flat_map(|batch| concurrent::map(batch, &request)) {
-        all.extend(outcome?);
-    }
-    Ok(all)
-}
-
 /// The text of an unusable object's error. A failure of the store ends the listing instead.
 fn damage(error: ArchiveError) -> Result<String> {
     match error {
@@ -166,59 +152,15 @@ fn check_segments(
     Ok(())
 }
 
-/// Adds the flushes after a history's first base, each with the last time before it on all shards.
-fn add_flushes(history: &History<'_>, base_ms: u64, marks: &[u64], lines: &mut Vec<Line>) -> Result<()> {
-    let segments = gather(&history.groups()?, |&group| {
-        Ok(history.segments_with_flushes(group)?.into_iter().map(move |span| (group, span)))
-    })?;
-    let outcomes = gather(&segments, |&(group, span)| match history.flushes(group, span) {
-        Ok(found) => Ok([Ok(found)]),
-        Err(error) => Ok([Err(damage(error)?)]),
-    })?;
-    let mut flushes: Vec<Flush> = Vec::new();
-    for outcome in outcomes {
-        match outcome {
-            Ok(found) => flushes.extend(found),
-            Err(reason) => lines.push(Line::Warning(reason)),
-        }
+/// Adds the flushes after a history's first base.
+fn add_flushes(history: &History<'_>, base_ms: u64, lines: &mut Vec<Line>) -> Result<()> {
+    let (commands, errors) = flush_commands(history)?;
+    lines.extend(errors.iter().map(|error| Line::Warning(error.to_string())));
+    let base = history.base(base_ms).ok();
+    for command in commands.iter().filter(|command| base.iter().all(|base| precedes(&base.mark, command))) {
+        lines.push(Line::Flush { first: command[0], shards: command.len() });
     }
-    let base = history.base(base_ms).ok().map(|base| base.mark);
-    lines.extend(gather(&commands(flushes), |command: &Vec<Flush>| {
-        let precedes = |mark: &Mark| command.iter().all(|flush| mark.precedes(flush.group, flush.index));
-        let before = history.last_mark_where(marks, precedes)?.or_else(|| base.clone().filter(precedes));
-        let Some(before) = before else { return Ok(None) };
-        let before_ms = last_time_before(history, &before, marks, command[0])?;
-        Ok(Some(Line::Flush { first: command[0], shards: command.len(), before_ms }))
-    })?);
     Ok(())
-}
-
-/// With one shard, a replay can go on from the preceding mark to the millisecond before a flush.
-fn last_time_before(history: &History<'_>, before: &Mark, marks: &[u64], flush: Flush) -> Result<u64> {
-    let next_ms = marks.iter().copied().find(|at_ms| *at_ms > before.at_ms);
-    let next = next_ms.and_then(|at_ms| history.mark(at_ms).ok());
-    let Some(next) = next.filter(|next| before.has_one_log_until(next)) else { return Ok(before.at_ms) };
-    // If the shard's clock is ahead, a cut can contain the flush although it has an earlier time.
-    let cuts = history.bases()?.into_iter().filter(|at_ms| *at_ms > before.at_ms).chain([next.at_ms]);
-    Ok(cuts.fold(flush.at_ms, u64::min).saturating_sub(1).max(before.at_ms))
-}
-
-/// Groups the shards' flushes by the client command that probably caused them, the earliest first.
-fn commands(mut flushes: Vec<Flush>) -> Vec<Vec<Flush>> {
-    // Overlapping segments repeat flushes.
-    flushes.sort_unstable();
-    flushes.dedup();
-    let mut commands: Vec<Vec<Flush>> = Vec::new();
-    for flush in flushes {
-        let mut recent =
-            commands.iter_mut().rev().take_while(|command| flush.at_ms - command[0].at_ms <= SAME_FLUSH_MS);
-        let last_equal = recent.find(|command| command[0].scope == flush.scope);
-        match last_equal.filter(|command| command.iter().all(|other| other.group != flush.group)) {
-            Some(command) => command.push(flush),
-            None => commands.push(vec![flush]),
-        }
-    }
-    commands
 }
 
 impl fmt::Display for Timeline {
@@ -232,12 +174,12 @@ impl fmt::Display for Timeline {
                     writeln!(f, "  Recoverable from {} to {}", Timestamp(*from_ms), Timestamp(*to_ms))?;
                 }
                 Line::Gap(reason) => writeln!(f, "  Gap: {reason}")?,
-                Line::Flush { first, shards, before_ms } => writeln!(
+                Line::Flush { first, shards } => writeln!(
                     f,
                     "  {} at {} (shards: {shards}); before it: --at {}",
                     first.scope,
                     Timestamp(first.at_ms),
-                    Timestamp(*before_ms)
+                    super::RecoveryTarget::BeforeFlush(first.id())
                 )?,
                 Line::Warning(reason) => writeln!(f, "  Flushes may be unlisted: {reason}")?,
             }

@@ -17,6 +17,7 @@ use crate::retention::is_complete;
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use kvorum_cluster::{ShardId, Topology, View};
+use kvorum_keyspace::{Feature, FeatureLevel};
 use kvorum_node::Node;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -80,7 +81,9 @@ impl Coordinator<'_> {
     /// Continues the history in the store, or begins the first one.
     async fn open(&self) -> Result<OpenHistory> {
         let cluster_id = self.cluster_id.clone();
-        match self.store.run(move |store| Cursor::load(store, &cluster_id)).await? {
+        let (number, cursor) = self.store.run(move |store| Cursor::load_numbered(store, &cluster_id)).await?;
+        self.progress.lock().cursor_number = number;
+        match cursor {
             Some(cursor) => Ok(OpenHistory::new(cursor)),
             None => self.begin(false).await,
         }
@@ -131,7 +134,7 @@ impl Coordinator<'_> {
         let failure = uploads.iter().find_map(|upload| upload.failure.clone());
         if failure.is_some() {
             // Uploaders look for the cursor, which may have been deleted or overwritten.
-            self.overwrite(&history.cursor).await?;
+            self.write_cursor(&history.cursor).await?;
         }
         if failure.is_some() || settled_marks > 0 {
             self.progress.lock().failure = failure;
@@ -240,13 +243,19 @@ impl Coordinator<'_> {
     /// Stores the cursor if it has changed. Replicas may then purge their logs up to it.
     async fn save(&self, cursor: &Cursor) -> Result<()> {
         let is_saved = self.progress.lock().cursor.as_ref() == Some(cursor);
-        if is_saved { Ok(()) } else { self.overwrite(cursor).await }
+        if is_saved { Ok(()) } else { self.write_cursor(cursor).await }
     }
 
-    async fn overwrite(&self, cursor: &Cursor) -> Result<()> {
+    async fn write_cursor(&self, cursor: &Cursor) -> Result<()> {
         let cluster_id = self.cluster_id.clone();
         let copy = cursor.clone();
-        self.store.run(move |store| copy.save(store, &cluster_id)).await?;
+        let is_numbered =
+            self.node.view().is_some_and(|view| view.topology.level.supports(Feature::NumberedCursors));
+        let last = self.progress.lock().cursor_number;
+        let number = last + u64::from(is_numbered || last > 0);
+        // A write that fails may have stored its object, so its number is used up too.
+        self.progress.lock().cursor_number = number;
+        self.store.run(move |store| copy.save(store, &cluster_id, number)).await?;
         self.progress.lock().cursor = Some(cursor.clone());
         Ok(())
     }

@@ -5,14 +5,13 @@ use super::marks::LogMark;
 use super::protocol::encode;
 use crate::archive;
 use crate::store::Store;
+use crate::store::unless_immutable;
 use anyhow::Result;
 use kvorum_cluster::{ShardId, Topology};
 use kvorum_raft::wal::Position;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tracing::warn;
-
-const MAX_BYTES: u64 = 16 << 20;
 
 /// Leaders that are remembered for each shard, to check marks and backups that were taken under them.
 const LEADERS: usize = 32;
@@ -83,16 +82,31 @@ impl Cursor {
 
     /// An invalid cursor counts as none, so that a new history begins.
     pub(crate) fn load(store: &Store, cluster_id: &str) -> Result<Option<Cursor>> {
-        let name = archive::cursor_name(cluster_id);
-        let Some(bytes) = store.get(&name, MAX_BYTES)? else { return Ok(None) };
-        let cursor = serde_json::from_slice(&bytes);
-        Ok(cursor
-            .inspect_err(|error| warn!(%error, file = store.location(&name), "invalid archive cursor"))
-            .ok())
+        Ok(Cursor::load_numbered(store, cluster_id)?.1)
     }
 
-    pub(super) fn save(&self, store: &Store, cluster_id: &str) -> Result<()> {
-        store.put(&archive::cursor_name(cluster_id), &encode(self))
+    /// Also returns the [number](archive::cursors) of its object.
+    pub(super) fn load_numbered(store: &Store, cluster_id: &str) -> Result<(u64, Option<Cursor>)> {
+        let (number, bytes) = archive::cursors::newest(store, cluster_id)?;
+        let file = store.location(&archive::cursors::name(cluster_id, number));
+        let cursor = bytes.and_then(|bytes| {
+            serde_json::from_slice(&bytes)
+                .inspect_err(|error| warn!(%error, file, "invalid archive cursor"))
+                .ok()
+        });
+        Ok((number, cursor))
+    }
+
+    pub(super) fn save(&self, store: &Store, cluster_id: &str, number: u64) -> Result<()> {
+        let outcome = store.put(&archive::cursors::name(cluster_id, number), &encode(self));
+        if number > 0 {
+            return outcome;
+        }
+        anyhow::ensure!(
+            unless_immutable(outcome)?,
+            "{store} is immutable, which needs feature level 4; run `kvorum cluster upgrade --finish`"
+        );
+        Ok(())
     }
 
     /// Adds new shards, which are archived from their first entry.

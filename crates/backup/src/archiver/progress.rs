@@ -21,6 +21,8 @@ const MAX_LAG: Duration = Duration::from_secs(20);
 pub(super) struct Progress {
     /// The cursor that is in the store.
     pub(super) cursor: Option<Cursor>,
+    /// The highest [number](crate::archive::cursors) that a stored cursor may have.
+    pub(super) cursor_number: u64,
     /// Why the last round failed.
     pub(super) failure: Option<String>,
 }

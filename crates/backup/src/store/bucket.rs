@@ -28,7 +28,25 @@ pub(super) struct Client {
     pub(super) objects: Box<dyn ObjectStore>,
     /// Replaces the deletion of `objects`.
     pub(super) blob_deletion: Option<azure::BlobDeletion>,
+    pub(super) checksums: Option<s3::ChecksumUploads>,
     pub(super) retry: RetryPolicy,
+}
+
+impl Client {
+    /// Sends the first data of an object, again with a checksum if the service demands one.
+    fn begin_upload<T>(
+        &self,
+        mut upload: impl FnMut(&dyn ObjectStore) -> object_store::Result<T>,
+    ) -> object_store::Result<T> {
+        let checksums = self.checksums.as_ref();
+        let objects = || checksums.and_then(s3::ChecksumUploads::client).unwrap_or(&*self.objects);
+        match upload(objects()) {
+            Err(error) if checksums.is_some_and(|checksums| checksums.enable_after(&error)) => {
+                upload(objects())
+            }
+            outcome => outcome,
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -113,7 +131,36 @@ impl Bucket {
     }
 
     fn put_whole(&self, path: &Path, content: &PutPayload) -> Result<()> {
-        self.send(|| self.client.objects.put(path, content.clone())).map(drop).map_err(flatten)
+        match self.client.begin_upload(|objects| self.send(|| objects.put(path, content.clone()))) {
+            // An immutable container also rejects the repetition of an upload whose reply was lost.
+            Err(object_store::Error::AlreadyExists { .. }) if self.holds(path, content)? => Ok(()),
+            outcome => outcome.map(drop).map_err(flatten),
+        }
+    }
+
+    fn holds(&self, path: &Path, content: &PutPayload) -> Result<bool> {
+        /// Reading in pieces keeps a second copy of the content out of memory.
+        const PIECE_BYTES: u64 = 256 << 10;
+        let len = content.content_length() as u64;
+        if self.head(path)?.is_none_or(|object| object.size != len) {
+            return Ok(false);
+        }
+        let mut expected = content.iter().flatten();
+        for start in (0..len).step_by(PIECE_BYTES as usize) {
+            let piece = self.get(path, start..len.min(start + PIECE_BYTES), None)?;
+            if !piece.iter().eq(expected.by_ref().take(piece.len())) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// With Azure's hierarchical namespace, a directory outlives its files, and can be deleted only when it is empty.
+    fn remove_directories(&self, folder: &str) -> Result<()> {
+        for child in self.folders(folder)?.unwrap_or_default() {
+            self.remove_directories(&format!("{folder}/{child}"))?;
+        }
+        self.remove(folder)
     }
 
     fn objects_under(&self, folder: &Path) -> Result<Vec<ObjectMeta>> {
@@ -184,7 +231,11 @@ impl Files for Bucket {
 
     fn remove_folder(&self, name: &str) -> Result<()> {
         let objects = self.objects_under(&self.path(name)?)?;
-        concurrent::try_for_each(&objects, |object| self.delete(&object.location))
+        concurrent::try_for_each(&objects, |object| self.delete(&object.location))?;
+        if self.client.blob_deletion.is_some() {
+            self.remove_directories(name)?;
+        }
+        Ok(())
     }
 }
 
@@ -201,13 +252,18 @@ impl Upload {
 
     fn send_part(&mut self) -> Result<()> {
         let part = self.take_part();
-        let sent = self.bucket.runtime.block_on(async {
-            let parts = match &mut self.parts {
-                Some(parts) => parts,
-                none => none.insert(self.bucket.client.objects.put_multipart(&self.path).await?),
-            };
-            parts.put_part(part).await
-        });
+        let runtime = &self.bucket.runtime;
+        let sent = match &mut self.parts {
+            Some(parts) => runtime.block_on(async { parts.put_part(part).await }),
+            none => self.bucket.client.begin_upload(|objects| {
+                runtime.block_on(async {
+                    if let Some(mut rejected) = none.take() {
+                        let _ = rejected.abort().await;
+                    }
+                    none.insert(objects.put_multipart(&self.path).await?).put_part(part.clone()).await
+                })
+            }),
+        };
         sent.map_err(flatten)
     }
 }
@@ -262,6 +318,9 @@ fn if_found<T>(outcome: object_store::Result<T>) -> Result<Option<T>> {
 /// The message of an `object_store` error repeats most of its sources, so printing the chain would repeat them again.
 fn flatten(error: object_store::Error) -> anyhow::Error {
     let message = error.to_string();
+    if message.contains("ImmutableDueTo") {
+        return StoreError::Immutable.into();
+    }
     let cause = anyhow::Error::new(error).root_cause().to_string();
     if message.contains(&cause) { anyhow!(message) } else { anyhow!("{message}: {cause}") }
 }
@@ -274,7 +333,8 @@ mod tests {
     fn an_upload_buffers_one_small_part_in_blocks() {
         let objects = Box::new(object_store::memory::InMemory::new());
         let retry = RetryPolicy { timeout: std::time::Duration::ZERO };
-        let mut bucket = Bucket::of(Client { objects, blob_deletion: None, retry }, "prefix").unwrap();
+        let mut bucket =
+            Bucket::of(Client { objects, blob_deletion: None, checksums: None, retry }, "prefix").unwrap();
         bucket.use_small_parts();
         let mut upload = bucket.upload(Path::from("file"));
         upload.write(&vec![0; SMALL_PART_BYTES + 2 * BLOCK_BYTES]).unwrap();

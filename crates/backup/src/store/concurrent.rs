@@ -25,6 +25,18 @@ pub(crate) fn try_for_each<T: Sync>(items: &[T], request: impl Fn(&T) -> Result<
     items.chunks(BATCH_REQUESTS).try_for_each(|batch| map(batch, &request).into_iter().collect())
 }
 
+/// Concatenates the results of concurrent requests, in the order of `items`.
+pub(crate) fn gather<T: Sync, R: IntoIterator + Send>(
+    items: &[T],
+    request: impl Fn(&T) -> Result<R> + Sync,
+) -> Result<Vec<R::Item>> {
+    let mut all = Vec::new();
+    for outcome in items.chunks(BATCH_REQUESTS).flat_map(|batch| map(batch, &request)) {
+        all.extend(outcome?);
+    }
+    Ok(all)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -22,6 +22,8 @@ pub(super) enum StoreError {
     Invalid { name: &'static str, expected: &'static str },
     #[error("the file has {bytes} bytes; the limit is {limit_bytes}")]
     TooLarge { bytes: u64, limit_bytes: u64 },
+    #[error("the container's immutability policy or legal hold protects this object; see docs/backup.md")]
+    Immutable,
     #[error("the directory {} has disappeared; mount its file system, or create it again", .0.display())]
     DirectoryVanished(PathBuf),
     #[error("{} is no longer on the file system that was mounted at {}", directory.display(), mount.display())]

@@ -200,6 +200,14 @@ impl Store {
     }
 }
 
+/// Returns false instead of the error of an object that cannot be changed or deleted yet.
+pub(crate) fn unless_immutable(outcome: Result<()>) -> Result<bool> {
+    match outcome {
+        Err(error) if error.downcast_ref() == Some(&StoreError::Immutable) => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
+}
+
 impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown)
@@ -215,6 +223,7 @@ pub(crate) mod tests {
         let client = bucket::Client {
             objects: Box::new(object_store::memory::InMemory::new()),
             blob_deletion: None,
+            checksums: None,
             retry: retry::RetryPolicy { timeout: std::time::Duration::ZERO },
         };
         let in_memory = Bucket::of(client, "a/b").unwrap();

@@ -5,7 +5,9 @@ use super::error::StoreError;
 use super::retry::RetryPolicy;
 use super::variables::{Variables, parse_endpoint};
 use anyhow::Result;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::ObjectStore;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use std::sync::OnceLock;
 
 /// The sources of credentials, each with all variables that it needs.
 const CREDENTIALS: [&[&str]; 5] = [
@@ -34,8 +36,36 @@ pub(super) fn client(bucket: &str, variables: &Variables) -> Result<Client> {
             builder = builder.with_config(key, value);
         }
     }
-    let objects = Box::new(builder.with_bucket_name(bucket).build()?);
-    Ok(Client { objects, blob_deletion: None, retry })
+    let builder = builder.with_bucket_name(bucket);
+    let objects = Box::new(builder.clone().build()?);
+    Ok(Client {
+        objects,
+        blob_deletion: None,
+        checksums: Some(ChecksumUploads { builder, client: OnceLock::new() }),
+        retry,
+    })
+}
+
+/// Object Lock demands a checksum with each upload, and some compatible services reject one. So uploads get a
+/// checksum once the service has asked for it.
+pub(super) struct ChecksumUploads {
+    builder: AmazonS3Builder,
+    client: OnceLock<Option<AmazonS3>>,
+}
+
+impl ChecksumUploads {
+    pub(super) fn client(&self) -> Option<&dyn ObjectStore> {
+        Some(self.client.get()?.as_ref()?)
+    }
+
+    /// Returns whether an upload that failed with this error should be repeated.
+    pub(super) fn enable_after(&self, error: &object_store::Error) -> bool {
+        let message = error.to_string().to_ascii_lowercase();
+        let build = || self.builder.clone().with_checksum_algorithm(Checksum::SHA256).build().ok();
+        message.contains("400 bad request")
+            && (message.contains("checksum") || message.contains("content-md5"))
+            && self.client.get_or_init(build).is_some()
+    }
 }
 
 /// Without a complete source of credentials, `object_store` would fall back to the metadata service of EC2.

@@ -171,6 +171,20 @@ pub enum MetaCommand {
         /// The replica.
         replica: ReplicaId,
     },
+    /// Like `Prefer`, and records the replica's server as the operator's choice.
+    ChooseLeader {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// Sets the zone that leads all shards, and forgets the chosen leaders.
+    ChooseLeaderZone {
+        /// The zone of some server, or `None` for all zones.
+        zone: Option<String>,
+    },
+    /// Forgets the spares and the chosen leaders.
+    ResetChoices,
     /// Sets the wanted number of replicas per shard.
     WantReplicas {
         /// The number, as far as there are servers; 0 for the number that each shard has.
@@ -357,6 +371,9 @@ impl MetaCommand {
     fn feature_level(&self) -> u16 {
         match self {
             MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
+            MetaCommand::ChooseLeader { .. }
+            | MetaCommand::ChooseLeaderZone { .. }
+            | MetaCommand::ResetChoices => Feature::AutomaticPlacement.level(),
             MetaCommand::SetUsers { .. } => Feature::AclUsers.level(),
             MetaCommand::BackedUp { .. } => Feature::BackupTimes.level(),
             MetaCommand::KeepReplica { .. } => Feature::KeepReplica.level(),
@@ -435,6 +452,9 @@ impl MetaCommand {
                 };
                 layout.servers.insert(id, server);
                 layout.last_server = id.0;
+                if *tenure == ServerState::Settled && layout.level.supports(Feature::AutomaticPlacement) {
+                    layout.choices.spares.insert(id);
+                }
                 let staying = layout.servers.values().filter(|server| !server.tenure.is_parting());
                 if layout.replicas_grow && staying.count() >= usize::from(DEFAULT_REPLICAS) {
                     layout.wanted_replicas = DEFAULT_REPLICAS;
@@ -480,6 +500,7 @@ impl MetaCommand {
                     if server.tenure == ServerState::Away { ServerState::Settled } else { server.tenure };
                 layout.servers.insert(id, Server { id, hex: Some(hex.clone()), up: false, tenure, ..server });
                 layout.last_server = id.0;
+                layout.choices.rename(*old, id);
                 renew_replicas(topology, layout, (*old, id), &mut SplitMix64::new(*id_seed));
                 Ok(())
             }),
@@ -535,14 +556,35 @@ impl MetaCommand {
                 }
                 remove_replica(layout, *shard, *replica)
             }),
-            MetaCommand::Prefer { shard, replica } => changed(topology, |layout| {
-                let replicas = &mut shard_in(layout, *shard)?.replicas;
-                let at = place_of(replicas, *shard, *replica)?;
-                if replicas[at].stage == Stage::Outgoing {
-                    return Err(MetaRefusal::Unsettled(*shard, *replica));
+            MetaCommand::Prefer { shard, replica } | MetaCommand::ChooseLeader { shard, replica } => {
+                changed(topology, |layout| {
+                    let replicas = &mut shard_in(layout, *shard)?.replicas;
+                    let at = place_of(replicas, *shard, *replica)?;
+                    if replicas[at].stage == Stage::Outgoing {
+                        return Err(MetaRefusal::Unsettled(*shard, *replica));
+                    }
+                    // The other replicas keep their order.
+                    replicas[..=at].rotate_right(1);
+                    let server = replicas[0].server;
+                    if matches!(self, MetaCommand::ChooseLeader { .. }) {
+                        layout.choices.leaders.insert(*shard, server);
+                    }
+                    Ok(())
+                })
+            }
+            MetaCommand::ChooseLeaderZone { zone } => changed(topology, |layout| {
+                if let Some(name) = zone
+                    && layout.servers.values().all(|server| server.zone != *zone)
+                {
+                    return Err(MetaRefusal::UnknownZone(name.clone()));
                 }
-                // The other replicas keep their order.
-                replicas[..=at].rotate_right(1);
+                layout.choices.leader_zone.clone_from(zone);
+                layout.choices.leaders.clear();
+                Ok(())
+            }),
+            MetaCommand::ResetChoices => changed(topology, |layout| {
+                layout.choices.spares.clear();
+                layout.choices.leaders.clear();
                 Ok(())
             }),
             MetaCommand::WantReplicas { replicas } => changed(topology, |layout| {
@@ -607,6 +649,11 @@ impl MetaCommand {
                 if *level > layout.level && !layout.moves.queue.is_empty() {
                     return Err(MetaRefusal::MigrationInProgress);
                 }
+                if level.supports(Feature::AutomaticPlacement)
+                    && !layout.level.supports(Feature::AutomaticPlacement)
+                {
+                    layout.choices = crate::PlacementChoices::inferred_from(topology);
+                }
                 layout.level = layout.level.max(*level);
                 Ok(())
             }),
@@ -644,6 +691,8 @@ pub enum MetaRefusal {
     ServerTwice(ServerId),
     #[error("there is no server {0}")]
     UnknownServer(ServerId),
+    #[error("no server is in zone {0:?}")]
+    UnknownZone(String),
     #[error("there is no shard {0}")]
     UnknownShard(ShardId),
     #[error("shard {0} has no replica {1}")]
@@ -816,6 +865,7 @@ fn changed(
         return Ok(None);
     }
     layout.record_freed_ports(topology);
+    layout.prune_choices();
     layout.version += 1;
     Ok(Some(Topology::new(layout)?))
 }
@@ -936,6 +986,7 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         backups: Backups::default(),
         lineage: crate::Lineage::default(),
         moves: Moves::default(),
+        choices: crate::PlacementChoices::default(),
         settings: BTreeMap::new(),
         level: create.level,
         servers,

@@ -1,6 +1,7 @@
 //! The topology: the servers of the cluster, its shards, and the slots of each shard. Only the meta machine makes new
 //! versions; all other code reads them.
 
+pub(crate) mod choices;
 pub(crate) mod lineage;
 pub(crate) mod meta;
 pub(crate) mod moves;
@@ -106,6 +107,9 @@ pub struct Layout {
     /// The moves of slots.
     #[serde(default, skip_serializing_if = "moves::Moves::is_none")]
     pub moves: moves::Moves,
+    /// The operator's choices of placement.
+    #[serde(default, skip_serializing_if = "choices::PlacementChoices::is_empty")]
+    pub choices: choices::PlacementChoices,
 }
 
 /// The cuts of the last whole backups, in milliseconds since the Unix epoch; 0 for none.

@@ -77,6 +77,10 @@ impl Topology {
             last_server: 0,
             freed_ports: BTreeMap::new(),
             level: FEATURE_LEVEL,
+            choices: crate::PlacementChoices {
+                leader_zone: self.choices.leader_zone.clone(),
+                ..Default::default()
+            },
             lineage: self.lineage.continued(&self.cluster_id, at_ms),
             wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(self.present_replicas()) },
             ..self.layout().clone()

@@ -17,8 +17,17 @@ pub(super) fn share(members: usize) -> usize {
     (members.saturating_sub(1) / 2).max(1)
 }
 
+/// Whether servers in these zones can hold up to `replicas` members of a group so that it survives the loss of any zone.
+pub fn tolerates_zone_loss(zones: &[Option<&str>], replicas: usize) -> bool {
+    let members = replicas.min(zones.len());
+    let is_usable = |at: &usize| {
+        zones[..*at].iter().filter(|zone| zone.is_some() && **zone == zones[*at]).count() < share(members)
+    };
+    members >= 3 && (0..zones.len()).filter(is_usable).count() >= members
+}
+
 impl Topology {
-    fn zone_of(&self, server: ServerId) -> Option<&str> {
+    pub(super) fn zone_of(&self, server: ServerId) -> Option<&str> {
         self.server(server)?.zone.as_deref()
     }
 

@@ -6,6 +6,12 @@ use kvorum_cluster::{is_host, is_zone};
 use std::net::IpAddr;
 
 impl Config {
+    /// The zone, or else the node's name. Long names differ in their first label, which a zone can hold.
+    pub(super) fn zone(&self) -> Option<String> {
+        let name = [&self.zone, &self.node_name].into_iter().find(|name| !name.is_empty())?;
+        Some(name.chars().take(63).collect())
+    }
+
     /// Checks each setting, and the settings that depend on each other.
     pub(crate) fn checked(mut self) -> Result<Config, ConfigError> {
         let refuse = |key: &str, why: String| Err(ConfigError(format!("{key}: {why}")));
@@ -34,6 +40,9 @@ impl Config {
             if let Err(why) = check_host(host) {
                 return refuse(key, why);
             }
+        }
+        if self.node_name.len() > 253 || !self.node_name.split_inclusive(|_| true).all(is_zone) {
+            return refuse("node-name", "expected up to 253 letters, digits, '-', '_' and '.'".to_owned());
         }
         if !self.zone.is_empty() && !is_zone(&self.zone) {
             return refuse(

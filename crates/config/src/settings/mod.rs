@@ -258,6 +258,9 @@ settings! {
         /// Rack or availability zone of this server. Given enough zones, none holds a majority of a shard's
         /// replicas [default: ]
         zone: String = String::new();
+        /// Machine on which this server's container runs, such as a Kubernetes node. It is the default `zone`, and
+        /// a majority on one machine is reported [default: ]
+        node_name: String = String::new();
         /// Default listen address for all ports [default: 127.0.0.1]
         bind: IpAddr = Ipv4Addr::LOCALHOST.into();
         /// Listen address for other servers and `kvorum cluster` [default: bind]
@@ -480,6 +483,8 @@ settings! {
         /// Maximum time that a stopping server keeps redirecting its clients before it closes their
         /// connections [default: 2000]
         shutdown_drain_ms: u64 = 2000, 0..=600_000;
+        /// Seconds for which a server keeps serving after SIGTERM while its exit would cost a majority [default: 0]
+        shutdown_quorum_wait: u64 = 0, 0..=86_400;
         /// Milliseconds a write script can run before PING and data commands on its shard return `BUSY`; 0
         /// disables this. CONFIG alias: `lua-time-limit` [default: 5000]
         busy_reply_threshold: u64 = 5000, 0..=I64_MAX;
@@ -621,7 +626,7 @@ impl Config {
             announced_port: self.announced_port(),
             peer_host: self.peer_host().to_owned(),
             master_name: self.sentinel_master_name.clone(),
-            zone: Some(self.zone.clone()).filter(|zone| !zone.is_empty()),
+            zone: self.zone(),
             seeds: self.seeds(),
             snapshots: SnapshotConfig {
                 log_bytes: self.snapshot_log_bytes.0,

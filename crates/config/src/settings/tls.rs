@@ -1,9 +1,10 @@
 //! Validates the TLS settings together, and loads their files.
 
+use super::InternalClients;
 use super::{Config, ROWS, Settings};
 use crate::error::ConfigError;
 use crate::values::{AuthClients, TlsMode};
-use kvorum_tls::{Acceptor, AcceptorConfig, ClientProof, FileStamps, PeerFiles, PeerTls};
+use kvorum_tls::{Acceptor, AcceptorConfig, CertificateNeed, ClientProof, FileStamps, PeerFiles, PeerTls};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -102,6 +103,18 @@ impl Settings {
         }
         changes.into_iter().for_each(|change| change(self));
         Ok(())
+    }
+
+    /// What clients demand of the certificate: its purpose, and each name that this server announces to them.
+    pub fn client_certificate_needs(&self) -> Vec<CertificateNeed> {
+        let mut names = std::collections::BTreeSet::from([self.start.announce_host.clone()]);
+        names.extend(self.endpoint_announce.get().0.map(|address| address.host().to_owned()));
+        if !matches!(self.start.internal_clients, InternalClients::None | InternalClients::Auto) {
+            names.insert(self.start.peer_host().to_owned());
+        }
+        let has_authority = !self.tls_ca_cert_file.get().is_empty();
+        let needs = names.into_iter().map(CertificateNeed::Name).chain([CertificateNeed::ServerAuth]);
+        needs.chain(has_authority.then_some(CertificateNeed::KnownIssuer)).collect()
     }
 
     /// Whether only clients with a certificate get in.

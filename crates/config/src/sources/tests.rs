@@ -571,3 +571,16 @@ fn the_default_read_mode_follows_the_platform_and_an_explicit_one_wins() {
     assert_eq!(modes.map(|mode| mode.resolve(false).name()), ["lease", "lease", "quorum"]);
     assert_eq!(modes.map(|mode| mode.resolve(true).name()), ["quorum", "lease", "quorum"]);
 }
+
+#[test]
+fn the_chart_knows_every_setting() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/kvorum/settings.txt");
+    let names = std::collections::BTreeSet::from_iter(
+        crate::sources::Setting::all_names().map(|(name, _)| name + "\n"),
+    );
+    let wanted = String::from_iter(names);
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &wanted).unwrap();
+    }
+    assert_eq!(std::fs::read_to_string(path).unwrap(), wanted, "run this test with UPDATE_DOCS=1");
+}

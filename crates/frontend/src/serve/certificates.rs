@@ -13,9 +13,13 @@ use tracing::{error, info, warn};
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an unchanged expiry warning is repeated.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(86_400);
+/// In the data directory, so that a certificate is compared with its predecessor across a restart.
+const HISTORY_FILE: &str = "certificate-history.txt";
 
 /// Loads the files of TLS again when they change. While they cannot be used, the old ones stay in force.
-pub(crate) async fn watch_files(server: Arc<ServerContext>, peers: Option<Arc<PeerTls>>) {
+pub(crate) async fn watch_files(server: Arc<ServerContext>, node: Option<kvorum_node::Node>) {
+    let peers = node.as_ref().and_then(|node| node.config().peer_tls.clone());
+    let mut logged_gaps = Vec::new();
     // Operators wait for the log line, so a change before the first check must be reported, too.
     let mut seen =
         [server.tls.loaded_stamps(), peers.as_deref().map(PeerTls::initial_stamps).unwrap_or_default()];
@@ -25,10 +29,19 @@ pub(crate) async fn watch_files(server: Arc<ServerContext>, peers: Option<Arc<Pe
         if peers.is_none() && server.settings.tls.get() == TlsMode::Off {
             continue;
         }
-        log_expiry(server.tls.status(peers.as_deref()).certificates, &mut logged);
+        let status = server.tls.status(peers.as_deref());
+        log_expiry(status.certificates, &mut logged);
+        for gap in status.gaps.iter().filter(|gap| gap.is_regression && !logged_gaps.contains(*gap)) {
+            error!(side = gap.side.name(), lacks = %gap.need, "a TLS certificate lacks what its predecessor had");
+        }
+        logged_gaps = status.gaps;
+        // Until it has a cluster, the data directory may still be replaced by a restore.
+        let member = node.as_ref().filter(|node| node.view().is_some());
+        let history = member.map(|node| node.config().dir.join(HISTORY_FILE));
         let server = Arc::clone(&server);
         let peers = peers.clone();
         let look = move || {
+            remember_met_needs(&server, peers.as_deref(), history.as_deref());
             let reload_peers =
                 || peers.iter().try_for_each(|peers| peers.reload().map_err(|error| error.to_string()));
             let sides: [(_, _, &dyn Fn() -> _); 2] = [
@@ -61,6 +74,21 @@ pub(crate) async fn watch_files(server: Arc<ServerContext>, peers: Option<Arc<Pe
         };
         seen = tokio::task::spawn_blocking(look).await.unwrap_or_default();
     }
+}
+
+/// The file is read each time, because an operator deletes it to accept a change.
+fn remember_met_needs(server: &ServerContext, peers: Option<&PeerTls>, file: Option<&std::path::Path>) {
+    let Some(file) = file else { return server.tls.once_met.lock().extend(server.tls.met_needs(peers)) };
+    let stored = std::fs::read_to_string(file).unwrap_or_default();
+    let lines = stored.split_inclusive('\n').map(str::to_owned).chain(server.tls.met_needs(peers));
+    let lines = std::collections::BTreeSet::from_iter(lines);
+    let text: String = lines.iter().map(String::as_str).collect();
+    if text != stored
+        && let Err(error) = std::fs::write(file, text)
+    {
+        tracing::debug!(%error, "cannot record the names of the TLS certificates");
+    }
+    *server.tls.once_met.lock() = lines;
 }
 
 type SideCertificate = (TlsSide, CertificateStatus);

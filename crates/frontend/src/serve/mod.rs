@@ -106,7 +106,7 @@ impl Frontend {
         let _runtime = node.runtime().enter();
         let mut tasks = JoinSet::new();
         tasks.spawn(reload::offer_to_cluster(&server, node.clone()));
-        tasks.spawn(certificates::watch_files(Arc::clone(&server), node.config().peer_tls.clone()));
+        tasks.spawn(certificates::watch_files(Arc::clone(&server), Some(node.clone())));
         let endpoint = endpoint::open_port(node, &server);
         let open_ports = OpenPorts::default();
         endpoint::use_links(&endpoint, NodeLinks::start(node, &server, Arc::clone(&open_ports)));

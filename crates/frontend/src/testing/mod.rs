@@ -110,6 +110,7 @@ impl Scripted {
             users: Default::default(),
             wanted_replicas: 0,
             replicas_grow: false,
+            choices: Default::default(),
         };
         let topology = Arc::new(Topology::new(layout).unwrap());
         let shard = topology.shard(ShardId(0)).unwrap();

@@ -100,6 +100,7 @@ impl Console {
         let shortages = &[
             redundancy::problems(&missing, &servers, &peer),
             redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
+            Vec::from_iter(crate::health::placement::too_few_shards(&view.topology, &peer)),
             Vec::from_iter(machine::clocks_ahead(&self.node.clocks_ahead_ms(), view.topology.level, &peer)),
         ]
         .concat();

@@ -94,6 +94,8 @@ impl Console {
             backup_failure: backups.backup_failure,
             retention_failure: backups.retention_failure,
             archive_failure: backups.archive_failure,
+            rejected_peers: own.rejected_peers.clone(),
+            node_name: Some(self.status.settings().start.node_name.clone()).filter(|name| !name.is_empty()),
             announce_error: own.announce_error.clone(),
             mismatch: DeploymentMismatch::of(&self.node, &self.status.settings().start).unwrap_or_default(),
             is_unrecorded: self.node.is_unrecorded(),

@@ -39,6 +39,8 @@ pub(super) struct LocalState {
     pub(super) rejections: Vec<ClientRejection>,
     /// See `Report::shares`.
     pub(super) shares: BTreeMap<u16, balance::Shares>,
+    /// See `Report::rejected_peers`.
+    pub(super) rejected_peers: BTreeMap<u64, String>,
     /// See `Report::announce_error`.
     pub(super) announce_error: Option<String>,
 }
@@ -130,6 +132,7 @@ impl Console {
                 let shares = self.node.view().map(|view| scales.look(&self.node, &view.topology, now_ms));
                 self.own.lock().shares = shares.unwrap_or_default();
                 tokio::spawn(Arc::clone(&self).check_announced());
+                tokio::spawn(Arc::clone(&self).check_trust());
                 let console = Arc::clone(&self);
                 tokio::spawn(async move {
                     console.ask_others(EXCHANGE / 2).await;
@@ -139,6 +142,11 @@ impl Console {
                 });
             }
         }
+    }
+
+    async fn check_trust(self: Arc<Console>) {
+        let rejected = crate::health::trust::probe(&self.node).await;
+        self.own.lock().rejected_peers = rejected;
     }
 
     async fn check_announced(self: Arc<Console>) {

@@ -2,7 +2,9 @@
 
 use super::kind::ProblemKind;
 use super::problems::{Level, Problem, found, remedy};
-use kvorum_frontend::{CertificateRole, CertificateState, CertificateStatus, TlsSide, TlsStatus};
+use kvorum_frontend::{
+    CertificateGap, CertificateRole, CertificateState, CertificateStatus, TlsSide, TlsStatus,
+};
 
 pub(crate) fn problems(server: u64, tls: &TlsStatus) -> Vec<Problem> {
     let expiries =
@@ -14,7 +16,22 @@ pub(crate) fn problems(server: u64, tls: &TlsStatus) -> Vec<Problem> {
             vec![remedy("Correct the files, and make sure that the server's user can read them.", None)];
         found(ProblemKind::TlsReloadFailing, Level::Risk, title, None, means, remedies).0
     });
-    expiries.chain(failures).collect()
+    expiries.chain(failures).chain(tls.gaps.iter().map(|gap| mismatch(server, gap))).collect()
+}
+
+fn mismatch(server: u64, gap: &CertificateGap) -> Problem {
+    let (level, means) = match gap.side {
+        TlsSide::Clients => (Level::Bad, "Clients that verify it cannot connect."),
+        _ => (Level::Risk, "New connections between servers fail, so a restarted server is locked out."),
+    };
+    let title = format!("The certificate of server {server} for {} lacks {}", gap.side.name(), gap.need);
+    let mut remedies = vec![remedy("Install a certificate that has it. No restart is needed.", None)];
+    if gap.is_regression {
+        let text = "The previous certificate had it. If nothing needs it, delete certificate-history.txt in the data directory.";
+        remedies.push(remedy(text, None));
+    }
+    let level = if gap.is_regression { level } else { Level::Advice };
+    found(ProblemKind::CertificateMismatch, level, title, None, means, remedies).0
 }
 
 fn expiry(server: u64, side: TlsSide, certificate: &CertificateStatus) -> Option<Problem> {

@@ -85,6 +85,10 @@ kinds! {
     CertificateExpired = "certificate-expired",
     /// A TLS certificate expires soon.
     CertificateExpiring = "certificate-expiring",
+    /// A TLS certificate lacks an announced name, its purpose or its issuer.
+    CertificateMismatch = "certificate-mismatch",
+    /// Servers reject each other's cluster secret or peer certificate.
+    PeerTrustMismatch = "peer-trust-mismatch",
     /// Changed certificate, key or secret files cannot be loaded.
     TlsReloadFailing = "tls-reload-failing",
     /// An address or port that is announced to clients is unreachable.
@@ -111,6 +115,8 @@ kinds! {
     StandaloneEnabled = "standalone-enabled",
     /// The loss of one zone would cause an outage.
     ZoneCrowded = "zone-crowded",
+    /// The loss of one machine would cause an outage.
+    NodeCrowded = "node-crowded",
     /// No server can take the replicas of a leaving server.
     LeaveBlocked = "leave-blocked",
     /// A shard has no slots, or a shard or slot is far larger or busier than the others.

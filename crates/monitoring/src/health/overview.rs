@@ -83,6 +83,10 @@ pub(crate) struct Report {
     pub(crate) retention_failure: Option<String>,
     /// Why the log archive is falling behind.
     pub(crate) archive_failure: Option<String>,
+    /// The servers whose credentials it rejects, with the reasons.
+    pub(crate) rejected_peers: BTreeMap<u64, String>,
+    /// Its setting `node-name`.
+    pub(crate) node_name: Option<String>,
     /// Why its announced address does not answer.
     pub(crate) announce_error: Option<String>,
     /// Its settings that do not fit the topology.
@@ -305,6 +309,12 @@ pub struct ServerRow {
     /// See [`Report::archive_failure`].
     #[serde(skip)]
     pub(crate) archive_failure: Option<String>,
+    /// See [`Report::rejected_peers`].
+    #[serde(skip)]
+    pub(crate) rejected_peers: BTreeMap<u64, String>,
+    /// See [`Report::node_name`].
+    #[serde(skip)]
+    pub(crate) node_name: Option<String>,
     /// See [`Report::announce_error`].
     #[serde(skip)]
     pub(crate) announce_error: Option<String>,
@@ -444,6 +454,8 @@ pub(crate) fn join(
                 backup_failure: report.and_then(|report| report.backup_failure.clone()),
                 archive_failure: report.and_then(|report| report.archive_failure.clone()),
                 retention_failure: report.and_then(|report| report.retention_failure.clone()),
+                rejected_peers: report.map(|report| report.rejected_peers.clone()).unwrap_or_default(),
+                node_name: report.and_then(|report| report.node_name.clone()),
                 announce_error: report.and_then(|report| report.announce_error.clone()),
                 mismatch: report.map(|report| report.mismatch).unwrap_or_default(),
                 is_unrecorded: report.is_some_and(|report| report.is_unrecorded),

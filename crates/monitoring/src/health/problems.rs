@@ -109,7 +109,9 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     let mut found = super::foreign::problems(scene.servers);
     found.extend(quorum::leaderless(scene));
     found.extend(quorum::emptied(scene));
-    found.extend(down(scene));
+    let lost_zones = super::placement::lost_zones(scene.servers);
+    found.extend(super::trust::problem(scene.servers));
+    found.extend(down(scene, &lost_zones));
     found.extend(scene.servers.iter().find_map(rejected_select));
     found.extend(super::machine::problems(scene.servers, scene.shards));
     found.extend(servers(scene));
@@ -127,7 +129,11 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
         .extend(scene.servers.iter().filter(|server| server.up).filter_map(|server| unproven(scene, server)));
     found.extend(scene.servers.iter().flat_map(location));
     found.extend(super::deployment::problems(scene.servers));
-    found.extend(scene.crowded.iter().map(|(zone, groups)| crowded(zone, groups)));
+    found.extend(super::placement::crowded_nodes(scene.servers, scene.shards));
+    // A lost zone explains why the others are crowded, and a node has its own problem.
+    let is_node = |zone: &String| scene.servers.iter().any(|server| server.node_name.as_ref() == Some(zone));
+    let unexplained = scene.crowded.iter().filter(|(zone, _)| lost_zones.is_empty() && !is_node(zone));
+    found.extend(unexplained.map(|(zone, groups)| crowded(zone, groups)));
     found.extend_from_slice(scene.shortages);
     found.extend_from_slice(scene.uneven);
     let has_outage = found.iter().any(|(problem, _)| problem.level == Level::Bad);
@@ -168,7 +174,7 @@ pub(crate) fn found(
     (Problem { kind, level, title, since_ms: 0, means: means.into(), remedies }, since)
 }
 
-fn down(scene: &Observations<'_>) -> Vec<Found> {
+fn down(scene: &Observations<'_>, lost_zones: &BTreeMap<&str, BTreeSet<u64>>) -> Vec<Found> {
     let down = scene
         .servers
         .iter()
@@ -183,7 +189,7 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
     let is_served = scene.shards.iter().all(|shard| shard.leaderless_since_ms.is_none());
     let asked =
         scene.servers.iter().find(|server| server.id == scene.me).map_or("", |server| server.peer.as_str());
-    let all = down.map(|server| {
+    let all = down.filter_map(|server| {
         let was_stopped = scene.stopped.contains(&server.id);
         let title = format!("Server {} {}", server.id, if was_stopped { "is stopped" } else { "is down" });
         let means = match (is_served, is_on_edge) {
@@ -196,6 +202,20 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
                 "The cluster is available and no data is lost. One more server failure can cause an outage."
             }
             (true, false) => "The cluster is available and no data is lost.",
+        };
+        let problem = |title, means: &str, remedies| Some(found(ProblemKind::ServerDown, Level::Risk, title, server.silent_since_ms, means, remedies));
+        if super::trust::is_rejected(scene.servers, server.id) {
+            let remedies = vec![remedy("Correct its cluster secret or peer certificate.", None)];
+            return problem(format!("Server {} is running, but locked out", server.id), means, remedies);
+        }
+        let means = match lost_zones.iter().find(|(_, ids)| ids.contains(&server.id)) {
+            Some((zone, ids)) if ids.len() > 1 => {
+                let title = format!("Zone {zone} is down ({})", several("server", ids));
+                let text = "Check the zone's machines and network, and start its servers; they catch up automatically.";
+                return problem(title, means, vec![remedy(text, None)]).filter(|_| ids.first() == Some(&server.id));
+            }
+            Some((zone, _)) => format!("Zone {zone} has no other server. {means}"),
+            None => means.to_owned(),
         };
         let host = server.address.rsplit_once(':').map_or(server.address.as_str(), |(host, _)| host);
         let text = if was_stopped {
@@ -210,7 +230,7 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
                 Some(format!("kvorum cluster remove --server {asked} --id {}", server.id)),
             ));
         }
-        found(ProblemKind::ServerDown, Level::Risk, title, server.silent_since_ms, means, remedies)
+        problem(title, &means, remedies)
     });
     all.collect()
 }
@@ -643,6 +663,27 @@ mod tests {
         assert_eq!(remove, Some("kvorum cluster remove --server 10.0.0.1:7198 --id 2"));
         let found = found_in(&cluster([true, false, true]), &[2]);
         assert_eq!((found[0].title.as_str(), found[0].remedies.len()), ("Server 2 is stopped", 1));
+    }
+
+    #[test]
+    fn a_lost_zone_a_shared_node_and_a_wrong_secret_are_one_problem_each() {
+        let titles = |cluster: &_| Vec::from_iter(found_in(cluster, &[]).into_iter().map(|it| it.title));
+        let mut zoned = cluster([true, false, true]);
+        zoned.0[1].zone = Some("b".to_owned());
+        zoned.0.push(ServerRow { id: 4, zone: Some("b".to_owned()), ..ServerRow::default() });
+        assert_eq!(titles(&zoned), ["Zone b is down (servers 2 and 4)"]);
+
+        let mut shared = cluster([true; 3]);
+        for (server, node) in shared.0.iter_mut().zip(["a", "b", "a"]) {
+            server.node_name = Some(node.to_owned());
+        }
+        assert_eq!(titles(&shared), ["Servers 1 and 3 share node a"]);
+
+        let mut rotated = cluster([true; 3]);
+        for (server, rejected) in [(0, 2), (1, 1), (1, 3), (2, 2)] {
+            rotated.0[server].rejected_peers.insert(rejected, String::new());
+        }
+        assert_eq!(titles(&rotated), ["The credentials of server 2 are rejected by servers 1 and 3"]);
     }
 
     #[test]

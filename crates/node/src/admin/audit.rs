@@ -78,6 +78,7 @@ impl Audited for rpc::ChangeRequest {
             }
             Change::Remove(remove) => format!("remove --id {}", remove.server),
             Change::Prefer(prefer) => format!("prefer --shard {} replica {}", prefer.shard, prefer.replica),
+            Change::LeaderZone(zone) => format!("prefer-zone {zone:?}"),
             Change::Rebalance(_) => "rebalance".to_owned(),
             Change::Want(want) => format!("replicas --count {}", want.replicas),
             Change::Finish(finish) => {

@@ -287,6 +287,14 @@ impl AdminClient {
         self.change(Change::Prefer(rpc::Prefer { shard: shard.0.into(), replica: replica.0 })).await
     }
 
+    /// Makes a zone lead all shards; with `None`, all zones.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub async fn prefer_zone(&mut self, zone: Option<&str>) -> Result<(), AdminError> {
+        self.change(Change::LeaderZone(zone.unwrap_or_default().to_owned())).await
+    }
+
     /// Spreads replicas and preferred leaders evenly over the servers.
     ///
     /// # Errors

@@ -200,6 +200,11 @@ pub struct ClusterStatus {
     /// Replicas that are moving or still have to move, and servers that wait to be taken in again, as text.
     #[serde(default)]
     pub to_do: Vec<String>,
+    /// The operator's choices of placement.
+    #[serde(default)]
+    pub choices: kvorum_cluster::PlacementChoices,
+    /// The number of replicas that each shard should have; `None` before Kvorum 0.4.
+    pub wanted_replicas: Option<u16>,
     /// The active feature level.
     #[serde(default = "base_level")]
     pub level: u16,
@@ -416,6 +421,8 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
             replicas: replicas.collect(),
         }
     });
+    let rebalancing = kvorum_cluster::spread::is_rebalancing(topology, &node.0.placement.fits())
+        .then(|| "replicas and preferred leaders are being rebalanced".to_owned());
     Ok(ClusterStatus {
         cluster_id: topology.cluster_id.clone(),
         topology_version: topology.version,
@@ -423,7 +430,9 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         durability: topology.durability,
         servers: servers.collect(),
         shards: shards.collect(),
-        to_do: to_do(topology).into_iter().chain(waiting).collect(),
+        to_do: to_do(topology).into_iter().chain(waiting).chain(rebalancing).collect(),
+        choices: topology.choices.clone(),
+        wanted_replicas: Some(topology.replica_target()),
         level: topology.level,
         upgrade: upgrade_notice(topology, build_of),
         problems: None,

@@ -179,6 +179,9 @@ impl MetaChanges {
             _ => {}
         }
         if let Change::Rebalance(_) = change {
+            if topology.level.supports(Feature::AutomaticPlacement) {
+                self.change_topology(topology, &MetaCommand::ResetChoices).await?;
+            }
             for server in topology.servers.values().filter(|server| server.tenure == ServerState::Settled) {
                 self.replace_tenure(server, ServerState::Settling).await?;
             }
@@ -465,7 +468,17 @@ fn command_for(
         }
         Change::Prefer(rpc::Prefer { shard, replica }) => {
             let (shard, replica) = named(shard, replica)?;
-            MetaCommand::Prefer { shard, replica }
+            if topology.level.supports(Feature::AutomaticPlacement) {
+                MetaCommand::ChooseLeader { shard, replica }
+            } else {
+                MetaCommand::Prefer { shard, replica }
+            }
+        }
+        Change::LeaderZone(_) if !topology.level.supports(Feature::AutomaticPlacement) => {
+            return Err(Rejection::NeedsUpgrade { level: Feature::AutomaticPlacement.level() });
+        }
+        Change::LeaderZone(zone) => {
+            MetaCommand::ChooseLeaderZone { zone: Some(zone).filter(|zone| !zone.is_empty()) }
         }
         Change::Left(rpc::ReplicaLeft { shard, replica }) => {
             let (shard, replica) = named(shard, replica)?;

@@ -229,7 +229,11 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::KeepReplica { shard, replica } => format!("replica {replica} of shard {shard} stays"),
         MetaCommand::DropReplica { shard, replica } => format!("replica {replica} of shard {shard} dropped"),
         MetaCommand::ReplicaLeft { shard, replica } => format!("replica {replica} of shard {shard} left"),
-        MetaCommand::Prefer { shard, replica } => format!("replica {replica} of shard {shard} preferred"),
+        MetaCommand::ChooseLeaderZone { zone } => format!("leader zone set to {zone:?}"),
+        MetaCommand::ResetChoices => "spares and chosen leaders reset".to_owned(),
+        MetaCommand::Prefer { shard, replica } | MetaCommand::ChooseLeader { shard, replica } => {
+            format!("replica {replica} of shard {shard} preferred")
+        }
         MetaCommand::WantReplicas { replicas } => format!("replica count set to {replicas}"),
         MetaCommand::Set { settings } => format!("settings {settings:?}"),
         MetaCommand::BackedUp { at_ms, .. } => format!("backup of {at_ms} recorded"),

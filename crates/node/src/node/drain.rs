@@ -17,7 +17,50 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest wait for an election. Clients that are still held when their port closes get `CLUSTERDOWN`.
 const ELECTION_WAIT: Duration = Duration::from_secs(5);
 
+/// After this time the other servers have answered, so a longer wait is worth a warning.
+const POLL_TIME: Duration = Duration::from_secs(1);
+
 impl Node {
+    /// Keeps serving for up to `limit`, while an exit would cost a shard or the meta group its majority.
+    pub async fn await_safe_exit(&self, limit: Duration) {
+        let Some(me) = self.server().server_id.filter(|_| !limit.is_zero()) else { return };
+        self.0.peers.exit_poll.open();
+        let began = Instant::now();
+        let mut has_warned = false;
+        while self.is_needed(me) {
+            if began.elapsed() >= limit {
+                return tracing::warn!(
+                    "shutdown-quorum-wait has passed; stopping although a majority needs this server"
+                );
+            }
+            if began.elapsed() >= POLL_TIME && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    ?limit,
+                    "delaying the shutdown, because a majority needs this server; signal again to stop now"
+                );
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn is_needed(&self, me: ServerId) -> bool {
+        let shards = self.0.shards.all();
+        let mut groups = shards.iter().map(|shard| shard.group().clone()).chain(self.0.shards.meta_group());
+        groups.any(|group| {
+            let status = group.status().borrow().clone();
+            status.failed.is_none()
+                && group.voter_sets().iter().any(|voters| {
+                    let servers =
+                        voters.iter().filter_map(|voter| Some(ServerId(status.members.get(voter)?.server)));
+                    let present = Vec::from_iter(
+                        servers.clone().filter(|it| *it != me && self.0.peers.is_present(*it)),
+                    );
+                    servers.clone().any(|server| server == me)
+                        && self.0.peers.exit_poll.is_needed(me, voters.len(), &present, self.0.local.now())
+                })
+        })
+    }
+
     /// Announces the shutdown and transfers all leaderships. Then waits for up to `period`, as long as the
     /// server `has_clients` and other servers can serve them. [`Node::cancel_drain`] undoes the announcement.
     pub fn drain<'a>(

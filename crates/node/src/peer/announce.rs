@@ -132,6 +132,13 @@ impl Announcements {
             match reply {
                 Ok(reply) => {
                     self.peers.hear(to);
+                    if request.awaits_exit {
+                        self.peers.exit_poll.learn(
+                            to,
+                            reply.exit_facts.unwrap_or_default(),
+                            self.local.now(),
+                        );
+                    }
                     self.learn_recoveries(reply.recoveries);
                     self.addresses.hint(reply.moved);
                     self.clocks.learn(to, reply.wall_ms, asked_us);
@@ -171,6 +178,7 @@ impl Announcements {
             holdings: Some(self.budgets.holdings()),
             disk_free_bytes: self.placement.disk_free_bytes(),
             location: Some(self.addresses.own_claim()),
+            awaits_exit: self.peers.exit_poll.is_open(),
             stopping: self.views.is_stopping(me),
             unreachable: self.peers.unreachable(),
         }
@@ -231,6 +239,9 @@ impl Announcements {
         self.peers.learn_unreachable(from, &request.unreachable);
         self.learn_recoveries(request.recoveries);
         self.views.learn_stopping(from, request.stopping);
+        if request.awaits_exit {
+            self.peers.exit_poll.learn_waiting(from);
+        }
         self.learn_leaders(&request.leaders, None);
         self.divergence.learn_notes(from, &request.notes);
         self.divergence.compare_topology(from, request.topology);
@@ -251,6 +262,10 @@ impl Announcements {
             sentinel_port: Some(introductions.own_port()),
             server_hex: self.local.identity().server_hex,
             wall_ms: self.local.wall_ms(),
+            exit_facts: request.awaits_exit.then(|| rpc::ExitFacts {
+                awaits_exit: self.peers.exit_poll.is_open(),
+                is_unready: !self.readiness.unready().is_empty(),
+            }),
             moved: self.addresses.moved(),
             disk_full: self.resources.is_disk_full(),
             memory_short: self.resources.room().memory_short,

@@ -28,11 +28,19 @@ pub(crate) struct Peers {
     shards: Arc<Shards>,
     host: Host,
     heard: Heard,
+    pub(crate) exit_poll: super::exit::ExitPoll,
 }
 
 impl Peers {
     pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, shards: Arc<Shards>, host: Host) -> Peers {
-        Peers { local, views, shards, host, heard: Heard::default() }
+        Peers {
+            local,
+            views,
+            shards,
+            host,
+            heard: Heard::default(),
+            exit_poll: super::exit::ExitPoll::default(),
+        }
     }
 
     /// Sends requests to other servers, apart from Raft's messages.

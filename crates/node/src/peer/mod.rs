@@ -5,6 +5,7 @@ pub(crate) mod announce;
 pub(crate) mod archive;
 pub(crate) mod console;
 pub(crate) mod endpoint;
+pub(crate) mod exit;
 pub(crate) mod foreign;
 pub(crate) mod forward;
 pub(crate) mod grpc;

@@ -184,7 +184,13 @@ pub(crate) fn backup(args: BackupArgs) -> Result<()> {
         eprintln!("kvorum: warning: the backup is complete but will not appear in the console: {why}")
     });
     let Some(keep) = args.keep else { return Ok(()) };
-    let removed = kvorum_backup::remove_old(&store, &backup, keep)?;
+    let kvorum_backup::ExpiredBackups { removed, immutable } =
+        kvorum_backup::remove_old(&store, &backup, keep)?;
+    if immutable > 0 {
+        print(&format!(
+            "Older backups that the container's immutability policy still keeps: {immutable}.\n"
+        ))?;
+    }
     print(&format!("Older backups removed: {removed}.\n"))
 }
 

@@ -79,8 +79,15 @@ impl Sources {
 
 /// Fails if a certificate's dates make handshakes fail. Returns warnings about the others.
 fn check_certificates(config: &Config, settings: &LiveSettings) -> Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    for (side, certificate) in settings.tls(config.peer_tls()?.as_deref()).certificates {
+    let tls = settings.tls(config.peer_tls()?.as_deref());
+    let mut warnings = Vec::from_iter(tls.gaps.iter().map(|gap| {
+        format!(
+            "TLS for {0}: the certificate lacks {1}, so {0} that verify it cannot connect",
+            gap.side.name(),
+            gap.need
+        )
+    }));
+    for (side, certificate) in tls.certificates {
         let text = format!("TLS for {}: {}. {}", side.name(), certificate.summary, certificate.remedy);
         if certificate.fails_handshakes() {
             bail!(text);

@@ -29,7 +29,7 @@ const RUNBOOKS: &str = "docs/backup.md docs/install.md docs/recovery.md docs/sec
 
 /// Suites of one kind start in this order, so the longest come first.
 pub(super) const SUITES: &[Suite] = &[
-    suite("quick", Quick, GateSmaller(650), 800, &[], &[]),
+    suite("quick", Quick, GateSmaller(650), 1100, &[], &[]),
     suite("peers", Target, Gate, 120, &[Redis, Redis8], &[DATA, CLIENTS, "crates/server/tests/"]),
     suite("protobuf", Target, Full, 100, &[], &["crates/proto/ tools/protobuf/"]),
     suite("rustdoc", Rustdoc, Full, 380, &[], &["crates/ jepsen/ tests/corpus/src/ tests/sim/src/ tools/"]),
@@ -238,7 +238,14 @@ pub(super) const SUITES: &[Suite] = &[
     suite("clients", Concurrent, Gate, 20, &[Redis, Python], &[CLIENTS, DATA, PYTHON]),
     suite("membership", Concurrent, Gate, 40, &[], &[REPLICATION, SERVER]),
     suite("handover", Concurrent, Full, 30, &[Python], &[CLIENTS, REPLICATION, PYTHON]),
-    suite("operate", Concurrent, Gate, 20, &[Redis, Python], &[REPLICATION, SERVER, MONITORING]),
+    suite(
+        "operate",
+        Concurrent,
+        Gate,
+        50,
+        &[Redis, Python, Openssl],
+        &[REPLICATION, SERVER, MONITORING, CLIENTS, "tests/transfer/ tests/e2e/transfer.rs"],
+    ),
     suite("partition", Concurrent, GateExcept(30, &["in_namespaces"]), 40, &[], &[REPLICATION]),
     suite(
         "sentinel",

@@ -37,7 +37,7 @@ pub(super) fn client(container: &str, variables: &Variables) -> Result<Client> {
         endpoint: account.endpoint,
         container: container.to_owned(),
     };
-    Ok(Client { objects: Box::new(objects), blob_deletion: Some(deletion), retry })
+    Ok(Client { objects: Box::new(objects), blob_deletion: Some(deletion), checksums: None, retry })
 }
 
 /// Sends Delete Blob. `object_store` deletes only through Blob Batch, and does not retry its failed subrequests.
@@ -62,10 +62,11 @@ impl BlobDeletion {
 
         let response = self.http.execute(request).await.map_err(failure)?;
         let status = response.status();
-        if status.is_success() || status == StatusCode::NOT_FOUND {
+        let code = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
+        // A directory that has just received a file is left for the next retention.
+        if status.is_success() || status == StatusCode::NOT_FOUND || code == Some("DirectoryIsNotEmpty") {
             return Ok(());
         }
-        let code = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
         let message = format!("DELETE returned {status} {}", code.unwrap_or_default());
         if status.is_server_error()
             || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)

@@ -4,8 +4,8 @@
 //! wanted number of replicas per shard) and the progress. The driver takes the first step that is possible, has it
 //! entered in the meta log, and asks again. So it does not matter which server drives, or drove before. The steps come
 //! to an end. Then no replica is joining or leaving, and a leaving server has no replica that could be on another
-//! server. After a server has settled in, no server has two replicas, or two preferred leaders, more than another, as far
-//! as the zones allow: no zone has more than its share of a shard if a move can change that.
+//! server. At level 4, or after a server has settled in, no server has two replicas, or two preferred leaders, more than another, as far
+//! as the zones and the operator's choices allow: no zone has more than its share of a shard if a move can change that.
 //!
 //! No step leaves a shard without a majority on servers that are up, and a replica goes only where it [fits](Fits).
 //!
@@ -13,14 +13,16 @@
 //! replica). For an even spread, all replicas count alike.
 
 mod leave;
+mod rebalance;
 
 pub use leave::{BlockedLeave, LeaveError, blocked_leaves, check_leave};
+pub use rebalance::is_rebalancing;
 
 use crate::{
     Feature, FeatureLevel, MetaCommand, REPLICAS_PER_SERVER, Replica, ReplicaId, ServerId, ServerState,
     Shard, ShardId, ShortageCause, Stage, Topology,
 };
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Largest number of voting members in the meta group.
 pub const META_VOTERS_MAX: usize = 5;
@@ -149,8 +151,8 @@ pub fn due(topology: &Topology, at_a_time: usize, fits: Fits<'_>) -> Vec<Step> {
         steps.extend(crowded(topology, &load));
         let settling = topology.servers.values().filter(|server| server.tenure == ServerState::Settling);
         let settling: Vec<ServerId> = settling.filter(|server| server.up).map(|server| server.id).collect();
-        if !settling.is_empty() && steps.is_empty() {
-            match levelling(topology, &load).or_else(|| preferring(topology)) {
+        if steps.is_empty() && (!settling.is_empty() || rebalance::runs_unasked(topology)) {
+            match rebalance::next_step(topology, &load) {
                 Some(step) => steps.push(step),
                 None if under_way == 0 => steps.extend(settling.into_iter().map(Step::Settle)),
                 None => {}
@@ -487,87 +489,6 @@ fn crowded(topology: &Topology, load: &Load) -> Vec<Step> {
         helps.then_some(Step::Move { shard: shard.id, old: old.id, server })
     });
     steps.collect()
-}
-
-/// Moves a replica from a server with more replicas to one with fewer.
-fn levelling(topology: &Topology, load: &Load) -> Option<Step> {
-    let leads = leads(topology);
-    let lead_count = |server: ServerId| leads.get(&server).copied().unwrap_or(0);
-    let mut full: Vec<(ServerId, usize)> =
-        load.replicas.iter().map(|(server, count)| (*server, *count)).collect();
-    full.sort_by_key(|&(server, count)| (std::cmp::Reverse(count), server));
-    let mut empty = full.clone();
-    empty.sort_by_key(|&(server, count)| (count, server));
-    for &(from, most) in &full {
-        for &(to, least) in empty.iter().filter(|(_, least)| least + 2 <= most) {
-            let _ = least;
-            let movable = topology.shards.iter().filter(|shard| is_quiet(shard));
-            let movable = movable.filter_map(|shard| {
-                let at = shard.replicas.iter().position(|replica| replica.server == from)?;
-                let keeps_zones = topology.neighbours_in(shard, to, Some(from))
-                    <= topology.neighbours_in(shard, from, None);
-                (keeps_zones && load.has_room(topology, to, shard)).then_some((shard, at))
-            });
-            // The replica is the shard's preferred leader if that evens out the preferred leaders too.
-            let wants_lead = lead_count(from) > lead_count(to);
-            if let Some((shard, at)) = movable.min_by_key(|(shard, at)| ((*at == 0) != wants_lead, shard.id))
-            {
-                return Some(Step::Move { shard: shard.id, old: shard.replicas[at].id, server: to });
-            }
-        }
-    }
-    None
-}
-
-/// Number of shards whose preferred leader is on each server that may get replicas.
-fn leads(topology: &Topology) -> BTreeMap<ServerId, usize> {
-    let mut leads: BTreeMap<ServerId, usize> =
-        topology.load().into_keys().map(|server| (server, 0)).collect();
-    for shard in &topology.shards {
-        if let Some(count) = leads.get_mut(&shard.replicas[0].server) {
-            *count += 1;
-        }
-    }
-    leads
-}
-
-/// Moves a preferred leader from a server with more of them to one with fewer. If the two servers share no shard, this
-/// takes several steps through other servers.
-fn preferring(topology: &Topology) -> Option<Step> {
-    let leads = leads(topology);
-    let mut shortest: Option<Vec<(ShardId, ReplicaId)>> = None;
-    for (&from, &most) in &leads {
-        // A breadth-first search: through which shards can a preferred leader pass from server to server?
-        let mut way: BTreeMap<ServerId, Option<(ServerId, ShardId, ReplicaId)>> =
-            BTreeMap::from([(from, None)]);
-        let mut queue = VecDeque::from([from]);
-        while let Some(at) = queue.pop_front() {
-            if leads[&at] + 2 <= most {
-                let mut path = Vec::new();
-                let mut end = at;
-                while let Some((before, shard, replica)) = way[&end] {
-                    path.push((shard, replica));
-                    end = before;
-                }
-                if shortest.as_ref().is_none_or(|shortest| path.len() < shortest.len()) {
-                    shortest = Some(path);
-                }
-                break;
-            }
-            for shard in topology.shards.iter().filter(|shard| shard.replicas[0].server == at) {
-                for replica in shard.replicas.iter().skip(1).filter(|replica| replica.stage.is_settled()) {
-                    if leads.contains_key(&replica.server) && !way.contains_key(&replica.server) {
-                        way.insert(replica.server, Some((at, shard.id, replica.id)));
-                        queue.push_back(replica.server);
-                    }
-                }
-            }
-        }
-    }
-    // The last change of the path comes first, so that no server has more preferred leaders in between than it had
-    // before.
-    let (shard, replica) = *shortest?.first()?;
-    Some(Step::Prefer { shard, replica })
 }
 
 #[cfg(test)]

@@ -1,3 +1,4 @@
+use super::rebalance::leads;
 use super::*;
 use crate::{Create, Durability, MetaMachine, Mode, NewServer, ObservedGroups};
 use proptest::prelude::*;
@@ -551,4 +552,73 @@ fn servers_swap_their_addresses_in_one_entry() {
     assert!(MetaCommand::Relocate { servers: servers.clone() }.applied_to(&topology).is_err());
     servers.insert(ServerId(2), one);
     assert_eq!(after(&topology, &MetaCommand::Relocate { servers }).servers[&ServerId(1)].location(), two);
+}
+
+fn upgraded(topology: &Topology) -> Topology {
+    after(
+        topology,
+        &MetaCommand::RaiseLevel { level: 4, servers: topology.servers.keys().copied().collect() },
+    )
+}
+
+/// The server stays down until its replicas are replaced, and then returns.
+fn returned(topology: &Topology, server: u64) -> Topology {
+    let replaced = driven(with_tenure(&down(topology, server), server, ServerState::Away)).0;
+    let back = after(&replaced, &MetaCommand::ServerUp { server: ServerId(server), up: true });
+    driven(with_tenure(&back, server, ServerState::Settled)).0
+}
+
+#[test]
+fn placement_becomes_even_after_a_return_and_after_growth() {
+    assert_balanced(&returned(&upgraded(&created(4, 4, 3)), 4));
+    let mut topology = upgraded(&created_in("abcabc", 3, 3));
+    for seed in 1..=9 {
+        topology = driven(after(&topology, &topology.next_shard(seed, &[]).unwrap())).0;
+        assert_balanced(&topology);
+        assert_eq!(due(&down(&topology, 1), 2), []);
+    }
+}
+
+#[test]
+fn spares_and_chosen_leaders_stay_until_they_are_reset() {
+    let mut old = joined(&created(3, 6, 3), ServerState::Settled);
+    let (shard, replica) = (ShardId(1), old.shards[1].replica_on(ServerId(1)).unwrap().id);
+    let mut new = joined(&upgraded(&created(3, 6, 3)), ServerState::Settled);
+    old = upgraded(&after(&old, &MetaCommand::Prefer { shard, replica }));
+    new = after(&new, &MetaCommand::ChooseLeader { shard, replica });
+    assert_eq!(due(&old, 2), []);
+    for topology in [old, new] {
+        let grown = driven(joined(&topology, ServerState::Settling)).0;
+        assert_eq!(grown.load()[&ServerId(4)], 0);
+        assert_eq!(returned(&grown, 1).shards[1].replicas[0].server, ServerId(1));
+        assert_balanced(&driven(after(&grown, &MetaCommand::ResetChoices)).0);
+    }
+}
+
+#[test]
+fn zone_tolerance_needs_three_zones_and_a_fitting_count() {
+    for (zones, replicas, expected) in [
+        ("a b c", 3, true),
+        ("a a b b", 3, false),
+        ("a b c", 2, false),
+        ("a a b c", 4, false),
+        ("a a b b c", 5, true),
+        ("a - -", 3, true),
+    ] {
+        let zones = Vec::from_iter(zones.split(' ').map(|zone| (zone != "-").then_some(zone)));
+        assert_eq!(crate::tolerates_zone_loss(&zones, replicas), expected, "{zones:?} {replicas}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+    #[test]
+    fn invariant_leaders_settle_in_their_zone(zones in "abc[abcd-]{0,4}", shards in 1..9_u16, lost in 1..4_u64) {
+        let choice = MetaCommand::ChooseLeaderZone { zone: Some("a".to_owned()) };
+        let topology = returned(&driven(after(&upgraded(&created_in(&zones, shards, 3)), &choice)).0, lost);
+        prop_assert!(topology.shards.iter().all(|shard| topology.zone_of(shard.replicas[0].server) == Some("a")));
+        let in_zone = leads(&topology).into_iter().filter(|(server, _)| topology.zone_of(*server) == Some("a"));
+        prop_assert!(spread(Vec::from_iter(in_zone.map(|(_, count)| count)).into_iter()) <= 1);
+        prop_assert_eq!(crowded_shards(&topology), 0);
+    }
 }

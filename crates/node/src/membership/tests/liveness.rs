@@ -319,3 +319,31 @@ async fn a_long_command_extends_the_write_timeout() {
     assert!(shard.with_outlet(|_| (&mut extended).now_or_never()).is_none());
     assert!(extended.await.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_server_waits_while_a_majority_needs_it() {
+    let mut town = Town::new(Durability::QuorumFsync).await;
+    let stop = |town: &Town, server, seconds| {
+        let node = town.node(server);
+        tokio::spawn(async move { node.await_safe_exit(Duration::from_secs(seconds)).await })
+    };
+    let pause = || sleep(Duration::from_secs(5));
+    pause().await;
+    let [first, second] = [1, 2].map(|server| stop(&town, server, 600));
+    pause().await;
+    assert!(first.is_finished() && !second.is_finished());
+    town.kill(1);
+    pause().await;
+    assert!(!second.is_finished() && town.set(1).await);
+    town.start(1).await;
+    pause().await;
+    assert!(second.is_finished());
+
+    town.kill(2);
+    let [impatient, patient] = [3, 600].map(|seconds| stop(&town, 1, seconds));
+    pause().await;
+    assert!(impatient.is_finished() && !patient.is_finished());
+    let last = stop(&town, 3, 600);
+    pause().await;
+    assert!(patient.is_finished() && last.is_finished());
+}

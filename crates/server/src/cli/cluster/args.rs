@@ -63,7 +63,7 @@ pub(crate) struct JoinArgs {
     /// Peer address of the new server, as reachable from --server
     #[arg(long, value_name = "HOST:PEERPORT")]
     pub(super) new: String,
-    /// Do not rebalance replicas and preferred leaders onto the new server
+    /// Keep the new server as a spare: do not rebalance replicas and preferred leaders onto it
     #[arg(long)]
     pub(super) no_rebalance: bool,
 }
@@ -80,6 +80,8 @@ pub(crate) struct LeaveArgs {
     /// Drop replicas that no other server can host, as long as each shard keeps at least one
     #[arg(long)]
     pub(super) fewer_replicas: bool,
+    #[command(flatten)]
+    pub(super) consent: super::placement::ZoneConsent,
 }
 
 /// Arguments of `kvorum cluster remove`.
@@ -91,6 +93,8 @@ pub(crate) struct RemoveArgs {
     /// ID of the failed server
     #[arg(long, value_name = "N")]
     pub(super) id: u64,
+    #[command(flatten)]
+    pub(super) consent: super::placement::ZoneConsent,
 }
 
 /// Arguments of `kvorum cluster secure`.
@@ -110,6 +114,8 @@ pub(crate) struct ReplicasArgs {
     /// Replicas per shard, including the leader; 0 keeps the current number
     #[arg(long, value_name = "N")]
     pub(super) count: u16,
+    #[command(flatten)]
+    pub(super) consent: super::placement::ZoneConsent,
 }
 
 /// Arguments of `kvorum cluster trust-log`.

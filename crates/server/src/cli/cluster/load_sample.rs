@@ -2,20 +2,11 @@
 //!
 //! Only a user at a terminal is asked. Scripts get a warning, and go on.
 
-use std::io::{BufRead as _, IsTerminal as _, Read as _, stderr, stdin, stdout};
-
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 use kvorum_node::{Reshard, ReshardPlan};
 
 /// Below this rate, the two-second sample leaves most slots without a command.
 const MIN_COMMANDS_PER_SECOND: u64 = 1000;
-
-const MAX_ANSWER_BYTES: u64 = 1024;
-
-/// Whether there is a user to ask.
-pub(super) fn is_interactive() -> bool {
-    stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
-}
 
 /// The warning for a plan by load that migrates slots although its sample is small.
 pub(super) fn warning(plan: &ReshardPlan) -> Option<String> {
@@ -31,10 +22,7 @@ pub(super) fn warning(plan: &ReshardPlan) -> Option<String> {
 
 /// Asks the user. Returns a request for exactly this plan, because another sample would give another one.
 pub(super) fn confirm(plan: &ReshardPlan, warning: &str) -> Result<Reshard> {
-    eprint!("{warning}\nMigrate anyway? [y/N] ");
-    let mut answer = String::new();
-    stdin().lock().take(MAX_ANSWER_BYTES).read_line(&mut answer).context("reading the answer")?;
-    ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "cancelled; no changes made");
+    super::prompt::confirm(&format!("{warning}\nMigrate anyway?"))?;
     let transfers =
         plan.moves.iter().map(|planned| (planned.transfer.slots.clone(), planned.transfer.target));
     Ok(Reshard::MoveSlots(transfers.collect()))

@@ -8,6 +8,7 @@ use kvorum_node::AdminError;
 
 use super::args::{HandoverArgs, JoinArgs, LeaveArgs, RemoveArgs, ReplicasArgs, TrustLogArgs};
 use super::overview::{Overview, ServerRow, overview};
+use super::placement::Reduction;
 use crate::cli::access::Admin;
 use crate::cli::output::print;
 
@@ -38,7 +39,8 @@ async fn warn_of_standalone(admin: &Admin, peer: &str) {
 }
 
 pub(super) async fn leave(admin: &Admin, args: &LeaveArgs) -> Result<()> {
-    let LeaveArgs { server, id, fewer_replicas } = args;
+    let LeaveArgs { server, id, fewer_replicas, consent } = args;
+    consent.obtain(admin, server, Reduction::WithoutServer(*id)).await?;
     match admin.connect(server).await?.leave(ServerId(*id), *fewer_replicas).await {
         Err(error @ AdminError::Rejected { .. })
             if !fewer_replicas && can_drop_replicas(admin, args).await =>
@@ -62,7 +64,8 @@ async fn can_drop_replicas(admin: &Admin, args: &LeaveArgs) -> bool {
         && shards.iter().any(|shard| shard.replicas.len() > 1 && shard.addr_on(args.id).is_some())
 }
 
-pub(super) async fn remove(admin: &Admin, RemoveArgs { server, id }: &RemoveArgs) -> Result<()> {
+pub(super) async fn remove(admin: &Admin, RemoveArgs { server, id, consent }: &RemoveArgs) -> Result<()> {
+    consent.obtain(admin, server, Reduction::WithoutServer(*id)).await?;
     admin.connect(server).await?.remove(ServerId(*id)).await?;
     print(&format!(
         "removing server {id}; its replicas will be rebuilt on servers with free capacity; see \
@@ -76,6 +79,7 @@ pub(super) async fn rebalance(admin: &Admin, server: &str) -> Result<()> {
 }
 
 pub(super) async fn set_replicas(admin: &Admin, args: &ReplicasArgs) -> Result<()> {
+    args.consent.obtain(admin, &args.server, Reduction::Replicas(args.count)).await?;
     admin.connect(&args.server).await?.want_replicas(args.count).await?;
     match args.count {
         0 => print("keeping the current number of replicas\n"),

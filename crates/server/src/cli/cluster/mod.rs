@@ -7,6 +7,8 @@ mod health;
 mod load_sample;
 mod members;
 mod overview;
+mod placement;
+mod prompt;
 mod recover;
 mod recover_shard;
 mod reshard;
@@ -62,6 +64,8 @@ pub(crate) enum Command {
     Replicas(ReplicasArgs),
     /// Set the replica that leads a shard while the cluster is healthy
     Prefer(HandoverArgs),
+    /// Set the zone that leads all shards while the cluster is healthy
+    PreferZone(placement::ZoneArgs),
     /// Show server versions, or finish a rolling upgrade
     Upgrade(upgrade::Args),
     /// Require TLS between servers; all of them must already have the cluster secret
@@ -86,6 +90,7 @@ impl Command {
             Command::Events(args) => return Some((&mut args.server, Scope::Server)),
             Command::TrustLog(args) => return Some((&mut args.server, Scope::Server)),
             Command::Handover(args) | Command::Prefer(args) => &mut args.server,
+            Command::PreferZone(args) => &mut args.cluster.server,
             Command::Status(args) => &mut args.server,
             Command::Join(args) => &mut args.server,
             Command::Leave(args) => &mut args.server,
@@ -126,6 +131,7 @@ pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) ->
             Command::Moves(args) => reshard::moves(admin, args).await,
             Command::Replicas(args) => members::set_replicas(admin, &args).await,
             Command::Prefer(args) => members::prefer(admin, &args).await,
+            Command::PreferZone(args) => placement::prefer_zone(admin, &args).await,
             Command::Upgrade(args) => print(&upgrade::run(admin, &args).await?),
             Command::Secure(args) => members::secure(admin, &args.server).await,
             Command::CorrectClock(args) => members::correct_clock(admin, &args.server).await,

@@ -27,6 +27,11 @@ pub(crate) struct Overview {
     pub(crate) shards: Vec<ShardRow>,
     /// Descriptions of the pending replica changes.
     pub(crate) to_do: Vec<String>,
+    /// The operator's choices of placement.
+    pub(crate) choices: kvorum_cluster::PlacementChoices,
+    /// The number of replicas that each shard should have.
+    #[serde(skip)]
+    pub(crate) wanted_replicas: usize,
     /// The active feature level.
     pub(crate) level: u16,
     /// Describes an unfinished upgrade.
@@ -189,6 +194,8 @@ impl From<ClusterStatus> for Overview {
             servers,
             shards,
             to_do: status.to_do,
+            choices: status.choices,
+            wanted_replicas: status.wanted_replicas.unwrap_or(kvorum_cluster::DEFAULT_REPLICAS).into(),
             level: status.level,
             upgrade: status.upgrade,
         }

@@ -171,7 +171,7 @@ pub(super) async fn rebalance(
     admin: &Admin,
     RebalanceArgs { plan: args, yes, .. }: RebalanceArgs,
 ) -> Result<()> {
-    if args.by == Some(Weight::Load) && !args.moves.dry_run && !yes && load_sample::is_interactive() {
+    if args.by == Some(Weight::Load) && !args.moves.dry_run && !yes && super::prompt::is_interactive() {
         let trial = ReshardRequest { dry_run: true, ..args.request(Reshard::Rebalance) };
         let plan = admin.connect(&args.moves.server).await?.reshard(trial).await?;
         if plan.moves.is_empty() {

@@ -75,6 +75,7 @@ fn table(overview: &Overview) -> String {
         }
     }
     columns(&mut text, &["shard", "slots", "term", "replica", "role", "applied", "lag"], rows);
+    text.push_str(&super::placement::describe(&overview.choices));
     for line in to_do.iter().chain(upgrade) {
         let _ = write!(text, "\n{line}");
     }
@@ -148,6 +149,8 @@ mod tests {
                 ],
             }],
             to_do: Vec::new(),
+            choices: Default::default(),
+            wanted_replicas: None,
             level: 2,
             upgrade: None,
             problems: None,

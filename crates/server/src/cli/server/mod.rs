@@ -173,6 +173,14 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
             // The client ports may have ended, and a future that has ended must not be polled again.
             break (failure, true);
         }
+        // SHUTDOWN is an operator's decision, whereas a signal may come from an orchestrator that knows no quorum.
+        let limit = Duration::from_secs(if asked { 0 } else { status.settings().shutdown_quorum_wait.get() });
+        tokio::select! {
+            biased;
+            () = node.await_safe_exit(limit) => {}
+            () = stop.received() => {}
+            why = node.failure() => break (Some(why.into()), true),
+        }
         tokio::select! {
             () = drain(&node, &status) => if control.commit(asked) { break (None, false) },
             _ = &mut clients => break (None, true),
