@@ -124,8 +124,12 @@ async fn lost_writes_begin_a_new_history_and_retention_deletes_the_old_one() -> 
     assert!(listing.contains("lost writes that were already archived"), "{listing}");
 
     let archive = place.join(format!("log-{}", cluster_id(&cluster)?));
-    let histories =
-        || -> Result<usize> { Ok(fs::read_dir(&archive)?.flatten().filter(|it| it.path().is_dir()).count()) };
+    let histories = || -> Result<usize> {
+        Ok(fs::read_dir(&archive)?
+            .flatten()
+            .filter(|it| it.path().is_dir() && it.file_name() != "cursors")
+            .count())
+    };
     assert_eq!(histories()?, 2);
     cluster.stop(1).await?;
     cluster.configure(1, &["backup-interval = 1"])?;

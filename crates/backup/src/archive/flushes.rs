@@ -34,6 +34,14 @@ pub(super) enum FlushScope {
     Unknown,
 }
 
+impl FlushScope {
+    pub(super) fn is_flushed_by(self, part: &Part<'_>) -> bool {
+        let mut scopes = Vec::new();
+        scan_part(part, &mut scopes);
+        scopes.contains(&self)
+    }
+}
+
 /// The commands' names in a packed command, behind their lengths.
 const PACKED_NAMES: [&[u8]; 2] = [b"\x08flushall", b"\x07flushdb"];
 
@@ -65,15 +73,10 @@ impl FlushScanner {
         let mut scopes = Vec::new();
         for part in entry.parts() {
             match &part {
-                Ok(Part::Command { db, argv }) => scan_command(*db, argv, &mut scopes),
-                Ok(Part::Effects(effects)) => {
-                    for record in records(effects).flatten() {
-                        scan_command(record.db, &record.argv, &mut scopes);
-                    }
-                }
                 Ok(Part::Chunk { offset, bytes, .. }) => scopes.extend(self.scan_chunk(*offset, bytes)),
                 Ok(Part::Guard { index: due, .. }) if *due != index => break,
-                _ => {}
+                Ok(part) => scan_part(part, &mut scopes),
+                Err(_) => {}
             }
         }
         let at_ms = self.offset.to_wall(entry.header.clock_ms);
@@ -107,6 +110,18 @@ fn mentions_flush(data: &[u8]) -> bool {
     memchr::memchr2_iter(b'u', b'U', data)
         .filter_map(|middle| data.get(middle.checked_sub(2)?..middle + 3))
         .any(|word| word.eq_ignore_ascii_case(b"flush"))
+}
+
+fn scan_part(part: &Part<'_>, scopes: &mut Vec<FlushScope>) {
+    match part {
+        Part::Command { db, argv } => scan_command(*db, argv, scopes),
+        Part::Effects(effects) => {
+            for record in records(effects).flatten() {
+                scan_command(record.db, &record.argv, scopes);
+            }
+        }
+        _ => {}
+    }
 }
 
 fn scan_command(db: u16, args: Args<'_>, scopes: &mut Vec<FlushScope>) {

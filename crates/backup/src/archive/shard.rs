@@ -1,6 +1,7 @@
 //! Applies the archived entries of one shard to its state machine, one segment at a time.
 
 use super::error::ArchiveError;
+use super::flushes::Flush;
 use super::history::History;
 use super::reader::SegmentReader;
 use super::record::Mark;
@@ -17,13 +18,15 @@ pub(super) struct ShardReplay<'a> {
     segments: SegmentReader<'a>,
     defragmenter: ReplayDefragmenter,
     last_applied: Option<Position>,
+    /// Of this flush's entry, only the commands before the flush are applied.
+    pub(super) undone: Option<Flush>,
 }
 
 impl<'a> ShardReplay<'a> {
     pub(super) fn new(history: &'a History<'a>, shard: &'a Shard, machine: ShardMachine) -> ShardReplay<'a> {
         let segments = SegmentReader::new(history, shard.group);
         let defragmenter = ReplayDefragmenter::default();
-        ShardReplay { history, shard, machine, segments, defragmenter, last_applied: None }
+        ShardReplay { history, shard, machine, segments, defragmenter, last_applied: None, undone: None }
     }
 
     pub(super) fn next_index(&self) -> u64 {
@@ -82,7 +85,10 @@ impl<'a> ShardReplay<'a> {
     fn apply(&mut self, name: &str, entry: &ArchivedEntry<'_>) -> Result<(), ArchiveError> {
         let Position { index, term, .. } = entry.position;
         self.defragmenter.before_entry(&mut self.machine, entry.data);
-        let outcome = match entry.data {
+        let before_flush = self.undone.filter(|flush| flush.index == index).and_then(|flush| {
+            Some(Entry::decode(entry.data).ok()?.truncated(|part| flush.scope.is_flushed_by(part)))
+        });
+        let outcome = match before_flush.as_deref().unwrap_or(entry.data) {
             [] => self.machine.advance(index, term),
             data => self.machine.apply(index, term, data, &mut Unobserved),
         };

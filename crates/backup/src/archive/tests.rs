@@ -7,7 +7,8 @@ use crate::manifest::{MANIFEST, Manifest};
 use crate::read::Backup;
 use crate::store::Store;
 use kvorum_cluster::{
-    Configure, EntryBuilder, Header, ShardMachine, SlotSet, Step, Topology, Unobserved, slots_of_shard,
+    BatchTag, Configure, EntryBuilder, Header, SessionPart, ShardMachine, SlotSet, Step, Topology,
+    Unobserved, slots_of_shard,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Budget, argv, lookup, slot_of};
@@ -379,6 +380,37 @@ fn undoing_a_flush_keeps_every_earlier_write() {
             cluster.recover("before-flush-1-1-1".parse().unwrap()).unwrap_err().contains("no such flush")
         );
     }
+}
+
+#[test]
+fn an_earlier_flush_of_one_shard_does_not_split_a_later_command() {
+    let mut cluster = Cluster::new(2);
+    for shards in [1..2, 0..2] {
+        for shard in shards {
+            cluster.append(shard, |entry| entry.command(0, &packed(&[b"FLUSHALL"])));
+        }
+        cluster.run(1);
+    }
+    let listing = Timeline::read(&cluster.store, CLUSTER).unwrap().to_string();
+    let target = listing.rsplit_once("--at ").unwrap().1.parse().unwrap();
+    assert_eq!(cluster.recover(target).unwrap().1, [1, 1]);
+}
+
+#[test]
+fn undoing_a_flush_keeps_the_earlier_writes_of_its_entry() {
+    let mut cluster = Cluster::new(1);
+    let pipeline: [&[&[u8]]; 3] =
+        [&[b"MSET", b"a", b"1", b"{a}", b"2"], &[b"FLUSHALL"], &[b"SET", b"b", b"3"]];
+    cluster.append(0, |entry| entry.session(SessionPart::Open { token: 1 }));
+    cluster.append(0, |entry| {
+        let tag = BatchTag { session: 1, lane: 0, number: 1, is_resp3: false };
+        entry.session(SessionPart::Batch { tag, parts: 3 });
+        pipeline.iter().fold(entry, |entry, words| entry.command(0, &packed(words)))
+    });
+    cluster.run(1);
+    let listing = Timeline::read(&cluster.store, CLUSTER).unwrap().to_string();
+    let target = listing.split_once("--at ").unwrap().1.parse().unwrap();
+    assert_eq!(cluster.recover(target).unwrap().1, [2]);
 }
 
 #[test]

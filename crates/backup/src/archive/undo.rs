@@ -1,4 +1,4 @@
-//! Replays each shard up to the entry of a flush, so that no write before it is lost.
+//! Replays each shard up to a flush, so that no write before it is lost.
 
 use super::error::{ArchiveError, Fault};
 use super::flushes::{Flush, FlushScope};
@@ -9,6 +9,7 @@ use crate::schedule::now_ms;
 use crate::store::concurrent::gather;
 use anyhow::Result;
 use kvorum_cluster::{Entry, Part};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Equal flushes of different shards within this time count as one command. It allows for a failover.
@@ -85,10 +86,11 @@ impl FlushCut {
     ) -> Result<(), ArchiveError> {
         let own = self.command.iter().find(|flush| flush.group == group);
         if let Some(flush) = own {
-            replay.apply_through(flush.index.saturating_sub(1), stops)?;
             if flush.scope != FlushScope::Unknown {
-                return Ok(());
+                replay.undone = Some(*flush);
+                return replay.apply_through(flush.index, stops);
             }
+            replay.apply_through(flush.index.saturating_sub(1), stops)?;
         }
         let marked = self.next.as_ref().and_then(|mark| mark.position_of(group)).filter(|_| own.is_none());
         let end = marked.map_or_else(|| replay.last_archived(), |position| Ok(position.index))?;
@@ -136,17 +138,30 @@ pub(super) fn flush_commands(history: &History<'_>) -> Result<(Vec<Vec<Flush>>, 
 /// Groups the shards' flushes by the client command that probably caused them, the earliest first.
 fn commands(mut flushes: Vec<Flush>) -> Vec<Vec<Flush>> {
     // Overlapping segments repeat flushes.
-    flushes.sort_unstable();
+    flushes.sort_unstable_by_key(|flush| (flush.scope, *flush));
     flushes.dedup();
-    let mut commands: Vec<Vec<Flush>> = Vec::new();
-    for flush in flushes {
-        let mut recent =
-            commands.iter_mut().rev().take_while(|command| flush.at_ms - command[0].at_ms <= SAME_FLUSH_MS);
-        let last_equal = recent.find(|command| command[0].scope == flush.scope);
-        match last_equal.filter(|command| command.iter().all(|other| other.group != flush.group)) {
-            Some(command) => command.push(flush),
-            None => commands.push(vec![flush]),
+    // Each flush starts as a command of its own. Neighbours are then joined, the closest in time first.
+    let mut bounds = BTreeSet::from_iter(0..=flushes.len());
+    let mut inner_bounds = Vec::from_iter(1..flushes.len());
+    inner_bounds.sort_by_key(|&bound| flushes[bound].at_ms.abs_diff(flushes[bound - 1].at_ms));
+    for bound in inner_bounds {
+        if let (Some(&start), Some(&end)) =
+            (bounds.range(..bound).next_back(), bounds.range(bound + 1..).next())
+            && may_be_one_command(&flushes[start..end])
+        {
+            bounds.remove(&bound);
         }
     }
+    let ranges = bounds.iter().zip(bounds.iter().skip(1));
+    let mut commands = Vec::from_iter(ranges.map(|(&start, &end)| flushes[start..end].to_vec()));
+    commands.sort_unstable();
     commands
+}
+
+fn may_be_one_command(flushes: &[Flush]) -> bool {
+    let first = flushes[0];
+    let mut groups = BTreeSet::new();
+    flushes.iter().all(|flush| {
+        flush.scope == first.scope && flush.at_ms - first.at_ms <= SAME_FLUSH_MS && groups.insert(flush.group)
+    })
 }

@@ -379,6 +379,27 @@ impl<'a> Entry<'a> {
         Entry { header, bytes: parts, parts }
     }
 
+    /// An entry that has the effect of the parts before the first one that `stops` accepts.
+    pub fn truncated(&self, stops: impl Fn(&Part<'_>) -> bool) -> Vec<u8> {
+        let mut rest = self.parts;
+        let mut kept_bytes = 0;
+        let mut batch_parts_left: u64 = 0;
+        while let Some(part) = take_part(&mut rest, self.header.feature_level).filter(|part| !stops(part)) {
+            kept_bytes = self.parts.len() - rest.len();
+            batch_parts_left = match part {
+                Part::Session(SessionPart::Batch { parts, .. }) => parts.min(rest.len() as u64),
+                _ => batch_parts_left.saturating_sub(1),
+            };
+        }
+        let mut entry = EntryBuilder::new(self.header);
+        entry.extend(&self.parts[..kept_bytes]);
+        // A batch must have as many parts as it has announced.
+        for _ in 0..batch_parts_left {
+            entry.session(SessionPart::Reply(crate::LoggedReply::Withheld));
+        }
+        entry.finish()
+    }
+
     /// The parts in order. An error is the last item.
     pub fn parts(&self) -> impl Iterator<Item = Result<Part<'a>, EntryError>> + use<'a> {
         let (bytes, level) = (self.bytes, self.header.feature_level);
