@@ -55,7 +55,7 @@ def late_write(world: World) -> None:
 
 
 def failover(world: World) -> None:
-    """A failover without replication IDs needs a flag, which does not accept an empty server."""
+    """A failover without replication IDs needs a flag, which does not accept a server that has lost its data."""
     target, managed = Kvorum(world, 1), ManagedMock(world, Redis(world, *NOTIFYING))
 
     def fail_over(*commands: str) -> None:
@@ -69,7 +69,7 @@ def failover(world: World) -> None:
     fail_over("MSET a 1 b 2")
     importer.finish("cannot be verified", "--accept-failover", code=1)
     importer = following(world, managed.url, target, "--accept-failover")
-    fail_over()
+    fail_over("SET new 1")
     importer.finish("different history", code=1)
     assert target.ask("EXISTS", "a", "b") == 2
     fail_over("MSET a 1 b 2")

@@ -105,6 +105,7 @@ pub(super) fn follow(
         claim: Arc::clone(claim),
         identity_leader: claim.target.leader(0),
         recorded_identity,
+        checked_failovers: 0,
         libraries: BTreeMap::new(),
         model: ShardModel::new(migration.router.value_limits, 1),
         replay,
@@ -133,6 +134,8 @@ struct Copier {
     identity_leader: Leader,
     /// The source's identity as the target has it.
     recorded_identity: String,
+    /// The number of unverified failovers after which the source still had most keys.
+    checked_failovers: u64,
     /// The libraries that this importer has copied.
     libraries: Libraries,
     /// Validates JSON and probabilistic values before they are sent.
@@ -163,7 +166,7 @@ impl Copier {
             self.replay.sink.settle()?;
             if used.elapsed() >= KEEPALIVE_INTERVAL {
                 self.migration.source.verify(self.master, connection)?;
-                self.record_identity()?;
+                self.record_identity(connection)?;
                 used = Instant::now();
             }
             if let Some(at) = pending.complete_at {
@@ -180,12 +183,13 @@ impl Copier {
         let source = &self.migration.source;
         let offset = source.verify(self.master, connection)?.offset().unwrap_or(0);
         source.with_identity(self.master, |identity| identity.copied_offset = offset);
-        self.record_identity()
+        self.record_identity(connection)
     }
 
     /// Lets an importer that resumes recognize the source.
-    fn record_identity(&mut self) -> Result<()> {
+    fn record_identity(&mut self, connection: &mut Connection) -> Result<()> {
         let identity = self.migration.source.with_identity(self.master, |identity| identity.encode());
+        self.check_unverified_failover(connection)?;
         if identity != self.recorded_identity {
             self.claim.record_source_identity(&mut self.identity_leader, self.master, &identity)?;
             self.recorded_identity = identity;
@@ -217,8 +221,39 @@ impl Copier {
         Ok(())
     }
 
+    /// `--accept-failover` must not mirror a server that has restarted without its data.
+    fn check_unverified_failover(&mut self, connection: &mut Connection) -> Result<()> {
+        let failovers = self.migration.source.accepted_failovers();
+        if failovers == self.checked_failovers {
+            return Ok(());
+        }
+        let mut copied = 0;
+        let mut missing = 0;
+        self.visit_copied_keys(|_, db, keys| {
+            copied += keys.len();
+            missing += missing_keys(connection, db, keys)?.len();
+            Ok(())
+        })?;
+        if 2 * missing > copied {
+            return Err(SourceError::HistoryChanged(connection.address.clone()).into());
+        }
+        self.checked_failovers = failovers;
+        Ok(())
+    }
+
     /// Removes the selected keys that were deleted on the master while the importer was not listening.
     fn remove_deleted(&mut self, connection: &mut Connection) -> Result<()> {
+        self.visit_copied_keys(|copier, db, keys| {
+            let missing = missing_keys(connection, db, keys)?;
+            copier.delete(connection, db, &missing)
+        })
+    }
+
+    /// Visits pages of the target's keys that belong to this master, with their database and names on the source.
+    fn visit_copied_keys(
+        &mut self,
+        mut visit: impl FnMut(&mut Copier, u32, Vec<Vec<u8>>) -> Result<()>,
+    ) -> Result<()> {
         self.replay.sink.settle()?;
         let migration = Arc::clone(&self.migration);
         let selection = migration.router.selection();
@@ -230,13 +265,7 @@ impl Copier {
                     let selected = page.iter().filter_map(|key| selection.to_source(target_db, key));
                     let mut keys: Vec<_> = selected.map(|(_, key)| key.to_vec()).collect();
                     keys.retain(|key| migration.source.slots.shard_of(key) == self.master);
-                    let missing = missing_keys(connection, db, keys)?;
-                    // `--accept-failover` must not mirror a server that has restarted without its data.
-                    let is_unverified = !missing.is_empty() && migration.source.accepted_failovers() > 0;
-                    if is_unverified && database_sizes(connection)?.is_empty() {
-                        return Err(SourceError::HistoryChanged(connection.address.clone()).into());
-                    }
-                    self.delete(connection, db, &missing)?;
+                    visit(self, db, keys)?;
                 }
             }
         }
