@@ -45,6 +45,11 @@ const CHANGES: &[(u16, &str)] = &[
     (4, "XREADGROUP on a full server delivers fewer entries instead of failing."),
     (4, "JSON searches work on larger documents, and JSON.CLEAR rejects a second path."),
     (4, "`kvorum cluster correct-clock` repairs shard clocks that are ahead of the servers' clocks."),
+    (
+        4,
+        "Replicas and leaders are rebalanced automatically. Empty servers and unevenly placed leaders stay as they are.",
+    ),
+    (4, "The log archive works in immutable buckets."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

@@ -25,19 +25,20 @@ impl PlacementChoices {
     pub(super) fn inferred_from(topology: &Topology) -> PlacementChoices {
         let empty =
             topology.servers.values().filter(|server| topology.replicas_on(server.id).next().is_none());
-        let share = topology.shards.len().div_ceil(topology.servers.len() - empty.clone().count());
         let leaders = topology.shards.iter().map(|shard| (shard.id, shard.replicas[0].server));
-        let mut led: BTreeMap<ServerId, usize> = BTreeMap::new();
+        let mut led: BTreeMap<ServerId, usize> =
+            topology.all_replicas().map(|(_, replica)| (replica.server, 0)).collect();
         for (_, server) in leaders.clone() {
             *led.entry(server).or_default() += 1;
         }
+        let fewest = led.values().copied().min().unwrap_or(0);
         let is_rebalancing = topology.servers.values().any(|server| server.tenure == ServerState::Settling);
         PlacementChoices {
             spares: empty
                 .filter(|server| server.tenure != ServerState::Settling)
                 .map(|server| server.id)
                 .collect(),
-            leaders: leaders.filter(|(_, server)| !is_rebalancing && led[server] > share).collect(),
+            leaders: leaders.filter(|(_, server)| !is_rebalancing && led[server] >= fewest + 2).collect(),
             leader_zone: None,
         }
     }

@@ -574,7 +574,10 @@ impl MetaCommand {
             }
             MetaCommand::ChooseLeaderZone { zone } => changed(topology, |layout| {
                 if let Some(name) = zone
-                    && layout.servers.values().all(|server| server.zone != *zone)
+                    && layout
+                        .servers
+                        .values()
+                        .all(|server| server.zone != *zone || layout.choices.spares.contains(&server.id))
                 {
                     return Err(MetaRefusal::UnknownZone(name.clone()));
                 }
@@ -691,7 +694,7 @@ pub enum MetaRefusal {
     ServerTwice(ServerId),
     #[error("there is no server {0}")]
     UnknownServer(ServerId),
-    #[error("no server is in zone {0:?}")]
+    #[error("no server is in zone {0:?}, or only spares, which `kvorum cluster rebalance` puts to use")]
     UnknownZone(String),
     #[error("there is no shard {0}")]
     UnknownShard(ShardId),

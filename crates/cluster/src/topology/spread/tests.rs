@@ -596,6 +596,14 @@ fn spares_and_chosen_leaders_stay_until_they_are_reset() {
 }
 
 #[test]
+fn a_server_that_was_relieved_of_leading_stays_so_after_the_upgrade() {
+    let old = created(3, 4, 3);
+    let replica = old.shards[2].replica_on(ServerId(2)).unwrap().id;
+    let topology = upgraded(&after(&old, &MetaCommand::Prefer { shard: ShardId(2), replica }));
+    assert_eq!(Vec::from_iter(leads(&driven(topology).0).into_values()), [2, 2, 0]);
+}
+
+#[test]
 fn zone_tolerance_needs_three_zones_and_a_fitting_count() {
     for (zones, replicas, expected) in [
         ("a b c", 3, true),
