@@ -172,7 +172,6 @@ async fn the_sentinel_port_is_counted_apart() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
     cluster.leader(0).await?;
     let (addr, sentinel) = (cluster.http_addr(1), cluster.sentinel_addr(1));
-    let mut admin = cluster.connect(1, 0).await?;
     let before = scrape(&addr).await?;
     assert_eq!(before.value("kvorum_sentinel_connected_clients", &[]), 0.0);
 
@@ -189,6 +188,8 @@ async fn the_sentinel_port_is_counted_apart() -> Result<()> {
     // One client connects and leaves, one exceeds `maxclients`, and one sends requests without reading the replies.
     drop(Connection::open(&sentinel).await?);
     has_clients(&mut cluster, &addr, (3.0, 2.0)).await?;
+    // A former leader closes its connections, so this one is opened after the handover.
+    let mut admin = cluster.connect(1, 0).await?;
     admin.call(&["CONFIG", "SET", "maxclients", "3"]).await?;
     let mut deaf = std::net::TcpStream::connect(&sentinel)?;
     deaf.set_write_timeout(Some(TIMEOUT))?;
