@@ -286,7 +286,7 @@ def expiry() -> None:
     serve("leaf.crt", "leaf.key", "middle.crt")
     reported("risk certificate-expired The root")
     serve("new.crt", "old.key", "middle.crt")
-    reported("advice certificate-expired The trusted")
+    reported("bad certificate-mismatch .* lacks a chain", "advice certificate-expired The trusted")
     redis("config", "set", "tls", "off")
     reported()
 

@@ -308,6 +308,11 @@ fn a_certificate_is_compared_with_its_predecessor() -> Result<()> {
 }
 
 #[test]
+fn a_rejected_peer_certificate_is_reported() -> Result<()> {
+    super::transfer::run("operations.peer_certificates")
+}
+
+#[test]
 fn a_missed_rotation_of_the_secret_is_reported() -> Result<()> {
     super::transfer::run("operations.secrets")
 }

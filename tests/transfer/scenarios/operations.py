@@ -10,21 +10,24 @@ from terminal import Terminal
 
 
 class Servers:
-    """One server for each zone letter, with its own copy of the secret. The first three are the seeds."""
+    """One server for each zone letter, with its own credentials. The first three are the seeds."""
 
     def __init__(self, world: World, zones: str, *flags: Any) -> None:
         self.world, self.zones, self.flags = world, zones, flags
         self.bases = [world.hundred_ports() for _ in zones]
         self.secrets = [world.file(b"1" * 64) for _ in zones]
-        self.access = ("--server", f"127.0.0.1:{self.bases[0] + 98}", "--cluster-secret-file", self.secrets[0])
+        self.access = ("--server", f"127.0.0.1:{self.bases[0] + 98}", *self.credentials(0))
         self.processes = [self.start(n) for n in range(len(zones))]
         wait("the cluster", lambda: [it["tenure"] for it in self.status().get("servers", [])] == ["settled"] * len(zones))
         self.wait_until_well()
 
+    def credentials(self, n: int) -> list[Any]:
+        return ["--cluster-secret-file", self.secrets[n]]
+
     def start(self, n: int) -> Process:
         seeds = ",".join(f"127.0.0.1:{base + 98}" for base in self.bases[:3])
         settings = ["--dir", f"data-{n}", "--base-port", self.bases[n], "--sentinel-port", 0, "--zone", self.zones[n]]
-        settings += ["--seeds", seeds, "--bootstrap", "cluster", "--cluster-secret-file", self.secrets[n]]
+        settings += ["--seeds", seeds, "--bootstrap", "cluster", *self.credentials(n)]
         return self.world.kvorum("server", *settings, *self.flags)
 
     def run(self, *words: Any) -> Process:
@@ -41,13 +44,33 @@ class Servers:
         return wait("health", lambda: (status := self.status()).get("health") == "well" and not status["to_do"] and status)
 
 
+class PkiServers(Servers):
+    def credentials(self, n: int) -> list[Any]:
+        return ["--tls-peer-cert-file", f"{n}.crt", "--tls-peer-key-file", f"{n}.key", "--tls-peer-ca-cert-file", "ca.crt"]
+
+
+def issue(world: World, file: object, options: str = "") -> None:
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 400"
+    command += f" -subj /CN={file} -keyout {file}.key -out {file}.crt {options}"
+    subprocess.run(command.split(), cwd=world.dir, check=True, capture_output=True)
+
+
+def peer_certificates(world: World) -> None:
+    """A server notices that its peers reject its client certificate."""
+    leaf = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+    issue(world, "ca")
+    for n in range(3):
+        issue(world, n, leaf)
+    servers = PkiServers(world, "abc")
+    issue(world, 1, f"{leaf} -addext extendedKeyUsage=serverAuth")
+    assert servers.problem("server 2 do not match those of servers 1 and 3")["kind"] == "peer-trust-mismatch"
+
+
 def certificates(world: World) -> None:
     """A lost name or purpose is an outage, also after a restart, until the operator accepts it."""
 
     def install(name: str, purpose: str) -> None:
-        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 400 -subj /CN=a -keyout a.key -out a.crt"
-        extensions = ["-addext", f"subjectAltName={name}", "-addext", f"extendedKeyUsage={purpose}"]
-        subprocess.run([*command.split(), *extensions], cwd=world.dir, check=True, capture_output=True)
+        issue(world, "a", f"-addext subjectAltName={name} -addext extendedKeyUsage={purpose}")
 
     tls = ("--tls", "required", "--tls-cert-file", "a.crt", "--tls-key-file", "a.key")
     install("IP:127.0.0.1", "serverAuth")

@@ -83,7 +83,7 @@ pub(crate) struct Report {
     pub(crate) retention_failure: Option<String>,
     /// Why the log archive is falling behind.
     pub(crate) archive_failure: Option<String>,
-    /// The servers whose credentials it rejects, with the reasons.
+    /// The servers with which its handshakes fail, with the reasons.
     pub(crate) rejected_peers: BTreeMap<u64, String>,
     /// Its setting `node-name`.
     pub(crate) node_name: Option<String>,

@@ -680,10 +680,10 @@ mod tests {
         assert_eq!(titles(&shared), ["Servers 1 and 3 share node a"]);
 
         let mut rotated = cluster([true; 3]);
-        for (server, rejected) in [(0, 2), (1, 1), (1, 3), (2, 2)] {
+        for (server, rejected) in [(1, 1), (1, 3)] {
             rotated.0[server].rejected_peers.insert(rejected, String::new());
         }
-        assert_eq!(titles(&rotated), ["The credentials of server 2 are rejected by servers 1 and 3"]);
+        assert_eq!(titles(&rotated), ["The credentials of server 2 do not match those of servers 1 and 3"]);
     }
 
     #[test]
