@@ -45,7 +45,8 @@ pub fn text() -> Result<String> {
             writeln!(file, "  {title}: {}", field("license"))?;
             let folder = Path::new(field("manifest_path")).parent().context("a folder")?;
             let mut texts = licence_texts(folder)?;
-            if texts.is_empty() {
+            // This crate is part of mimalloc, whose licence is in a subfolder.
+            if texts.is_empty() && field("name") != "libmimalloc-sys" {
                 texts.insert(notice_from_manifest(package)?);
             }
             add_nested_texts(folder, &mut texts)?;
@@ -103,4 +104,14 @@ fn licence_texts(folder: &Path) -> Result<BTreeSet<String>> {
         }
     }
     Ok(texts)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_linked_library_has_a_licence_text() {
+        let text = super::text().unwrap();
+        let (_, mimalloc) = text.split_once("======== libmimalloc-sys").unwrap();
+        assert!(mimalloc.lines().take(8).any(|line| line.contains("Microsoft")));
+    }
 }
