@@ -52,7 +52,7 @@ def hidden_writes(world: World) -> None:
         load = repeat(world, source, "INCR", "counter")
         world.importer(source.url, target, "--flush", "--once", "--compare", "none").finish(WRITTEN, code=1)
         load.kill()
-    world.importer(source.url, target, "--once").finish("a restart during the interruption", code=1)
+    world.importer(source.url, target, "--once").finish("a restart that lost data cannot be ruled out", code=1)
     world.importer(source.url, target, "--flush", "--once").finish("Compared 2 keys", "the only proof")
     assert target.ask("GET", "counter") == source.client.get("counter")
 
