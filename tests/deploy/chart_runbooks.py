@@ -81,7 +81,8 @@ def recover_shards(release: Release) -> None:
     # Neither server may rejoin before the other has lost its volume.
     release.tool("kubectl", "cordon", "--selector=kubernetes.io/hostname")
     for pod in lost:
-        follow(release, "Replace a volume", {"POD": pod})
+        # Without --now, the second server would stay for its shards' majority.
+        follow(release, "Replace a volume", {"POD": pod, "delete pod": "delete pod --now"})
     release.tool("kubectl", "uncordon", "--selector=kubernetes.io/hostname")
     for pod in lost:
         wait(f"{pod} runs", partial(release.kvorum, "healthcheck", pod=pod))

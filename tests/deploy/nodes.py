@@ -179,7 +179,8 @@ class Runner:
 
 
 def terminate(pod: Any) -> None:
-    run("docker", "stop", "-t", str(pod["spec"]["terminationGracePeriodSeconds"]), container_of(pod))
+    seconds = pod["metadata"].get("deletionGracePeriodSeconds") or pod["spec"]["terminationGracePeriodSeconds"]
+    run("docker", "stop", "-t", str(seconds), container_of(pod))
     run("docker", "rm", "--volumes", container_of(pod))
 
 

@@ -242,7 +242,7 @@ pub(super) const SUITES: &[Suite] = &[
         "operate",
         Concurrent,
         Gate,
-        50,
+        70,
         &[Redis, Python, Openssl],
         &[REPLICATION, SERVER, MONITORING, CLIENTS, "tests/transfer/ tests/e2e/transfer.rs"],
     ),
