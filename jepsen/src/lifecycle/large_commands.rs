@@ -18,7 +18,9 @@ const TAGS: [&str; 2] = ["{a}", "{b}"];
 const CLIENTS: usize = 6;
 const PACE: Duration = Duration::from_secs(2);
 
-const FILL: &str = "for i = 1, 150000 do redis.call('RPUSH', KEYS[1], i) if i <= 60000 then redis.call('SADD', KEYS[2], i) end end";
+/// Adds many elements per command, because a small server limits the size of a script's writes.
+const FILL: &str = "for first = 0, 149000, 1000 do local page = {} for i = 1, 1000 do page[i] = first + i end \
+    redis.call('RPUSH', KEYS[1], unpack(page)) if first < 60000 then redis.call('SADD', KEYS[2], unpack(page)) end end";
 const REPLACE_FILTER: &str = "redis.call('DEL', KEYS[1]) redis.call('BF.RESERVE', KEYS[1], 0.01, 4000000) \
     for i = 1, 5000 do redis.call('BF.ADD', KEYS[1], i) end";
 
