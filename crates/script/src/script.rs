@@ -10,8 +10,8 @@ use crate::machine::Machine;
 use crate::machine::debugger::Debugger;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
-use crate::value::text::{TEXT_BYTES, Text};
-use crate::value::{TableId, Value};
+use crate::value::text::Text;
+use crate::value::{TableId, Value, sizes};
 use crate::version::RedisVersion;
 
 const KILLED: &[u8] = b"Script killed by user with SCRIPT KILL...";
@@ -103,7 +103,7 @@ impl Program {
         let source = self.function.text.as_ref().map_or(0, |text| text.len());
         self.function.bytes()
             + source
-            + self.texts.iter().map(|text| text.bytes().len() + TEXT_BYTES).sum::<usize>()
+            + self.texts.iter().map(|text| text.bytes().len() + sizes::TEXT).sum::<usize>()
     }
 
     /// Starts a call with everything new, and ends it. `run` returns the value that becomes the reply. `name` stands in texts of errors.
@@ -269,7 +269,7 @@ impl Script {
         let mut machine = self.program.machine(&chunks, budget, host);
         let function = self.program.function(&machine);
         let lines = trim_line_end(source).split(|&byte| byte == b'\n');
-        let bytes = source.len() + 2 * lines.clone().count() * size_of::<&[u8]>();
+        let bytes = source.len() + sizes::DEBUGGED_LINE * lines.clone().count();
         if let Err(fault) = machine.heap.meter.afford(bytes) {
             return end(&mut machine, Err(fault), &self.sha);
         }

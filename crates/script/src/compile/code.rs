@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::bytecode::{LEFT_CONSTANT, Listing, NO_REGISTER, Note, RIGHT_CONSTANT};
 use crate::machine::meter::Meter;
 use crate::machine::op::{Arithmetic, Capture, Count, Function, Local, Op};
-use crate::value::{StringId, Value};
+use crate::value::{StringId, Value, sizes};
 
 /// The end of a list of jumps.
 pub(super) const NONE: u32 = u32::MAX;
@@ -212,7 +212,7 @@ impl<'m> Code<'m> {
 
     pub(super) fn emit(&mut self, op: Op) -> u32 {
         if let Some(listing) = &mut self.listing {
-            self.meter.take(size_of::<Note>());
+            self.meter.take(sizes::DUMP_NOTE);
             listing.notes.push(Note { line: self.line, ..std::mem::take(&mut listing.next) });
         }
         self.ops.push(op);

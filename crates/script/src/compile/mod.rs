@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use crate::machine::image::Image;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
-use crate::value::text::{TEXT_BYTES, Text, Texts};
-use crate::value::{StringId, TableId};
+use crate::value::text::{Text, Texts};
+use crate::value::{StringId, TableId, sizes};
 
 /// The reason why a source was not compiled.
 #[derive(Debug)]
@@ -110,7 +110,7 @@ pub(crate) fn dump(
     let mut listings = Vec::new();
     let chunk = match parser::parse(source, name, &mut pool, meter, Some(&mut listings)) {
         Ok(main) => {
-            meter.take(constants.texts.iter().map(|text| text.bytes().len() + TEXT_BYTES).sum());
+            meter.take(constants.texts.iter().map(|text| text.bytes().len() + sizes::TEXT).sum());
             let mut wanted = &main;
             while let Some(inner) = wanted.functions.iter().find(|inner| inner.ordinal >= function.ordinal) {
                 wanted = inner;

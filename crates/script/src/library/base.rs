@@ -5,8 +5,8 @@ use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
 use crate::value::number;
-use crate::value::text::{TEXT_BYTES, Text};
-use crate::value::{StringId, Value};
+use crate::value::text::Text;
+use crate::value::{StringId, Value, sizes};
 
 pub(crate) const FIELDS: Fields = &[
     ("_VERSION", Field::Text("Lua 5.1")),
@@ -385,7 +385,7 @@ fn compile_chunk(
     );
     impl Store for Constants<'_, '_> {
         fn add(&mut self, text: Text) -> StringId {
-            self.2.take(text.bytes().len() + TEXT_BYTES);
+            self.2.take(text.bytes().len() + sizes::TEXT);
             let id = self.0.add(text);
             self.1.push(id);
             id

@@ -6,7 +6,7 @@ use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
 use crate::value::heap::Callable;
 use crate::value::number;
-use crate::value::{TableId, Value};
+use crate::value::{TableId, Value, sizes};
 
 pub(crate) const FIELDS: Fields = &[
     ("_NAME", Field::Text("cjson")),
@@ -165,7 +165,7 @@ fn new(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let copy = machine.heap.new_table(0, FIELDS.len());
     let (is_separate, place) = (machine.heap.meter.is_watched(), machine.json_copies.len());
     if is_separate {
-        machine.heap.meter.hold(2 * size_of::<JsonSettings>());
+        machine.heap.meter.hold(sizes::JSON_SETTINGS);
         machine.json_copies.push(JsonSettings::default());
     }
     let image = machine.heap.image;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::{Machine, Values};
 use crate::value::heap::{Callable, Heap};
-use crate::value::{FunctionId, StringId, Value};
+use crate::value::{FunctionId, StringId, Value, sizes};
 
 const MAX_CAPTURES: usize = 32;
 /// Before Redis 8.6, a search fails when it has this many choices.
@@ -147,7 +147,7 @@ impl<'a> Matcher<'a> {
             return fail("pattern too complex");
         }
         if self.has_8_6 && self.spilled.len() == self.spilled.capacity() {
-            let bytes = 2 * size_of_val(self.spilled.as_slice());
+            let bytes = 2 * sizes::PATTERN_CHOICE * self.spilled.len();
             self.meter.afford(bytes)?;
             self.meter.pay(bytes / 16)?;
         }

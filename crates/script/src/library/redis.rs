@@ -8,7 +8,7 @@ use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Registration, Values};
 use crate::value::number;
-use crate::value::{TableId, Value};
+use crate::value::{TableId, Value, sizes};
 
 /// Available everywhere, also while a library is loaded.
 pub(crate) const fn logging(version: &'static str, number: u32) -> [(&'static str, Field); 7] {
@@ -261,7 +261,7 @@ fn table_to_reply(machine: &mut Machine, table: TableId, depth: usize) -> Result
         let mut place = 0;
         while let Some((next, key, value)) = machine.heap.table(map).from(place, &machine.heap.meter) {
             place = next;
-            machine.heap.meter.take(2 * size_of::<Reply>());
+            machine.heap.meter.take(2 * sizes::REPLY);
             pairs.push((to_reply(machine, key, depth)?, to_reply(machine, value, depth)?));
             machine.heap.check()?;
         }
@@ -272,7 +272,7 @@ fn table_to_reply(machine: &mut Machine, table: TableId, depth: usize) -> Result
         let mut place = 0;
         while let Some((next, key, _)) = machine.heap.table(set).from(place, &machine.heap.meter) {
             place = next;
-            machine.heap.meter.take(size_of::<Reply>());
+            machine.heap.meter.take(sizes::REPLY);
             items.push(to_reply(machine, key, depth)?);
             machine.heap.check()?;
         }
@@ -297,7 +297,7 @@ fn table_to_reply(machine: &mut Machine, table: TableId, depth: usize) -> Result
         if item.is_nil() {
             return Ok(Reply::Array(items));
         }
-        machine.heap.meter.take(size_of::<Reply>());
+        machine.heap.meter.take(sizes::REPLY);
         items.push(to_reply(machine, item, depth)?);
         machine.heap.check()?;
     }

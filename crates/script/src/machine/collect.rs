@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use super::coroutine::{Contents, Thread};
 use super::{Machine, Running};
 use crate::machine::meter::Fault;
-use crate::value::heap::{CALLABLE_BYTES, Callable, FREED_UPVALUE_BYTES, Slots, Upvalue};
+use crate::value::heap::{Callable, Slots, Upvalue};
 use crate::value::table::Table;
-use crate::value::text::{TEXT_BYTES, Text};
-use crate::value::{TableId, Value};
+use crate::value::text::Text;
+use crate::value::{TableId, Value, sizes};
 use crate::version::RedisVersion;
 
 /// About the memory of an idle interpreter in Redis, which a cycle of steps also has to pass.
@@ -291,7 +291,7 @@ impl Machine<'_, '_> {
         for (place, &is_used) in marks.strings.iter().enumerate() {
             if !is_used {
                 let text = std::mem::replace(&mut heap.texts.own[place], Text::new([]));
-                heap.meter.release(text.bytes().len() + TEXT_BYTES);
+                heap.meter.release(text.bytes().len() + sizes::TEXT);
                 heap.texts.free.push(place as u32);
             }
         }
@@ -306,13 +306,13 @@ impl Machine<'_, '_> {
         for (place, &is_used) in marks.functions.iter().enumerate() {
             if !is_used {
                 free(&mut heap.functions, place, Callable::Free);
-                heap.meter.release(CALLABLE_BYTES);
+                heap.meter.release(sizes::CALLABLE);
             }
         }
         for (place, &is_used) in marks.upvalues.iter().enumerate() {
             if !is_used {
                 free(&mut heap.upvalues, place, Upvalue::Closed(Value::Nil));
-                heap.meter.release(FREED_UPVALUE_BYTES);
+                heap.meter.release(sizes::UPVALUE);
             }
         }
         for (place, &is_used) in marks.threads.iter().enumerate() {

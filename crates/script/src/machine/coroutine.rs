@@ -4,7 +4,7 @@ use super::{Frame, MAX_DEPTH, Machine, Running, Values};
 use crate::machine::meter::Fault;
 use crate::machine::op::{Count, Op};
 use crate::value::heap::Upvalue;
-use crate::value::{ThreadId, Value};
+use crate::value::{ThreadId, Value, sizes};
 
 #[derive(Default)]
 pub(crate) struct Thread<'s> {
@@ -40,7 +40,7 @@ impl Paused<'_> {
     }
 
     fn bytes(&self) -> usize {
-        self.values.len() * size_of::<Value>() + self.frames.len() * size_of::<Frame>()
+        self.values.len() * sizes::VALUE + self.frames.len() * sizes::FRAME
     }
 }
 
@@ -71,8 +71,8 @@ impl<'s> Thread<'s> {
     /// Memory that it occupies.
     pub(super) fn bytes(&self) -> usize {
         match &self.state {
-            State::Waiting(paused) => THREAD_BYTES + paused.bytes(),
-            _ => THREAD_BYTES,
+            State::Waiting(paused) => sizes::THREAD + paused.bytes(),
+            _ => sizes::THREAD,
         }
     }
 
@@ -85,12 +85,9 @@ impl<'s> Thread<'s> {
     }
 }
 
-/// Memory of a coroutine beside its stack.
-const THREAD_BYTES: usize = 128;
-
 impl<'s> Machine<'s, '_> {
     pub(crate) fn new_thread(&mut self, function: Value) -> ThreadId {
-        self.heap.meter.take(THREAD_BYTES);
+        self.heap.meter.take(sizes::THREAD);
         ThreadId(self.threads.add(Thread { state: State::New(function), depth: 0, resumer: None }))
     }
 

@@ -3,9 +3,9 @@
 use super::{Frame, Machine, Values, WINDOW};
 use crate::machine::meter::Fault;
 use crate::machine::op::{Capture, Count, Op, byte_size};
-use crate::value::Value;
 use crate::value::heap::{Callable, Upvalue};
 use crate::value::table::identical;
+use crate::value::{Value, sizes};
 
 /// The registers of the function whose first one is at `base`.
 #[inline]
@@ -482,7 +482,7 @@ impl<'s> Machine<'s, '_> {
 
     fn set_list(&mut self, at: usize, count: usize, offset: usize) -> Result<(), Fault> {
         let Value::Table(id) = self.stack[at] else { unreachable!("a constructor makes a table") };
-        self.heap.meter.afford(count * size_of::<Value>())?;
+        self.heap.meter.afford(count * sizes::VALUE)?;
         self.heap.meter.pay(count / 4)?;
         self.heap.set_list(id, offset, &self.stack[at + 1..][..count]);
         Ok(())

@@ -32,7 +32,7 @@ use crate::machine::op::{Count, Function};
 use crate::value::heap::{Callable, Heap, Slots, Upvalue};
 use crate::value::number;
 use crate::value::text::Text;
-use crate::value::{FunctionId, TableId, ThreadId, Value};
+use crate::value::{FunctionId, TableId, ThreadId, Value, sizes};
 
 /// Registers that a function can name.
 const WINDOW: usize = 256;
@@ -138,7 +138,7 @@ impl<'s, 'h> Machine<'s, 'h> {
         meter: Meter,
         host: &'h mut dyn Host,
     ) -> Machine<'s, 'h> {
-        meter.take(FIRST_STACK * size_of::<Value>());
+        meter.take(FIRST_STACK * sizes::VALUE);
         Machine {
             heap: Heap::new(image, constants, meter),
             host,
@@ -468,7 +468,7 @@ impl<'s, 'h> Machine<'s, 'h> {
     #[cold]
     fn grow_stack(&mut self, needed: usize) -> Result<(), Fault> {
         let length = needed.max(self.stack.len() * 2);
-        let bytes = (length - self.stack.len()) * size_of::<Value>();
+        let bytes = (length - self.stack.len()) * sizes::VALUE;
         self.heap.meter.afford(bytes)?;
         self.heap.meter.take(bytes);
         self.stack.resize(length, Value::Nil);

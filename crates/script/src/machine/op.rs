@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::machine::powers::Powers;
-use crate::value::{StringId, Value};
+use crate::value::{StringId, Value, sizes};
 
 /// An instruction of eight bytes.
 #[derive(Clone, Copy, Debug)]
@@ -305,17 +305,14 @@ pub(crate) struct Function {
     pub(crate) ordinal: usize,
 }
 
-/// The accounted size of a [`Function`] itself. Frozen, because the costs of level 1 depend on it.
-const FUNCTION_BYTES: usize = 128;
-
 impl Function {
     /// Memory that it occupies, inner functions included.
     pub(crate) fn bytes(&self) -> usize {
-        FUNCTION_BYTES
-            + self.code.len() * (size_of::<Op>() + 4)
-            + self.constants.len() * size_of::<Value>()
-            + self.captures.len() * 8
-            + self.locals.len() * size_of::<Local>()
+        sizes::FUNCTION
+            + self.code.len() * sizes::INSTRUCTION
+            + self.constants.len() * sizes::VALUE
+            + self.captures.len() * sizes::CAPTURE
+            + self.locals.len() * sizes::LOCAL
             + self.functions.iter().map(Function::bytes).sum::<usize>()
     }
 }

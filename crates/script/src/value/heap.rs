@@ -6,8 +6,8 @@ use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
 use crate::machine::{Machine, Values};
 use crate::value::table::{Table, UnknownKey};
-use crate::value::text::{TEXT_BYTES, Text, Texts};
-use crate::value::{FunctionId, NativeId, StringId, TableId, ThreadId, Value};
+use crate::value::text::{Text, Texts};
+use crate::value::{FunctionId, NativeId, StringId, TableId, ThreadId, Value, sizes};
 
 /// Room for new objects that stays between two calls.
 const SPARE_PLACES: usize = 256;
@@ -91,9 +91,6 @@ pub(crate) enum Upvalue {
     Closed(Value),
 }
 
-/// Memory of a captured variable with its places in closures.
-const UPVALUE_BYTES: usize = 32;
-
 pub(crate) struct Heap<'s> {
     pub(crate) image: &'s Image,
     pub(crate) meter: Meter,
@@ -173,7 +170,7 @@ impl<'s> Heap<'s> {
     /// Makes a string. Callers with long ones ask [`Meter::afford`] before they make the bytes.
     pub(crate) fn string(&mut self, bytes: impl Into<Box<[u8]>>) -> StringId {
         let text = Text::new(bytes);
-        self.meter.take(text.bytes().len() + TEXT_BYTES);
+        self.meter.take(text.bytes().len() + sizes::TEXT);
         self.texts.add(text)
     }
 
@@ -312,12 +309,12 @@ impl<'s> Heap<'s> {
     // Functions
 
     pub(crate) fn function(&mut self, callable: Callable<'s>) -> Value {
-        self.meter.take(size_of::<Callable>() + 16);
+        self.meter.take(sizes::CALLABLE);
         Value::Function(FunctionId(self.functions.add(callable)))
     }
 
     pub(crate) fn upvalue(&mut self, upvalue: Upvalue) -> u32 {
-        self.meter.take(UPVALUE_BYTES);
+        self.meter.take(sizes::UPVALUE);
         self.upvalues.add(upvalue)
     }
 
@@ -329,8 +326,3 @@ impl<'s> Heap<'s> {
 /// The table belongs to the libraries.
 #[derive(Debug)]
 pub(crate) struct ReadOnly;
-
-/// Memory that a freed function gives back.
-pub(crate) const CALLABLE_BYTES: usize = size_of::<Callable>() + 16;
-/// Memory that a freed captured variable gives back.
-pub(crate) const FREED_UPVALUE_BYTES: usize = UPVALUE_BYTES;

@@ -2,6 +2,7 @@
 
 pub(crate) mod heap;
 pub(crate) mod number;
+pub(crate) mod sizes;
 pub(crate) mod table;
 pub(crate) mod text;
 

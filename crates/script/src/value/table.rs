@@ -5,7 +5,7 @@
 
 use crate::machine::meter::Meter;
 use crate::value::text::{Texts, mix};
-use crate::value::{TableId, Value};
+use crate::value::{TableId, Value, sizes};
 
 /// Hash parts up to this size are searched from the front, without buckets.
 const SMALL: usize = 8;
@@ -34,9 +34,6 @@ pub(crate) struct Table {
     pub(crate) meta: Option<TableId>,
 }
 
-/// Memory that an empty table costs.
-pub(crate) const TABLE_BYTES: usize = size_of::<Table>();
-
 /// Where a key is stored.
 #[derive(Clone, Copy, Debug)]
 enum Place {
@@ -51,10 +48,10 @@ pub(crate) struct UnknownKey;
 impl Table {
     pub(crate) fn new(array: usize, hash: usize, meter: &Meter) -> Table {
         let mut table = Table::default();
-        meter.take(TABLE_BYTES);
+        meter.take(sizes::TABLE);
         if array > 0 {
             table.array = vec![Value::Nil; array];
-            meter.take(array * size_of::<Value>());
+            meter.take(array * sizes::VALUE);
         }
         if hash > 0 {
             table.allocate_hash(hash, meter);
@@ -64,7 +61,7 @@ impl Table {
 
     /// Memory that it occupies.
     pub(crate) fn bytes(&self) -> usize {
-        TABLE_BYTES + self.array.len() * size_of::<Value>() + hash_bytes(self.capacity)
+        sizes::TABLE + self.array.len() * sizes::VALUE + hash_bytes(self.capacity)
     }
 
     fn allocate_hash(&mut self, size: usize, meter: &Meter) {
@@ -213,10 +210,10 @@ impl Table {
                 self.array.reserve_exact(array - old_array);
             }
             self.array.resize(array, Value::Nil);
-            meter.take((array - old_array) * size_of::<Value>());
+            meter.take((array - old_array) * sizes::VALUE);
         } else {
             self.array.shrink_to_fit();
-            meter.release((old_array - array) * size_of::<Value>());
+            meter.release((old_array - array) * sizes::VALUE);
         }
         let entries = std::mem::take(&mut self.entries);
         meter.release(hash_bytes(self.capacity));
@@ -374,7 +371,7 @@ impl Table {
 }
 
 fn hash_bytes(capacity: usize) -> usize {
-    capacity * size_of::<Entry>() + if capacity > SMALL { capacity * 4 } else { 0 }
+    capacity * sizes::TABLE_ENTRY + if capacity > SMALL { capacity * 4 } else { 0 }
 }
 
 /// The place in an array part for a key, if it is a positive integer.

@@ -35,9 +35,6 @@ impl Text {
     }
 }
 
-/// Memory that a string costs beside its bytes.
-pub(crate) const TEXT_BYTES: usize = size_of::<Text>() + 16;
-
 /// Never zero. Only speed and the count of work depend on it, never an order; every byte counts, so similar strings do not collide.
 pub(crate) fn hash_bytes(bytes: &[u8]) -> u32 {
     let mut state = 0x9e37_79b9_7f4a_7c15 ^ bytes.len() as u64;

@@ -5,7 +5,7 @@ use crate::host::{Protocol, Reply};
 use crate::machine::Machine;
 use crate::machine::meter::Fault;
 use crate::value::heap::Heap;
-use crate::value::{TableId, Value, number};
+use crate::value::{TableId, Value, number, sizes};
 
 const MAX_DEPTH: usize = 10;
 
@@ -28,7 +28,7 @@ pub(super) fn value(heap: &Heap, value: Value, depth: usize, out: &mut Vec<u8>) 
 
 fn table(heap: &Heap, id: TableId, depth: usize, out: &mut Vec<u8>) -> Result<(), Fault> {
     let table = heap.table(id);
-    heap.meter.pay(table.bytes() / size_of::<Value>())?;
+    heap.meter.pay(table.bytes() / sizes::VALUE)?;
     let is_list = table
         .pairs()
         .zip(1u32..)
