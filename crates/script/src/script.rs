@@ -5,12 +5,12 @@ use crate::header::{self, Flags};
 use crate::host::{DebugConsole, Host, Reply};
 use crate::library;
 use crate::library::chunks::Chunks;
-use crate::library::redis::{one_line, sha1_hex, to_reply, trim_line_end, until_nul};
+use crate::library::redis::{one_line, sha1_hex, to_reply, trim_line_end};
 use crate::machine::Machine;
 use crate::machine::debugger::Debugger;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
-use crate::value::text::Text;
+use crate::value::text::{Text, until_nul};
 use crate::value::{TableId, Value, sizes};
 use crate::version::RedisVersion;
 

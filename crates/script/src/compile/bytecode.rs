@@ -22,7 +22,6 @@ const MAX_C: u32 = (1 << 9) - 1;
 const MAX_BX: u32 = (1 << 18) - 1;
 
 /// What a binary chunk needs beyond a [`Function`].
-#[derive(Default)]
 pub(super) struct Listing {
     /// Zero for a whole source.
     pub(super) first_line: u32,
@@ -30,18 +29,14 @@ pub(super) struct Listing {
     pub(super) uses_varargs: bool,
     /// One for each instruction.
     pub(super) notes: Vec<Note>,
-    /// The note of the instruction that is emitted next.
-    pub(super) next: Note,
 }
 
 /// What a binary chunk needs beyond an [`Op`].
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Note {
     /// The line at which it was emitted, before any correction.
     pub(super) line: u32,
     pub(super) constants: [u8; 2],
-    /// The register and the constant name of [`Op::SetGlobal`].
-    pub(super) global: (u8, u32),
     /// Whether it jumps to the end of an expression. Other jumps bypass a jump at their target.
     pub(super) ends_expression: bool,
 }
@@ -263,7 +258,7 @@ fn translate(op: Op, note: &Note, function: &Function, words: &mut Vec<u32>) {
         Op::GetUpvalue { a, upvalue } => words.push(Opcode::GetUpval.ab(a, upvalue)),
         Op::SetUpvalue { a, upvalue } => words.push(Opcode::SetUpval.ab(a, upvalue)),
         Op::GetGlobal { a, k } => words.push(Opcode::GetGlobal.abx(a, k)),
-        Op::SetGlobal => words.push(Opcode::SetGlobal.abx(note.global.0, note.global.1)),
+        Op::SetGlobal { a, k } => words.push(Opcode::SetGlobal.abx(a, k)),
         Op::GetIndex { a, b, c } => words.push(Opcode::GetTable.abc(a, b, c)),
         Op::GetField { a, b, k } => words.push(Opcode::GetTable.abc(a, b, constant(k))),
         Op::SetIndex { a, b, c } => words.push(Opcode::SetTable.abc(a, b, operand(c))),

@@ -1,5 +1,7 @@
 //! Splits a script into tokens. Texts of errors show the source of a token as Lua 5.1 does.
 
+use std::fmt;
+
 use super::{Failure, Pool};
 use crate::machine::meter::Meter;
 use crate::value::StringId;
@@ -15,6 +17,32 @@ pub(super) enum Token {
     Word(Word),
     /// Any other byte.
     Byte(u8),
+}
+
+impl Token {
+    /// The token that ends what this one begins.
+    pub(super) fn closer(self) -> Token {
+        match self {
+            Token::Byte(b'(') => Token::Byte(b')'),
+            Token::Byte(b'{') => Token::Byte(b'}'),
+            Token::Word(Word::Repeat) => Token::Word(Word::Until),
+            _ => Token::Word(Word::End),
+        }
+    }
+}
+
+/// How an error names a token that it expected.
+impl fmt::Display for Token {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match *self {
+            Token::Byte(byte) => return write!(out, "{}", char::from(byte)),
+            Token::Word(word) => word.text(),
+            Token::End => "<eof>",
+            Token::Name(_) => "<name>",
+            Token::Text(_) => "<string>",
+            Token::Number(_) => "<number>",
+        })
+    }
 }
 
 macro_rules! words {

@@ -1,21 +1,31 @@
-//! The compiler: one pass from source to instructions, without a syntax tree, so that no source can nest deeper than a fixed limit.
+//! The compiler: source → tokens → events → instructions. It builds no syntax tree and does not recurse, so no source can overflow the stack.
 //!
-//! - `lexer`: tokens;
-//! - `parser`: the grammar;
-//! - `code`: expressions, registers and jumps of one function;
+//! - `lexer`, `tokens`: tokens, and the position among them;
+//! - `grammar`, `parser`: the rules of the language, and the loop that applies them;
+//! - `event`: what the parser yields;
+//! - `generator`: instructions for events;
 //! - `bytecode`: the binary chunks of `string.dump`.
 
 mod bytecode;
-mod code;
+mod error;
+mod event;
+mod generator;
+mod grammar;
 mod lexer;
 mod parser;
+mod tokens;
 
 use std::collections::BTreeMap;
 
+use self::bytecode::Listing;
+use self::generator::{Generator, Target, Unit};
+use self::lexer::Lexer;
+use self::parser::Parser;
+use self::tokens::Tokens;
 use crate::machine::image::Image;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
-use crate::value::text::{Text, Texts};
+use crate::value::text::{Text, Texts, until_nul};
 use crate::value::{StringId, TableId, sizes};
 
 /// The reason why a source was not compiled.
@@ -90,7 +100,25 @@ pub(crate) fn compile(
     meter: &Meter,
 ) -> Result<Function, Failure> {
     let mut pool = Pool { image, globals, store, known: BTreeMap::new() };
-    parser::parse(source, name, &mut pool, meter, None)
+    translate(source, name, Target::Machine, &mut pool, meter).map(|(function, _)| function)
+}
+
+fn translate(
+    source: &[u8],
+    name: &[u8],
+    target: Target,
+    pool: &mut Pool,
+    meter: &Meter,
+) -> Result<(Function, Vec<Listing>), Failure> {
+    let Pool { image, globals, .. } = *pool;
+    let text = (image.version.has_8_6() && target == Target::Machine).then(|| source.into());
+    let unit = Unit { target, image, globals, meter, name: pool.intern(name), text };
+    let mut parser = Parser::new(Tokens::new(Lexer::new(source, short_name(name)), pool, meter)?);
+    let mut generator = Generator::new(&unit);
+    while let Some(event) = parser.next_event()? {
+        generator.accept(event, parser.tokens.consumed_line).map_err(|error| parser.tokens.failure(error))?;
+    }
+    Ok(generator.finish(parser.tokens.consumed_line)?)
 }
 
 /// A function as a binary chunk of Lua 5.1; `None` if the format cannot hold it. `name` is that of its source.
@@ -107,9 +135,8 @@ pub(crate) fn dump(
     let used_before = meter.memory_used();
     let mut constants = Constants::after(image);
     let mut pool = Pool { image, globals: None, store: &mut constants, known: BTreeMap::new() };
-    let mut listings = Vec::new();
-    let chunk = match parser::parse(source, name, &mut pool, meter, Some(&mut listings)) {
-        Ok(main) => {
+    let chunk = match translate(source, name, Target::Chunk, &mut pool, meter) {
+        Ok((main, listings)) => {
             meter.take(constants.texts.iter().map(|text| text.bytes().len() + sizes::TEXT).sum());
             let mut wanted = &main;
             while let Some(inner) = wanted.functions.iter().find(|inner| inner.ordinal >= function.ordinal) {
@@ -124,22 +151,23 @@ pub(crate) fn dump(
     Ok(chunk)
 }
 
-/// The name of a source in texts of errors, at most 79 bytes long: `=name` and `@name` are names, others are the source itself.
+/// How errors show the name of a source. `=label` keeps its beginning, `@path` its end, and anything else is code, of which a line is quoted.
 pub(crate) fn short_name(name: &[u8]) -> Vec<u8> {
-    const MAX: usize = 79;
-    let name = name.split(|&b| b == 0).next().unwrap_or_default();
-    match name {
-        [b'=', rest @ ..] => rest[..rest.len().min(MAX)].to_vec(),
-        [b'@', rest @ ..] => {
-            let limit = MAX + 1 - b" '...' ".len() - 1;
-            if rest.len() <= limit { rest.to_vec() } else { [b"...", &rest[rest.len() - limit..]].concat() }
+    const LABEL_BYTES: usize = 79;
+    const PATH_BYTES: usize = 72;
+    const CODE_BYTES: usize = 63;
+    let ellipsis =
+        |shown: &[u8], whole: &[u8]| if shown.len() < whole.len() { b"...".as_slice() } else { b"" };
+    match until_nul(name) {
+        [b'=', label @ ..] => label.iter().copied().take(LABEL_BYTES).collect(),
+        [b'@', path @ ..] => {
+            let end = path.rchunks(PATH_BYTES).next().unwrap_or_default();
+            [ellipsis(end, path), end].concat()
         }
-        source => {
-            let line = source.iter().position(|b| matches!(b, b'\n' | b'\r')).unwrap_or(source.len());
-            let limit = MAX + 1 - b" [string \"...\"] ".len() - 1;
-            let shown = line.min(limit);
-            let dots: &[u8] = if shown < source.len() { b"..." } else { b"" };
-            [b"[string \"", &source[..shown], dots, b"\"]"].concat()
+        code => {
+            let line = code.iter().copied().take_while(|byte| !b"\r\n".contains(byte));
+            let excerpt: Vec<u8> = line.take(CODE_BYTES).collect();
+            [b"[string \"", &excerpt[..], ellipsis(&excerpt, code), b"\"]"].concat()
         }
     }
 }

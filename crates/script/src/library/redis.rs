@@ -8,6 +8,7 @@ use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Registration, Values};
 use crate::value::number;
+use crate::value::text::until_nul;
 use crate::value::{TableId, Value, sizes};
 
 /// Available everywhere, also while a library is loaded.
@@ -301,11 +302,6 @@ fn table_to_reply(machine: &mut Machine, table: TableId, depth: usize) -> Result
         items.push(to_reply(machine, item, depth)?);
         machine.heap.check()?;
     }
-}
-
-/// Redis passes error and status messages on as C strings.
-pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
-    text.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
 pub(crate) fn trim_line_end(mut text: &[u8]) -> &[u8] {

@@ -132,7 +132,7 @@ impl<'s> Machine<'s, '_> {
                         };
                         r[usize::from(a)] = slowly!(self.global(name));
                     }
-                    Op::SetGlobal => slowly!(Err(self.fail_operator(READ_ONLY))),
+                    Op::SetGlobal { .. } => slowly!(Err(self.fail_operator(READ_ONLY))),
                     Op::GetIndex { a, b, c } => {
                         let (object, key) = (r[usize::from(b)], r[usize::from(c)]);
                         if let Value::Table(table) = object

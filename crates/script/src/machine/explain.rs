@@ -4,6 +4,7 @@ use super::{Frame, Machine, Running};
 use crate::compile::short_name;
 use crate::machine::meter::Fault;
 use crate::machine::op::{Function, Op};
+use crate::machine::origin::Origin;
 use crate::value::Value;
 
 impl<'s> Machine<'s, '_> {
@@ -60,8 +61,10 @@ impl<'s> Machine<'s, '_> {
     #[cold]
     pub(super) fn fail_operand(&mut self, what: &str, place: usize, value: Value) -> Fault {
         let kind = value.type_name();
-        let message = match self.name_of(place) {
-            Some((sort, name)) => format!("attempt to {what} {sort} '{name}' (a {kind} value)"),
+        let message = match self.origin_at(place) {
+            Some(origin) => {
+                format!("attempt to {what} {} '{}' (a {kind} value)", origin.kind(), origin.name(&self.heap))
+            }
             None => format!("attempt to {what} a {kind} value"),
         };
         self.fail_operator(message)
@@ -80,11 +83,9 @@ impl<'s> Machine<'s, '_> {
     #[cold]
     pub(crate) fn fail_argument(&mut self, mut index: usize, message: impl AsRef<[u8]>) -> Fault {
         let caller = self.frames.last().filter(|_| self.running == Running::Library);
-        let call = caller.and_then(|frame| self.name_called_by(frame));
-        let (is_method, name) = match &call {
-            Some((sort, name)) => (*sort == "method", name.as_str()),
-            None => (false, "?"),
-        };
+        let callee = caller.and_then(|frame| self.callee_of(frame));
+        let is_method = matches!(callee, Some(Origin::Method(_)));
+        let name = callee.map_or_else(|| "?".to_owned(), |callee| callee.name(&self.heap));
         // The object of a method call does not count.
         index -= usize::from(is_method);
         let mut text = if is_method && index == 0 {
@@ -134,111 +135,24 @@ impl<'s> Machine<'s, '_> {
         Some(place)
     }
 
-    /// The sort and the name of the variable whose value lies at a place of the stack.
-    fn name_of(&self, place: usize) -> Option<(&'static str, String)> {
-        if self.running != Running::Lua {
-            return None;
-        }
-        let frame = self.frames.last()?;
+    /// The origin of the value at a place of the stack.
+    fn origin_at(&self, place: usize) -> Option<Origin> {
+        let frame = self.frames.last().filter(|_| self.running == Running::Lua)?;
         let register = place.checked_sub(frame.base as usize)?;
         if register >= usize::from(frame.function.registers) {
             return None;
         }
-        self.register_name(frame.function, (frame.pc as usize).checked_sub(1)?, register)
+        Origin::of(register as u8, frame.function, frame.pc.checked_sub(1)?, &self.heap)
     }
 
-    /// The name by which the current instruction of a frame calls a function.
-    pub(super) fn name_called_by(&self, frame: &Frame) -> Option<(&'static str, String)> {
-        let pc = (frame.pc as usize).checked_sub(1)?;
-        match frame.function.code[pc] {
+    /// The origin of the function that the current instruction of a frame calls.
+    pub(super) fn callee_of(&self, frame: &Frame) -> Option<Origin> {
+        let pc = frame.pc.checked_sub(1)?;
+        match frame.function.code[pc as usize] {
             Op::Call { a, .. } | Op::TailCall { a, .. } | Op::ForEach { a, .. } => {
-                self.register_name(frame.function, pc, usize::from(a))
+                Origin::of(a, frame.function, pc, &self.heap)
             }
             _ => None,
         }
     }
-
-    fn register_name(
-        &self,
-        function: &Function,
-        pc: usize,
-        register: usize,
-    ) -> Option<(&'static str, String)> {
-        let name = |id| String::from_utf8_lossy(self.heap.bytes(id)).into_owned();
-        self.heap.meter.spend(pc / 4 + function.locals.len() / 4);
-        let visible =
-            |local: &&crate::machine::op::Local| (local.from as usize..local.to as usize).contains(&pc);
-        if let Some(local) = function.locals.iter().filter(visible).nth(register) {
-            return Some(("local", name(local.name)));
-        }
-        let text = |k: usize| match function.constants[k] {
-            Value::String(id) => name(id),
-            _ => "?".to_owned(),
-        };
-        match function.code[setter(function, pc, register)?] {
-            Op::Move { a, b } if b < a => self.register_name(function, pc, usize::from(b)),
-            Op::GetGlobal { k, .. } => Some(("global", text(k as usize))),
-            Op::GetIndex { .. } => Some(("field", "?".to_owned())),
-            Op::GetField { k, .. } => Some(("field", text(usize::from(k)))),
-            Op::Method { k, .. } => Some(("method", text(usize::from(k)))),
-            Op::GetUpvalue { upvalue, .. } => {
-                Some(("upvalue", name(function.capture_names[usize::from(upvalue)])))
-            }
-            // The compiler has looked up a library or one of its functions.
-            Op::Constant { k, .. } => {
-                let (sort, id) = self.heap.image.name_of(function.constants[k as usize])?;
-                Some((sort, name(id)))
-            }
-            _ => None,
-        }
-    }
-}
-
-/// The instruction that has set a register before another instruction. Jumps forward are followed, as Lua does it.
-fn setter(function: &Function, until: usize, register: usize) -> Option<usize> {
-    let (mut last, mut pc) = (None, 0);
-    while pc < until {
-        let op = function.code[pc];
-        let sets = match op {
-            Op::Nil { a, count } => (usize::from(a)..usize::from(a) + usize::from(count)).contains(&register),
-            Op::Method { a, .. } => register == usize::from(a) || register == usize::from(a) + 1,
-            Op::Call { a, .. } | Op::TailCall { a, .. } => register >= usize::from(a),
-            Op::Varargs { a, .. } => register >= usize::from(a),
-            Op::ForEach { a, .. } => register >= usize::from(a) + 2,
-            Op::Move { a, .. }
-            | Op::Constant { a, .. }
-            | Op::Bool { a, .. }
-            | Op::GetUpvalue { a, .. }
-            | Op::GetGlobal { a, .. }
-            | Op::GetIndex { a, .. }
-            | Op::GetField { a, .. }
-            | Op::NewTable { a, .. }
-            | Op::Arithmetic { a, .. }
-            | Op::ArithmeticConstant { a, .. }
-            | Op::Negate { a, .. }
-            | Op::Not { a, .. }
-            | Op::Length { a, .. }
-            | Op::Concat { a, .. }
-            | Op::Test { a, .. }
-            | Op::Closure { a, .. } => register == usize::from(a),
-            _ => false,
-        };
-        if sets {
-            last = Some(pc);
-        }
-        pc = match op {
-            Op::Jump { to }
-            | Op::Test { to, .. }
-            | Op::Equal { to, .. }
-            | Op::EqualConstant { to, .. }
-            | Op::Less { to, .. }
-            | Op::LessEqual { to, .. }
-                if to as usize > pc && to as usize <= until =>
-            {
-                to as usize
-            }
-            _ => pc + 1,
-        };
-    }
-    last
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::machine::meter::{Fault, Meter};
+use crate::machine::origin::Origin;
 use crate::machine::{Machine, Values};
 use crate::value::table::Table;
 use crate::value::text::{Text, Texts};
@@ -205,11 +206,6 @@ impl Image {
         self.strings.get(std::str::from_utf8(bytes).ok()?).copied()
     }
 
-    /// A library or another table of global variables, looked up when a source is compiled.
-    pub(crate) fn field_of(&self, globals: Option<TableId>, name: StringId) -> Value {
-        globals.map_or(Value::Nil, |globals| self.field(globals, name))
-    }
-
     /// A field of a table of the image.
     pub(crate) fn field(&self, table: TableId, name: StringId) -> Value {
         if name.0 as usize >= self.texts.len() {
@@ -225,15 +221,15 @@ impl Image {
     }
 
     /// Where a library or one of its functions is found, for the texts of errors.
-    pub(crate) fn name_of(&self, value: Value) -> Option<(&'static str, StringId)> {
+    pub(crate) fn origin_of(&self, value: Value) -> Option<Origin> {
         if !matches!(value, Value::Table(_) | Value::Native(_)) {
             return None;
         }
         self.tables.iter().enumerate().find_map(|(place, table)| {
-            let sort = if place as u32 == self.globals.0 { "global" } else { "field" };
+            let origin = if place as u32 == self.globals.0 { Origin::Global } else { Origin::Field };
             let mut fields = table.pairs().filter(|&(_, other)| crate::value::table::identical(value, other));
             match fields.next()? {
-                (Value::String(name), _) => Some((sort, name)),
+                (Value::String(name), _) => Some(origin(name)),
                 _ => None,
             }
         })

@@ -2,7 +2,7 @@
 //!
 //! - `execute`: the loop over the instructions;
 //! - `operate`: what operators do when their operands are not the usual ones, metamethods included;
-//! - `explain`: texts of errors, with places and names of variables;
+//! - `explain`, `origin`: texts of errors, with places and names of variables;
 //! - `collect`: the garbage collector;
 //! - `debugger`: breakpoints and stepping;
 //! - `coroutine`: functions that pause.
@@ -19,6 +19,7 @@ pub(crate) mod image;
 pub(crate) mod meter;
 pub(crate) mod op;
 mod operate;
+mod origin;
 pub(crate) mod powers;
 
 use crate::header::Flags;

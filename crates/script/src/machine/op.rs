@@ -39,8 +39,11 @@ pub(crate) enum Op {
         a: u8,
         k: u32,
     },
-    /// Always fails, because global variables cannot be changed.
-    SetGlobal,
+    /// Always fails, because global variables cannot be changed. The operands are only for binary chunks.
+    SetGlobal {
+        a: u8,
+        k: u32,
+    },
     GetIndex {
         a: u8,
         b: u8,
@@ -69,7 +72,7 @@ pub(crate) enum Op {
         b: u8,
         k: u16,
     },
-    /// The sizes of both parts as floating bytes (see [`size_byte`]).
+    /// The sizes of both parts (see [`size_byte`]).
     NewTable {
         a: u8,
         array: u8,
@@ -189,6 +192,30 @@ pub(crate) enum Op {
 }
 
 impl Op {
+    /// The register of its result, if that can be any register.
+    pub(crate) fn destination(&mut self) -> Option<&mut u8> {
+        match self {
+            Op::Move { a, .. }
+            | Op::Constant { a, .. }
+            | Op::Bool { a, .. }
+            | Op::GetUpvalue { a, .. }
+            | Op::GetGlobal { a, .. }
+            | Op::GetIndex { a, .. }
+            | Op::GetField { a, .. }
+            | Op::NewTable { a, .. }
+            | Op::Arithmetic { a, .. }
+            | Op::ArithmeticConstant { a, .. }
+            | Op::Negate { a, .. }
+            | Op::Not { a, .. }
+            | Op::Length { a, .. }
+            | Op::Concat { a, .. }
+            | Op::Test { a, .. }
+            | Op::Closure { a, .. }
+            | Op::Varargs { a, .. } => Some(a),
+            _ => None,
+        }
+    }
+
     /// Where it jumps, if it can.
     pub(crate) fn target(&mut self) -> Option<&mut u32> {
         match self {
@@ -308,31 +335,29 @@ pub(crate) struct Function {
 impl Function {
     /// Memory that it occupies, inner functions included.
     pub(crate) fn bytes(&self) -> usize {
+        self.own_bytes() + self.functions.iter().map(Function::bytes).sum::<usize>()
+    }
+
+    pub(crate) fn own_bytes(&self) -> usize {
         sizes::FUNCTION
             + self.code.len() * sizes::INSTRUCTION
             + self.constants.len() * sizes::VALUE
             + self.captures.len() * sizes::CAPTURE
             + self.locals.len() * sizes::LOCAL
-            + self.functions.iter().map(Function::bytes).sum::<usize>()
     }
 }
 
-/// A size as a byte: five bits of exponent and three of mantissa, rounded up. Constructors size their tables with it, as in Lua.
+/// Rounds a table size up to four significant bits, and numbers these sizes: 0 to 15, then eight for each doubling.
+/// Binary chunks contain the number, and `#` of a table with holes depends on the rounding.
 pub(crate) fn size_byte(size: usize) -> u8 {
-    let (mut mantissa, mut exponent) = (size, 0);
-    while mantissa >= 16 {
-        mantissa = mantissa.div_ceil(2);
-        exponent += 1;
-    }
-    if mantissa < 8 { mantissa as u8 } else { (exponent + 1) << 3 | (mantissa as u8 - 8) }
+    let doublings = (size / 8).checked_ilog2().unwrap_or(0);
+    (8 * doublings as usize + size.div_ceil(1 << doublings)) as u8
 }
 
-/// The size that [`size_byte`] stored.
+/// The size with this [number](size_byte).
 pub(crate) fn byte_size(byte: u8) -> usize {
-    match byte >> 3 {
-        0 => usize::from(byte),
-        exponent => usize::from(byte & 7 | 8) << (exponent - 1),
-    }
+    let doublings = (byte / 8).saturating_sub(1);
+    usize::from(byte - 8 * doublings) << doublings
 }
 
 #[cfg(test)]

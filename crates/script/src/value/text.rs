@@ -129,3 +129,8 @@ impl<'s> Texts<'s> {
         id.0.checked_sub(self.first).map(|place| place as usize)
     }
 }
+
+/// The part of a string that counts where Redis treats it as a C string.
+pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
+    text.split(|&byte| byte == 0).next().unwrap_or_default()
+}

@@ -156,9 +156,10 @@ impl Debugger<'_> {
             frames.iter().enumerate().rev().filter(|(_, frame)| frame.function.source == self.source)
         {
             let caller = frames[..index].last().filter(|_| !frame.is_tail && !frame.is_entry);
-            let name = caller.and_then(|caller| machine.name_called_by(caller));
+            let name =
+                caller.and_then(|caller| machine.callee_of(caller)).map(|callee| callee.name(&machine.heap));
             let word = if index + 1 == frames.len() { "In" } else { "From" };
-            self.log(format!("{word} {}:", name.as_ref().map_or("top level", |(_, name)| name)));
+            self.log(format!("{word} {}:", name.as_deref().unwrap_or("top level")));
             self.log_source_line(frame.function.lines[frame.pc.saturating_sub(1) as usize] as usize);
             machine.heap.meter.watch()?;
         }
