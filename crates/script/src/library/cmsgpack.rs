@@ -132,62 +132,81 @@ fn write_table(machine: &mut Machine, table: TableId, depth: usize, out: &mut Ve
 }
 
 fn unpack(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
-    read_all(machine, arguments, 0, 0)
+    Selection::ALL.unpack(machine, arguments)
 }
 
 fn unpack_one(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
-    let offset = machine.optional_integer(arguments, 1, 0)?;
-    read_all(machine, arguments, 1, offset)
+    Selection { count: 1, offset: machine.optional_integer(arguments, 1, 0)? }.unpack(machine, arguments)
 }
 
 fn unpack_limit(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
-    let limit = machine.check_integer(arguments, 1)?;
-    let offset = machine.optional_integer(arguments, 2, 0)?;
-    read_all(machine, arguments, limit, offset)
+    let count = machine.check_integer(arguments, 1)?;
+    Selection { count, offset: machine.optional_integer(arguments, 2, 0)? }.unpack(machine, arguments)
 }
 
-/// Reads values one after the other. The first result is where the next value begins, or -1 at the end; without a limit and an offset, all
-/// values are read, and there is no such result.
-fn read_all(machine: &mut Machine, arguments: Values, limit: i64, offset: i64) -> Result<usize, Fault> {
-    let text = machine.check_string(arguments, 0)?;
-    let bytes = machine.heap.bytes(text).to_vec();
-    let length = bytes.len();
-    let is_whole = limit == 0 && offset == 0;
-    // Errors show 32 bits of it.
-    let shown = offset as i32;
-    let (Ok(offset), Ok(limit)) = (usize::try_from(offset), usize::try_from(limit)) else {
-        let message = format!("Invalid request to unpack with offset of {shown} and limit of {length}.");
-        return Err(machine.fail(message));
+/// Up to `count` values, from a byte offset on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Selection {
+    count: i64,
+    offset: i64,
+}
+
+impl Selection {
+    /// Also when a script passes these numbers, they select everything.
+    const ALL: Selection = Selection { count: 0, offset: 0 };
+
+    fn unpack(self, machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
+        let input = machine.check_string(arguments, 0)?;
+        let input = machine.heap.bytes(input).to_vec();
+        let results = match self {
+            Selection::ALL => Reader { rest: &input }.values(machine, usize::MAX),
+            Selection { count: count @ 0.., offset: offset @ 0.. } => {
+                page(machine, &input, offset as usize, count as usize)
+            }
+            _ => Err(Failure::Negative),
+        };
+        let results = results.map_err(|failure| failure.throw(machine, self.offset as i32, input.len()))?;
+        machine.give_all(arguments, &results)
+    }
+}
+
+/// The offset of the next page, or -1 if there is none, followed by the values.
+fn page(machine: &mut Machine, input: &[u8], offset: usize, count: usize) -> Result<Vec<Value>, Failure> {
+    let mut reader = Reader { rest: input.get(offset..).ok_or(Failure::BeyondInput)? };
+    let values = reader.values(machine, count)?;
+    let next = match reader.rest.len() {
+        0 => -1.0,
+        unread => (input.len() - unread) as f64,
     };
-    if offset > length {
-        let message = format!("Start offset {shown} greater than input length {length}.");
-        return Err(machine.fail(message));
-    }
-    let mut reader = Reader { rest: &bytes[offset..] };
-    let mut values = Vec::new();
-    while !reader.rest.is_empty() && (is_whole || values.len() < limit) {
-        if values.len() >= super::MAX_RESULTS {
-            let message = "too many return values at once; use unpack_one or unpack_limit instead.";
-            return Err(machine.fail(message));
-        }
-        match reader.value(machine, 0) {
-            Ok(value) => values.push(value),
-            Err(Failure::Missing) => return Err(machine.fail("Missing bytes in input.")),
-            Err(Failure::Invalid) => return Err(machine.fail("Bad data format in input.")),
-            Err(Failure::Stopped(fault)) => return Err(fault),
-        }
-    }
-    if !is_whole {
-        let next = if reader.rest.is_empty() { -1.0 } else { (length - reader.rest.len()) as f64 };
-        values.insert(0, Value::Number(next));
-    }
-    machine.give_all(arguments, &values)
+    Ok([&[Value::Number(next)], &values[..]].concat())
 }
 
 enum Failure {
     Missing,
     Invalid,
+    Negative,
+    BeyondInput,
+    TooManyResults,
     Stopped(Fault),
+}
+
+impl Failure {
+    fn throw(self, machine: &mut Machine, offset: i32, length: usize) -> Fault {
+        match self {
+            Failure::Missing => machine.fail("Missing bytes in input."),
+            Failure::Invalid => machine.fail("Bad data format in input."),
+            // Redis reports the input's length as the limit.
+            Failure::Negative => machine
+                .fail(format!("Invalid request to unpack with offset of {offset} and limit of {length}.")),
+            Failure::BeyondInput => {
+                machine.fail(format!("Start offset {offset} greater than input length {length}."))
+            }
+            Failure::TooManyResults => {
+                machine.fail("too many return values at once; use unpack_one or unpack_limit instead.")
+            }
+            Failure::Stopped(fault) => fault,
+        }
+    }
 }
 
 impl From<Fault> for Failure {
@@ -201,6 +220,16 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Reads up to `count` values.
+    fn values(&mut self, machine: &mut Machine, count: usize) -> Result<Vec<Value>, Failure> {
+        let next = |index: usize| match self.rest {
+            [] => None,
+            _ if index == super::MAX_RESULTS => Some(Err(Failure::TooManyResults)),
+            _ => Some(self.value(machine, 0)),
+        };
+        (0..count).map_while(next).collect()
+    }
+
     fn bytes(&mut self, count: usize) -> Result<&'a [u8], Failure> {
         let (bytes, rest) = self.rest.split_at_checked(count).ok_or(Failure::Missing)?;
         self.rest = rest;

@@ -1,6 +1,6 @@
 //! The settings of `cjson`.
 
-/// Nested tables that the processor's stack can hold. Scripts may set a lower limit.
+/// The limit of nested tables. Scripts may set a lower limit.
 pub(super) const MAX_DEPTH: i64 = 1000;
 
 /// The settings of a call. They end with it.

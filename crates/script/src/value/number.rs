@@ -111,7 +111,7 @@ fn parse_hex(text: &[u8]) -> Option<(f64, usize)> {
 }
 
 /// White space of C: also the vertical tab and the form feed.
-pub(crate) fn is_space(byte: u8) -> bool {
+pub(crate) const fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
 

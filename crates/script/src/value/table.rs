@@ -3,6 +3,9 @@
 //! The sizes of both parts follow Lua's rules, because `#` of a table with holes depends on them. The order of `next` depends only on the
 //! operations on the table, never on hashes or addresses.
 
+use std::iter::successors;
+use std::ops::Range;
+
 use crate::machine::meter::Meter;
 use crate::value::text::{Texts, mix};
 use crate::value::{TableId, Value, sizes};
@@ -11,8 +14,8 @@ use crate::value::{TableId, Value, sizes};
 const SMALL: usize = 8;
 /// The end of a chain.
 const NONE: u32 = u32::MAX;
-/// The largest array part has 2^26 elements, as in Lua.
-const MAX_BITS: usize = 26;
+/// The largest array part, as in Lua.
+const MAX_ARRAY: usize = 1 << 26;
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
@@ -164,42 +167,28 @@ impl Table {
 
     /// Sizes both parts for the present keys and one more: the array part is the largest power of two of which more than half is used.
     fn grow(&mut self, extra: Value, texts: &Texts, meter: &Meter) {
-        // counts[b] is the number of integer keys in (2^(b-1), 2^b].
-        let mut counts = [0_usize; MAX_BITS + 1];
-        let mut integers = 0;
-        let mut total = 0;
         meter.spend(self.array.len() / 4 + self.entries.len());
-        for (index, value) in self.array.iter().enumerate() {
-            if !value.is_nil() {
-                counts[bits_of(index + 1)] += 1;
-                integers += 1;
-                total += 1;
+        let occupied = |values: &[Value]| values.iter().filter(|value| !value.is_nil()).count();
+        let index_of = |key: Value| if let Value::Number(number) = key { array_index(number) } else { None };
+        let hashed = self.entries.iter().filter(|entry| !entry.value.is_nil());
+        let mut hashed_indexes: Vec<usize> = hashed.clone().filter_map(|entry| index_of(entry.key)).collect();
+        let mut array = &self.array[..];
+        let mut in_array = occupied(array);
+        let keys = in_array + hashed.count() + 1;
+        // The keys that fit into a size justify the next power of two at most, so the size shrinks until it is justified.
+        let mut size = MAX_ARRAY;
+        loop {
+            in_array -= array.split_off(size..).map_or(0, occupied);
+            hashed_indexes.retain(|&index| index < size);
+            let fitting = in_array
+                + hashed_indexes.len()
+                + usize::from(index_of(extra).is_some_and(|index| index < size));
+            match fitting {
+                0 => return self.resize(0, keys, texts, meter),
+                _ if fitting > size / 2 => return self.resize(size, keys - fitting, texts, meter),
+                _ => size = fitting.next_power_of_two(),
             }
         }
-        let live = self.entries.iter().filter(|entry| !entry.value.is_nil());
-        for key in live.map(|entry| entry.key).chain([extra]) {
-            total += 1;
-            if let Value::Number(number) = key
-                && let Some(index) = array_index(number)
-                && index < 1 << MAX_BITS
-            {
-                counts[bits_of(index + 1)] += 1;
-                integers += 1;
-            }
-        }
-        let (mut size, mut in_array, mut sum) = (0, 0, 0);
-        for (bits, count) in counts.iter().enumerate() {
-            let power = 1_usize << bits;
-            if power / 2 >= integers {
-                break;
-            }
-            sum += count;
-            if sum > power / 2 {
-                size = power;
-                in_array = sum;
-            }
-        }
-        self.resize(size, total - in_array, texts, meter);
     }
 
     pub(crate) fn resize(&mut self, array: usize, hash: usize, texts: &Texts, meter: &Meter) {
@@ -239,45 +228,19 @@ impl Table {
         self.array[offset..last].copy_from_slice(items);
     }
 
-    /// A border, as `#` returns it.
+    /// `#`: an index that has a value or is zero, and is followed by nil.
+    ///
+    /// A table with holes has several. Which one is found depends on the indexes that are probed, so these are the same as in Lua 5.1
+    /// (see `LICENSE-LUA`).
     #[inline]
     pub(crate) fn length(&self, texts: &Texts, meter: &Meter) -> usize {
-        match self.array.last() {
-            Some(last) if last.is_nil() => {
-                // The array part begins with a value or is empty, and ends with nil.
-                let (mut below, mut above) = (0, self.array.len());
-                while above - below > 1 {
-                    let middle = below.midpoint(above);
-                    if self.array[middle - 1].is_nil() { above = middle } else { below = middle }
-                }
-                below
-            }
-            _ if self.capacity == 0 => self.array.len(),
-            _ => self.unbound_length(texts, meter),
-        }
-    }
-
-    /// The array part is full, so the border is in the hash part.
-    fn unbound_length(&self, texts: &Texts, meter: &Meter) -> usize {
-        let is_nil = |index: usize| self.get_number(index as f64, texts, meter).is_nil();
-        let (mut below, mut above) = (self.array.len(), self.array.len() + 1);
-        while !is_nil(above) {
-            below = above;
-            above *= 2;
-            if above > i32::MAX as usize {
-                // A table made to mislead the search.
-                let mut index = 1;
-                while !is_nil(index) {
-                    index += 1;
-                }
-                return index - 1;
+        match (&self.array[..], self.capacity) {
+            (array @ [.., Value::Nil], _) => border(0..array.len(), |index| !array[index - 1].is_nil()),
+            (array, 0) => array.len(),
+            (array, _) => {
+                border_after(array.len(), |index| !self.get_number(index as f64, texts, meter).is_nil())
             }
         }
-        while above - below > 1 {
-            let middle = below.midpoint(above);
-            if is_nil(middle) { above = middle } else { below = middle }
-        }
-        below
     }
 
     /// The key and value after `key`, in the order of the array part and then of insertion; `None` at the end.
@@ -381,9 +344,24 @@ fn array_index(number: f64) -> Option<usize> {
     if f64::from(integer) == number && integer > 0 { Some(integer as usize - 1) } else { None }
 }
 
-/// The smallest b with `index` ≤ 2^b.
-fn bits_of(index: usize) -> usize {
-    index.next_power_of_two().trailing_zeros() as usize
+/// Bisects a range whose start has a value or is zero, and whose end has none.
+#[inline]
+fn border(mut range: Range<usize>, has_value: impl Fn(usize) -> bool) -> usize {
+    while range.end - range.start > 1 {
+        let probe = range.start + (range.end - range.start) / 2;
+        range = if has_value(probe) { probe..range.end } else { range.start..probe };
+    }
+    range.start
+}
+
+/// A border at or after an index that has a value or is zero.
+#[inline(never)]
+fn border_after(start: usize, has_value: impl Fn(usize) -> bool) -> usize {
+    let ranges = successors(Some(start..start + 1), |range| Some(range.end..2 * range.end));
+    match ranges.take_while(|range| range.end < 1 << 31).find(|range| !has_value(range.end)) {
+        Some(range) => border(range, has_value),
+        None => (1..).take_while(|&index| has_value(index)).count(),
+    }
 }
 
 #[inline]

@@ -1,5 +1,7 @@
 //! The library `table`. Its functions see tables as they are, without metamethods.
 
+mod sort;
+
 use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
@@ -130,41 +132,45 @@ fn maxn(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
 
 fn insert(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let table = machine.check_table(arguments, 0)?;
-    let mut end = machine.heap.length(table) as i64 + 1;
-    let place = match arguments.count {
-        2 => end,
-        3 => {
-            let place = i64::from(machine.check_int(arguments, 1)?);
-            end = end.max(place);
-            machine.heap.meter.pay((end - place) as usize)?;
-            for index in (place + 1..=end).rev() {
-                let moved = get(machine, table, index - 1);
-                set(machine, table, index, moved)?;
-            }
-            place
+    let vacant = machine.heap.length(table) as i64 + 1;
+    match *machine.arguments(arguments) {
+        [_, value] => set(machine, table, vacant, value)?,
+        [_, _, value] => {
+            let index = machine.check_int(arguments, 1)?.into();
+            move_gap(machine, table, [vacant.max(index), index], value)?;
         }
         _ => return Err(machine.fail("wrong number of arguments to 'insert'")),
-    };
-    let value = machine.argument(arguments, arguments.count - 1);
-    set(machine, table, place, value)?;
+    }
     Ok(0)
 }
 
 fn remove(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let table = machine.check_table(arguments, 0)?;
-    let end = machine.heap.length(table) as i64;
-    let place = i64::from(machine.optional_integer(arguments, 1, end)? as i32);
-    if place < 1 || place > end {
-        return Ok(0);
+    let last = machine.heap.length(table) as i64;
+    match i64::from(machine.optional_integer(arguments, 1, last)? as i32) {
+        index @ 1.. if index <= last => {
+            let removed = get(machine, table, index);
+            move_gap(machine, table, [index, last], Value::Nil)?;
+            machine.give(arguments, removed)
+        }
+        _ => Ok(0),
     }
-    let removed = get(machine, table, place);
-    machine.heap.meter.pay((end - place) as usize)?;
-    for index in place..end {
-        let moved = get(machine, table, index + 1);
-        set(machine, table, index, moved)?;
+}
+
+/// Moves a gap to another index, by shifting the elements in between, and then fills it.
+fn move_gap(
+    machine: &mut Machine,
+    table: TableId,
+    [mut gap, to]: [i64; 2],
+    filling: Value,
+) -> Result<(), Fault> {
+    machine.heap.meter.pay(gap.abs_diff(to) as usize)?;
+    let direction = (to - gap).signum();
+    while gap != to {
+        set(machine, table, gap, get(machine, table, gap + direction))?;
+        gap += direction;
     }
-    set(machine, table, end, Value::Nil)?;
-    machine.give(arguments, removed)
+    set(machine, table, gap, filling)
 }
 
 fn sort(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
@@ -174,97 +180,6 @@ fn sort(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
         Value::Nil => None,
         _ => Some(check_function(machine, arguments, 1)?),
     };
-    Sort { table, order }.run(machine, 1, length)?;
+    sort::sort(machine, table, length, order)?;
     Ok(0)
-}
-
-/// Quicksort with the middle of three elements as pivot. Its comparisons come in the order of Lua's, because a script can see them, and
-/// an order function that contradicts itself decides what comes out.
-struct Sort {
-    table: TableId,
-    order: Option<Value>,
-}
-
-impl Sort {
-    fn is_less(&self, machine: &mut Machine, left: Value, right: Value) -> Result<bool, Fault> {
-        machine.heap.meter.pay(2)?;
-        match self.order {
-            Some(order) => Ok(machine.call_value(order, &[left, right])?.is_true()),
-            None => machine.less(left, right),
-        }
-    }
-
-    /// Exchanges two elements if the second is less than the first.
-    fn exchange(&self, machine: &mut Machine, first: i64, second: i64) -> Result<bool, Fault> {
-        let (a, b) = (get(machine, self.table, first), get(machine, self.table, second));
-        let is_wrong = self.is_less(machine, b, a)?;
-        if is_wrong {
-            set(machine, self.table, first, b)?;
-            set(machine, self.table, second, a)?;
-        }
-        Ok(is_wrong)
-    }
-
-    fn run(&self, machine: &mut Machine, mut low: i64, mut high: i64) -> Result<(), Fault> {
-        while low < high {
-            self.exchange(machine, low, high)?;
-            if high - low == 1 {
-                break;
-            }
-            let middle = (low + high) / 2;
-            if !self.exchange(machine, low, middle)? {
-                self.exchange(machine, middle, high)?;
-            }
-            if high - low == 2 {
-                break;
-            }
-            let pivot = get(machine, self.table, middle);
-            let free = machine.hold(pivot)?;
-            let other = get(machine, self.table, high - 1);
-            set(machine, self.table, middle, other)?;
-            set(machine, self.table, high - 1, pivot)?;
-            let (mut i, mut j) = (low, high - 1);
-            loop {
-                i += 1;
-                while {
-                    let value = get(machine, self.table, i);
-                    self.is_less(machine, value, pivot)?
-                } {
-                    if i > high {
-                        return Err(machine.fail("invalid order function for sorting"));
-                    }
-                    i += 1;
-                }
-                j -= 1;
-                while {
-                    let value = get(machine, self.table, j);
-                    self.is_less(machine, pivot, value)?
-                } {
-                    if j < low {
-                        return Err(machine.fail("invalid order function for sorting"));
-                    }
-                    j -= 1;
-                }
-                if j < i {
-                    break;
-                }
-                let (a, b) = (get(machine, self.table, i), get(machine, self.table, j));
-                set(machine, self.table, i, b)?;
-                set(machine, self.table, j, a)?;
-            }
-            machine.release(free);
-            let (a, b) = (get(machine, self.table, high - 1), get(machine, self.table, i));
-            set(machine, self.table, high - 1, b)?;
-            set(machine, self.table, i, a)?;
-            // The smaller part nests, so that the depth stays small.
-            if i - low < high - i {
-                self.run(machine, low, i - 1)?;
-                low = i + 1;
-            } else {
-                self.run(machine, i + 1, high)?;
-                high = i - 1;
-            }
-        }
-        Ok(())
-    }
 }
