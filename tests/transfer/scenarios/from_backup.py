@@ -290,6 +290,7 @@ def few_scripts(world: World) -> None:
     world.importer(location, cluster).finish("Restored 3,000 keys")
     statistics: list[Any] = [leader.info("commandstats") for leader in cluster.leaders()]
     assert sum(it["cmdstat_eval"]["calls"] for it in statistics) < 40, statistics
+    assert not any("cmdstat_restore" in it for it in statistics), "a string takes a single SET"
 
     store = ObjectStore(world, "s3")
     administer(world, cluster, "backup", "--to", store.url, env=store.env)

@@ -33,6 +33,11 @@ impl StoredKey<'_> {
         self.data.content().size()
     }
 
+    /// The value, if it is a string.
+    pub fn string(&self) -> Option<&[u8]> {
+        self.value().string().ok()
+    }
+
     /// The value as a payload for RESTORE.
     pub fn dump(&self) -> Vec<u8> {
         rdb::dump(self.value(), self.form, rdb::DumpFormat::native(self.rules), 0)

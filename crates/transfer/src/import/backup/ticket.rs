@@ -93,6 +93,25 @@ impl Ticket {
         self.writes.push(EncodedWrite { subject: subject.to_vec(), arguments });
     }
 
+    /// Adds the write of a string, which takes the server a single SET. An existing key is kept, unless it `replaces`.
+    pub(super) fn push_string(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expires_at_ms: Option<u64>,
+        replaces: bool,
+    ) {
+        let mode = if replaces { "set" } else { "add" };
+        let expires = expires_at_ms.map(|at| at.to_string()).unwrap_or_default();
+        let arguments = vec![mode.into(), key.to_vec(), expires.into(), value.to_vec()];
+        self.writes.push(EncodedWrite { subject: key.to_vec(), arguments });
+    }
+
+    /// The number of writes in the next step.
+    pub(super) fn writes(&self) -> usize {
+        self.writes.len()
+    }
+
     /// Reads the reply of a step. It has a letter for each write, or `!` and a message for one that failed.
     fn outcomes(&self, reply: &Reply) -> Result<Outcomes> {
         let text = match reply {

@@ -19,8 +19,10 @@ use crate::net::connection::integer;
 pub(super) const STEP_BYTES: usize = 512 << 10;
 /// What an argument costs a script, beside its bytes.
 const WORD_BYTES: usize = 32;
-/// Most keys of a batch. Clients wait while its scripts run.
-const BATCH_KEYS: usize = 512;
+/// Most keys of a batch. Its scripts are pipelined, and so share their log entries.
+const BATCH_KEYS: usize = 4096;
+/// Most keys of a script. Clients wait while it runs, and the server runs a slow one twice.
+const SCRIPT_KEYS: usize = 256;
 /// A script may always write this much.
 const SCRIPT_WRITE_BYTES: usize = 4 << 20;
 /// Beyond that, it may write this part of its shard's free memory.
@@ -37,8 +39,9 @@ pub(super) struct KeyWriter<'a> {
 #[derive(Default)]
 struct Batch {
     db: u32,
-    /// By shard.
-    tickets: BTreeMap<usize, Ticket>,
+    /// The tickets that take more keys, by shard.
+    open: BTreeMap<usize, Ticket>,
+    full: Vec<Ticket>,
     keys: usize,
     bytes: usize,
 }
@@ -61,18 +64,19 @@ impl<'a> KeyWriter<'a> {
         if db != self.batch.db || self.batch.keys >= BATCH_KEYS || self.batch.bytes >= STEP_BYTES {
             self.send_batch()?;
         }
-        let deadline = key.deadline_ms.unwrap_or(0).to_string();
-        let restore = vec![
-            "RESTORE".into(),
-            key.name.to_vec(),
-            deadline.into(),
-            key.dump(),
-            "REPLACE".into(),
-            "ABSTTL".into(),
-        ];
-        let write = self.write_of(key, vec![restore]);
         let shard = self.client.target().slots.owner(key.slot);
-        self.batch.tickets.entry(shard).or_insert_with(|| Ticket::new(key.slot)).push(key.name, write);
+        let mut ticket = self.batch.open.remove(&shard).unwrap_or_else(|| Ticket::new(key.slot));
+        match key.string() {
+            Some(value) => {
+                ticket.push_string(key.name, value, key.deadline_ms, self.condition == Condition::Always)
+            }
+            None => ticket.push(key.name, self.write_of(key, vec![restoration(key)])),
+        }
+        if ticket.writes() < SCRIPT_KEYS {
+            self.batch.open.insert(shard, ticket);
+        } else {
+            self.batch.full.push(ticket);
+        }
         self.batch.db = db;
         self.batch.keys += 1;
         self.batch.bytes += key.name.len() + key.value_bytes();
@@ -80,8 +84,9 @@ impl<'a> KeyWriter<'a> {
     }
 
     pub(super) fn send_batch(&mut self) -> Result<()> {
-        let Batch { db, tickets, .. } = std::mem::take(&mut self.batch);
-        self.outcomes += ticket::run_batch(self.client, db, tickets.into_values().collect())?;
+        let Batch { db, open, full, .. } = std::mem::take(&mut self.batch);
+        self.outcomes +=
+            ticket::run_batch(self.client, db, full.into_iter().chain(open.into_values()).collect())?;
         Ok(())
     }
 
@@ -129,6 +134,19 @@ impl<'a> KeyWriter<'a> {
     }
 }
 
+/// The RESTORE command for a key.
+fn restoration(key: &StoredKey<'_>) -> Vec<Vec<u8>> {
+    let mut words = vec![
+        "RESTORE".into(),
+        key.name.to_vec(),
+        key.deadline_ms.unwrap_or(0).to_string().into(),
+        key.dump(),
+        "REPLACE".into(),
+    ];
+    words.extend(key.deadline_ms.map(|_| "ABSTTL".into()));
+    words
+}
+
 fn is_split(key: &StoredKey<'_>) -> bool {
     key.value_bytes() > STEP_BYTES && !key.has_trimmed_bucket() && key.longest_rebuild_command() <= MAX_WORDS
 }
@@ -141,7 +159,10 @@ pub(super) fn require_permissions(
     key: &StoredKey<'_>,
 ) -> Result<()> {
     if !is_split(key) {
-        return permissions.require(router, db, &[b"RESTORE", key.name, b"0", b""]);
+        return match key.string() {
+            Some(_) => permissions.require(router, db, &[b"SET", key.name, b""]),
+            None => permissions.require(router, db, &[b"RESTORE", key.name, b"0", b""]),
+        };
     }
     let temporary = ticket::temporary_key(key.slot);
     permissions.require(router, db, &[b"RENAME", &temporary, key.name])?;
