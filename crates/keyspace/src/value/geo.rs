@@ -163,17 +163,6 @@ impl Square {
         spread(self.latitude) | spread(self.longitude) << 1
     }
 
-    /// The square so many squares to the east and to the north, around the edges of the map.
-    fn moved(self, (east, north): (i32, i32)) -> Square {
-        let last = (1 << self.steps) - 1;
-        let moved = |index: u32, by: i32| if by == 0 { index } else { index.wrapping_add_signed(by) & last };
-        Square {
-            longitude: moved(self.longitude, east),
-            latitude: moved(self.latitude, north),
-            steps: self.steps,
-        }
-    }
-
     /// The scores of its places.
     fn scores(self) -> Range<f64> {
         let shift = 2 * (STEPS - self.steps);
@@ -210,73 +199,82 @@ impl Area {
         is_inside.then_some(distance)
     }
 
-    /// The longitudes and the latitudes that the area may reach. Near a pole these are no limits, but the squares are chosen by them.
-    fn bounds(&self) -> (Range<f64>, Range<f64>) {
-        let (width, height) = match self.shape {
-            Shape::Circle { radius } => (radius, radius),
-            Shape::Box { width, height } => (width / 2.0, height / 2.0),
-        };
-        let Point { longitude, latitude } = self.centre;
-        let north = height / EARTH_RADIUS / DEGREE;
-        // The edge that is nearer to the pole is the longer one in degrees.
-        let edge = if latitude < 0.0 { latitude - north } else { latitude + north };
-        let east = width / EARTH_RADIUS / libm::cos(edge * DEGREE) / DEGREE;
-        (longitude - east..longitude + east, latitude - north..latitude + north)
-    }
-
-    /// The number of steps at which the centre's square and its neighbours cover the area in most cases.
-    fn steps(&self) -> u32 {
-        let mut reach = match self.shape {
-            Shape::Circle { radius } => radius,
+    /// Metres from the centre to the eastern edge, to the northern edge, and to the farthest point.
+    fn reach(&self) -> [f64; 3] {
+        match self.shape {
+            Shape::Circle { radius } => [radius; 3],
             Shape::Box { width, height } => {
-                let (x, y) = (width / 2.0, height / 2.0);
-                (x * x + y * y).sqrt()
+                let [east, north] = [width / 2.0, height / 2.0];
+                [east, north, (east * east + north * north).sqrt()]
             }
-        };
-        if reach == 0.0 {
-            return STEPS;
         }
-        let mut steps = -1i32;
-        while reach < MAP_EDGE {
-            reach *= 2.0;
-            steps += 1;
-        }
-        // Squares are narrower near the poles.
-        let latitude = self.centre.latitude.abs();
-        steps -= i32::from(latitude > 66.0) + i32::from(latitude > 80.0);
-        steps.clamp(1, STEPS.cast_signed()) as u32
     }
 
-    /// Ranges of scores that have all places of the area, in the order in which Redis visits them.
+    /// Ranges of scores that have all places of the area.
+    ///
+    /// The grid and the order of its squares decide the order of unsorted results, and which ones `COUNT … ANY` stores. So their
+    /// constants are those of Redis (see `LICENSE-REDIS`).
     pub(crate) fn scores(&self) -> Vec<Range<f64>> {
-        const MOVES: [(i32, i32); 9] =
-            [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
-        let (longitudes, latitudes) = self.bounds();
-        let longitude = |square: Square| LONGITUDES.part(square.longitude, square.steps);
-        let latitude = |square: Square| LATITUDES.part(square.latitude, square.steps);
-        let mut own = Square::of(self.centre, self.steps());
-        let is_covered = latitude(own.moved((0, 1))).1 >= latitudes.end
-            && latitude(own.moved((0, -1))).0 <= latitudes.start
-            && longitude(own.moved((1, 0))).1 >= longitudes.end
-            && longitude(own.moved((-1, 0))).0 <= longitudes.start;
-        if own.steps > 1 && !is_covered {
-            own = Square::of(self.centre, own.steps - 1);
-        }
-        let is_needed = |(east, north): (i32, i32)| {
-            let ((west_end, east_end), (south_end, north_end)) = (longitude(own), latitude(own));
-            own.steps < 2
-                || !(north < 0 && south_end < latitudes.start
-                    || north > 0 && north_end > latitudes.end
-                    || east < 0 && west_end < longitudes.start
-                    || east > 0 && east_end > longitudes.end)
+        const NEIGHBOURS: [(i32, i32); 8] =
+            [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
+        /// Beyond each of these latitudes, a square counts as half as wide.
+        const NARROWINGS: [f64; 2] = [66.0, 80.0];
+        let Point { longitude, latitude } = self.centre;
+        let [east, north, farthest] = self.reach();
+        let rows = Extent { axis: LATITUDES, centre: latitude, reach: north / EARTH_RADIUS / DEGREE };
+        // The edge that is nearer to the pole is the longer one in degrees.
+        let shrinkage = libm::cos((latitude.abs() + rows.reach) * DEGREE);
+        let columns =
+            Extent { axis: LONGITUDES, centre: longitude, reach: east / EARTH_RADIUS / shrinkage / DEGREE };
+
+        let narrowings = NARROWINGS.iter().filter(|&&limit| latitude.abs() > limit).count();
+        let half_side = |steps: u32| MAP_EDGE / f64::from(1 << steps << narrowings);
+        let steps = match (2..=STEPS).rfind(|&steps| half_side(steps) > farthest) {
+            Some(finest) if rows.is_within_neighbours(finest) && columns.is_within_neighbours(finest) => {
+                finest
+            }
+            Some(finest) => finest - 1,
+            None => 1,
         };
-        let needed = MOVES.into_iter().filter(|by| is_needed(*by));
-        let mut squares: Vec<Square> = needed.map(|by| own.moved(by)).collect();
-        // With the largest squares, the neighbours on two sides can be the same.
-        let mut others = squares.split_off(1);
-        others.dedup();
-        squares.append(&mut others);
-        squares.into_iter().map(Square::scores).collect()
+
+        let touched = |(x, y): (i32, i32)| {
+            Some(Square { longitude: columns.touched(x, steps)?, latitude: rows.touched(y, steps)?, steps })
+        };
+        let mut neighbours: Vec<Square> = NEIGHBOURS.into_iter().filter_map(touched).collect();
+        // With the largest squares, the neighbours on two sides are the same.
+        neighbours.dedup();
+        [Square::of(self.centre, steps)].into_iter().chain(neighbours).map(Square::scores).collect()
+    }
+}
+
+/// An area along one axis, in degrees. Near a pole the area can exceed it, but the squares are still chosen by it.
+struct Extent {
+    axis: Axis,
+    centre: f64,
+    reach: f64,
+}
+
+impl Extent {
+    /// The index of the centre's part for side 0, and of its neighbours for -1 and 1. These wrap around the map.
+    fn index(&self, side: i32, steps: u32) -> u32 {
+        let own = self.axis.index(self.centre, steps);
+        if side == 0 { own } else { own.wrapping_add_signed(side) % (1 << steps) }
+    }
+
+    /// How far the part with this index goes beyond the extent on one side.
+    fn margin(&self, index: u32, side: i32, steps: u32) -> f64 {
+        let (start, end) = self.axis.part(index, steps);
+        if side < 0 { (self.centre - self.reach) - start } else { end - (self.centre + self.reach) }
+    }
+
+    fn is_within_neighbours(&self, steps: u32) -> bool {
+        [-1, 1].into_iter().all(|side| self.margin(self.index(side, steps), side, steps) >= 0.0)
+    }
+
+    /// The [index](Self::index) for a side, unless the extent ends before that part. The coarsest grid is searched whole.
+    fn touched(&self, side: i32, steps: u32) -> Option<u32> {
+        let ends_before = side != 0 && steps > 1 && self.margin(self.index(0, steps), side, steps) > 0.0;
+        (!ends_before).then(|| self.index(side, steps))
     }
 }
 

@@ -342,32 +342,28 @@ fn tau(mut x: f64) -> f64 {
     }
 }
 
-/// Adds many elements to a dense and a sparse HyperLogLog and checks the estimates. Returns the fault.
+/// Checks each encoding against a plain array of registers, and that array's estimate against the true count. Returns the fault.
 pub(crate) fn self_test() -> Result<(), &'static str> {
-    const ELEMENTS: u64 = 100_000;
-    const STANDARD_ERROR: f64 = 1.04 / 128.0;
-    let (mut sparse, mut dense) = (empty(), empty());
-    make_dense(&mut dense).map_err(|Corrupt| "an empty one is corrupt")?;
-    let mut checkpoint = 10;
-    for element in 1..=ELEMENTS {
-        for bytes in [&mut sparse, &mut dense] {
-            raise(bytes, Mark::of(&element.to_le_bytes()), SPARSE_BYTES)
-                .map_err(|Corrupt| "an element made it corrupt")?;
-            outdate_estimate(bytes);
+    const TOLERANCE_PERCENT: u64 = 4;
+    // Dense from the start, sparse throughout, and converted on the way.
+    for (elements, sparse_bytes) in [(500_u64, 0), (500, SPARSE_BYTES), (50_000, SPARSE_BYTES)] {
+        let mut expected = Registers::default();
+        let mut encoded = empty();
+        for mark in (0..elements).map(|element| Mark::of(&element.to_le_bytes())) {
+            let register = &mut expected.0[mark.register];
+            *register = mark.value.max(*register);
+            raise(&mut encoded, mark, sparse_bytes).map_err(|Corrupt| "an element made it corrupt")?;
         }
-        if element == checkpoint {
-            if is_dense(&sparse) && element <= 1000 {
-                return Err("sparse encoding not used");
-            }
-            let estimates = [&sparse, &dense].map(|bytes| estimate(bytes));
-            if estimates[0] != estimates[1] {
-                return Err("dense/sparse disagree");
-            }
-            let error = estimates[0].map_or(u64::MAX, |estimate| estimate.abs_diff(element));
-            if error as f64 > (6.0 * STANDARD_ERROR * element as f64).ceil() {
-                return Err("Too big error");
-            }
-            checkpoint *= 10;
+        outdate_estimate(&mut encoded);
+        let mut decoded = Registers::default();
+        if decoded.merge(&encoded).is_err()
+            || decoded != expected
+            || estimate(&encoded) != Ok(expected.estimate())
+        {
+            return Err("an encoding changed the registers");
+        }
+        if 100 * expected.estimate().abs_diff(elements) > TOLERANCE_PERCENT * elements {
+            return Err("an estimate is too far off");
         }
     }
     Ok(())
