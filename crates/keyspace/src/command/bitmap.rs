@@ -10,7 +10,7 @@ use crate::{
         extend_to,
     },
 };
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 const BITFIELD_RO: Command = read("bitfield_ro", -2, bitfield_ro)
     .flags("fast")
@@ -222,26 +222,34 @@ fn bitpos(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     Ok(())
 }
 
+/// How many source keys an operation of BITOP takes, and how its error says that.
+type SourceRule = (RangeInclusive<usize>, &'static str);
+
+/// The name of an operation, and whether it needs the level of Redis 8.6.
+const OPERATIONS: &[(&str, bool, Operation, Option<SourceRule>)] = {
+    const SINGLE: Option<SourceRule> = Some((1..=1, "a single source key"));
+    const SEVERAL: Option<SourceRule> = Some((2..=usize::MAX, "at least two source keys"));
+    &[
+        ("AND", false, Operation::And, None),
+        ("ANDOR", true, Operation::AndOr, SEVERAL),
+        ("DIFF", true, Operation::Diff, SEVERAL),
+        ("DIFF1", true, Operation::Diff1, SEVERAL),
+        ("NOT", false, Operation::Not, SINGLE),
+        ("ONE", true, Operation::One, None),
+        ("OR", false, Operation::Or, None),
+        ("XOR", false, Operation::Xor, None),
+    ]
+};
+
 fn bitop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let operation = match args[1].to_ascii_lowercase().as_slice() {
-        b"and" => Operation::And,
-        b"or" => Operation::Or,
-        b"xor" => Operation::Xor,
-        b"not" => Operation::Not,
-        _ if !writer.rules().follows_8_6() => return Err(Error::SYNTAX),
-        b"diff" => Operation::Diff,
-        b"diff1" => Operation::Diff1,
-        b"andor" => Operation::AndOr,
-        b"one" => Operation::One,
-        _ => return Err(Error::SYNTAX),
+    let mut available = OPERATIONS.iter().filter(|(_, is_new, ..)| !is_new || writer.rules().follows_8_6());
+    let operation = match available.find(|(name, ..)| args[1].eq_ignore_ascii_case(name.as_bytes())) {
+        Some((name, _, _, Some((sources, rule)))) if !sources.contains(&args[3..].len()) => {
+            return Err(Error::owned(format!("ERR BITOP {name} must be called with {rule}.")));
+        }
+        Some((_, _, operation, _)) => *operation,
+        None => return Err(Error::SYNTAX),
     };
-    if operation == Operation::Not && args.len() != 4 {
-        return Err(Error::new("ERR BITOP NOT must be called with a single source key."));
-    }
-    if matches!(operation, Operation::Diff | Operation::Diff1 | Operation::AndOr) && args.len() < 5 {
-        let name = args[1].to_ascii_uppercase();
-        return Err(Error::quoting("ERR BITOP ", &name, " must be called with at least two source keys."));
-    }
     let result = {
         let reader = writer.reader();
         let operands = args[3..].iter().map(|key| Ok(read_bits(&reader, key)?.unwrap_or_default()));

@@ -21,6 +21,7 @@ mod listing;
 pub mod message;
 pub mod modules;
 mod number;
+mod options;
 mod partial_sort;
 pub mod precaution;
 mod probabilistic;

@@ -31,6 +31,16 @@ pub(super) fn least(text: &[u8], least: usize, error: &'static str) -> Result<us
     number.filter(|number| *number >= least).ok_or(Error::new(error))
 }
 
+/// Parses an integer; only a negative one gets this error.
+pub(super) fn natural(text: &[u8], error: &'static str) -> Result<usize, Error> {
+    usize::try_from(integer(text)?).map_err(|_| Error::new(error))
+}
+
+/// The two values of the option LIMIT.
+pub(super) fn offset_and_count(values: Args<'_>) -> Result<(i64, i64), Error> {
+    Ok((integer(values[0])?, integer(values[1])?))
+}
+
 /// The count of LPOP and similar commands.
 pub(super) fn count(text: &[u8]) -> Result<usize, Error> {
     least(text, 0, "ERR value is out of range, must be positive")

@@ -13,6 +13,7 @@ mod os;
 mod pattern;
 pub(crate) mod random;
 pub(crate) mod redis;
+mod register;
 mod string;
 mod structure;
 mod table;
@@ -65,7 +66,7 @@ const LIBRARIES: Libraries = Libraries {
     logging: &redis::logging("8.6.0", 0x0008_0600),
     calling: redis::CALLING,
     scripting: redis::SCRIPTING,
-    registering: redis::REGISTERING,
+    registering: register::FIELDS,
 };
 
 /// The most values that a function may return, as in Lua 5.1.

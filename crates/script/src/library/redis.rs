@@ -2,11 +2,10 @@
 
 use sha1::{Digest, Sha1};
 
-use crate::header::Flags;
 use crate::host::{Answer, Level, Protocol, Reply};
 use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
-use crate::machine::{Machine, Registration, Values};
+use crate::machine::{Machine, Values};
 use crate::value::number;
 use crate::value::text::until_nul;
 use crate::value::{TableId, Value, sizes};
@@ -47,9 +46,6 @@ pub(crate) const SCRIPTING: Fields = &[
     ("debug", Field::Function(debug)),
     ("replicate_commands", Field::Function(replicate_commands)),
 ];
-
-/// Available while a library is loaded.
-pub(crate) const REGISTERING: Fields = &[("register_function", Field::Function(register_function))];
 
 /// Nested tables in the reply of a script.
 const MAX_REPLY_DEPTH: usize = 1000;
@@ -444,124 +440,4 @@ fn debug(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
         debugger.log_values(machine, machine.arguments(arguments))?;
     }
     Ok(0)
-}
-
-// Functions
-
-/// `register_function(name, callback)`, or a table with named arguments.
-fn register_function(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
-    if machine.registered.is_none() {
-        let message = "redis.register_function can only be called on FUNCTION LOAD command";
-        return Err(machine.fail_reply(message));
-    }
-    let registration = match arguments.count {
-        1 => match machine.argument(arguments, 0) {
-            Value::Table(table) => named_registration(machine, table)?,
-            _ => {
-                return Err(machine.fail_reply(
-                    "calling redis.register_function with a single argument is only applicable to Lua table \
-                     (representing named arguments).",
-                ));
-            }
-        },
-        2 => {
-            let [name, callback] = [0, 1].map(|index| machine.argument(arguments, index));
-            let Some(name) = text_of(machine, name) else {
-                return Err(machine.fail_reply("first argument to redis.register_function must be a string"));
-            };
-            if !matches!(callback, Value::Function(_) | Value::Native(_)) {
-                let message = "second argument to redis.register_function must be a function";
-                return Err(machine.fail_reply(message));
-            }
-            Registration { name, callback, flags: Flags::default(), description: None }
-        }
-        _ => return Err(machine.fail_reply("wrong number of arguments to redis.register_function")),
-    };
-    if !crate::header::is_name(&registration.name) {
-        return Err(machine.fail_reply(crate::header::INVALID_NAME));
-    }
-    let registered = machine.registered.get_or_insert_default();
-    if registered.iter().any(|other| other.name == registration.name) {
-        return Err(machine.fail_reply("Function already exists in the library"));
-    }
-    machine.heap.meter.pay(registered.len())?;
-    registered.push(registration);
-    Ok(0)
-}
-
-fn text_of(machine: &Machine, value: Value) -> Option<Vec<u8>> {
-    let mut text = Vec::new();
-    machine.write(value, &mut text);
-    matches!(value, Value::String(_) | Value::Number(_)).then_some(text)
-}
-
-fn named_registration(machine: &mut Machine, table: TableId) -> Result<Registration, Fault> {
-    let (mut name, mut callback, mut flags, mut description) = (None, None, Flags::default(), None);
-    let mut place = 0;
-    while let Some((next, key, value)) = machine.heap.table(table).from(place, &machine.heap.meter) {
-        place = next;
-        let Some(mut key) = text_of(machine, key) else {
-            return Err(
-                machine.fail_reply("named argument key given to redis.register_function is not a string")
-            );
-        };
-        key.make_ascii_lowercase();
-        match key.as_slice() {
-            b"function_name" => match text_of(machine, value) {
-                Some(text) => name = Some(text),
-                None => {
-                    let message = "function_name argument given to redis.register_function must be a string";
-                    return Err(machine.fail_reply(message));
-                }
-            },
-            b"description" => match text_of(machine, value) {
-                Some(text) => description = Some(text),
-                None => {
-                    let message = "description argument given to redis.register_function must be a string";
-                    return Err(machine.fail_reply(message));
-                }
-            },
-            b"callback" => match value {
-                Value::Function(_) | Value::Native(_) => callback = Some(value),
-                _ => {
-                    let message = "callback argument given to redis.register_function must be a function";
-                    return Err(machine.fail_reply(message));
-                }
-            },
-            b"flags" => match value {
-                Value::Table(list) => flags = read_flags(machine, list)?,
-                _ => {
-                    let message = "flags argument to redis.register_function must be a table representing function flags";
-                    return Err(machine.fail_reply(message));
-                }
-            },
-            _ => return Err(machine.fail_reply("unknown argument given to redis.register_function")),
-        }
-    }
-    let Some(name) = name else {
-        return Err(machine.fail_reply("redis.register_function must get a function name argument"));
-    };
-    let Some(callback) = callback else {
-        return Err(machine.fail_reply("redis.register_function must get a callback argument"));
-    };
-    Ok(Registration { name, callback, flags, description })
-}
-
-fn read_flags(machine: &mut Machine, list: TableId) -> Result<Flags, Fault> {
-    let mut flags = Flags::default();
-    for index in 1.. {
-        let is_known = match machine.heap.get_index(list, index) {
-            Value::Nil => break,
-            Value::String(name) if machine.heap.image.version.has_8_6() => {
-                flags.set(&machine.heap.bytes(name).to_ascii_lowercase())
-            }
-            Value::String(name) => flags.set(machine.heap.bytes(name)),
-            _ => false,
-        };
-        if !is_known {
-            return Err(machine.fail_reply("unknown flag given"));
-        }
-        machine.heap.meter.pay(1)?;
-    }
-    Ok(flags)
 }

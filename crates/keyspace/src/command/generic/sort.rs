@@ -1,6 +1,7 @@
 //! SORT and SORT_RO.
 
 use super::{COMMANDS, number};
+use crate::command::options::{Keyword, apply_all, assign, keyword};
 use crate::value::HELD_MEMBER_BYTES;
 use crate::value::collect_within;
 use crate::{
@@ -29,49 +30,31 @@ struct Options<'a> {
     is_descending: bool,
     /// Whether texts are compared, not numbers.
     is_alphabetical: bool,
+    can_store: bool,
     destination: Option<&'a [u8]>,
     /// Whether a script gets the result, which it may store.
     is_for_script: bool,
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut rest: Args<'a>, can_store: bool) -> Result<Options<'a>, Error> {
-        let mut options = Options { limit: (0, -1), ..Options::default() };
-        while let [option, more @ ..] = rest {
-            rest = match (option.to_ascii_lowercase().as_slice(), more) {
-                (b"asc", more) => {
-                    options.is_descending = false;
-                    more
-                }
-                (b"desc", more) => {
-                    options.is_descending = true;
-                    more
-                }
-                (b"alpha", more) => {
-                    options.is_alphabetical = true;
-                    more
-                }
-                (b"limit", [offset, count, more @ ..]) => {
-                    options.limit = (number::integer(offset)?, number::integer(count)?);
-                    more
-                }
-                (b"store", [key, more @ ..]) if can_store => {
-                    options.destination = Some(key);
-                    more
-                }
-                (b"by", [pattern, more @ ..]) => {
-                    options.by = Some(pattern);
-                    options.keeps_order |= !pattern.contains(&b'*');
-                    more
-                }
-                (b"get", [pattern, more @ ..]) => {
-                    options.get.push(pattern);
-                    more
-                }
-                _ => return Err(Error::SYNTAX),
-            };
-        }
-        Ok(options)
+    const KEYWORDS: &'a [Keyword<'a, Self>] = &[
+        keyword("alpha", 0, |it, _| assign(&mut it.is_alphabetical, true)),
+        keyword("asc", 0, |it, _| assign(&mut it.is_descending, false)),
+        keyword("by", 1, |it, pattern| {
+            it.keeps_order |= !matches!(Pattern::parse(pattern[0]), Pattern::Key { .. });
+            assign(&mut it.by, pattern[0])
+        }),
+        keyword("desc", 0, |it, _| assign(&mut it.is_descending, true)),
+        keyword("get", 1, |it, pattern| {
+            it.get.extend(pattern);
+            Ok(())
+        }),
+        keyword("limit", 2, |it, values| assign(&mut it.limit, number::offset_and_count(values)?)),
+        keyword::<Self>("store", 1, |it, key| assign(&mut it.destination, key[0])).when(|it| it.can_store),
+    ];
+
+    fn parse(args: Args<'a>, can_store: bool) -> Result<Options<'a>, Error> {
+        apply_all(Self::KEYWORDS, Options { limit: (0, -1), can_store, ..Options::default() }, args)
     }
 }
 

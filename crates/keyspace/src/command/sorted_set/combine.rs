@@ -1,6 +1,7 @@
 //! Unions, intersections and differences of sorted sets and sets.
 
 use super::reply;
+use crate::command::options::{Keyword, apply_all, assign, keyword};
 use crate::value::collect_within;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
@@ -106,6 +107,8 @@ fn number_or_zero(score: f64) -> f64 {
 /// The arguments of a command, from the number of keys on.
 struct Combination<'a> {
     sources: Vec<(Source<'a>, f64)>,
+    used: Use,
+    combines_scores: bool,
     aggregate: Aggregate,
     with_scores: bool,
     limit: usize,
@@ -120,6 +123,36 @@ type Entry<'a> = (u32, (Member<'a>, f64));
 const HELD_BYTES: usize = charge::<Entry<'_>>(56);
 
 impl<'a> Combination<'a> {
+    fn keywords<'k>() -> [Keyword<'k, Self>; 4] {
+        [
+            keyword("aggregate", 1, Self::aggregate_by).when(|it| it.combines_scores),
+            keyword("limit", 1, Self::limit_to).when(|it| it.used == Use::Count),
+            keyword("weights", 0, Self::weigh)
+                .when(|it| it.combines_scores)
+                .with_more_values(|it, _| it.sources.len()),
+            keyword::<Self>("withscores", 0, |it, _| assign(&mut it.with_scores, true))
+                .when(|it| it.used == Use::Reply),
+        ]
+    }
+
+    fn aggregate_by(&mut self, function: Args<'_>) -> Outcome {
+        let functions = [(b"max", Aggregate::Max), (b"min", Aggregate::Min), (b"sum", Aggregate::Sum)];
+        let named = functions.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(function[0]));
+        assign(&mut self.aggregate, named.ok_or(Error::SYNTAX)?.1)
+    }
+
+    fn limit_to(&mut self, count: Args<'_>) -> Outcome {
+        let count = number::least(count[0], 0, "ERR LIMIT can't be negative")?;
+        assign(&mut self.limit, if count == 0 { usize::MAX } else { count })
+    }
+
+    fn weigh(&mut self, weights: Args<'_>) -> Outcome {
+        for (source, weight) in self.sources.iter_mut().zip(weights) {
+            source.1 = double::parse(weight).ok_or(Error::new("ERR weight value is not a float"))?;
+        }
+        Ok(())
+    }
+
     fn parse(
         reader: &'a Reader<'_>,
         args: Args<'_>,
@@ -129,47 +162,20 @@ impl<'a> Combination<'a> {
         let Some(count) = usize::try_from(count).ok().filter(|count| *count > 0) else {
             return Err(Error::owned(format!("ERR at least 1 input key is needed for '{name}' command")));
         };
-        let (keys, mut options) = args[1..].split_at_checked(count).ok_or(Error::SYNTAX)?;
+        let (keys, options) = args[1..].split_at_checked(count).ok_or(Error::SYNTAX)?;
         reader.keyspace().hold(2 * count * size_of::<(Source<'_>, f64)>())?;
         let sources = keys.iter().map(|key| Ok((Source::of(reader, key)?, 1.0)));
-        let mut parsed = Combination {
+        let plain = Combination {
             sources: sources.collect::<Result<_, Error>>()?,
+            used,
+            combines_scores: operation != Operation::Difference && used != Use::Count,
             aggregate: Aggregate::Sum,
             with_scores: false,
             limit: usize::MAX,
             held: 0,
             keyspace: reader.keyspace(),
         };
-        let has_scores = operation != Operation::Difference && used != Use::Count;
-        while let [option, rest @ ..] = options {
-            options = match (option.to_ascii_lowercase().as_slice(), rest) {
-                (b"weights", rest) if has_scores && rest.len() >= count => {
-                    for ((_, weight), text) in parsed.sources.iter_mut().zip(rest) {
-                        *weight = double::parse(text).ok_or(Error::new("ERR weight value is not a float"))?;
-                    }
-                    &rest[count..]
-                }
-                (b"aggregate", [aggregate, rest @ ..]) if has_scores => {
-                    parsed.aggregate = match aggregate.to_ascii_lowercase().as_slice() {
-                        b"sum" => Aggregate::Sum,
-                        b"min" => Aggregate::Min,
-                        b"max" => Aggregate::Max,
-                        _ => return Err(Error::SYNTAX),
-                    };
-                    rest
-                }
-                (b"withscores", rest) if used == Use::Reply => {
-                    parsed.with_scores = true;
-                    rest
-                }
-                (b"limit", [limit, rest @ ..]) if used == Use::Count => {
-                    let limit = number::least(limit, 0, "ERR LIMIT can't be negative")?;
-                    parsed.limit = if limit == 0 { usize::MAX } else { limit };
-                    rest
-                }
-                _ => return Err(Error::SYNTAX),
-            };
-        }
+        let mut parsed = apply_all(&Self::keywords(), plain, options)?;
         let mut lens = parsed.sources.iter().map(|(source, _)| source.len());
         parsed.held = match operation {
             Operation::Union => lens.fold(0, usize::saturating_add),

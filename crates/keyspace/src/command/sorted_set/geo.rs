@@ -2,6 +2,7 @@
 
 use super::{Conditions, add, of_record, read_sorted_set};
 use crate::access::budget::SCRATCH_BYTES;
+use crate::command::options::{Keyword, apply_all, assign, keyword, require};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{
@@ -289,130 +290,130 @@ struct Found<'a> {
     distance: f64,
 }
 
-impl<'a> Search<'a> {
+/// A search while its arguments are read.
+struct Request<'a, 'm> {
+    search: Search<'a>,
+    form: Form,
     /// Without members, some arguments are not checked, as in Redis.
-    fn parse(args: Args<'a>, form: Form, members: Option<Scored<'_>>) -> Result<Search<'a>, Error> {
-        let place_of = |member: &[u8]| {
-            let Some(members) = members else { return Ok(None) };
-            let place = members.score(member).map(Point::of_score);
-            if place.is_some() {
-                Ok(place)
-            } else {
-                Err(Error::new("ERR could not decode requested zset member"))
-            }
-        };
-        let (mut search, mut from_member, mut from_place) = (Search::default(), false, false);
-        let mut options = match form {
-            Form::Radius | Form::RadiusStore => {
-                search.centre = Some(place(&args[2..])?);
-                search.reach(circle(args[4], args[5])?);
-                &args[6..]
-            }
-            Form::RadiusByMember | Form::RadiusByMemberStore => {
-                search.centre = place_of(args[2])?;
-                if members.is_some() {
-                    search.reach(circle(args[3], args[4])?);
-                }
-                &args[5..]
-            }
-            Form::Search => &args[2..],
-            Form::SearchStore => {
-                search.destination = Some((args[1], false));
-                &args[3..]
-            }
-        };
-        let is_search = matches!(form, Form::Search | Form::SearchStore);
-        let may_store = matches!(form, Form::RadiusStore | Form::RadiusByMemberStore);
-        while let [word, rest @ ..] = options {
-            options = match (word.to_ascii_lowercase().as_slice(), rest) {
-                (b"withdist", rest) => {
-                    search.with_distance = true;
-                    rest
-                }
-                (b"withhash", rest) => {
-                    search.with_hash = true;
-                    rest
-                }
-                (b"withcoord", rest) => {
-                    search.with_coordinates = true;
-                    rest
-                }
-                (b"any", rest) => {
-                    search.any = true;
-                    rest
-                }
-                (b"asc", rest) => {
-                    search.order = Some(Order::Ascending);
-                    rest
-                }
-                (b"desc", rest) => {
-                    search.order = Some(Order::Descending);
-                    rest
-                }
-                (b"count", [count, rest @ ..]) => {
-                    let count = usize::try_from(number::integer(count)?).ok().filter(|count| *count > 0);
-                    search.count = count.ok_or(Error::new("ERR COUNT must be > 0"))?;
-                    rest
-                }
-                (word @ (b"store" | b"storedist"), [key, rest @ ..]) if may_store => {
-                    search.destination = Some((key, word == b"storedist"));
-                    rest
-                }
-                (b"storedist", rest) if form == Form::SearchStore => {
-                    search.destination = Some((args[1], true));
-                    rest
-                }
-                (b"frommember", [member, rest @ ..]) if is_search && !from_place => {
-                    from_member = true;
-                    search.centre = place_of(member)?;
-                    rest
-                }
-                (b"fromlonlat", [_, _, rest @ ..]) if is_search && !from_member => {
-                    from_place = true;
-                    search.centre = Some(place(&options[1..])?);
-                    rest
-                }
-                (b"byradius", [radius, unit, rest @ ..])
-                    if is_search && !matches!(search.shape, Some(Shape::Box { .. })) =>
-                {
-                    search.reach(circle(radius, unit)?);
-                    rest
-                }
-                (b"bybox", [width, height, unit, rest @ ..])
-                    if is_search && !matches!(search.shape, Some(Shape::Circle { .. })) =>
-                {
-                    search.reach(rectangle(width, height, unit)?);
-                    rest
-                }
-                _ => return Err(Error::SYNTAX),
-            };
-        }
-        if search.destination.is_some()
-            && (search.with_distance || search.with_hash || search.with_coordinates)
-        {
-            let name = if is_search { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
-            let text = format!("ERR {name} is not compatible with WITHDIST, WITHHASH and WITHCOORD options");
-            return Err(Error::owned(text));
-        }
-        if is_search && !from_member && !from_place {
-            let text = "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ";
-            return Err(Error::quoting(text, args[0], ""));
-        }
-        if is_search && search.shape.is_none() {
-            let text = "ERR exactly one of BYRADIUS and BYBOX can be specified for ";
-            return Err(Error::quoting(text, args[0], ""));
-        }
-        if search.any && search.count == 0 {
-            return Err(Error::new("ERR the ANY argument requires COUNT argument"));
-        }
-        if search.count > 0 && !search.any && search.order.is_none() {
-            search.order = Some(Order::Ascending);
-        }
-        Ok(search)
+    members: Option<Scored<'m>>,
+    is_around_member: Option<bool>,
+}
+
+impl<'a> Request<'a, '_> {
+    const KEYWORDS: [Keyword<'a, Self>; 14] = [
+        keyword("any", 0, |it, _| assign(&mut it.search.any, true)),
+        keyword("asc", 0, |it, _| assign(&mut it.search.order, Order::Ascending)),
+        keyword("bybox", 3, Self::within_box)
+            .when(|it| it.has_area_options() && !matches!(it.search.shape, Some(Shape::Circle { .. }))),
+        keyword("byradius", 2, Self::within_radius)
+            .when(|it| it.has_area_options() && !matches!(it.search.shape, Some(Shape::Box { .. }))),
+        keyword("count", 1, |it, count| {
+            it.search.count = number::integer(count[0])?.try_into().unwrap_or(0);
+            require(it.search.count > 0, "ERR COUNT must be > 0")
+        }),
+        keyword("desc", 0, |it, _| assign(&mut it.search.order, Order::Descending)),
+        keyword("fromlonlat", 2, Self::around_point)
+            .when(|it| it.has_area_options() && it.is_around_member != Some(true)),
+        keyword("frommember", 1, Self::around_member)
+            .when(|it| it.has_area_options() && it.is_around_member != Some(false)),
+        keyword::<Self>("store", 1, |it, key| assign(&mut it.search.destination, (key[0], false)))
+            .when(Self::has_key_options),
+        keyword::<Self>("storedist", 1, |it, key| assign(&mut it.search.destination, (key[0], true)))
+            .when(Self::has_key_options),
+        keyword("storedist", 0, Self::store_distances).when(|it| it.form == Form::SearchStore),
+        keyword("withcoord", 0, |it, _| assign(&mut it.search.with_coordinates, true)),
+        keyword("withdist", 0, |it, _| assign(&mut it.search.with_distance, true)),
+        keyword("withhash", 0, |it, _| assign(&mut it.search.with_hash, true)),
+    ];
+
+    fn has_area_options(&self) -> bool {
+        matches!(self.form, Form::Search | Form::SearchStore)
     }
 
-    fn reach(&mut self, (shape, unit): (Shape, f64)) {
-        (self.shape, self.unit) = (Some(shape), unit);
+    fn has_key_options(&self) -> bool {
+        matches!(self.form, Form::RadiusStore | Form::RadiusByMemberStore)
+    }
+
+    fn around_point(&mut self, coordinates: Args<'a>) -> Outcome {
+        self.is_around_member = Some(false);
+        assign(&mut self.search.centre, place(coordinates)?)
+    }
+
+    fn around_member(&mut self, member: Args<'a>) -> Outcome {
+        self.is_around_member = Some(true);
+        self.search.centre = self.members.and_then(|members| members.score(member[0])).map(Point::of_score);
+        require(
+            self.search.centre.is_some() || self.members.is_none(),
+            "ERR could not decode requested zset member",
+        )
+    }
+
+    fn within_radius(&mut self, values: Args<'a>) -> Outcome {
+        self.within(circle(values[0], values[1])?)
+    }
+
+    fn within_box(&mut self, values: Args<'a>) -> Outcome {
+        self.within(rectangle(values[0], values[1], values[2])?)
+    }
+
+    fn within(&mut self, (shape, unit): (Shape, f64)) -> Outcome {
+        self.search.unit = unit;
+        assign(&mut self.search.shape, shape)
+    }
+
+    fn store_distances(&mut self, _: Args<'a>) -> Outcome {
+        self.search.destination = self.search.destination.map(|(key, _)| (key, true));
+        Ok(())
+    }
+
+    /// Treats the arguments at fixed positions as options without keywords. Returns where the others begin.
+    fn apply_positional(&mut self, args: Args<'a>) -> Result<usize, Error> {
+        match self.form {
+            Form::Search => Ok(2),
+            Form::SearchStore => assign(&mut self.search.destination, (args[1], false)).and(Ok(3)),
+            Form::Radius | Form::RadiusStore => {
+                self.around_point(&args[2..]).and(self.within_radius(&args[4..])).and(Ok(6))
+            }
+            _ if self.members.is_none() => Ok(5),
+            _ => self.around_member(&args[2..]).and(self.within_radius(&args[3..])).and(Ok(5)),
+        }
+    }
+
+    fn finish(self, command: &[u8]) -> Result<Search<'a>, Error> {
+        let missing = |options: &str| {
+            Err(Error::quoting(&format!("ERR exactly one of {options} can be specified for "), command, ""))
+        };
+        let has_area_options = self.has_area_options();
+        match self.search {
+            Search { destination: Some(_), .. } if self.search.details() > 0 => {
+                let name = if has_area_options { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+                Err(Error::owned(format!(
+                    "ERR {name} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                )))
+            }
+            _ if has_area_options && self.is_around_member.is_none() => missing("FROMMEMBER or FROMLONLAT"),
+            Search { shape: None, .. } if has_area_options => missing("BYRADIUS and BYBOX"),
+            Search { count: 0, any: true, .. } => {
+                Err(Error::new("ERR the ANY argument requires COUNT argument"))
+            }
+            nearest @ Search { count: 1.., any: false, order: None, .. } => {
+                Ok(Search { order: Some(Order::Ascending), ..nearest })
+            }
+            search => Ok(search),
+        }
+    }
+}
+
+impl<'a> Search<'a> {
+    fn parse(args: Args<'a>, form: Form, members: Option<Scored<'_>>) -> Result<Search<'a>, Error> {
+        let mut request = Request { search: Search::default(), form, members, is_around_member: None };
+        let options = &args[request.apply_positional(args)?..];
+        apply_all(&Request::KEYWORDS, request, options)?.finish(args[0])
+    }
+
+    /// The number of values that a result has beside its name.
+    fn details(&self) -> usize {
+        [self.with_distance, self.with_hash, self.with_coordinates].map(usize::from).iter().sum()
     }
 
     /// The results in their order.
@@ -471,8 +472,7 @@ impl<'a> Search<'a> {
     }
 
     fn reply(&self, rules: &Rules, found: &[Found<'_>], out: &mut dyn Sink) {
-        let details =
-            [self.with_distance, self.with_hash, self.with_coordinates].iter().filter(|with| **with).count();
+        let details = self.details();
         out.array(found.len());
         for one in found {
             if details > 0 {

@@ -3,7 +3,7 @@
 //! Every range becomes a range of ranks first, in logarithmic time; the commands differ only in what they do with that.
 
 use super::{read_sorted_set, remove, reply};
-use crate::argv::lowercase;
+use crate::command::options::{Keyword, apply_all, assign, keyword};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -137,46 +137,45 @@ struct Selection<'a> {
     limit: Option<(i64, i64)>,
 }
 
-/// Choices that a command has made, and that others leave to their options.
-#[derive(Clone, Copy)]
-struct Fixed {
+/// The options of ZRANGE. Commands such as ZREVRANGE imply some, which then cannot be given.
+#[derive(Default)]
+struct Options {
     by: Option<By>,
     is_reversed: Option<bool>,
     stores: bool,
+    with_scores: bool,
+    limit: Option<(i64, i64)>,
+}
+
+impl<'a> Options {
+    const KEYWORDS: &'a [Keyword<'a, Self>] = &[
+        keyword::<Self>("bylex", 0, |it, _| assign(&mut it.by, By::Name)).when(|it| it.by.is_none()),
+        keyword::<Self>("byscore", 0, |it, _| assign(&mut it.by, By::Score)).when(|it| it.by.is_none()),
+        keyword("limit", 2, |it, values| assign(&mut it.limit, number::offset_and_count(values)?)),
+        keyword::<Self>("rev", 0, |it, _| assign(&mut it.is_reversed, true))
+            .when(|it| it.is_reversed.is_none()),
+        keyword::<Self>("withscores", 0, |it, _| assign(&mut it.with_scores, true)).when(|it| !it.stores),
+    ];
 }
 
 impl<'a> Selection<'a> {
     /// Parses the arguments behind the key.
-    fn parse(args: Args<'a>, fixed: Fixed) -> Result<Selection<'a>, Error> {
-        let (mut by, mut is_reversed) = (fixed.by, fixed.is_reversed);
-        let (mut with_scores, mut limit) = (false, None);
-        let mut options = &args[2..];
-        while let [option, rest @ ..] = options {
-            options = rest;
-            match (lowercase(option).as_slice(), rest) {
-                (b"withscores", _) if !fixed.stores => with_scores = true,
-                (b"limit", [offset, count, rest @ ..]) => {
-                    limit = Some((number::integer(offset)?, number::integer(count)?));
-                    options = rest;
-                }
-                (b"rev", _) if is_reversed.is_none() => is_reversed = Some(true),
-                (b"byscore", _) if by.is_none() => by = Some(By::Score),
-                (b"bylex", _) if by.is_none() => by = Some(By::Name),
-                _ => return Err(Error::SYNTAX),
-            }
-        }
-        let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or(false));
-        if by == By::Rank && limit.is_some_and(|(_, count)| count != -1) {
-            return Err(Error::new(
+    fn parse(args: Args<'a>, implied: Options) -> Result<Selection<'a>, Error> {
+        let Options { by, is_reversed, with_scores, limit, .. } =
+            apply_all(Options::KEYWORDS, implied, &args[2..])?;
+        let is_reversed = is_reversed == Some(true);
+        let ends = match (by.unwrap_or(By::Rank), limit) {
+            (By::Rank, None | Some((_, -1))) => Ends::parse(By::Rank, args[0], args[1]),
+            (By::Rank, _) => Err(Error::new(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
-            ));
-        }
-        if by == By::Name && with_scores {
-            return Err(Error::new("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
-        }
-        let is_swapped = is_reversed && by != By::Rank;
-        let (low, high) = if is_swapped { (args[1], args[0]) } else { (args[0], args[1]) };
-        Ok(Selection { ends: Ends::parse(by, low, high)?, is_reversed, with_scores, limit })
+            )),
+            (By::Name, _) if with_scores => {
+                Err(Error::new("ERR syntax error, WITHSCORES not supported in combination with BYLEX"))
+            }
+            (by, _) if is_reversed => Ends::parse(by, args[1], args[0]),
+            (by, _) => Ends::parse(by, args[0], args[1]),
+        }?;
+        Ok(Selection { ends, is_reversed, with_scores, limit })
     }
 
     /// The ranks of the members that are selected.
@@ -212,7 +211,7 @@ pub(super) fn selected(
     args: Args<'_>,
     (by, is_reversed): (Option<By>, Option<bool>),
 ) -> Option<usize> {
-    let selection = Selection::parse(args, Fixed { by, is_reversed, stores: false }).ok()?;
+    let selection = Selection::parse(args, Options { by, is_reversed, ..Options::default() }).ok()?;
     match selection.limit.map(|(_, count)| usize::try_from(count)) {
         Some(Ok(count @ ..=100)) => Some(count),
         _ => Some(selection.ranks(value.sorted_set().ok()?).len()),
@@ -225,7 +224,7 @@ fn select(
     (by, is_reversed): (Option<By>, Option<bool>),
     out: &mut dyn Sink,
 ) -> Outcome {
-    let selection = Selection::parse(&args[2..], Fixed { by, is_reversed, stores: false })?;
+    let selection = Selection::parse(&args[2..], Options { by, is_reversed, ..Options::default() })?;
     selection.reply(reader.keyspace().rules.level, read_sorted_set(reader, args[1])?, out);
     Ok(())
 }
@@ -255,7 +254,7 @@ pub(super) fn zrevrangebylex(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn 
 }
 
 pub(super) fn zrangestore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let selection = Selection::parse(&args[3..], Fixed { by: None, is_reversed: None, stores: true })?;
+    let selection = Selection::parse(&args[3..], Options { stores: true, ..Options::default() })?;
     let (len, (form, data)) = {
         let reader = writer.reader();
         let members = read_sorted_set(&reader, args[2])?;

@@ -3,6 +3,7 @@
 use super::{
     change, end_id, exact_id, no_group, of_record, reply_entry, reply_id, reply_items, see_consumer, start_id,
 };
+use crate::command::options::{Keyword, apply_leading, assign, keyword};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -74,52 +75,73 @@ fn min_idle(text: &[u8], error: &'static str) -> Result<i64, Error> {
     number::parse(text).map(|idle| idle.max(0)).ok_or(Error::new(error))
 }
 
+/// The options of XCLAIM.
+#[derive(Default)]
+struct ClaimOptions {
+    delivery: Option<Delivery>,
+    deliveries: Option<i64>,
+    last: Id,
+    is_forced: bool,
+    only_ids: bool,
+}
+
+/// When a claimed entry counts as delivered, in milliseconds.
+#[derive(Clone, Copy)]
+enum Delivery {
+    Ago(i64),
+    At(i64),
+}
+
+impl<'a> ClaimOptions {
+    const KEYWORDS: &'a [Keyword<'a, Self>] = &[
+        keyword("force", 0, |it, _| assign(&mut it.is_forced, true)),
+        keyword("idle", 1, |it, ms| assign(&mut it.delivery, Delivery::Ago(Self::integer("IDLE", ms)?))),
+        keyword("justid", 0, |it, _| assign(&mut it.only_ids, true)),
+        keyword("lastid", 1, |it, id| assign(&mut it.last, exact_id(id[0], 0)?)),
+        keyword("retrycount", 1, |it, count| assign(&mut it.deliveries, Self::integer("RETRYCOUNT", count)?)),
+        keyword("time", 1, |it, ms| assign(&mut it.delivery, Delivery::At(Self::integer("TIME", ms)?))),
+    ];
+
+    fn parse(args: Args<'a>) -> Result<ClaimOptions, Error> {
+        let mut options = ClaimOptions::default();
+        match apply_leading(Self::KEYWORDS, &mut options, args)? {
+            [] => Ok(options),
+            [unknown, ..] => Err(Error::quoting("ERR Unrecognized XCLAIM option '", unknown, "'")),
+        }
+    }
+
+    fn integer(option: &str, values: Args<'a>) -> Result<i64, Error> {
+        number::parse(values[0])
+            .ok_or_else(|| Error::owned(format!("ERR Invalid {option} option argument for XCLAIM")))
+    }
+
+    /// A negative count and a time that is negative or in the future have no effect.
+    fn claim(&self, writer: &Writer<'_>, consumer: &'a [u8], min_idle_ms: i64) -> Claim<'a> {
+        let now_ms = writer.now_ms().cast_signed();
+        let delivered = self.delivery.map(|delivery| match delivery {
+            Delivery::Ago(ms) => now_ms.wrapping_sub(ms),
+            Delivery::At(wall_ms) => writer.keyspace().clock_offset().to_shard_signed(wall_ms),
+        });
+        Claim {
+            consumer,
+            now_ms,
+            min_idle_ms,
+            delivered_ms: delivered.filter(|at| (0..=now_ms).contains(at)).unwrap_or(now_ms),
+            deliveries: self.deliveries.and_then(|count| count.try_into().ok()),
+            only_ids: self.only_ids,
+            level: writer.rules().level,
+        }
+    }
+}
+
 pub(super) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
     let group = of_record(writer.get_or_notify(key))?.and_then(|stream| stream.group(args[2]));
     let old_last = group.map(|group| group.last).ok_or_else(|| no_group(args[1], args[2], "'"))?;
     let min_idle_ms = min_idle(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids: Vec<Id> = args[5..].iter().map_while(|id| exact_id(id, 0).ok()).collect();
-    let now_ms = writer.now_ms().cast_signed();
-    let (mut delivered, mut deliveries, mut last) = (None, None, Id::MIN);
-    let (mut is_forced, mut only_ids, mut options) = (false, false, &args[5 + ids.len()..]);
-    let integer = |text: &[u8], error: &'static str| number::parse(text).ok_or(Error::new(error));
-    while let [option, rest @ ..] = options {
-        options = match (option.to_ascii_lowercase().as_slice(), rest) {
-            (b"force", rest) => {
-                is_forced = true;
-                rest
-            }
-            (b"justid", rest) => {
-                only_ids = true;
-                rest
-            }
-            (b"idle", [idle, rest @ ..]) => {
-                let idle = integer(idle, "ERR Invalid IDLE option argument for XCLAIM")?;
-                delivered = Some(now_ms.wrapping_sub(idle));
-                rest
-            }
-            (b"time", [time, rest @ ..]) => {
-                let wall_ms = integer(time, "ERR Invalid TIME option argument for XCLAIM")?;
-                delivered = Some(writer.keyspace().clock_offset().to_shard_signed(wall_ms));
-                rest
-            }
-            (b"retrycount", [count, rest @ ..]) => {
-                // A negative count has no effect.
-                let count = integer(count, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
-                deliveries = u64::try_from(count).ok();
-                rest
-            }
-            (b"lastid", [id, rest @ ..]) => {
-                last = exact_id(id, 0)?;
-                rest
-            }
-            _ => return Err(Error::quoting("ERR Unrecognized XCLAIM option '", option, "'")),
-        };
-    }
-    let delivered_ms = delivered.filter(|at| (0..=now_ms).contains(at)).unwrap_or(now_ms);
-    let level = writer.rules().level;
-    let claim = Claim { consumer: args[3], now_ms, min_idle_ms, delivered_ms, deliveries, only_ids, level };
+    let options @ ClaimOptions { last, is_forced, .. } = ClaimOptions::parse(&args[5 + ids.len()..])?;
+    let claim = options.claim(writer, args[3], min_idle_ms);
     see_consumer(writer, args[1], args[2], args[3]);
     let mut claimed = Vec::new();
     let group = of_record(writer.get(key))?.and_then(|stream| stream.group(args[2]));
@@ -183,17 +205,7 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
     let group = group.ok_or_else(|| no_group(args[1], args[2], "'"))?;
     let has_any = group.pending(start).next().is_some();
     see_consumer(writer, args[1], args[2], args[3]);
-    let now_ms = writer.now_ms().cast_signed();
-    let level = writer.rules().level;
-    let claim = Claim {
-        consumer: args[3],
-        now_ms,
-        min_idle_ms,
-        delivered_ms: now_ms,
-        deliveries: None,
-        only_ids,
-        level,
-    };
+    let claim = ClaimOptions { only_ids, ..ClaimOptions::default() }.claim(writer, args[3], min_idle_ms);
     let (mut next, mut claimed, mut gone) = (Id::MIN, Vec::new(), Vec::new());
     if has_any {
         change(writer, args[1], "xautoclaim", &args[2..], |stream| {

@@ -1,6 +1,7 @@
 //! XDELEX and XACKDEL of Redis 8.2: they remove entries, and take care of the groups that still need them.
 
-use super::{change_if, exact_id, of_record, reference_policy};
+use super::{change_if, exact_id, of_record};
+use crate::command::options::{Keyword, apply_all, assign, keyword};
 use crate::{
     Args, Error, Outcome, Sink, Writer,
     command::number,
@@ -14,26 +15,45 @@ const REMOVED: i64 = 1;
 /// The reply for an entry that a group still needs.
 const KEPT: i64 = 2;
 
-/// Reads the options: the treatment, and the texts of the ids.
-fn parse(mut options: Args<'_>) -> Result<(ReferencePolicy, Args<'_>), Error> {
-    let (mut policy, mut ids) = (None, None);
-    while let [option, rest @ ..] = options {
-        options = match (option.to_ascii_lowercase().as_slice(), rest) {
-            (word, rest) if policy.is_none() && reference_policy(word).is_some() => {
-                policy = reference_policy(word);
-                rest
-            }
-            (b"ids", [count, rest @ ..]) => {
-                let count = number::least(count, 1, "ERR Number of IDs must be a positive integer")?;
-                let (these, rest) = rest
-                    .split_at_checked(count)
-                    .ok_or(Error::new("ERR The `numids` parameter must match the number of arguments"))?;
-                ids = Some(these);
-                rest
-            }
-            _ => return Err(Error::SYNTAX),
-        };
+#[derive(Default)]
+struct Options<'a> {
+    policy: Option<ReferencePolicy>,
+    ids: Option<Args<'a>>,
+}
+
+impl<'a> Options<'a> {
+    const KEYWORDS: &'a [Keyword<'a, Self>] = &[
+        keyword("acked", 0, |it, _| it.choose(ReferencePolicy::Acked)),
+        keyword("delref", 0, |it, _| it.choose(ReferencePolicy::DelRef)),
+        keyword("ids", 1, Self::select)
+            .with_more_values(|_, values| Self::counted(values).map_or(0, <[_]>::len)),
+        keyword("keepref", 0, |it, _| it.choose(ReferencePolicy::KeepRef)),
+    ];
+
+    fn choose(&mut self, policy: ReferencePolicy) -> Outcome {
+        self.policy.replace(policy).map_or(Ok(()), |_| Err(Error::SYNTAX))
     }
+
+    fn select(&mut self, values: Args<'a>) -> Outcome {
+        assign(&mut self.ids, Self::counted(values)?)
+    }
+
+    /// The IDs after their number.
+    fn counted(values: Args<'a>) -> Result<Args<'a>, Error> {
+        let count = number::least(
+            values.first().ok_or(Error::SYNTAX)?,
+            1,
+            "ERR Number of IDs must be a positive integer",
+        )?;
+        values
+            .get(1..=count)
+            .ok_or(Error::new("ERR The `numids` parameter must match the number of arguments"))
+    }
+}
+
+/// Reads the options: the treatment, and the texts of the ids.
+fn parse(args: Args<'_>) -> Result<(ReferencePolicy, Args<'_>), Error> {
+    let Options { policy, ids } = apply_all(Options::KEYWORDS, Options::default(), args)?;
     Ok((policy.unwrap_or_default(), ids.ok_or(Error::new("ERR IDS option is required"))?))
 }
 

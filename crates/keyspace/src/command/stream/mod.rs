@@ -6,6 +6,7 @@ mod group;
 mod idempotency;
 mod idle;
 mod info;
+mod options;
 pub(super) mod read;
 
 use super::{
@@ -14,19 +15,18 @@ use super::{
     listing::reply_items,
     number, read as reading, write,
 };
-use crate::argv::lowercase;
+use crate::command::options::{Keyword, apply_all, assign, keyword, require};
 use crate::{
     Args, Error, Feature, FeatureLevel, Outcome, Reader, Record, Sink, Writer,
     argv::ArgVec,
     error::until_zero,
     keyspace::checksum::UNANNOUNCED,
-    value::Rules,
     value::{
         Encoding,
-        stream::{self, Entry, Id, Kept, ReferencePolicy, Stream},
+        stream::{self, Entry, Id, Kept, Stream},
     },
 };
-use idempotency::IdempotencyOption;
+use options::{Addition, NewId, Trim};
 pub(crate) use read::for_each_condition;
 pub(super) use read::resolve_ids;
 
@@ -190,16 +190,6 @@ fn change_if<T>(
     result.expect("a change calls its function")
 }
 
-/// The policy with this name in lower case.
-fn reference_policy(name: &[u8]) -> Option<ReferencePolicy> {
-    match name {
-        b"keepref" => Some(ReferencePolicy::KeepRef),
-        b"delref" => Some(ReferencePolicy::DelRef),
-        b"acked" => Some(ReferencePolicy::Acked),
-        _ => None,
-    }
-}
-
 /// Notes that a consumer of an existing group asks for entries, and creates it if it is new. Level 1 does that only for one that gets entries.
 fn see_consumer(writer: &mut Writer<'_>, name: &[u8], group: &[u8], consumer: &[u8]) {
     let (key, now_ms) = (writer.key(name), writer.now_ms().cast_signed());
@@ -288,152 +278,11 @@ fn reply_entries<'a, I: Iterator<Item = Entry<'a>>>(
     reply_items(|| entries().take(if count == 0 { usize::MAX } else { count }), reply_entry, out);
 }
 
-/// The options of XADD and XTRIM.
-#[derive(Default)]
-struct Options<'a> {
-    id: NewId,
-    /// Whether XADD leaves an absent key alone.
-    only_existing: bool,
-    kept: Option<Kept>,
-    /// Most entries that are removed, for a trim that removes whole blocks only.
-    limit: Option<usize>,
-    policy: Option<ReferencePolicy>,
-    idempotency: Option<IdempotencyOption<'a>>,
-}
-
-/// The id of a new entry.
-#[derive(Clone, Copy, Default)]
-enum NewId {
-    /// From the clock.
-    #[default]
-    Auto,
-    /// The next one with these milliseconds.
-    Next(u64),
-    Exact(Id),
-}
-
-impl NewId {
-    fn parse(text: &[u8]) -> Result<NewId, Error> {
-        match until_zero(text).strip_suffix(b"-*") {
-            Some(ms) if !ms.contains(&b'-') => Ok(NewId::Next(exact_id(ms, 0)?.ms)),
-            _ => Ok(NewId::Exact(exact_id(text, 0)?)),
-        }
-    }
-
-    /// The id of an entry after the last one; `None` when it would not be higher.
-    fn after(self, last: Id, now_ms: u64) -> Option<Id> {
-        let id = match self {
-            NewId::Auto => Id::after(last, now_ms)?,
-            NewId::Next(ms) if ms == last.ms => Id { ms, seq: last.seq.checked_add(1)? },
-            NewId::Next(ms) => Id { ms, seq: 0 },
-            NewId::Exact(id) => id,
-        };
-        (id > last).then_some(id)
-    }
-}
-
-impl<'a> Options<'a> {
-    /// Reads the options of XADD with its id, or those of XTRIM. Returns the index of the argument behind them.
-    fn parse(args: Args<'a>, is_add: bool, rules: &Rules) -> Result<(Options<'a>, usize), Error> {
-        let is_redis_86 = rules.level.supports(Feature::Redis86);
-        // A hundred full blocks.
-        let default_limit = match rules.limits.stream_entries {
-            0 => 10_000,
-            entries => 100 * entries.min(10_000),
-        };
-        let (mut options, mut limit, mut is_rough, mut at) = (Options::default(), None, false, 2);
-        while let Some(option) = args.get(at) {
-            let rest = &args[at + 1..];
-            match (lowercase(option).as_slice(), rest) {
-                (b"*", _) if is_add => {
-                    at += 1;
-                    break;
-                }
-                (name @ (b"maxlen" | b"minid"), [_, ..]) => {
-                    if options.kept.is_some() {
-                        return Err(Error::new(
-                            "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
-                        ));
-                    }
-                    let value = match rest {
-                        [b"~" | b"=", value, ..] => {
-                            at += 1;
-                            value
-                        }
-                        _ => rest[0],
-                    };
-                    is_rough = rest[0] == b"~" && rest.len() > 1;
-                    options.kept = Some(if name == b"maxlen" {
-                        let count = usize::try_from(number::integer(value)?);
-                        Kept::Newest(count.map_err(|_| Error::new("ERR The MAXLEN argument must be >= 0."))?)
-                    } else {
-                        Kept::From(exact_id(value, 0)?)
-                    });
-                    at += 2;
-                }
-                (b"limit", [count, ..]) => {
-                    let count = usize::try_from(number::integer(count)?);
-                    limit = Some(count.map_err(|_| Error::new("ERR The LIMIT argument must be >= 0."))?);
-                    at += 2;
-                }
-                (b"nomkstream", _) if is_add => {
-                    options.only_existing = true;
-                    at += 1;
-                }
-                (name, _) if is_redis_86 && options.policy.is_none() && reference_policy(name).is_some() => {
-                    options.policy = reference_policy(name);
-                    at += 1;
-                }
-                (name @ b"idmp", [producer, _, ..]) | (name @ b"idmpauto", [producer, ..])
-                    if is_add && is_redis_86 =>
-                {
-                    if options.idempotency.is_some() {
-                        return Err(Error::new("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
-                    }
-                    let iid = (name == b"idmp").then(|| rest[1]);
-                    options.idempotency = Some(IdempotencyOption::new(producer, iid)?);
-                    at += 2 + usize::from(iid.is_some());
-                }
-                _ if is_add => {
-                    options.id = NewId::parse(option)?;
-                    // The source of an import replicates the ID that it has generated.
-                    if options.idempotency.is_some() && !rules.limits.keeps_expired {
-                        return Err(Error::new(
-                            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
-                        ));
-                    }
-                    at += 1;
-                    break;
-                }
-                _ => return Err(Error::SYNTAX),
-            }
-        }
-        if limit.is_some_and(|limit| limit > 0) && options.kept.is_none() {
-            return Err(Error::new(
-                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
-            ));
-        }
-        if !is_add && options.kept.is_none() {
-            return Err(Error::new("ERR syntax error, XTRIM must be called with a trimming strategy"));
-        }
-        if limit.is_some() && !is_rough {
-            return Err(Error::new("ERR syntax error, LIMIT cannot be used without the special ~ option"));
-        }
-        options.limit = is_rough.then(|| limit.unwrap_or(default_limit));
-        Ok((options, at))
-    }
-
-    /// Returns the number of removed entries.
-    fn trim(&self, stream: &mut Stream, level: u16) -> usize {
-        self.kept.map_or(0, |kept| stream.trim(kept, self.limit, self.policy.unwrap_or_default(), level))
-    }
-}
-
 fn xadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     /// Most bytes of the fields and values of an entry.
     const MOST_BYTES: usize = 1 << 30;
-    let (options, at) = Options::parse(args, true, writer.rules())?;
-    let fields = args.get(at..).unwrap_or_default();
+    let options = Addition::parse(&args[2..], writer.rules())?;
+    let fields = options.fields;
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err(Error::wrong_arity("xadd"));
     }
@@ -479,7 +328,7 @@ fn xadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         if let Some(message) = message {
             stream.edit_idempotency(|state| message.record(state, id));
         }
-        options.trim(stream, level)
+        options.trim.map_or(0, |trim| trim.run(stream, level))
     });
     if removed > 0 {
         writer.notify("xtrim", args[1]);
@@ -489,10 +338,10 @@ fn xadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 }
 
 fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let (options, _) = Options::parse(args, false, writer.rules())?;
+    let options = Trim::parse(&args[2..], writer.rules())?;
     let key = writer.key(args[1]);
     let level = writer.rules().level;
-    let excess = of_record(writer.get(key))?.zip(options.kept).filter(|(stream, kept)| match *kept {
+    let excess = of_record(writer.get(key))?.filter(|stream| match options.kept {
         Kept::Newest(count) => stream.entries.len() > count,
         // There may be an empty block to remove.
         Kept::From(_) if level.supports(Feature::Redis86) => true,
@@ -500,7 +349,7 @@ fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     });
     let trim = |stream: &mut Stream| {
         let blocks = stream.entries.blocks();
-        let removed = options.trim(stream, level);
+        let removed = options.run(stream, level);
         (removed, removed > 0 || stream.entries.blocks() < blocks)
     };
     let removed = match excess {
@@ -577,62 +426,61 @@ fn range(
     Ok(())
 }
 
+/// The values that XSETID gives to a stream.
+struct NewEnd {
+    last: Id,
+    added: Option<usize>,
+    deleted: Option<Id>,
+}
+
+impl<'a> NewEnd {
+    const KEYWORDS: &'a [Keyword<'a, Self>] = &[
+        keyword("entriesadded", 1, |it, count| {
+            assign(&mut it.added, number::natural(count[0], "ERR entries_added must be positive")?)
+        }),
+        keyword("maxdeletedid", 1, |it, id| {
+            it.deleted = Some(exact_id(id[0], 0)?).filter(|&id| id > Id::MIN);
+            it.require_at_least(it.deleted, "the provided max_deleted_entry_id")
+        }),
+    ];
+
+    fn require_at_least(&self, floor: Option<Id>, name: &str) -> Outcome {
+        match floor {
+            Some(floor) if self.last < floor => {
+                Err(Error::owned(format!("ERR The ID specified in XSETID is smaller than {name}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check(&self, entries: &stream::Entries, level: u16) -> Outcome {
+        const DELETED: &str = "current max_deleted_entry_id";
+        let is_redis_86 = level.supports(Feature::Redis86);
+        self.require_at_least(is_redis_86.then_some(entries.deleted), DELETED)?;
+        self.require_at_least(entries.newest(), "the target stream top item")?;
+        require(
+            self.added.is_none_or(|added| added >= entries.len()),
+            "ERR The entries_added specified in XSETID is smaller than the target stream length",
+        )?;
+        // A later entry would stand behind a deleted one with a higher id.
+        let is_strict = level.supports(Feature::StrictSetId) && !is_redis_86;
+        self.require_at_least(is_strict.then(|| entries.last_stored()).flatten(), DELETED)
+    }
+}
+
 fn xsetid(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    const BELOW_DELETED: Error =
-        Error::new("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
     let level = writer.rules().level;
-    let is_redis_86 = level.supports(Feature::Redis86);
-    let last = exact_id(args[2], 0)?;
-    let (mut added, mut deleted, mut options) = (None, Id::MIN, &args[3..]);
-    while let [option, rest @ ..] = options {
-        options = match (lowercase(option).as_slice(), rest) {
-            (b"entriesadded", [count, rest @ ..]) => {
-                let count = u64::try_from(number::integer(count)?);
-                added = Some(count.map_err(|_| Error::new("ERR entries_added must be positive"))?);
-                rest
-            }
-            (b"maxdeletedid", [id, rest @ ..]) => {
-                deleted = exact_id(id, 0)?;
-                if last < deleted {
-                    return Err(Error::new(
-                        "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
-                    ));
-                }
-                rest
-            }
-            _ => return Err(Error::SYNTAX),
-        };
-    }
+    let end = NewEnd { last: exact_id(args[2], 0)?, added: None, deleted: None };
+    let end = apply_all(NewEnd::KEYWORDS, end, &args[3..])?;
     let key = writer.key(args[1]);
-    let stream = of_record(writer.get(key))?.ok_or(Error::NO_SUCH_KEY)?;
-    if is_redis_86 && last < stream.entries.deleted {
-        return Err(BELOW_DELETED);
-    }
-    if let Some(newest) = stream.entries.newest() {
-        if last < newest {
-            return Err(Error::new(
-                "ERR The ID specified in XSETID is smaller than the target stream top item",
-            ));
-        }
-        if added.is_some_and(|added| added < stream.entries.len() as u64) {
-            return Err(Error::new(
-                "ERR The entries_added specified in XSETID is smaller than the target stream length",
-            ));
-        }
-    }
-    // A later entry would stand behind a deleted one with a higher id.
-    if level.supports(Feature::StrictSetId) && !is_redis_86 && stream.entries.last_stored() > Some(last) {
-        return Err(BELOW_DELETED);
-    }
+    end.check(&of_record(writer.get(key))?.ok_or(Error::NO_SUCH_KEY)?.entries, level)?;
     change(writer, args[1], "xsetid", &args[2..], |stream| {
-        if is_redis_86 {
-            stream.release_ids_above(last);
+        if level.supports(Feature::Redis86) {
+            stream.release_ids_above(end.last);
         }
-        stream.entries.last = last;
-        stream.entries.added = added.unwrap_or(stream.entries.added);
-        if deleted != Id::MIN {
-            stream.entries.deleted = deleted;
-        }
+        stream.entries.last = end.last;
+        stream.entries.added = end.added.map_or(stream.entries.added, |added| added as u64);
+        stream.entries.deleted = end.deleted.unwrap_or(stream.entries.deleted);
     });
     out.ok();
     Ok(())
