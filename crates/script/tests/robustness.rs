@@ -152,3 +152,29 @@ fn older_versions_keep_their_limits() {
         assert_eq!(script.run(&[], &[], BUDGET, &mut Plain::default()).end, End::Reply(Reply::Null));
     }
 }
+
+#[test]
+fn a_library_can_be_the_last_operand_of_or() {
+    let source = b"local none, own = nil, {len = 5} return (none or own or string).len";
+    let end = |version| {
+        Script::compile_for(version, source, BUDGET).unwrap().run(&[], &[], BUDGET, &mut Plain::default()).end
+    };
+    assert_eq!(end(RedisVersion::V8_6), End::Reply(Reply::Integer(5)));
+    assert_eq!(end(RedisVersion::V7_4), End::Reply(Reply::Integer(5)));
+    assert_eq!(end(RedisVersion::V7_0), End::OutOfWork, "logs of level 1 are frozen");
+}
+
+#[test]
+fn a_million_operators_compile_on_a_small_stack() {
+    on_small_stack(|| {
+        let budget = Budget { work: 100_000_000, memory: 64 << 20 };
+        for (link, result) in [("+a", 1_000_001), (" and a", 1)] {
+            let source = format!("local a = 1 return a{}", link.repeat(1_000_000));
+            let script = Script::compile(source.as_bytes(), budget).unwrap();
+            assert_eq!(
+                script.run(&[], &[], budget, &mut Plain::default()).end,
+                End::Reply(Reply::Integer(result))
+            );
+        }
+    });
+}

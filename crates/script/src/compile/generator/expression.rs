@@ -6,6 +6,7 @@ use super::{Builder, Result, is_library};
 use crate::compile::event::{Binary, Unary};
 use crate::machine::op::{Arithmetic, Count, Op};
 use crate::value::{StringId, TableId, Value};
+use crate::version::RedisVersion;
 
 impl Builder<'_> {
     pub(super) fn literal(&mut self, value: Value) {
@@ -46,7 +47,10 @@ impl Builder<'_> {
 
     /// The library that an operand is known to be.
     fn library(&self, operand: &Operand) -> Option<TableId> {
-        match *operand.last_link() {
+        // Logs of level 1 are replayed with the fault that `abandon_exits` describes.
+        let is_frozen = self.unit.image.version == RedisVersion::V7_0;
+        let operand = if is_frozen { operand.last_link() } else { operand };
+        match *operand {
             Operand::Constant(Value::Table(library)) => Some(library),
             _ => None,
         }

@@ -150,7 +150,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Reproduces a frozen fault: `(t or string).len` is taken for `string.len`. Each exit leads to the next one, and the last one nowhere.
+    /// Reproduces a fault of level 1: `(t or string).len` is taken for `string.len`. Each exit leads to the next one, and the last one nowhere.
     pub(super) fn abandon_exits(&mut self, operand: Operand) {
         let Operand::Chain(chain) = operand else { return };
         for exits in &chain.exits {
