@@ -25,7 +25,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("pubsub loading stale fast publishes sharded")
         .keys(CHANNEL)
         .usage("shardchannel message")
-        .about("pubsub", "7.0.0", "Sends a message to a shard channel"),
+        .about("pubsub", "7.0.0", "Publishes within the shard that owns the channel"),
     subscribing(
         "subscribe",
         -2,

@@ -283,24 +283,24 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const PALERMO: Point = Point { longitude: 13.361389, latitude: 38.115556 };
-    const CATANIA: Point = Point { longitude: 15.087269, latitude: 37.502669 };
+    const LINZ: Point = Point { longitude: 14.28583, latitude: 48.30694 };
+    const GRAZ: Point = Point { longitude: 15.4395, latitude: 47.07071 };
 
     #[test]
     fn scores_and_distances_are_those_of_redis() {
-        assert_eq!(PALERMO.score(), 3479099956230698.0);
-        assert_eq!(CATANIA.score(), 3479447370796909.0);
-        let (palermo, catania) = (Point::of_score(PALERMO.score()), Point::of_score(CATANIA.score()));
-        assert_eq!(format!("{:.4}", palermo.distance(catania)), "166274.1516");
-        assert_eq!(&palermo.geohash(), b"sqc8b49rny0");
+        assert_eq!(LINZ.score(), 3672939402217194.0);
+        assert_eq!(GRAZ.score(), 3669962478111246.0);
+        let (linz, graz) = (Point::of_score(LINZ.score()), Point::of_score(GRAZ.score()));
+        assert_eq!(format!("{:.4}", linz.distance(graz)), "162377.2089");
+        assert_eq!(&linz.geohash(), b"u2d4v4487f0");
     }
 
     /// These bits must never change: they decide on every replica which members are found.
     #[test]
     fn distances_are_equal_on_every_machine() {
         let far = Point { longitude: -179.9, latitude: -84.0 };
-        let bits = [CATANIA, far].map(|place| PALERMO.distance(place).to_bits());
-        assert_eq!(bits, [4_684_953_152_832_991_482, 4_714_259_773_481_113_568]);
+        let bits = [GRAZ, far].map(|place| LINZ.distance(place).to_bits());
+        assert_eq!(bits, [4_684_819_251_689_113_259, 4_714_866_377_650_821_050]);
     }
 
     fn place() -> impl Strategy<Value = Point> {

@@ -4,7 +4,7 @@ use crate::support::Bare;
 
 const DATA: [&str; 7] = [
     "ZADD z 19.99 a",
-    "GEOADD g 13.361389 38.115556 a",
+    "GEOADD g 14.28583 48.30694 a",
     "SADD s a",
     "RPUSH l a b",
     "SET n 7",
@@ -16,7 +16,7 @@ const DATA: [&str; 7] = [
 const CHANGES: [[&str; 3]; 18] = [
     ["ZSCORE z a", "19.989999999999998", "19.99"],
     ["ZSCAN z 0", "19.989999999999998", "19.99"],
-    ["GEOPOS g a", "38.11555639549629859", "38.1155563954963"],
+    ["GEOPOS g a", "48.3069439549629859", "48.306943954963"],
     ["OBJECT ENCODING s", "hashtable", "listpack"],
     ["OBJECT ENCODING text", "embstr", "raw"],
     ["OBJECT REFCOUNT n", "2147483647", "(integer) 1"],

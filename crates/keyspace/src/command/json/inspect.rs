@@ -199,6 +199,7 @@ pub(super) fn debug(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
         return Err(BAD_SUBCOMMAND);
     }
     out.array(2);
+    // This reply is that of RedisJSON, by Redis Ltd. The corpus of level 3 contains it, so it is frozen.
     out.bulk(b"MEMORY <key> [path] - reports memory usage");
     out.bulk(b"HELP                - this message");
     Ok(())

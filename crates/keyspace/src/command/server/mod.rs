@@ -29,7 +29,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .categories("dangerous keyspace")
         .refused_in_cluster(|_, _| Some(Error::new("ERR SWAPDB is not allowed in cluster mode")))
         .usage("index1 index2")
-        .about("server", "4.0.0", "Swaps two databases"),
+        .about("server", "4.0.0", "Exchanges the contents of two databases"),
     Command::new("memory", -2, Run::Container).subcommands(&[memory::USAGE]),
     Command::new("debug", -2, Run::Container).flags("protected").opaque().subcommands(&[
         debug::DIGEST,
