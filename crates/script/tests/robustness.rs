@@ -178,3 +178,11 @@ fn a_million_operators_compile_on_a_small_stack() {
         }
     });
 }
+
+#[test]
+fn one_repetition_or_replacement_keeps_to_the_budget() {
+    const LARGEST_BUDGET: u64 = 63;
+    let end = |source: &str| property::check(LARGEST_BUDGET, source.as_bytes()).unwrap().end;
+    assert_eq!(end("string.find(('a'):rep(4000), '[' .. ('b'):rep(4000) .. 'a]*')"), End::OutOfWork);
+    assert_eq!(end("string.gsub(('a'):rep(10000), '.+', ('%0'):rep(5000))"), End::OutOfWork);
+}

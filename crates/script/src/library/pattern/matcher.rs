@@ -15,6 +15,8 @@ const MAX_CAPTURES: usize = 32;
 const FROZEN_MAX_CHOICES: usize = 200;
 /// Choices that need no allocation.
 const INLINE_CHOICES: usize = 8;
+/// Bytes that a repetition takes between two checks of the budget.
+const UNCHECKED_RUN_BYTES: usize = 64;
 
 /// The reason why a search ended without a result.
 pub(super) enum Failure {
@@ -188,14 +190,27 @@ impl<'a> Matcher<'a> {
             (Repeat::ZeroOrMore | Repeat::OneOrMore, _) => {
                 let required = usize::from(matches!(repeat, Repeat::OneOrMore));
                 let least = empty.text + required;
-                let more =
-                    self.text[least..].iter().take_while(|&byte| self.accepts(class, Some(byte))).count();
-                self.meter.pay(more)?;
+                let more = self.longest_run(class, &self.text[least..])?;
                 (required + more, Choice::Greedy { least, tried: Cursor { text: least + more, ..empty } })
             }
         };
         self.remember(choice)?;
         Ok(Some(length))
+    }
+
+    /// The number of leading bytes that are in a class.
+    #[inline]
+    fn longest_run(&self, class: Class<'_>, ahead: &[u8]) -> Result<usize, Fault> {
+        let mut length = 0;
+        while self.accepts(class, ahead.get(length)) {
+            length += 1;
+            // With a long set, one run could otherwise outlast any budget or timeout.
+            if length % UNCHECKED_RUN_BYTES == 0 {
+                self.meter.pay(0)?;
+            }
+        }
+        self.meter.pay(length)?;
+        Ok(length)
     }
 
     /// The length of a capture, if `ahead` begins with it.

@@ -11,6 +11,10 @@ use crate::machine::meter::{Fault, Meter};
 use crate::machine::{Machine, Values};
 use crate::value::heap::Callable;
 use crate::value::{FunctionId, StringId, Value};
+use crate::version::RedisVersion;
+
+/// Bytes that a replacement text may expand to between two checks of the budget.
+const UNCHECKED_BYTES: usize = 64 << 10;
 
 fn throw(machine: &mut Machine, failure: impl Into<Failure>) -> Fault {
     match failure.into() {
@@ -233,8 +237,14 @@ impl Substitution<'_> {
     fn expand(&mut self, machine: &mut Machine, template: StringId) -> Result<(), Fault> {
         machine.heap.meter.pay(machine.heap.bytes(template).len() / 8)?;
         let mut offset = 0;
+        let mut checked_bytes = self.out.len() + UNCHECKED_BYTES;
         while let Some((piece, length)) = Piece::first(&machine.heap.bytes(template)[offset..]) {
             offset += length;
+            // Each `%0` copies the match, so one expansion could exhaust the server's memory. Level 1 is frozen without this check.
+            if self.out.len() > checked_bytes && machine.heap.image.version > RedisVersion::V7_0 {
+                machine.heap.meter.afford(self.out.len())?;
+                checked_bytes = self.out.len() + UNCHECKED_BYTES;
+            }
             match piece {
                 Piece::Literal(bytes) => self.out.extend_from_slice(bytes),
                 Piece::WholeMatch => self.keep(machine)?,
