@@ -259,6 +259,11 @@ fn imports_continue_when_server_memory_becomes_free() -> Result<()> {
 }
 
 #[test]
+fn a_backup_import_of_small_keys_waits_for_server_memory() -> Result<()> {
+    run("memory.late_room_for_small_keys")
+}
+
+#[test]
 fn reading_a_nearly_full_cache_evicts_nothing() -> Result<()> {
     run("safeguards.nearly_full_cache")
 }

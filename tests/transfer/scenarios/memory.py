@@ -23,3 +23,20 @@ def late_room(world: World) -> None:
         send(target, "CONFIG SET server-memory 256mb")
         importer.finish("server-memory", "601 keys" if location.name != "appendonlydir" else "1,200 commands")
         assert digest([target]) == expected, location
+
+
+def late_room_for_small_keys(world: World) -> None:
+    """Small values fill a shard between two scripts, of one batch or of two."""
+    cluster = Kvorum(world, 1)
+    target = cluster.leaders()[0]
+    for size in (400, 3000):
+        count = 50_000_000 // size
+        send(target, "FLUSHALL")
+        target.eval("for n = 1, ARGV[1] do redis.call('SETRANGE', n, ARGV[2], 'x') end", 0, count, size)
+        location = back_up(world, cluster)
+        send(target, "FLUSHALL", "CONFIG SET server-memory 64mb")
+        importer = world.importer(location, cluster, "--ignore-memory")
+        importer.expect("; retrying")
+        send(target, "CONFIG SET server-memory 1gb")
+        importer.finish(f"Restored {count:,} keys")
+        assert target.dbsize() == count

@@ -9,7 +9,8 @@ if step <= tonumber(last) then return outcomes end
 local earlier, resume = string.match(outcomes, '^(%l*)@(%d+)$')
 resume = tonumber(resume) or 0
 -- A full shard refuses the first write of a script, so this one comes before anything changes.
-redis.call('SET', ticket, last .. ':', 'KEEPTTL')
+local admission = try('SET', ticket, last .. ':', 'KEEPTTL')
+if admission.err then return '!' .. admission.err end
 local time = redis.call('TIME')
 local now, at = time[1] * 1000 + math.floor(time[2] / 1000), 3
 outcomes = earlier or ''

@@ -150,9 +150,22 @@ pub(super) fn with_tickets<T>(
     work: impl FnOnce(&mut SlotClient, &mut [Ticket]) -> Result<T>,
 ) -> Result<T> {
     let names: Vec<_> = tickets.iter().map(|ticket| ticket.name.clone()).collect();
-    let create: Vec<_> = names.iter().map(|key| creation(key)).collect();
-    let outcome = client.call_all(db, &create).and_then(|_| work(client, tickets));
+    let outcome = create(client, db, &names).and_then(|()| work(client, tickets));
     remove_after(outcome, client, db, &names)
+}
+
+fn create(client: &mut SlotClient, db: u32, names: &[Vec<u8>]) -> Result<()> {
+    let commands: Vec<_> = names.iter().map(|key| creation(key)).collect();
+    let mut retry = Retry::default();
+    loop {
+        match client.try_all(db, &commands)?.into_iter().find(|reply| matches!(reply, Reply::Error(_))) {
+            Some(Reply::Error(error)) if lacks_server_memory(error.to_string().as_bytes()) => {
+                retry.await_memory(error.into())?
+            }
+            Some(Reply::Error(error)) => return Err(error.into()),
+            _ => return Ok(()),
+        }
+    }
 }
 
 /// The command that creates a ticket.
@@ -193,7 +206,7 @@ pub(super) fn run_steps(client: &mut SlotClient, db: u32, tickets: &mut [Ticket]
         let is_repeatable = !replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
         for (ticket, reply) in tickets.iter().zip(&replies) {
             match ticket.outcomes(reply) {
-                Err(error) if is_repeatable && lacks_server_memory(reply.bytes()) => {
+                Err(error) if is_repeatable && lacks_memory(reply.bytes()) => {
                     retry.await_memory(error)?;
                     continue 'attempt;
                 }
@@ -208,6 +221,11 @@ pub(super) fn run_steps(client: &mut SlotClient, db: u32, tickets: &mut [Ticket]
         ticket.moved.extend(writes.filter(|(_, letter)| **letter == b'm').map(|(write, _)| write));
     }
     Ok(outcomes)
+}
+
+/// Whether a step may succeed when its shard gets more memory. A script's first write names `maxmemory`, whichever limit was reached.
+fn lacks_memory(reply: &[u8]) -> bool {
+    lacks_server_memory(reply) || reply.ends_with(kvorum_keyspace::Error::OVER_MAX_MEMORY.text())
 }
 
 /// Empties every shard. A flush also removes the tickets of earlier attempts, so a delayed one cannot delete restored keys.

@@ -66,7 +66,7 @@ impl<'a> KeyWriter<'a> {
         }
         let shard = self.client.target().slots.owner(key.slot);
         let mut ticket = self.batch.open.remove(&shard).unwrap_or_else(|| Ticket::new(key.slot));
-        match key.string() {
+        match short_string(key) {
             Some(value) => {
                 ticket.push_string(key.name, value, key.deadline_ms, self.condition == Condition::Always)
             }
@@ -134,6 +134,12 @@ impl<'a> KeyWriter<'a> {
     }
 }
 
+/// The value of a key that is written with SET. A long string takes RESTORE, which fails while a nearly full shard still has room to record that.
+fn short_string<'k>(key: &'k StoredKey<'_>) -> Option<&'k [u8]> {
+    const MAX_BYTES: usize = 3 << 10;
+    key.string().filter(|value| key.name.len() + value.len() <= MAX_BYTES)
+}
+
 /// The RESTORE command for a key.
 fn restoration(key: &StoredKey<'_>) -> Vec<Vec<u8>> {
     let mut words = vec![
@@ -159,7 +165,7 @@ pub(super) fn require_permissions(
     key: &StoredKey<'_>,
 ) -> Result<()> {
     if !is_split(key) {
-        return match key.string() {
+        return match short_string(key) {
             Some(_) => permissions.require(router, db, &[b"SET", key.name, b""]),
             None => permissions.require(router, db, &[b"RESTORE", key.name, b"0", b""]),
         };
