@@ -9,7 +9,10 @@ mod programs;
 mod property;
 mod support;
 
-use kvorum_script::{Budget, End, Library, RedisVersion, Reply, Script};
+use std::cell::Cell;
+use std::rc::Rc;
+
+use kvorum_script::{Budget, Demand, End, Library, RedisVersion, Reply, Script, Watchdog};
 use support::Plain;
 
 const BUDGET: Budget = Budget { work: 200_000, memory: 4 << 20 };
@@ -185,4 +188,17 @@ fn one_repetition_or_replacement_keeps_to_the_budget() {
     let end = |source: &str| property::check(LARGEST_BUDGET, source.as_bytes()).unwrap().end;
     assert_eq!(end("string.find(('a'):rep(4000), '[' .. ('b'):rep(4000) .. 'a]*')"), End::OutOfWork);
     assert_eq!(end("string.gsub(('a'):rep(10000), '.+', ('%0'):rep(5000))"), End::OutOfWork);
+}
+
+#[test]
+fn the_watchdog_can_stop_a_long_insertion() {
+    struct StopsAtThirdCall(Cell<u8>);
+    impl Watchdog for StopsAtThirdCall {
+        fn demand(&self, _: u64) -> Demand {
+            if self.0.replace(self.0.get() + 1) < 2 { Demand::Continue } else { Demand::Stop }
+        }
+    }
+    let mut host = Plain { watchdog: Some(Rc::new(StopsAtThirdCall(Cell::new(0)))), ..Plain::default() };
+    let script = Script::compile(b"table.insert({}, -1e7, 1)", BUDGET).unwrap();
+    assert_eq!(script.run(&[], &[], Budget { work: u64::MAX, ..BUDGET }, &mut host).end, End::Stopped);
 }

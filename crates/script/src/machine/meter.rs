@@ -26,6 +26,9 @@ pub(crate) enum Fault {
 /// A script that has done more work than this is long. It takes some milliseconds.
 const LONG_WORK: i64 = 500_000;
 
+/// The most work by which a prepaid loop exceeds the budget.
+const LONG_LOOP_STEPS: usize = 10_000;
+
 /// With a watchdog, the collector runs when the used memory has doubled, and has grown by at least this much.
 const GARBAGE_BYTES: i64 = 32 << 20;
 
@@ -136,6 +139,21 @@ impl Meter {
     pub(crate) fn pay(&self, work: usize) -> Result<(), Fault> {
         self.spend(work);
         if self.work.get() < self.watch_below.get() { self.watch() } else { Ok(()) }
+    }
+
+    /// Pays in advance for a loop whose length a script chooses freely. A long one that does not fit is not counted, because it never runs.
+    pub(crate) fn prepay(&self, steps: usize) -> Result<(), Fault> {
+        if steps > LONG_LOOP_STEPS && steps as i64 > self.work.get() {
+            Err(Fault::Work)
+        } else {
+            self.pay(steps)
+        }
+    }
+
+    /// Lets the watchdog end a [prepaid](Self::prepay) loop, which spends no work that would wake it.
+    #[inline]
+    pub(crate) fn count_down(&self, steps_left: usize) -> Result<(), Fault> {
+        if steps_left as i64 % LONG_WORK == 0 && self.is_watched() { self.watch() } else { Ok(()) }
     }
 
     /// Subtracts memory without a check. The work of filling it is included.

@@ -1,11 +1,14 @@
 //! What the tests of scripts share.
 
-use kvorum_script::{Answer, Host, Level, Protocol, Reply};
+use std::rc::Rc;
+
+use kvorum_script::{Answer, Host, Level, Protocol, Reply, Watchdog};
 
 /// A host without data: it knows ECHO, and keeps the lines for the log.
 #[derive(Default)]
 pub(crate) struct Plain {
     pub(crate) lines: Vec<(Level, String)>,
+    pub(crate) watchdog: Option<Rc<dyn Watchdog>>,
 }
 
 impl Host for Plain {
@@ -19,6 +22,10 @@ impl Host for Plain {
 
     fn may_call(&mut self, arguments: &[&[u8]]) -> Option<bool> {
         arguments[0].eq_ignore_ascii_case(b"echo").then_some(true)
+    }
+
+    fn watchdog(&self) -> Option<Rc<dyn Watchdog>> {
+        self.watchdog.clone()
     }
 
     fn seed(&mut self) -> u64 {

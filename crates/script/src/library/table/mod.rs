@@ -164,9 +164,11 @@ fn move_gap(
     [mut gap, to]: [i64; 2],
     filling: Value,
 ) -> Result<(), Fault> {
-    machine.heap.meter.pay(gap.abs_diff(to) as usize)?;
+    let steps = gap.abs_diff(to) as usize;
+    machine.heap.meter.prepay(steps)?;
     let direction = (to - gap).signum();
-    while gap != to {
+    for steps_left in (1..=steps).rev() {
+        machine.heap.meter.count_down(steps_left)?;
         set(machine, table, gap, get(machine, table, gap + direction))?;
         gap += direction;
     }

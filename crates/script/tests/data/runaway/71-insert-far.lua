@@ -1,0 +1,1 @@
+table.insert({},-2e9,1)
