@@ -171,11 +171,11 @@ pub(crate) fn msgpack(dice: &mut Dice) -> Case {
     Case::of(&format!("return cmsgpack.{call}"), [data, first, second])
 }
 
-/// Growth, length and order of tables with holes.
+/// Growth, length and order of tables with holes. Huge ones are not shifted, which would only exhaust the budget.
 pub(crate) fn table(dice: &mut Dice) -> Case {
     let start = dice.pick("{}|{1, nil, 3, nil}|{x = 1, y = 2, z = 3}|{b:byte(1, -1)}|{} for i = #b + 20, 0, -1 do t[2^i] = i end");
     let body = format!(
-        "local t = {start} local seen = {{}} for i = 2, #a, 2 do local op, n = a:byte(i - 1) % 8, a:byte(i)
+        "local t = {start} local seen = {{}} for i = 2, #a, 2 do local op, n = #t < 1000 and a:byte(i - 1) % 8 or 0, a:byte(i)
         if op == 0 then t[n] = nil elseif op == 1 then t[n / 2] = i elseif op == 2 then table.insert(t, n - 2, i)
         elseif op == 3 then table.insert(t, i) elseif op == 4 then seen[#seen + 1] = table.remove(t, n < 12 and n or nil)
         else t[n] = i end seen[#seen + 1] = #t end for key in pairs(t) do seen[#seen + 1] = key end return seen"

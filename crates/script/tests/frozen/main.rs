@@ -102,7 +102,7 @@ fn cmsgpack() {
 
 #[test]
 fn tables_with_holes() {
-    assert_eq!(digest(inputs::table), "11c40139a34a2dbf");
+    assert_eq!(digest(inputs::table), "e124bbd5d4e46bab");
 }
 
 #[test]
