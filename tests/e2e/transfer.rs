@@ -264,6 +264,11 @@ fn a_backup_import_of_small_keys_waits_for_server_memory() -> Result<()> {
 }
 
 #[test]
+fn a_backup_import_overflows_a_small_cache() -> Result<()> {
+    run("memory.small_cache")
+}
+
+#[test]
 fn reading_a_nearly_full_cache_evicts_nothing() -> Result<()> {
     run("safeguards.nearly_full_cache")
 }

@@ -40,3 +40,13 @@ def late_room_for_small_keys(world: World) -> None:
         send(target, "CONFIG SET server-memory 1gb")
         importer.finish(f"Restored {count:,} keys")
         assert target.dbsize() == count
+
+
+def small_cache(world: World) -> None:
+    """With --ignore-memory, a backup goes into a cache that is smaller than a full batch."""
+    cluster = Kvorum(world, 1)
+    target = cluster.leaders()[0]
+    target.eval("for n = 1, 20000 do redis.call('SETRANGE', n, 200, 'x') end", 0)
+    location = back_up(world, cluster)
+    send(target, "FLUSHALL", "CONFIG SET maxmemory 400kb maxmemory-policy allkeys-lru")
+    world.importer(location, cluster, "--ignore-memory").finish("Restored 20,000 keys", "the target evicted")

@@ -173,7 +173,7 @@ pub(super) fn import(location: &str, args: &Args) -> Result<()> {
     }
 
     progress.enter(Phase::Copying);
-    let outcomes = import.write(&survey, fit).map_err(|error| {
+    let outcomes = import.write(&survey, fit, &capacity).map_err(|error| {
         if fit == Fit::Tight {
             import_mode::end(import.client.target()).unwrap_or_else(warn);
         }
@@ -221,7 +221,7 @@ impl<'a> BackupImport<'a> {
         Ok(survey)
     }
 
-    fn write(&mut self, survey: &Survey<'_>, fit: Fit) -> Result<Outcomes> {
+    fn write(&mut self, survey: &Survey<'_>, fit: Fit, capacity: &Capacity) -> Result<Outcomes> {
         // Libraries go first, so that a rejected one costs no keys. A full target has to be flushed for them.
         let loaded = survey.libraries.load(&mut self.client, replaces_libraries(self.args));
         match loaded {
@@ -235,6 +235,9 @@ impl<'a> BackupImport<'a> {
         let _heartbeat = (fit == Fit::Tight).then(|| import_mode::enter(self.client.target())).transpose()?;
         let mapping = self.mapping()?;
         let mut writer = KeyWriter::new(&mut self.client, &survey.rules, self.args.replace);
+        if capacity.evicts && self.args.ignore_memory {
+            writer.expect_evictions();
+        }
         let (needed, unneeded): (Vec<&FileSurvey<'_>>, Vec<_>) =
             survey.files.iter().partition(|found| found.expected.written > 0);
         self.gauge.done.set(0);

@@ -33,6 +33,7 @@ pub(super) struct KeyWriter<'a> {
     rules: &'a CompactionRules,
     condition: Condition,
     batch: Batch,
+    batch_keys: usize,
     pub(super) outcomes: Outcomes,
 }
 
@@ -53,7 +54,19 @@ impl<'a> KeyWriter<'a> {
         replace: bool,
     ) -> KeyWriter<'a> {
         let condition = if replace { Condition::Always } else { Condition::Missing };
-        KeyWriter { client, rules, condition, batch: Batch::default(), outcomes: Outcomes::default() }
+        KeyWriter {
+            client,
+            rules,
+            condition,
+            batch: Batch::default(),
+            batch_keys: BATCH_KEYS,
+            outcomes: Outcomes::default(),
+        }
+    }
+
+    /// Sends one script at a time to each shard. Its keys could otherwise evict the tickets of the scripts behind it.
+    pub(super) fn expect_evictions(&mut self) {
+        self.batch_keys = SCRIPT_KEYS;
     }
 
     /// Writes a key, at the latest during the next [`send_batch`](Self::send_batch).
@@ -61,7 +74,7 @@ impl<'a> KeyWriter<'a> {
         if is_split(key) {
             return self.write_large(db, key);
         }
-        if db != self.batch.db || self.batch.keys >= BATCH_KEYS || self.batch.bytes >= STEP_BYTES {
+        if db != self.batch.db || self.batch.keys >= self.batch_keys || self.batch.bytes >= STEP_BYTES {
             self.send_batch()?;
         }
         let shard = self.client.target().slots.owner(key.slot);
