@@ -16,7 +16,7 @@ const DATA: [&str; 7] = [
 const CHANGES: [[&str; 3]; 18] = [
     ["ZSCORE z a", "19.989999999999998", "19.99"],
     ["ZSCAN z 0", "19.989999999999998", "19.99"],
-    ["GEOPOS g a", "48.3069439549629859", "48.306943954963"],
+    ["GEOPOS g a", "48.30694017750433034", "48.30694017750433\""],
     ["OBJECT ENCODING s", "hashtable", "listpack"],
     ["OBJECT ENCODING text", "embstr", "raw"],
     ["OBJECT REFCOUNT n", "2147483647", "(integer) 1"],
