@@ -2,7 +2,7 @@
 //!
 //! A log must produce the same data and replies in every version. So a change to `apply`, to stored bytes or
 //! to messages between servers gets a [`Feature`] at the newest level, and the code keeps the old behaviour
-//! for lower levels. A released level is frozen: see `docs/releasing.md`.
+//! for lower levels. A released level is frozen: see `docs/contribute/releasing.md`.
 
 /// The highest level that this version knows.
 pub const FEATURE_LEVEL: u16 = 4;
