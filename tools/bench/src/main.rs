@@ -77,12 +77,6 @@ enum Bench {
     Entry(throughput::entry::Args),
     /// SET and GET on a cluster of three servers, as ratios to a single redis-server in the same run
     Cluster(throughput::cluster::Args),
-    /// SET and GET over 1 to 1,000 connections, compared with a redis-server and a Redis Cluster in the same run
-    Connections(throughput::scaling::Args),
-    /// SET and GET on three servers with 1 to 64 shards, compared with a redis-server and a Redis Cluster in the same run
-    Shards(throughput::scaling::Args),
-    /// The string tests of redis-benchmark on one server without durability, as ratios to a redis-server in the same run
-    Server(throughput::server::Args),
     /// Latency of SETs at a fixed rate, counted from their due time, compared with a redis-server in the same run
     Latency(throughput::latency::Args),
     /// Resident bytes per key with a million small keys, compared with a redis-server in the same run
@@ -93,8 +87,6 @@ enum Bench {
     Elements(footprint::elements::Args),
     /// Processor time of commands of each kind and on collections of each size, and the delays that long commands cause
     Commands(throughput::commands::Args),
-    /// Times from LPUSH to the reply of BLPOP and from PUBLISH to a thousand subscribers, and the cost of 10,000 clients that wait
-    Waiting(scenario::waiting::Args),
     /// Processor time of a page view with a session of ASP.NET, compared with a redis-server in the same run
     Sessions(scenario::sessions::Args),
     /// Pipelines that mix INCR with PUBLISH, WATCH and SELECT, and GET through a follower's leader port; fails above 3 and 2 times the plain cost
@@ -125,10 +117,6 @@ enum Bench {
     Restart(footprint::restart::Args),
     /// Processor time of a cluster without requests; fails above 1 % of a core per server with 3 shards, 2 % with 64
     Idle(footprint::idle::Args),
-    /// Ten open pages of the web console; fails when they take 1 % of a core on a server, or the p99 of other clients grows by more than 5 %
-    Console(scenario::console::Args),
-    /// GET and SET at a fixed rate while a shard writes a snapshot; fails when the 99th percentile grows too much
-    Snapshot(scenario::snapshot::Args),
     /// A thousand connections at once, and ten thousand a second; fails when an established client's p99 is more than three times its quiet value
     Burst(scenario::connections::Args),
     /// A client that opens connections until it is refused; fails when another client's p99 doubles, or no other client can connect
@@ -184,15 +172,11 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Peers(args)) => block_on(throughput::peers::run(&args)),
         Task::Bench(Bench::Entry(args)) => block_on(throughput::entry::run(&args)),
         Task::Bench(Bench::Cluster(args)) => block_on(throughput::cluster::run(&args)),
-        Task::Bench(Bench::Connections(args)) => block_on(throughput::scaling::connections(&args)),
-        Task::Bench(Bench::Shards(args)) => block_on(throughput::scaling::shards(&args)),
-        Task::Bench(Bench::Server(args)) => block_on(throughput::server::run(&args)),
         Task::Bench(Bench::Latency(args)) => block_on(throughput::latency::run(&args)),
         Task::Bench(Bench::Memory(args)) => block_on(footprint::memory::run(&args)),
         Task::Bench(Bench::Capacity(args)) => block_on(footprint::capacity::run(&args)),
         Task::Bench(Bench::Elements(args)) => block_on(footprint::elements::run(&args)),
         Task::Bench(Bench::Commands(args)) => block_on(throughput::commands::run(&args)),
-        Task::Bench(Bench::Waiting(args)) => block_on(scenario::waiting::run(&args)),
         Task::Bench(Bench::Sessions(args)) => block_on(scenario::sessions::run(&args)),
         Task::Bench(Bench::Archive(args)) => block_on(scenario::archive::run(&args)),
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
@@ -208,8 +192,6 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),
         Task::Bench(Bench::Restart(args)) => block_on(footprint::restart::run(&args)),
         Task::Bench(Bench::Idle(args)) => block_on(footprint::idle::run(&args)),
-        Task::Bench(Bench::Console(args)) => block_on(scenario::console::run(&args)),
-        Task::Bench(Bench::Snapshot(args)) => block_on(scenario::snapshot::run(&args)),
         Task::Bench(Bench::Burst(args)) => block_on(scenario::connections::burst_bar(&args)),
         Task::Bench(Bench::Leak(args)) => block_on(scenario::connections::leak_bar(&args)),
         Task::Chaos(args) => chaos::run(&args),

@@ -104,59 +104,6 @@ impl<'a> Bars<'a> {
     }
 }
 
-/// Lines over a logarithmic x axis.
-pub(crate) struct Lines<'a> {
-    pub(crate) title: String,
-    pub(crate) x_axis: &'a str,
-    pub(crate) y_axis: &'a str,
-    /// The name of each line, and its points. All lines have the same first and last x value.
-    pub(crate) series: Vec<(String, Vec<(f64, f64)>)>,
-}
-
-impl Lines<'_> {
-    /// Draws the plot as SVG.
-    pub(crate) fn draw(&self) -> Result<String> {
-        let mut svg = String::new();
-        self.draw_into(&mut svg).map_err(|error| anyhow!("drawing: {error}"))?;
-        Ok(svg)
-    }
-
-    fn draw_into(&self, svg: &mut String) -> Result<(), Box<dyn std::error::Error>> {
-        let points = || self.series.iter().flat_map(|(_, points)| points);
-        let top = points().map(|point| point.1).fold(f64::MIN_POSITIVE, f64::max) * ROOM;
-        let (left, right) = points()
-            .fold((f64::MAX, f64::MIN), |(left, right), point| (left.min(point.0), right.max(point.0)));
-        let root = SVGBackend::with_string(svg, SIZE).into_drawing_area();
-        root.fill(&WHITE)?;
-        let mut chart = ChartBuilder::on(&root)
-            .caption(&self.title, (FONT, 18))
-            .margin(12)
-            .x_label_area_size(40)
-            .y_label_area_size(64)
-            .build_cartesian_2d((left..right * 1.05).log_scale(), 0.0..top)?;
-        chart
-            .configure_mesh()
-            .x_label_formatter(&|x| crate::harness::figures::digits(*x))
-            .x_desc(self.x_axis)
-            .y_desc(self.y_axis)
-            .label_style((FONT, 13))
-            .draw()?;
-        for (n, (name, points)) in self.series.iter().enumerate() {
-            let colour = COLOURS[n % COLOURS.len()];
-            chart
-                .draw_series([PathElement::new(points.clone(), colour.stroke_width(2))])?
-                .label(name.as_str())
-                .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], colour.stroke_width(2)));
-            chart.draw_series(points.iter().map(|point| Circle::new(*point, 3, colour.filled())))?;
-        }
-        legend(&mut chart, SeriesLabelPosition::UpperLeft)?;
-        root.present()?;
-        drop(chart);
-        drop(root);
-        Ok(())
-    }
-}
-
 /// Draws the latency percentiles (90 %, 99 %, 99.9 %, …) of each series.
 pub(crate) fn percentiles(title: &str, series: &[(String, Histogram)]) -> Result<String> {
     let mut svg = String::new();
@@ -271,16 +218,6 @@ mod tests {
         };
         let svg = bars.draw().unwrap();
         for text in ["<svg", "a &lt; b", "ratio", "one", "two", "SET", "GET", "</svg>"] {
-            assert!(svg.contains(text), "{text}: {svg}");
-        }
-        let lines = Lines {
-            title: "growth".to_owned(),
-            x_axis: "connections",
-            y_axis: "requests",
-            series: vec![("Redis".to_owned(), vec![(1.0, 10.0), (1000.0, 90.0)])],
-        };
-        let svg = lines.draw().unwrap();
-        for text in ["growth", "connections", "requests", "Redis", "</svg>"] {
             assert!(svg.contains(text), "{text}: {svg}");
         }
         let mut times = Histogram::default();

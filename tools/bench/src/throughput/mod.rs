@@ -5,5 +5,3 @@ pub(crate) mod commands;
 pub(crate) mod entry;
 pub(crate) mod latency;
 pub(crate) mod peers;
-pub(crate) mod scaling;
-pub(crate) mod server;
