@@ -55,6 +55,7 @@ pub(crate) async fn start(shared: &Arc<ReplicaContext>) -> Result<Raft, EngineSt
     let config = Arc::new(config(&shared.timing).validate()?);
     let (log, machine) = (GuardedLog::new(shared.clone()), StateMachine::new(shared.clone()));
     let starting = Raft::new(shared.me, config, Network::new(shared.clone()), log, machine);
+    let starting = tasks::assert_recognized(Box::pin(starting));
     shared.scope.run(starting).await.map_err(|error| EngineStartError::Failed(Box::new(error)))
 }
 

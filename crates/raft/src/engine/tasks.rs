@@ -19,15 +19,36 @@ use parking_lot::Mutex;
 
 tokio::task_local! {
     static SUBSTITUTE: Cell<Option<BoxFuture<'static, ()>>>;
+    /// How many tasks [`schedule`] has recognized while openraft starts.
+    static RECOGNIZED: Cell<u32>;
+}
+
+/// Runs openraft's startup, and asserts in test builds that [`schedule`] recognizes both tasks. Otherwise a new
+/// compiler or openraft version could change their type names, and silently slow down every write.
+pub(super) async fn assert_recognized<T, E>(startup: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    let checked = async {
+        let started = startup.await;
+        if started.is_ok() {
+            debug_assert_eq!(RECOGNIZED.with(Cell::get), 2, "openraft's tasks have new type names");
+        }
+        started
+    };
+    RECOGNIZED.scope(Cell::new(0), checked).await
+}
+
+fn count_recognized() {
+    let _ = RECOGNIZED.try_with(|count| count.set(count.get() + 1));
 }
 
 /// Prepares one of openraft's tasks for spawning. `name` is the type name of its future.
 pub(super) fn schedule<T: Send + 'static>(name: &str, task: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
     if name.contains("::io_completion_forwarder") {
+        count_recognized();
         let (task, output) = task.remote_handle();
         run_inline(task.boxed());
         output.boxed()
     } else if name.contains("::Worker<") && name.contains("::do_spawn") {
+        count_recognized();
         SUBSTITUTE.scope(Cell::new(None), suspendable(task)).boxed()
     } else {
         task
