@@ -5,6 +5,10 @@
 //!
 //! This file depends on internals of the pinned mimalloc version, which `tests/heap.rs` checks. The public
 //! `mi_unsafe_heap_page_is_under_utilized` reads the same counters, but ignores abandoned pages, which hold nearly all data.
+//!
+//! Only the thread that owns a page can reuse its blocks, and a shard changes threads after a long-running
+//! command. So a thread reclaims at most five pages per size class when freeing blocks, and idle shard
+//! threads exit after 250 ms.
 
 use libmimalloc_sys::{mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_page_max_reclaim};
 use std::ffi::{c_int, c_long, c_void};

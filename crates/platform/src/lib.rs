@@ -5,6 +5,11 @@
 //! fallbacks, so that tests can run them on Linux.
 //!
 //! No other crate of the product names an operating system or uses libc; `tests/boundary.rs` checks that.
+//!
+//! A new call that is the same on both systems goes into the public module of its topic. One that differs
+//! goes into `os/linux/` and `os/macos.rs`, under one name. One with a portable fallback goes into the trait
+//! `Features`, with a test of both implementations in `os/tests.rs`. A server that uses the fallbacks ignores
+//! its cgroup memory limit.
 
 pub mod clock;
 pub mod cpu;

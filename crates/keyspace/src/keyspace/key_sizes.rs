@@ -2,6 +2,10 @@
 //!
 //! A write updates them only when it moves a key to another class. Keys are also counted per slot, so that a slot leaves or arrives
 //! without work for each of its keys.
+//!
+//! The counters are not charged, and widen on demand: each type and bin that a database has used takes up to
+//! 4 KB with one key per slot, 10 KB with 15, and 18 KB with 255. Small collections do not store their
+//! length, so a write counts the elements of one of up to 255 bytes; larger ones cache the count.
 
 use crate::Slot;
 use crate::value::{Content, Data, Encoding, Members, flat};

@@ -3,6 +3,8 @@
 //! openraft's worker takes each commit through three queues, and reports back to openraft's core. While commits are frequent,
 //! the worker is suspended, and entries are applied as soon as openraft has saved their commit index. The worker later gets
 //! them as one batch, and skips them.
+//!
+//! A suspension lasts up to 20 ms. Snapshot installs and membership changes still go through the worker.
 
 use std::{
     io,

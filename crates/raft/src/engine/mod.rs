@@ -5,6 +5,20 @@
 //!
 //! openraft has no timers here. Heartbeats, leases and the time of an election are this crate's; see [`runtime`] for the clock that
 //! openraft gets.
+//!
+//! openraft's tasks communicate over our own channels (`engine/channel/`), which pass its channel tests. With
+//! tokio's channels, SET on 16 shards is about an eighth slower.
+//!
+//! The adapter works around these behaviours of openraft:
+//!
+//! - The network's default `pre_vote` grants the vote, and `enable_leader_restore` lets a restarted leader
+//!   campaign without a pre-vote.
+//! - It truncates the log before installing a snapshot. Our store defers the truncation until the snapshot is
+//!   durable.
+//! - It assumes that logs match up to the commit index, and that followers never lose acknowledged entries.
+//!   The adapter checks both.
+//! - It has no timeout for votes and transfers, and drains closed replication streams. Our network adds
+//!   timeouts, and ends a stream at the first failure.
 
 mod apply;
 mod channel;

@@ -6,6 +6,9 @@
 //!
 //! openraft purges no entry that a stream needs. So a stream fails when it needs entries that the log has to release. openraft then purges
 //! them, and sends a snapshot.
+//!
+//! Up to 15 acknowledgements of committed entries are reported with a later one, because each wake-up of
+//! openraft's core rebuilds its metrics. Leases see each of them.
 
 use std::{collections::VecDeque, sync::atomic::Ordering, time::Duration};
 

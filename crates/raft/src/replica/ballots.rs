@@ -3,6 +3,10 @@
 //! An election needs three syncs in a row: the candidate saves its vote, the voters save theirs, and all save who has won. On slow disks
 //! that takes longer than any election timeout, and a replica that campaigned meanwhile would split the vote or depose the winner. So
 //! the waits here grow with the measured sync time. Safety does not depend on them.
+//!
+//! After granting a pre-vote or persisting a vote, a replica does not campaign for two to four times its last
+//! sync latency. While persisting a vote, it grants no pre-vote. A new leader keeps sending heartbeats while
+//! followers persist its vote.
 
 use std::time::Duration;
 

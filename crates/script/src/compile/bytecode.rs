@@ -1,4 +1,7 @@
 //! The binary chunks of Lua 5.1 on a 64-bit little-endian CPU, which `string.dump` returns. As in Redis, nothing loads them.
+//!
+//! From level 3, `string.dump` returns the same chunk as Redis. It recompiles the function's whole source
+//! with Lua's register and constant allocation, and is charged for that.
 
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::{Capture, Count, Function, Op};

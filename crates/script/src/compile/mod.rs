@@ -5,6 +5,8 @@
 //! - `event`: what the parser yields;
 //! - `generator`: instructions for events;
 //! - `bytecode`: the binary chunks of `string.dump`.
+//!
+//! Globals are immutable and resolved at compile time, except while a library loads.
 
 mod bytecode;
 mod error;

@@ -3,6 +3,9 @@
 //! It runs between two instructions, when the counted memory says so, and therefore at the same place on every replica. A library function
 //! that calls others may not hold a value that is not on the stack ([`Machine::hold`]). There are no finalizers, and before
 //! Redis 8.6 no weak tables.
+//!
+//! It is not incremental: it runs when memory has doubled and grown by 32 MiB, near the limit, or on
+//! `collectgarbage`, whose steps only count toward a full collection.
 
 use std::collections::BTreeMap;
 

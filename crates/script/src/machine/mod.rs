@@ -9,6 +9,8 @@
 //!
 //! All values of a call lie on one stack. A Lua function sees a window of 256 registers of it, so that an instruction's operands need no
 //! check. Functions of the libraries get their arguments and leave their results on the same stack.
+//!
+//! An instruction takes 8 bytes, and a value 16. A suspended coroutine keeps its part of the stack.
 
 mod collect;
 pub(crate) mod coroutine;

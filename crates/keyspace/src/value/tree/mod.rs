@@ -6,6 +6,11 @@
 //!
 //! Contract: the elements determine every answer. How they are cut into nodes depends on the history, differs between replicas, and must
 //! never be visible.
+//!
+//! - Leaves are prefix-compressed. A split redistributes elements with a neighbour, which keeps leaves over
+//!   80% full.
+//! - Large results are sorted in cache-sized buckets and bulk-loaded. Range deletions drop whole leaves.
+//! - A batch's lookups descend together, so their cache misses overlap.
 
 mod bulk;
 mod pack;

@@ -2,6 +2,13 @@
 //!
 //! The bytes are prost's encoding of a [`Frame`]. Only the key and the length of its last field, the content, are handled here,
 //! because the generated type needs each part in a buffer of its own.
+//!
+//! The leader copies a payload under 4 KiB into its send buffer. It queues a larger one by reference, and
+//! sends it with `writev`.
+//!
+//! A follower decodes a frame of up to 8 KiB in its read buffer, and copies the payloads out so that they do
+//! not pin it. It reads larger frames into one allocation per request, which the log keeps. Their start, at
+//! most 8 KiB, arrives with the length prefix and is copied. With TLS, rustls also copies the data.
 
 #[cfg(test)]
 pub(super) mod tests;
