@@ -1,4 +1,4 @@
-//! A data directory on its way from the old files to the new ones. `docs/internals/formats.md`, "Conversion", has the steps.
+//! A data directory on its way from the old files to the new ones. `crates/migrate/FORMATS.md`, "Conversion", has the steps.
 //!
 //! Contract: `identity.json` decides which version starts in a directory. It is never missing, because a server would begin
 //! as a new one without it. While it is [`OldData::MIGRATING`], no version starts. Files are exchanged only when all

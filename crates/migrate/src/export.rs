@@ -1,6 +1,6 @@
 //! Turns the strings of an old shard into a replica of this version.
 //!
-//! The strings go through the content of a snapshot of level 1 (`docs/internals/formats.md`, "Snapshot content"). That format is
+//! The strings go through the content of a snapshot of level 1 (`crates/cluster/FORMATS.md`, "Snapshot content"). That format is
 //! frozen, every later version reads it, and its reader checks everything. Each key is freed as soon as it is read.
 
 use crate::old::{Strings, Value};

@@ -1,4 +1,4 @@
-//! Entries of a shard's log: the leader proposes them, and every replica applies them. `docs/internals/formats.md`, "Shard
+//! Entries of a shard's log: the leader proposes them, and every replica applies them. `crates/cluster/FORMATS.md`, "Shard
 //! log entries", describes the bytes, which are persisted and frozen.
 //!
 //! Contract: the decoder is strict and total. Any bytes give an entry or an error. None makes it panic or reserve more

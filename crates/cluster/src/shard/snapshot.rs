@@ -1,4 +1,4 @@
-//! The state of a replica at one moment, written as a stream and read back. `docs/internals/formats.md`, "Snapshot content",
+//! The state of a replica at one moment, written as a stream and read back. `crates/cluster/FORMATS.md`, "Snapshot content",
 //! describes the bytes, which are persisted and frozen.
 //!
 //! Contract: a replica restored from a snapshot continues exactly like the original one. Equal states give equal bytes.

@@ -1,4 +1,4 @@
-//! The state machine of the meta group, which alone makes new versions of the topology. `docs/internals/formats.md`, "Meta
+//! The state machine of the meta group, which alone makes new versions of the topology. `crates/cluster/FORMATS.md`, "Meta
 //! log entries", describes the persisted form.
 //!
 //! Contract: deterministic. An impossible command is refused in the same way on every server and changes nothing. An
@@ -819,7 +819,7 @@ impl MetaMachine {
         self.applied
     }
 
-    /// The current state as JSON. `docs/internals/formats.md`, "Snapshot content", describes its fields.
+    /// The current state as JSON. `crates/cluster/FORMATS.md`, "Snapshot content", describes its fields.
     pub fn snapshot(&self) -> Vec<u8> {
         let topology = self.topology.as_deref().cloned();
         let level = topology.as_ref().map_or(BASE_LEVEL, |topology| topology.level);

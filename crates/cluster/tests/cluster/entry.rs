@@ -38,7 +38,7 @@ fn parts(bytes: &[u8]) -> Result<Vec<Part<'_>>, EntryError> {
     Entry::decode(bytes)?.parts().collect()
 }
 
-/// The bytes in `docs/internals/formats.md`. Existing logs contain them, so this test never changes, and a new format gets a
+/// The bytes in `crates/cluster/FORMATS.md`. Existing logs contain them, so this test never changes, and a new format gets a
 /// test of its own.
 #[test]
 fn the_persisted_form() {

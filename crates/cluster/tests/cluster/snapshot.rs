@@ -58,7 +58,7 @@ fn restore(bytes: &[u8]) -> Result<ShardMachine, RestoreError> {
     ShardMachine::restore(&mut &bytes[..])
 }
 
-/// The bytes in `docs/internals/formats.md`. Existing files contain them, so this test never changes, and a new format gets
+/// The bytes in `crates/cluster/FORMATS.md`. Existing files contain them, so this test never changes, and a new format gets
 /// a test of its own.
 #[test]
 fn the_persisted_form() {

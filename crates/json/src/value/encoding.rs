@@ -1,4 +1,4 @@
-//! The byte encoding of values: a tag and a payload. Snapshots store it, so the numbers are frozen (`docs/internals/formats.md`).
+//! The byte encoding of values: a tag and a payload. Snapshots store it, so the numbers are frozen (`crates/keyspace/FORMATS.md`).
 //!
 //! Each value has exactly one encoding. The readers here trust their input.
 

@@ -3,7 +3,7 @@
 //! Contract: replicas that applied the same changes in the same order have the same checksum. Other replicas have
 //! different checksums, except with a chance of 2^-64. Every method of [`Writer`](crate::Writer) that changes something,
 //! and every expiry, adds its whole effect to the checksum exactly once. The content of a change and its hash are
-//! persisted and frozen: `docs/internals/formats.md`, "Checksum". A new command needs only a new name for its event.
+//! persisted and frozen: `crates/keyspace/FORMATS.md`, "Checksum". A new command needs only a new name for its event.
 //!
 //! Left out: changes of the state without a command, such as a flipped bit in memory. The checksum shows them when a
 //! later change depends on them.

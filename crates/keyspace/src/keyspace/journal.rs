@@ -1,7 +1,7 @@
 //! Trials: commands run on the real data, their writes are recorded, and then everything is taken back.
 //!
 //! Contract: after [`Keyspace::take_back`], the keyspace has the dump and the checksum that it had at [`Keyspace::begin_trial`]. Running the
-//! [records] on that state, with the same clock and budget, gives the state that the trial had. `docs/internals/formats.md`, "Shard log
+//! [records] on that state, with the same clock and budget, gives the state that the trial had. `crates/cluster/FORMATS.md`, "Shard log
 //! entries", describes a record; its bytes are persisted and frozen.
 //!
 //! Left out: the times of last use, which are not part of the replicated state.

@@ -1,6 +1,6 @@
 //! A library of functions, as a shard stores it: its source, and a description that needs no interpreter to be read.
 //!
-//! `docs/internals/formats.md`, "Description of a library", has the bytes; they are persisted and frozen.
+//! `crates/cluster/FORMATS.md`, "Description of a library", has the bytes; they are persisted and frozen.
 
 use super::scripts::{COMPILE, Sha, compile_bytes, guarded, sha_of};
 use crate::access::budget::reserve;

@@ -494,7 +494,7 @@ impl Keyspace {
     }
 
     /// Hash over all changes since the keyspace was created, and over the counts of its keys. Replicas that applied the same log have
-    /// the same checksum. Persisted and frozen: `docs/internals/formats.md`, "Checksum".
+    /// the same checksum. Persisted and frozen: `crates/keyspace/FORMATS.md`, "Checksum".
     pub fn checksum(&self) -> u64 {
         let mut counts = vec![self.sequence, self.expired_keys];
         for database in &self.databases {

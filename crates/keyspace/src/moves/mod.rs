@@ -1,4 +1,4 @@
-//! The data of slots on their way to another shard. `docs/internals/formats.md`, "Slot migration", describes the stream; it is persisted and frozen.
+//! The data of slots on their way to another shard. `crates/cluster/FORMATS.md`, "Slot migration", describes the stream; it is persisted and frozen.
 //!
 //! The source [exports](export) some slots as they are at one moment, and from then on lists their changes in the [`redo`] stream. The target
 //! runs both into a [second keyspace](staging), which no client sees. Commands travel instead of values, so a large key that changes all the

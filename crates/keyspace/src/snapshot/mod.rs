@@ -1,4 +1,4 @@
-//! The data of a keyspace at one moment, written as a stream and read back. `docs/internals/formats.md`, "Snapshot content", describes the bytes;
+//! The data of a keyspace at one moment, written as a stream and read back. `crates/cluster/FORMATS.md`, "Snapshot content", describes the bytes;
 //! they are persisted and frozen.
 //!
 //! Contract: writing needs little memory for data of any size, and equal states give equal bytes. Reading is strict: any bytes give either a

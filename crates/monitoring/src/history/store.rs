@@ -1,4 +1,4 @@
-//! The records of the history in sled. See docs/internals/formats.md.
+//! The records of the history in sled. See crates/monitoring/FORMATS.md.
 //!
 //! A key is the kind of record, a time and two numbers, all big-endian, so that the records of a kind lie in the order of time. Values are JSON.
 //! Figures and slow commands are added to one record of each [`Span`] as they come: the longer the span, the longer the step of its records.

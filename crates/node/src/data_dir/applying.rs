@@ -1,5 +1,5 @@
 //! The file `applying` names the command that each replica is in the middle of, if that command could end the process. So the next start can
-//! tell the operator which entry it was. See docs/internals/formats.md.
+//! tell the operator which entry it was. See crates/node/FORMATS.md.
 //!
 //! A write to the file for every command would cost too much. It is made before a command that is long, runs a script or decodes a payload,
 //! and after a panic. The file is never synced, and errors are ignored: no data depend on it.

@@ -1,4 +1,4 @@
-//! Small text files that are always replaced as a whole. A server reads them before it can open anything else. See docs/internals/formats.md.
+//! Small text files that are always replaced as a whole. A server reads them before it can open anything else. See crates/node/FORMATS.md.
 
 use kvorum_raft::disk::Disk;
 use std::io;

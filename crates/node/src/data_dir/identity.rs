@@ -1,5 +1,5 @@
 //! The identity of this server, in a small file of its own (`identity.json`). The file is written before anything else
-//! of the server and is never derived from the log. See docs/internals/formats.md, "Identity".
+//! of the server and is never derived from the log. See crates/node/FORMATS.md, "Identity".
 
 use crate::data_dir::atomic_file::{read, write_durably};
 use crate::data_dir::old_formats::OldData;

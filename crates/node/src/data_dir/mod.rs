@@ -1,4 +1,4 @@
-//! The small files of a data directory. `docs/internals/formats.md` has their formats; the log and the snapshots belong to the crate `raft`.
+//! The small files of a data directory. `crates/node/FORMATS.md` has their formats; the log and the snapshots belong to the crate `raft`.
 
 pub(crate) mod applying;
 mod atomic_file;

@@ -1,5 +1,5 @@
 //! The last run of the server in this data directory, and whether the logs here can be trusted (`running.json`). See
-//! docs/internals/formats.md, "Running".
+//! crates/node/FORMATS.md, "Running".
 //!
 //! At a start, this file answers two questions:
 //!

@@ -1,4 +1,4 @@
-//! Reads and writes snapshot files. `docs/internals/formats.md` describes their layout. Every number here is frozen, because files on
+//! Reads and writes snapshot files. `crates/raft/FORMATS.md` describes their layout. Every number here is frozen, because files on
 //! disks depend on it.
 //!
 //! [`BlockWriter`] writes content in blocks. [`BlockReader`] returns the content and checks everything on the way: it reports the

@@ -1,4 +1,4 @@
-//! Encoding and decoding of frames and records. `docs/internals/formats.md` describes the layout. Every number here is
+//! Encoding and decoding of frames and records. `crates/raft/FORMATS.md` describes the layout. Every number here is
 //! frozen.
 //!
 //! This module works on buffers only, given the segment and offset they belong to. Decoding never panics, whatever the

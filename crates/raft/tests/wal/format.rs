@@ -1,4 +1,4 @@
-//! The bytes on disk, as `docs/internals/formats.md` describes them. These tests do not use the log's own code to decode
+//! The bytes on disk, as `crates/raft/FORMATS.md` describes them. These tests do not use the log's own code to decode
 //! them.
 
 use std::{path::Path, sync::Arc, time::Duration};

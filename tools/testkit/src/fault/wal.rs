@@ -1,6 +1,6 @@
 //! The frames of a write-ahead log, for tests that damage the log on purpose.
 //!
-//! This code follows `docs/internals/formats.md`, not the code that writes the log. It finds frames by their headers and does
+//! This code follows `crates/raft/FORMATS.md`, not the code that writes the log. It finds frames by their headers and does
 //! not verify checksums: detecting damaged frames is the server's task.
 
 use std::fs::OpenOptions;

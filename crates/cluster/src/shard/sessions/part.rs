@@ -1,4 +1,4 @@
-//! The parts of a log entry that belong to sessions. `docs/internals/formats.md` describes their bytes.
+//! The parts of a log entry that belong to sessions. `crates/cluster/FORMATS.md` describes their bytes.
 
 use kvorum_keyspace::argv::{put_text, put_varint, take_text, take_varint};
 

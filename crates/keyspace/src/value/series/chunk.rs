@@ -1,4 +1,4 @@
-//! A run of samples as bits. `docs/internals/formats.md`, "Time series", describes them; they are persisted and frozen.
+//! A run of samples as bits. `crates/keyspace/FORMATS.md`, "Time series", describes them; they are persisted and frozen.
 //!
 //! As in Gorilla, a timestamp is the difference of two differences, and a float is its XOR with the one before. Integers are differences, because
 //! their XOR has more bits. Contract: any bytes decode without a panic, to at most [`SAMPLES`] samples.

@@ -1,4 +1,4 @@
-//! A series as texts: a head, then its chunks. `docs/internals/formats.md`, "Time series", describes them; they are persisted and frozen.
+//! A series as texts: a head, then its chunks. `crates/keyspace/FORMATS.md`, "Time series", describes them; they are persisted and frozen.
 
 use super::aggregate::{Aggregator, Grid, Summary};
 use super::rule::Running;

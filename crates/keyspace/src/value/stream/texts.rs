@@ -1,4 +1,4 @@
-//! Streams as sequences of texts, for snapshots and for the checksum. `docs/internals/formats.md` describes them; they are persisted and frozen.
+//! Streams as sequences of texts, for snapshots and for the checksum. `crates/keyspace/FORMATS.md` describes them; they are persisted and frozen.
 //!
 //! The first text has the counters of the entries. Each other one begins with its kind. A consumer belongs to the group before it, and a pending
 //! entry to the consumer before it.

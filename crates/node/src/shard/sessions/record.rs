@@ -1,4 +1,4 @@
-//! The packed form of replies, in the reply cache and in the log. `docs/internals/formats.md` describes it.
+//! The packed form of replies, in the reply cache and in the log. `crates/cluster/FORMATS.md` describes it.
 
 use crate::peer::publish::Publication;
 use bytes::Bytes;
