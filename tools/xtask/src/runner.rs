@@ -30,7 +30,7 @@ const ONE_AT_A_TIME: [&str; 3] = ["--test-threads", "1", "--nocapture"];
 /// Arguments of `cargo xtask test`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Run only these suites; docs/contribute/testing.md lists them
+    /// Run only these suites; --list names them
     suites: Vec<String>,
     /// Run only the suites that cover a file which differs from this commit
     #[arg(long, value_name = "COMMIT", conflicts_with = "suites")]
