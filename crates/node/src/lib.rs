@@ -13,14 +13,13 @@
 mod admin;
 mod config;
 mod control;
-mod copies;
 mod data_dir;
-mod defrag;
 mod error;
 mod health;
 mod leadership;
 mod local;
 mod membership;
+mod memory;
 mod moves;
 mod node;
 mod peer;
@@ -38,7 +37,6 @@ pub use admin::{
 };
 pub use config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
 pub use control::{ControlError, Indefinite, LeaderTransferError, NoRoom, PlanError, Rejection, Unavailable};
-pub use copies::CopyStream;
 pub use data_dir::applying::Interrupted;
 pub use data_dir::create::{NewDirectory, WriteError};
 pub use data_dir::identity::IdentityError;
@@ -47,11 +45,9 @@ pub use data_dir::running::RunningError;
 pub use data_dir::set_aside::FormerPlace;
 pub use data_dir::staged::StagedRestore;
 pub use data_dir::topology::saved_topology;
-pub use defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
 pub use error::{Failure, StartError};
 pub use health::backups::{BackupListing, BackupStatus, StoredBackup};
-pub use health::budget::{DataLimit, MeasuredMemory};
-pub use health::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
+pub use health::budgets::{DataLimit, MeasuredMemory};
 pub use kvorum_raft::metrics::{Buckets, Metrics};
 pub use kvorum_raft::wal::WalConfig;
 pub use kvorum_raft::{
@@ -62,6 +58,9 @@ pub use leadership::timeline::{Peer, TIMELINE_LENGTH, TimelineEvent};
 pub use leadership::transfer::TransferReason;
 pub use local::ServerIdentity;
 pub use membership::users::UsersError;
+pub use memory::copies::CopyStream;
+pub use memory::defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
+pub use memory::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
 pub use moves::{
     MigrationStats, MovesStatus, PlannedMove, Progress, Reshard, ReshardPlan, ReshardRequest, Weight,
 };

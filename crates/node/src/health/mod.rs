@@ -1,14 +1,11 @@
 //! Whether this server and its replicas are fit: equal data, free memory and disk, a working log, readiness, metrics.
 
 pub(crate) mod backups;
-pub(crate) mod budget;
+pub(crate) mod budgets;
 pub(crate) mod capacity;
 pub(crate) mod divergence;
 pub(crate) mod log;
 pub(crate) mod metrics;
 pub(crate) mod placement;
-pub(crate) mod pool;
 pub(crate) mod ready;
 pub(crate) mod redundancy;
-pub(crate) mod scratch;
-pub(crate) mod staging;

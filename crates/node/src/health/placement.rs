@@ -3,7 +3,7 @@
 //! A shard may grow only as far as its fullest server allows. So a replica that does not fit would make every
 //! shard on that server reject writes or evict keys. Replicas that are still being copied count at their full size.
 
-use crate::health::budget::{Budgets, utilization};
+use crate::health::budgets::{Budgets, utilization};
 use crate::health::capacity::Resources;
 use crate::local::LocalServer;
 use crate::local::views::Views;
@@ -184,7 +184,7 @@ impl Usage {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::health::budget::legacy_cache_limit;
+    use crate::health::budgets::legacy_cache_limit;
     use kvorum_cluster::{
         Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerState,
     };

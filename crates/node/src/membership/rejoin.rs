@@ -13,7 +13,7 @@
 use super::error::DriverError;
 use crate::config::DOWN_AFTER;
 use crate::control::Rejection;
-use crate::health::budget::DataLimit;
+use crate::health::budgets::DataLimit;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::views::Views;

@@ -4,7 +4,7 @@
 use super::members;
 use crate::data_dir::applying::Applying;
 use crate::data_dir::running::{Running, RunningError};
-use crate::health::budget::Budgets;
+use crate::health::budgets::Budgets;
 use crate::health::capacity::Capacity;
 use crate::leadership::follow::LeaderFollower;
 use crate::leadership::transfer::LeaderTransfers;

@@ -4,7 +4,7 @@
 //! back between its report and the entry stops at that entry, and the others refuse it until it is upgraded again.
 
 use crate::control::{ControlError, Rejection, Unavailable};
-use crate::health::budget::Budgets;
+use crate::health::budgets::Budgets;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::rpc::PeerRpc;

@@ -1,6 +1,6 @@
 //! Encodes the keys of a group of migrating slots.
 
-use crate::copies::{CopyLease, CopyStream};
+use crate::memory::copies::{CopyLease, CopyStream};
 use kvorum_keyspace::{Export, Piece};
 use std::collections::VecDeque;
 use std::io;

@@ -24,7 +24,7 @@ pub use operator::{MovesStatus, PlannedMove, Reshard, ReshardPlan, ReshardReques
 pub(crate) use protocol::{MigrationRequest, StepResponse};
 
 use crate::control::{ControlError, Rejection};
-use crate::health::budget::Budgets;
+use crate::health::budgets::Budgets;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;

@@ -7,7 +7,7 @@ use super::error::AttemptError;
 use super::export::ExportPieces;
 use super::pipeline::{Outgoing, Pipeline, StreamPosition};
 use super::{Moves, TURN};
-use crate::copies::CopyKind;
+use crate::memory::copies::CopyKind;
 use crate::shard::Shard;
 use bytes::Bytes;
 use kvorum_cluster::{Phase, SlotMove, Step};

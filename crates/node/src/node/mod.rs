@@ -16,7 +16,7 @@ use crate::admin::BackupContext;
 use crate::data_dir::applying::Applying;
 use crate::data_dir::running::Running;
 use crate::health::backups::BackupStatus;
-use crate::health::budget::Budgets;
+use crate::health::budgets::Budgets;
 use crate::health::capacity::{Capacity, Resources};
 use crate::health::divergence::Divergence;
 use crate::health::placement::Placement;

@@ -8,7 +8,7 @@ use crate::data_dir::applying::Applying;
 use crate::data_dir::identity::IdentityError;
 use crate::data_dir::set_aside::{self, Opened};
 use crate::error::StartError;
-use crate::health::budget::Budgets;
+use crate::health::budgets::Budgets;
 use crate::health::capacity::{Capacity, Resources};
 use crate::health::divergence::Divergence;
 use crate::health::placement::Placement;

@@ -4,7 +4,7 @@
 use crate::config::ANNOUNCE_INTERVAL;
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::running::Running;
-use crate::health::budget::Budgets;
+use crate::health::budgets::Budgets;
 use crate::health::capacity::{Capacity, Resources, Room};
 use crate::health::divergence::{CHECK_TURNS, Divergence};
 use crate::health::placement::Placement;

@@ -6,9 +6,9 @@
 
 use crate::control::ControlError;
 use crate::data_dir::running::Running;
-use crate::health::pool::{MemoryUse, Reservation};
 use crate::local::LocalServer;
 use crate::local::views::Views;
+use crate::memory::pool::{MemoryUse, Reservation};
 use crate::peer::liveness::Peers;
 use bytes::Bytes;
 use kvorum_cluster::ServerId;

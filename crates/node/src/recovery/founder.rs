@@ -3,9 +3,9 @@
 //! Contract: the sources are only read, so an interrupted attempt can be repeated. One state is in memory at a time.
 
 use super::{fenced, upload};
-use crate::defrag::ReplayDefragmenter;
 use crate::local::LocalServer;
 use crate::membership::members;
+use crate::memory::defrag::ReplayDefragmenter;
 use crate::shard::state::Frozen;
 use kvorum_cluster::{
     Configure, Phase, RecoverySource, RestoreError, Shard, ShardMachine, ShardRecovery, Topology, Unobserved,

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::config::DOWN_AFTER;
 use crate::control::{ControlError, Rejection};
-use crate::health::budget::with_import_margin;
+use crate::health::budgets::with_import_margin;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::{

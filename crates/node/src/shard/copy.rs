@@ -4,7 +4,7 @@
 
 use super::Shard;
 use crate::admin::{ReplayPoint, ShardCut};
-use crate::copies::{CopyKind, CopyStream, ReplicaCopies};
+use crate::memory::copies::{CopyKind, CopyStream, ReplicaCopies};
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::CopyHost;
 use kvorum_raft::AppliedLog;

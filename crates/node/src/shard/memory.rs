@@ -2,8 +2,8 @@
 //!
 //! While the policy has keys to evict, no write is refused for `maxmemory`: its entry, or the next one, makes room.
 
-use crate::health::budget::with_import_margin;
-use crate::health::staging::{Ended, Handovers};
+use crate::health::budgets::with_import_margin;
+use crate::memory::staging::{Ended, Handovers};
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Budget, Order};
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl Size {
 /// Copies of these figures that need no lock.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// Bytes of the keys that are arriving. See [`crate::health::staging`].
+    /// Bytes of the keys that are arriving. See [`crate::memory::staging`].
     staged: AtomicU64,
     bytes: AtomicU64,
     keys: AtomicU64,

@@ -7,9 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod copy;
 pub(crate) mod debug;
 pub(crate) mod follower_reads;
-pub(crate) mod large_writes;
 pub(crate) mod load;
-pub(crate) mod lock;
 pub(crate) mod memory;
 mod moves;
 pub(crate) mod proposer;
@@ -22,7 +20,7 @@ mod stopwatch;
 pub(crate) mod testing;
 
 use crate::config::{FollowerReads, NodeConfig, ReadMode};
-use crate::health::pool::MemoryPool;
+use crate::memory::pool::MemoryPool;
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::memory::{Allowed, Occupancy};
 use crate::shard::proposer::cancellation::Cancellation;

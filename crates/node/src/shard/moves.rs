@@ -2,7 +2,7 @@
 
 use super::Shard;
 use super::proposer::steps::{Control, Pause, StepError, Steps};
-use crate::health::staging::Handovers;
+use crate::memory::staging::Handovers;
 use crate::shard::load::Load;
 use bytes::Bytes;
 use kvorum_cluster::{MoveState, SettingValues, SlotSet, Step};

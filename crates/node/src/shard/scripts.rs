@@ -3,8 +3,8 @@
 //! A script begins under the shard's lock. After a few milliseconds it is halted, and begins again as a long script on a copy of the state.
 //! Only long scripts can be killed or reach their limit of time.
 
-use crate::copies::{CopyKind, CopyLease};
-use crate::health::pool::{MemoryPool, MemoryUse, Reservation};
+use crate::memory::copies::{CopyKind, CopyLease};
+use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use crate::shard::batch::Batch;
 use crate::shard::clock::LogClock;
 use crate::shard::proposer::submission::Submission;

@@ -6,7 +6,7 @@
 
 use super::{Cut, DIVERGED, OldDirectory, RecoveredShard};
 use crate::data_dir::set_aside::ASIDE;
-use crate::defrag::ReplayDefragmenter;
+use crate::memory::defrag::ReplayDefragmenter;
 use crate::shard::state::Frozen;
 use kvorum_cluster::{
     Configure, FEATURE_LEVEL, Loading, ReplicaId, ServerId, Shard, ShardMachine, Topology, Unobserved,

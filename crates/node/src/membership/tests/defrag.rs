@@ -1,7 +1,7 @@
 //! Defragmentation of a follower, with a heap that the test controls.
 
 use super::*;
-use crate::defrag::{Defragmenter, Heap, HeapUsage};
+use crate::memory::defrag::{Defragmenter, Heap, HeapUsage};
 use kvorum_raft::Machine;
 
 const MIB: u64 = 1 << 20;

@@ -1,9 +1,9 @@
 //! Decides whether the servers have memory for a large write, before its chunks and again before the entry that runs it.
 
 use super::upload::UploadError;
-use crate::health::pool::MemoryUse;
+use crate::memory::large_writes::WriteTicket;
+use crate::memory::pool::MemoryUse;
 use crate::shard::batch::BatchItem;
-use crate::shard::large_writes::WriteTicket;
 use crate::shard::memory::Counted;
 use crate::shard::state::ShardState;
 use kvorum_cluster::{Feature, FeatureLevel};

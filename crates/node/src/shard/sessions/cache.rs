@@ -4,7 +4,7 @@
 //! oldest replies are evicted, whichever replica holds them.
 
 use super::{RecoveredReplies, SinkContents};
-use crate::health::pool::{MemoryPool, MemoryUse, Reservation};
+use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use kvorum_cluster::BatchTag;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -163,7 +163,7 @@ impl Buffer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::pool::PoolLimits;
+    use crate::memory::pool::PoolLimits;
 
     fn store(cache: &ReplyCache, lane: u32, number: u64, bytes: usize) {
         let encoded = format!("+{}\r\n", "x".repeat(bytes));

@@ -1,8 +1,8 @@
 //! Keeps a replica's session handles, reply cache and memory reservation in step with its state machine.
 
 use super::ReplyCache;
-use crate::health::pool::{MemoryUse, Reservation};
 use crate::local::LocalServer;
+use crate::memory::pool::{MemoryUse, Reservation};
 use kvorum_cluster::Sessions;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

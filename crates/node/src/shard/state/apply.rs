@@ -3,8 +3,8 @@
 
 use super::observers::{Replies, Unanswered, Verdict};
 use super::{ChangeListener, ShardState};
+use crate::memory::large_writes::WriteTicket;
 use crate::shard::blocked::Wakeups;
-use crate::shard::large_writes::WriteTicket;
 use crate::shard::memory::Size;
 use crate::shard::proposer::submission::Submission;
 use bytes::Bytes;

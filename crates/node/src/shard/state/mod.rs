@@ -11,19 +11,19 @@ pub(crate) use apply::{Frozen, Pending, local};
 pub(crate) use read::{INCOMPLETE, NO_ROOM, Waiting};
 pub(crate) use trial::{Draft, Tried, longest_string_bytes};
 
-use crate::copies::ReplicaCopies;
 use crate::data_dir::applying::Applying;
-use crate::defrag::Defragmenter;
-use crate::health::pool::MemoryPool;
-use crate::health::scratch::ReplicaScratch;
 use crate::local::LocalServer;
 use crate::local::views::Views;
+use crate::memory::copies::ReplicaCopies;
+use crate::memory::defrag::Defragmenter;
+use crate::memory::large_writes::{LargeWrites, WriteTicket};
+use crate::memory::pool::MemoryPool;
+use crate::memory::scratch::ReplicaScratch;
+use crate::memory::state_lock::StateLock;
 use crate::platform::Observer;
 use crate::shard::batch::Batch;
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
-use crate::shard::large_writes::{LargeWrites, WriteTicket};
-use crate::shard::lock::StateLock;
 use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;

@@ -2,7 +2,7 @@
 //! no write waits for them until that copy retains too much memory.
 
 use super::ShardState;
-use crate::copies::{CopyKind, FrozenState};
+use crate::memory::copies::{CopyKind, FrozenState};
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::scripts::{Place, ReadSite, Terms, concerns_running, kills};
 use crate::shard::stopwatch::Stopwatch;

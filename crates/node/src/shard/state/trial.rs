@@ -2,7 +2,7 @@
 
 use super::ShardState;
 use super::read::{FETCHED, read_between, refuse};
-use crate::copies::CopyKind;
+use crate::memory::copies::CopyKind;
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};

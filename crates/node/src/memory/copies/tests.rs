@@ -1,8 +1,8 @@
 //! A replica without Raft, whose writes compete with copies on real threads.
 
 use super::*;
-use crate::health::pool::{MemoryPool, MemoryUse, PoolLimits};
-use crate::shard::lock::StateLock;
+use crate::memory::pool::{MemoryPool, MemoryUse, PoolLimits};
+use crate::memory::state_lock::StateLock;
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{FEATURE_LEVEL, NullSink, Run, lookup};
 use kvorum_raft::disk::{Disk, MemoryDisk};

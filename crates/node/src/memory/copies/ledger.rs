@@ -1,7 +1,7 @@
 //! The copies of one server, and the decisions that follow from their sum.
 
 use super::SpillDirectory;
-use crate::health::pool::{MemoryPool, MemoryUse, Reservation};
+use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use kvorum_keyspace::CopyMeter;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ mod replay;
 
 pub use replay::ReplayDefragmenter;
 
-use crate::copies::CopyLedger;
+use crate::memory::copies::CopyLedger;
 use crate::shard::state::ShardState;
 use kvorum_keyspace::{DefragCounts, DefragCursor, DefragStep};
 use kvorum_raft::block_in_place;

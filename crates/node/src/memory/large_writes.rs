@@ -3,7 +3,7 @@
 //! A leader waits for its turn before the first chunk, and a follower before the second. A write that has its turn
 //! waits for no other: leaders apply their chunks at once, and commit them whether or not followers apply them.
 
-use crate::health::pool::{MemoryPool, MemoryUse, Reservation};
+use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,9 +5,9 @@
 //! level, accounted sizes are too low and servers may keep a full copy of a shard during a snapshot, so a cache evicts much earlier.
 
 use crate::health::capacity::Capacity;
-use crate::health::staging;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
+use crate::memory::staging;
 use crate::shard::Shard;
 use crate::shard::memory::Allowed;
 use kvorum_cluster::recount::{NEW_LEVEL, OLD_LEVEL};

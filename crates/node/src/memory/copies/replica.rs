@@ -1,7 +1,7 @@
 //! Connects the copies of one replica to the server's ledger, and makes the replica's writes wait for them.
 
 use super::ledger::{Account, CopyKind, CopyLedger};
-use crate::shard::lock::StateLock;
+use crate::memory::state_lock::StateLock;
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{CaptureGuard, CopyHost, CopyMeter, FEATURE_LEVEL};
 use kvorum_raft::{Image, block_in_place};
