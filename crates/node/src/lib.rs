@@ -11,10 +11,8 @@
 //! not again in each crate that awaits them.
 
 mod admin;
-mod config;
 mod control;
 mod data_dir;
-mod error;
 mod health;
 mod leadership;
 mod local;
@@ -23,29 +21,26 @@ mod memory;
 mod moves;
 mod node;
 mod peer;
-mod platform;
 mod recovery;
 mod shard;
-mod time;
-mod version;
 
+pub use admin::new_directory::{NewDirectory, WriteError};
 pub use admin::recover::{Cut, RecoverError, RecoveredShard, Recovery, recover};
 pub use admin::{
     AdminClient, AdminError, BackupCut, BackupError, BackupParts, BackupProgress, ClusterStatus,
     CreateCluster, Created, Description, FailoverClient, ReplayPoint, ReplicaStatus, ServerStatus, ShardCut,
     ShardStatus,
 };
-pub use config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
+pub use control::RecoveryRejection;
+pub use control::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
+pub use control::version::{Build, IncompatibleVersion};
 pub use control::{ControlError, Indefinite, LeaderTransferError, NoRoom, PlanError, Rejection, Unavailable};
 pub use data_dir::applying::Interrupted;
-pub use data_dir::create::{NewDirectory, WriteError};
 pub use data_dir::identity::IdentityError;
 pub use data_dir::old_formats::OldData;
 pub use data_dir::running::RunningError;
-pub use data_dir::set_aside::FormerPlace;
 pub use data_dir::staged::StagedRestore;
 pub use data_dir::topology::saved_topology;
-pub use error::{Failure, StartError};
 pub use health::backups::{BackupListing, BackupStatus, StoredBackup};
 pub use health::budgets::{DataLimit, MeasuredMemory};
 pub use kvorum_raft::metrics::{Buckets, Metrics};
@@ -57,6 +52,11 @@ pub use kvorum_raft::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use leadership::timeline::{Peer, TIMELINE_LENGTH, TimelineEvent};
 pub use leadership::transfer::TransferReason;
 pub use local::ServerIdentity;
+pub use local::config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
+pub use local::error::{Failure, StartError};
+pub use local::platform::{Observer, Platform, boot_id};
+pub use local::set_aside::FormerPlace;
+pub use local::time::{SystemTimeSource, TimeSource};
 pub use membership::users::UsersError;
 pub use memory::copies::CopyStream;
 pub use memory::defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
@@ -72,12 +72,8 @@ pub use peer::link::LinkGreeting;
 pub use peer::presence::PresenceTransport;
 pub use peer::publish::{EndpointEvent, EventSender, MessageId, Publication};
 pub use peer::relay::ClientAddresses;
-pub use peer::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
 pub use peer::wait::{ReplicaCount, WaitKind};
-pub use platform::{Observer, Platform, boot_id};
-pub use recovery::{
-    RecoveryPlan, RecoveryRejection, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk,
-};
+pub use recovery::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Revoker, Served, Waiter};
 pub use shard::copy::CopyError;
@@ -89,8 +85,6 @@ pub use shard::proposer::submission::SubmitError;
 pub use shard::sessions::{BatchVerdict, RecoveredReplies, SessionError, ShardSession, SinkContents};
 pub use shard::state::ChangeListener;
 pub use shard::{ReadError, Shard};
-pub use time::{SystemTimeSource, TimeSource};
-pub use version::{Build, IncompatibleVersion};
 
 /// Whether this is a test build, in which `KVORUM_BUG` can enable a seeded bug.
 pub const HAS_SEEDED_BUGS: bool = cfg!(feature = "bugs");

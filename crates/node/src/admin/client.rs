@@ -3,12 +3,12 @@
 use super::backup::{BackupCut, Parts};
 use super::{CALL_TIMEOUT, CreateCluster, Created};
 use crate::admin::status::{ClusterStatus, Description};
+use crate::control::endpoint::endpoint;
+use crate::control::version::Build;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::leadership::timeline::TimelineEvent;
 use crate::moves::{MigrationRequest, MovesStatus, ReshardPlan, ReshardRequest};
-use crate::peer::endpoint::endpoint;
 use crate::recovery::{RecoveryCall, RecoveryPlan, RecoveryRequest, UploadChunk};
-use crate::version::Build;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;

@@ -5,6 +5,7 @@ mod audit;
 mod backup;
 mod client;
 mod failover;
+pub(crate) mod new_directory;
 pub(crate) mod recover;
 mod secure;
 mod service;

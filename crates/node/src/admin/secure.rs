@@ -4,9 +4,9 @@
 
 use super::CALL_TIMEOUT;
 use super::client::AdminClient;
-use crate::config::NodeConfig;
 use crate::control::{ControlError, Indefinite, Rejection};
-use crate::data_dir::secured;
+use crate::local::config::NodeConfig;
+use crate::local::secured;
 use crate::local::views::Views;
 use kvorum_proto::admin::secure_request::Step;
 use tracing::info;

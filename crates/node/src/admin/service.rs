@@ -5,13 +5,13 @@ use super::audit::log_request;
 use super::backup::{self, Parts};
 use crate::admin::client::AdminClient;
 use crate::admin::status::{ClusterStatus, cluster_status};
+use crate::control::rpc::PeerCall;
+use crate::control::version::Build;
 use crate::control::wire::to_u16;
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
-use crate::data_dir::set_aside;
+use crate::local::set_aside;
 use crate::node::Node;
-use crate::peer::rpc::PeerCall;
-use crate::version::Build;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
     BASE_LEVEL, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaError, MetaMachine, Mode,

@@ -1,10 +1,10 @@
 //! The reports of a server about itself and about its cluster.
 
 use crate::admin::client::AdminClient;
-use crate::data_dir::set_aside::FormerPlace;
+use crate::control::version::{Build, level_from, upgrade_notice};
 use crate::local::REMOVED;
+use crate::local::set_aside::FormerPlace;
 use crate::node::Node;
-use crate::version::{Build, level_from, upgrade_notice};
 use kvorum_cluster::level::base_level;
 use kvorum_cluster::{
     Address, BASE_LEVEL, Durability, Location, Mode, NewServer, ParseAddressError, ServerId, ServerState,

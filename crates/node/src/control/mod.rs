@@ -3,12 +3,19 @@
 //! Contract: a request may have taken effect only if its error is [`ControlError::Indefinite`]. If a request
 //! has several steps, the error describes the step that failed.
 
+pub(crate) mod cancellation;
+pub(crate) mod endpoint;
+pub(crate) mod grpc;
 mod plan;
+mod recovery;
 mod rejection;
+pub(crate) mod rpc;
 mod transfer;
+pub(crate) mod version;
 pub(crate) mod wire;
 
 pub use plan::{NoRoom, PlanError};
+pub use recovery::RecoveryRejection;
 pub use rejection::Rejection;
 pub use transfer::LeaderTransferError;
 

@@ -1,7 +1,7 @@
 //! The reasons for which a server rejects a control-plane request. Operators read these messages.
 
 use super::{LeaderTransferError, PlanError};
-use crate::version::{Build, IncompatibleVersion};
+use crate::control::version::{Build, IncompatibleVersion};
 use kvorum_cluster::recount::OverLimit;
 use kvorum_cluster::spread::LeaveError;
 use kvorum_cluster::{
@@ -126,7 +126,7 @@ pub enum Rejection {
     #[error(transparent)]
     Plan(PlanError),
     #[error(transparent)]
-    Recovery(crate::RecoveryRejection),
+    Recovery(crate::control::RecoveryRejection),
 
     #[error(transparent)]
     Topology(MetaRefusal),

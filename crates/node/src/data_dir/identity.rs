@@ -206,7 +206,7 @@ impl Identity {
             Err(source) => return Err(old().unwrap_or(IdentityError::Io { path: path.to_owned(), source })),
         };
         let damaged = |reason: String| IdentityError::Damaged { path: path.to_owned(), reason };
-        if bytes == super::create::UNFINISHED {
+        if bytes == super::layout::UNFINISHED {
             return Err(damaged(
                 "the restore or recovery that wrote this directory did not finish; empty the directory and \
                  run it again"

@@ -15,6 +15,10 @@ pub(crate) const FENCED: &str = "fenced";
 /// The subdirectory for data from a backup, until a shard is recovered from it.
 pub(crate) const UPLOADS: &str = "uploads";
 
+/// Content of `identity.json` until a new directory is complete. No server starts with it.
+pub(crate) const UNFINISHED: &[u8] =
+    b"{\"unfinished\": \"The command that wrote this directory did not end. Remove the directory and run it again.\"}\n";
+
 /// Where the data directory `dir` keeps its replica of a retired group.
 pub(crate) fn fenced_group(dir: &Path, group: u64) -> PathBuf {
     dir.join(FENCED).join(format!("group-{group}"))

@@ -4,12 +4,12 @@
 //! With [`Feature::AllocatedSizes`], a cache has the same limit as other data, and may exceed it briefly while eviction catches up. Below that
 //! level, accounted sizes are too low and servers may keep a full copy of a shard during a snapshot, so a cache evicts much earlier.
 
-use crate::health::capacity::Capacity;
-use crate::local::shards::Shards;
+use crate::local::capacity::Capacity;
 use crate::local::views::Views;
 use crate::memory::staging;
 use crate::shard::Shard;
 use crate::shard::memory::Allowed;
+use crate::shard::registry::Shards;
 use kvorum_cluster::recount::{NEW_LEVEL, OLD_LEVEL};
 use kvorum_cluster::{Feature, FeatureLevel, IMPORT_MODE, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;

@@ -1,9 +1,9 @@
 //! Watches the log, and stops the server when it fails.
 
-use crate::config::ANNOUNCE_INTERVAL;
 use crate::data_dir::running::Running;
-use crate::error::Failure;
 use crate::local::LocalServer;
+use crate::local::config::ANNOUNCE_INTERVAL;
+use crate::local::error::Failure;
 use crate::local::lifecycle::Lifecycle;
 use crate::peer::announce::Announcements;
 use kvorum_raft::wal::Wal;

@@ -1,8 +1,8 @@
 //! Metrics of a server below its client ports: the log, the replicas of shards, and the replica of the meta group.
 
-use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::peer::publish::Publisher;
+use crate::shard::registry::Shards;
 use kvorum_raft::metrics::Metrics;
 use kvorum_raft::wal::Wal;
 use kvorum_raft::{Group, metrics};

@@ -2,7 +2,6 @@
 
 pub(crate) mod backups;
 pub(crate) mod budgets;
-pub(crate) mod capacity;
 pub(crate) mod divergence;
 pub(crate) mod log;
 pub(crate) mod metrics;

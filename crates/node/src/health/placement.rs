@@ -4,8 +4,8 @@
 //! shard on that server reject writes or evict keys. Replicas that are still being copied count at their full size.
 
 use crate::health::budgets::{Budgets, utilization};
-use crate::health::capacity::Resources;
 use crate::local::LocalServer;
+use crate::local::capacity::Resources;
 use crate::local::views::Views;
 use kvorum_cluster::{Feature, FeatureLevel, Replica, ServerId, Shard, ShardId, Stage, Topology};
 use kvorum_proto::admin as rpc;

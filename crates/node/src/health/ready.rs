@@ -1,10 +1,10 @@
 //! Whether a server is ready, for load balancers, and for rolling restarts that wait before they stop the next server.
 
 use crate::health::placement::Placement;
-use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::local::{LocalServer, REMOVED};
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{ServerId, ServerState, Stage, Topology, View, spread};
 use kvorum_raft::wal::Wal;
 use parking_lot::Mutex;

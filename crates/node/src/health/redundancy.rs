@@ -1,7 +1,7 @@
 //! The groups that lack voters, as this server sees them.
 
 use crate::health::placement::Placement;
-use crate::local::shards::Shards;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{ObservedGroups, ShardId, Shortage, View};
 use kvorum_raft::metrics::Metrics;
 

@@ -15,15 +15,15 @@
 //! just returned, whose disk is full, or that could not replicate when it led last. This module does not choose the
 //! preferred leaders.
 
-use crate::config::DOWN_AFTER;
-use crate::health::capacity::Resources;
 use crate::leadership::timeline::Failovers;
 use crate::leadership::transfer::{LeaderTransfers, TransferReason};
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
+use crate::local::capacity::Resources;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{Mode, Replica, ReplicaId, ServerId, ShardId, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

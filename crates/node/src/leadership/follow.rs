@@ -4,10 +4,10 @@
 use crate::data_dir::layout::DIVERGED;
 use crate::local::LocalServer;
 use crate::local::lifecycle::Lifecycle;
-use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::replacements::Replacements;
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use kvorum_cluster::ReplicaId;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Transfers the leaderships of a server whose disk is full to replicas with room. If no replica has room, the server
 //! stays the leader, and reads and deletions continue.
 
-use crate::health::capacity::Resources;
 use crate::leadership::transfer::{LeaderTransfers, TransferReason};
-use crate::local::shards::Shards;
+use crate::local::capacity::Resources;
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use kvorum_cluster::ServerId;
 use std::sync::Arc;
 use std::time::Duration;

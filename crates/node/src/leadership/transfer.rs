@@ -4,13 +4,13 @@
 //! server can start a transfer; other servers ask it to.
 
 use crate::control::{ControlError, LeaderTransferError, Rejection};
-use crate::health::capacity::Resources;
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
+use crate::local::capacity::Resources;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ServerId, ShardId};

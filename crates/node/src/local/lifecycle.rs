@@ -4,9 +4,9 @@
 use crate::control::Rejection;
 use crate::data_dir::layout::META_GROUP;
 use crate::data_dir::running::Running;
-use crate::data_dir::set_aside::{self, FormerPlace, Rejoin};
-use crate::error::Failure;
 use crate::local::LocalServer;
+use crate::local::error::Failure;
+use crate::local::set_aside::{self, FormerPlace, Rejoin};
 use kvorum_raft::wal::Wal;
 use kvorum_raft::{GroupId, Host};
 use parking_lot::Mutex;

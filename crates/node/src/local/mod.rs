@@ -1,19 +1,26 @@
 //! The handles that most parts of a server share: its settings and identity, its view of the cluster, its replicas,
 //! and its tasks. They know nothing of the background jobs that hold them.
 
+pub(crate) mod capacity;
+pub(crate) mod config;
+pub(crate) mod error;
 pub(crate) mod lifecycle;
-pub(crate) mod shards;
+pub(crate) mod platform;
+pub(crate) mod recovery_fence;
+pub(crate) mod secured;
+pub(crate) mod set_aside;
+pub(crate) mod time;
 pub(crate) mod views;
 
-use crate::config::NodeConfig;
 use crate::data_dir::identity::{Identity, IdentityError, Membership};
 use crate::data_dir::topology::TopologyFile;
+use crate::local::config::NodeConfig;
+use crate::local::platform::Platform;
 use crate::memory::copies::{CopyLedger, SpillDirectory};
 use crate::memory::defrag::Defragmenter;
 use crate::memory::large_writes::LargeWrites;
 use crate::memory::pool::MemoryPool;
 use crate::memory::scratch::ServerScratch;
-use crate::platform::Platform;
 use crate::shard::sessions::ReplyCaches;
 use kvorum_cluster::ServerId;
 use kvorum_raft::Environment;

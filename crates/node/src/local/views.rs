@@ -1,7 +1,7 @@
 //! The cluster as this server knows it, published as one immutable [`View`]: the topology from the meta group, and the
 //! leaders from its own replicas and from the announcements of other servers.
 
-use crate::recovery::fence::RecoveryFence;
+use crate::local::recovery_fence::RecoveryFence;
 use kvorum_cluster::{
     BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ServerId, ShardId, Topology,
     View,

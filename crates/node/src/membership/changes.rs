@@ -2,18 +2,18 @@
 //! request and proposes an entry of the meta log.
 
 use super::STEP_TIMEOUT;
-use crate::config::DOWN_AFTER;
+use crate::control::rpc::Rpc;
 use crate::control::wire::to_u16;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::membership::meta;
 use crate::membership::serving::Serving;
 use crate::membership::upgrade::{check_recount, report};
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::Rpc;
+use crate::shard::registry::Shards;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
     CLOCK_OFFSET, ClusterSetting, Feature, FeatureLevel, IMPORT_MODE, MetaCommand, ReplicaId, ServerId,

@@ -1,8 +1,8 @@
 //! The first moments of a cluster and of its Raft groups. Any server completes them when the one that began is
 //! interrupted.
 
-use crate::config::ANNOUNCE_INTERVAL;
 use crate::data_dir::identity::Membership;
+use crate::local::config::ANNOUNCE_INTERVAL;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::ServerId;

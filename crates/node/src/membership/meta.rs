@@ -1,11 +1,11 @@
 //! The meta group on this server. Its replica applies the log of the topology. Its leader also proposes the creation of
 //! the cluster, which servers are up, and where they are.
 
-use crate::config::{ANNOUNCE_INTERVAL, DOWN_AFTER};
 use crate::data_dir::identity::Membership;
 use crate::data_dir::topology::TopologyFile;
-use crate::error::Failure;
 use crate::local::LocalServer;
+use crate::local::config::{ANNOUNCE_INTERVAL, DOWN_AFTER};
+use crate::local::error::Failure;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
 use crate::peer::addresses::Addresses;

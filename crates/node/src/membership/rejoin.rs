@@ -1,6 +1,6 @@
 //! Renews servers that lost data: the leader of the meta group checks which server answers at the address of a silent one.
 //!
-//! A server that lost its data directory, or does not trust it any more (`data_dir/set_aside.rs`), belongs to no cluster and
+//! A server that lost its data directory, or does not trust it any more (`local/set_aside.rs`), belongs to no cluster and
 //! waits. So does a server that the creation of the cluster did not reach. [`MetaCommand::RenewServer`] gives up the
 //! old server number, and gives a new number to the server at its address and new ids to its replicas. Then the server
 //! is *adopted*, and the drivers for new servers and replicas do the rest. Replicas that do not fit on the new
@@ -11,17 +11,17 @@
 //! server returns to the address with its data, it is told to renew itself (`RenewRequest`) and sets its data aside.
 
 use super::error::DriverError;
-use crate::config::DOWN_AFTER;
 use crate::control::Rejection;
+use crate::control::rpc::{ANY_SERVER, PeerRpc};
+use crate::control::version::Build;
 use crate::health::budgets::DataLimit;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::serving::Serving;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{ANY_SERVER, PeerRpc};
-use crate::version::Build;
 use kvorum_cluster::spread::{self, Step};
 use kvorum_cluster::{MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;

@@ -4,10 +4,10 @@
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::running::Running;
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{ReplicaId, ServerId, ShardId};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;

@@ -14,10 +14,10 @@
 
 use super::error::DriverError;
 use super::{STEP_TIMEOUT, TURN};
-use crate::config::DOWN_AFTER;
 use crate::control::ControlError;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::rejoin::report_lost_data;

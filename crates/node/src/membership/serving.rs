@@ -3,8 +3,8 @@
 
 use super::TURN;
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
 use crate::peer::liveness::Peers;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{ReplicaId, ShardId, Topology};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -3,12 +3,12 @@
 //! Contract: the level is raised only to one that every server of the topology has just reported. A server that goes
 //! back between its report and the entry stops at that entry, and the others refuse it until it is upgraded again.
 
+use crate::control::rpc::PeerRpc;
+use crate::control::version::Build;
 use crate::control::{ControlError, Rejection, Unavailable};
 use crate::health::budgets::Budgets;
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::peer::rpc::PeerRpc;
-use crate::version::Build;
 use kvorum_cluster::recount::{self, Recount};
 use kvorum_cluster::{BASE_LEVEL, MAX_MEMORY, Server, ServerId, Shard, Topology};
 use kvorum_proto::admin as rpc;

@@ -3,8 +3,8 @@
 //! Contract: a change is acknowledged when all servers that are up have it. A server that does not answer within [`SPREAD_TIMEOUT`] gets it later.
 
 use super::changes::MetaChanges;
-use crate::config::DOWN_AFTER;
 use crate::control::{ControlError, Rejection, Unavailable};
+use crate::local::config::DOWN_AFTER;
 use kvorum_cluster::{
     Feature, FeatureLevel, MetaCommand, MetaRefusal, Topology, UserChanges, UsersRefusal, View, needs_upgrade,
 };

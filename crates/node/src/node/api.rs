@@ -2,16 +2,17 @@
 
 use super::Node;
 use crate::admin::{BackupCut, BackupError, BackupProgress};
-use crate::config::NodeConfig;
+use crate::control::version::Build;
 use crate::control::{ControlError, LeaderTransferError};
 use crate::data_dir::layout::META_GROUP;
-use crate::error::Failure;
 use crate::health::backups::BackupStatus;
 use crate::health::budgets::{DataLimit, MeasuredMemory};
 use crate::health::{metrics, redundancy};
 use crate::leadership::timeline::{Peer, TimelineEvent};
 use crate::leadership::transfer::TransferReason;
 use crate::local::ServerIdentity;
+use crate::local::config::NodeConfig;
+use crate::local::error::Failure;
 use crate::membership::users::UsersError;
 use crate::memory::defrag::DefragStats;
 use crate::memory::pool::MemoryPool;
@@ -25,7 +26,6 @@ use crate::peer::publish::{EndpointEvent, EventSender, Publication};
 use crate::peer::relay::ClientAddresses;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
-use crate::version::Build;
 use futures::future::BoxFuture;
 use kvorum_cluster::spread::{self, BlockedLeave};
 use kvorum_cluster::{ReplicaId, ServerId, SettingValues, ShardId, Shortage, Topology, UserChanges, View};

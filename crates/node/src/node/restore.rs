@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::data_dir::staged::StagedRestore;
-use crate::error::Failure;
+use crate::local::error::Failure;
 use std::io;
 use std::sync::atomic::Ordering;
 

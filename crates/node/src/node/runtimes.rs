@@ -1,6 +1,6 @@
 //! The threads of a server.
 
-use crate::config::NodeConfig;
+use crate::local::config::NodeConfig;
 use kvorum_raft::Threads;
 use std::io;
 use std::time::Duration;

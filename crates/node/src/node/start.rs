@@ -2,12 +2,12 @@
 
 use super::Node;
 use crate::admin::AdminService;
-use crate::config::{NodeConfig, PEER_PORT_OFFSET};
-use crate::data_dir::secured;
 use crate::data_dir::staged::StagedRestore;
-use crate::error::StartError;
+use crate::local::config::{NodeConfig, PEER_PORT_OFFSET};
+use crate::local::error::StartError;
+use crate::local::platform::Platform;
+use crate::local::secured;
 use crate::node::runtimes::Runtimes;
-use crate::platform::Platform;
 use futures::future::BoxFuture;
 use kvorum_cluster::Address;
 use std::sync::Arc;

@@ -6,11 +6,11 @@
 //! Contract: an address counts only when the server answers there, and no longer at its old one. So a copy of a data directory that is
 //! started beside its original takes nothing over.
 
-use crate::config::DOWN_AFTER;
+use crate::control::rpc::ANY_SERVER;
 use crate::local::LocalServer;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::ANY_SERVER;
 use kvorum_cluster::{Address, Feature, FeatureLevel, Location, MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;

@@ -1,24 +1,24 @@
 //! Announcements: every server repeatedly tells every other one which shards it leads, how much room it has, and the
 //! checksums of its replicas. Announcements and their replies also show that a server is alive.
 
-use crate::config::ANNOUNCE_INTERVAL;
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::running::Running;
 use crate::health::budgets::Budgets;
-use crate::health::capacity::{Capacity, Resources, Room};
 use crate::health::divergence::{CHECK_TURNS, Divergence};
 use crate::health::placement::Placement;
 use crate::health::ready::Readiness;
 use crate::leadership::timeline::Introductions;
-use crate::local::shards::Shards;
+use crate::local::capacity::{Capacity, Resources, Room};
+use crate::local::config::ANNOUNCE_INTERVAL;
+use crate::local::recovery_fence::FenceState;
 use crate::local::views::Views;
 use crate::local::{LocalServer, REMOVED};
 use crate::membership::serving::Serving;
 use crate::peer::addresses::Addresses;
 use crate::peer::liveness::{Peers, own_leadership};
-use crate::recovery::fence::FenceState;
 use crate::shard::Shard;
 use crate::shard::clock::WallClocks;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{Feature, FeatureLevel, Leader, ReplicaId, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Host;

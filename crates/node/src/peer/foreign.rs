@@ -7,11 +7,11 @@
 //! Contract: once a cluster has contacted an empty server, that server creates no cluster until it restarts.
 //! The claim does not expire, because silence may be a network partition.
 
-use crate::config::DOWN_AFTER;
+use crate::control::rpc::ANY_SERVER;
 use crate::local::LocalServer;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::ANY_SERVER;
 use futures::future::join_all;
 use kvorum_cluster::{Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;

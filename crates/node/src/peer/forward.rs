@@ -8,12 +8,12 @@
 use crate::control::wire::to_u16;
 use crate::control::{ControlError, Rejection};
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use crate::peer::publish::Publication;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
+use crate::shard::registry::Shards;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ShardId};

@@ -1,13 +1,13 @@
 //! Exchanges greetings with other servers, and keeps servers apart that cannot work together. A greeting names the
-//! server's version (see `version.rs`), and lists the last starts of its data directory, which shows whether the
+//! server's version (see `control/version.rs`), and lists the last starts of its data directory, which shows whether the
 //! directory is an old copy (see `data_dir/running.rs`).
 
+use crate::control::version::{Build, Builds, IncompatibleVersion, level_from, upgrade_notice};
 use crate::data_dir::running::Running;
 use crate::local::LocalServer;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
 use crate::peer::foreign::ForeignClusters;
-use crate::version::{Build, Builds, IncompatibleVersion, level_from, upgrade_notice};
 use bytes::Bytes;
 use kvorum_cluster::{BASE_LEVEL, ServerId};
 use kvorum_proto::admin as rpc;

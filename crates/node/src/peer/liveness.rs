@@ -1,12 +1,12 @@
 //! Collects evidence that other servers and their leaders are alive: announcements, Raft's heartbeats, and the replies
 //! to heartbeats. [`Evidence::evaluate`] decides which servers are alive.
 
-use crate::config::DOWN_AFTER;
+use crate::control::rpc::PeerRpc;
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
-use crate::peer::rpc::PeerRpc;
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{
     Evidence, Heartbeat, Leader, Leaders, Liveness, ReplicaId, ServerId, ServingLeaders, ShardId, Topology,
 };

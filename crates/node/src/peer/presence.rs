@@ -1,10 +1,10 @@
 //! Carries the requests by which the endpoints of all servers act as one Redis: subscription counts, client
 //! lists and administrative commands. It does not read them.
 
-use crate::config::DOWN_AFTER;
 use crate::control::{ControlError, Rejection, Unavailable};
 use crate::data_dir::running::Running;
 use crate::local::LocalServer;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Carries the connection of a client to another server, byte for byte, over the peer port.
 
-use crate::config::NodeConfig;
+use crate::local::config::NodeConfig;
 use kvorum_cluster::{ServerId, Topology};
 use kvorum_proto::peer::Relay;
 use kvorum_raft::{AddressBook, Connector, TcpConfig, open_relay};

@@ -4,7 +4,8 @@
 //! aborted otherwise. A healthy partner is asked through its log, and only takes steps that the old group would accept
 //! too. So a recovery that is never committed does no harm.
 
-use super::{RecoveryPlan, RecoveryRejection, ShardPlan, ShardRecoveries};
+use super::{RecoveryPlan, ShardPlan, ShardRecoveries};
+use crate::control::RecoveryRejection;
 use crate::moves::StepResponse;
 use bytes::Bytes;
 use kvorum_cluster::{MoveEnd, Phase, ShardId, SlotMove, Step, Topology, Transfer};

@@ -8,10 +8,8 @@
 //!    Both follow from the topology, so they continue after a crash.
 //! 5. The missing replicas are restored like any others.
 //!
-//! A server that was stopped meanwhile is held back by its [`fence`].
+//! A server that was stopped meanwhile is held back by its [fence](crate::local::recovery_fence).
 
-mod error;
-pub(crate) mod fence;
 pub(crate) mod fenced;
 pub(crate) mod founder;
 mod migrations;
@@ -19,18 +17,17 @@ mod plan;
 mod protocol;
 pub(crate) mod upload;
 
-pub use error::RecoveryRejection;
 pub(crate) use protocol::RecoveryCall;
 pub use protocol::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
 
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::local::LocalServer;
-use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::replacements::Replacements;
 use crate::moves::Moves;
 use crate::peer::liveness::Peers;
+use crate::shard::registry::Shards;
 use kvorum_cluster::{MetaCommand, Topology};
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::wal::Wal;

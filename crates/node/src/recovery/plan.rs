@@ -1,12 +1,11 @@
 //! Checks that shards have really lost their majority, and chooses where their new groups begin.
 
 use super::protocol::{Inspection, RecoveryCall};
-use super::{
-    RecoveryPlan, RecoveryRejection, RecoveryRequest, ShardPlan, ShardRecoveries, ShardRequest, Survivor,
-};
-use crate::config::DOWN_AFTER;
+use super::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRecoveries, ShardRequest, Survivor};
+use crate::control::RecoveryRejection;
 use crate::control::{ControlError, Rejection};
 use crate::health::budgets::with_import_margin;
+use crate::local::config::DOWN_AFTER;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::{

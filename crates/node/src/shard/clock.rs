@@ -12,7 +12,7 @@
 //!
 //! After `kvorum cluster correct-clock`, the estimate follows the majority's time plus the shard's *offset*.
 
-use crate::time::TimeSource;
+use crate::local::time::TimeSource;
 use kvorum_cluster::{ServerId, ShardId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

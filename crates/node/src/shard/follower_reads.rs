@@ -3,7 +3,7 @@
 use super::scripts::ReadSite;
 use super::state::Waiting;
 use super::{CLOCK_TIMEOUT, FIRST_ANSWER_PAUSE, Inner, ReadError, Shard};
-use crate::config::FollowerReads;
+use crate::local::config::FollowerReads;
 use crate::shard::batch::{Batch, ReplySink};
 use kvorum_cluster::ShardMachine;
 use kvorum_raft::LeaderCheck;

@@ -12,6 +12,7 @@ pub(crate) mod memory;
 mod moves;
 pub(crate) mod proposer;
 mod read_index;
+pub(crate) mod registry;
 pub(crate) mod scripts;
 pub(crate) mod sessions;
 pub(crate) mod state;
@@ -19,11 +20,11 @@ mod stopwatch;
 #[cfg(test)]
 pub(crate) mod testing;
 
-use crate::config::{FollowerReads, NodeConfig, ReadMode};
+use crate::control::cancellation::Cancellation;
+use crate::local::config::{FollowerReads, NodeConfig, ReadMode};
 use crate::memory::pool::MemoryPool;
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::memory::{Allowed, Occupancy};
-use crate::shard::proposer::cancellation::Cancellation;
 use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
     COMMAND_BYTES, Proposer,

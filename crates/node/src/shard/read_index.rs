@@ -4,7 +4,7 @@
 //! only a round that began after the read had arrived. A read that waits in vain starts the *fallback*,
 //! during which rounds are repeated until one succeeds.
 
-use crate::config::Timing;
+use crate::local::config::Timing;
 use kvorum_raft::{CatchUpError, EAGER_COMMITS, Group};
 use parking_lot::Mutex;
 use std::sync::Arc;

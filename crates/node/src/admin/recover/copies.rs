@@ -5,7 +5,7 @@
 //! with more committed entries is chosen, and the shard is not complete.
 
 use super::{Cut, DIVERGED, OldDirectory, RecoveredShard};
-use crate::data_dir::set_aside::ASIDE;
+use crate::local::set_aside::ASIDE;
 use crate::memory::defrag::ReplayDefragmenter;
 use crate::shard::state::Frozen;
 use kvorum_cluster::{

@@ -9,13 +9,13 @@
 //! data are on disk, and a server refuses to start in an unfinished one. This module cannot check whether the missing
 //! servers are really lost.
 
-use crate::config::NodeConfig;
-use crate::data_dir::create::{NewDirectory, WriteError};
+use crate::admin::new_directory::{NewDirectory, WriteError};
 use crate::data_dir::identity::{Identity, random_hex};
 use crate::data_dir::layout::{DIVERGED, META_GROUP};
 use crate::data_dir::old_formats::OldData;
 use crate::data_dir::running::LastNotes;
-use crate::data_dir::set_aside::ASIDE;
+use crate::local::config::NodeConfig;
+use crate::local::set_aside::ASIDE;
 use crate::membership::meta;
 use futures::future::BoxFuture;
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};

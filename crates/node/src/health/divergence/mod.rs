@@ -10,10 +10,10 @@
 
 use crate::leadership::transfer::LeaderTransfers;
 use crate::local::lifecycle::Lifecycle;
-use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::replacements::Replacements;
 use crate::shard::Shard;
+use crate::shard::registry::Shards;
 use kvorum_cluster::checks::{Finding, compare};
 use kvorum_cluster::{Note, ReplicaId, ServerId};
 use kvorum_proto::admin as rpc;

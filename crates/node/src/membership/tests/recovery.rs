@@ -2,7 +2,8 @@
 
 use super::migration::run;
 use super::*;
-use crate::{RecoveryPlan, RecoveryRejection, RecoveryRequest, Rejection, Reshard};
+use crate::control::RecoveryRejection;
+use crate::{RecoveryPlan, RecoveryRequest, Rejection, Reshard};
 use kvorum_cluster::{MoveEnd, RecoveryDecision, RecoverySource};
 use kvorum_raft::{GroupId, OfflineGroups};
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Servers whose data directory lost data that they had acknowledged.
 
 use super::*;
-use crate::error::Failure;
+use crate::local::error::Failure;
 use kvorum_raft::disk::Fault;
 use std::io;
 use std::path::Path;

@@ -8,7 +8,6 @@
 //! whole log is applied, and are then executed speculatively ([`trial`]).
 
 mod admission;
-pub(crate) mod cancellation;
 pub(crate) mod concurrency;
 mod entry;
 mod eviction;
@@ -25,8 +24,8 @@ mod upload;
 use self::steps::{Control, Controls};
 use self::submission::Submission;
 use self::task::ProposerTask;
-use crate::config::ReadMode;
-use crate::health::capacity::Capacity;
+use crate::local::capacity::Capacity;
+use crate::local::config::ReadMode;
 use crate::local::views::Views;
 use crate::shard::scripts::ReadSite;
 use crate::shard::state::ShardState;

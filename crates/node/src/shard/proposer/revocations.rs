@@ -1,7 +1,7 @@
 //! Ends [revoked](crate::Revoker) waits ahead of all batches that are not proposed yet.
 
-use super::cancellation::Cancellation;
 use super::submission::{Submission, SubmitError, Upload};
+use crate::control::cancellation::Cancellation;
 use crate::shard::batch::{Batch, ReplySink};
 use kvorum_keyspace::NullSink;
 use kvorum_keyspace::command::blocking;

@@ -1,8 +1,8 @@
 //! A batch on its way through the log, and the reasons why it may get no replies.
 
+use crate::control::cancellation::Cancellation;
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::admission::UploadPermit;
-use crate::shard::proposer::cancellation::Cancellation;
 use crate::shard::sessions::BatchLog;
 use crate::shard::state::Draft;
 use kvorum_cluster::{BatchRejection, Feature, FeatureLevel};

@@ -13,6 +13,7 @@ pub(crate) use trial::{Draft, Tried, longest_string_bytes};
 
 use crate::data_dir::applying::Applying;
 use crate::local::LocalServer;
+use crate::local::platform::Observer;
 use crate::local::views::Views;
 use crate::memory::copies::ReplicaCopies;
 use crate::memory::defrag::Defragmenter;
@@ -20,7 +21,6 @@ use crate::memory::large_writes::{LargeWrites, WriteTicket};
 use crate::memory::pool::MemoryPool;
 use crate::memory::scratch::ReplicaScratch;
 use crate::memory::state_lock::StateLock;
-use crate::platform::Observer;
 use crate::shard::batch::Batch;
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;

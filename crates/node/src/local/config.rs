@@ -1,9 +1,9 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
+use crate::control::version::Build;
 use crate::health::budgets::DataLimit;
 use crate::memory::defrag::Heap;
 use crate::memory::pool::PoolLimits;
-use crate::version::Build;
 use kvorum_cluster::{Address, Location, Server};
 use kvorum_raft::{AddressBook, Connector, SnapshotConfig, wal::WalConfig};
 use kvorum_tls::PeerTls;

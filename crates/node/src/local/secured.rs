@@ -1,8 +1,8 @@
 //! The mark that the peer port requires TLS (`secured.json`). It is a file of its own, so that it outlasts a lost topology and a renewal.
 
-use crate::config::NodeConfig;
 use crate::data_dir::atomic_file::write_durably;
-use crate::error::StartError;
+use crate::local::config::NodeConfig;
+use crate::local::error::StartError;
 use kvorum_raft::disk::{Disk, StdDisk};
 use std::io;
 use std::path::Path;
@@ -14,7 +14,7 @@ const FIRST_START_FILE: &str = "first-start.json";
 
 /// Makes the first start require TLS if the server has credentials then. They may come from flags or variables
 /// that the command which writes the directory does not see.
-pub(super) fn mark_at_first_start(dir: &Path) -> io::Result<()> {
+pub(crate) fn mark_at_first_start(dir: &Path) -> io::Result<()> {
     write_durably(&StdDisk, &dir.join(FIRST_START_FILE), br#"{"format":1}"#)
 }
 

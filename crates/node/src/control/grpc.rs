@@ -1,9 +1,9 @@
 //! The [`PeerRpc`] of real servers: calls the admin service on the peer port, and tracks whether a request
 //! has left this server.
 
+use crate::control::cancellation::Cancellation;
+use crate::control::rpc::{PeerCall, PeerRpc};
 use crate::control::{ControlError, Indefinite};
-use crate::peer::rpc::{PeerCall, PeerRpc};
-use crate::shard::proposer::cancellation::Cancellation;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ParseAddressError, ServerId};
@@ -89,7 +89,7 @@ impl GrpcPeerRpc {
         {
             return Ok(channel.clone());
         }
-        let endpoint = crate::peer::endpoint::endpoint(addr)?;
+        let endpoint = crate::control::endpoint::endpoint(addr)?;
         let channel = endpoint.connect_with_connector_lazy(self.connector.clone());
         channels.insert(to, (addr.to_owned(), channel.clone()));
         Ok(channel)

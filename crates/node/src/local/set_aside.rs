@@ -12,14 +12,14 @@
 //! crash between two steps does no harm. No data are removed before the cluster has given up the old server. The data
 //! of a cluster with one server are never set aside, because no other server could take it in.
 
-use crate::config::NodeConfig;
 use crate::data_dir::atomic_file::{keep_room_for, read, write_durably};
 use crate::data_dir::identity::{Identity, Membership};
 use crate::data_dir::layout::FENCED;
 use crate::data_dir::running::Running;
 use crate::data_dir::topology::TopologyFile;
-use crate::error::StartError;
-use crate::platform::Platform;
+use crate::local::config::NodeConfig;
+use crate::local::error::StartError;
+use crate::local::platform::Platform;
 use kvorum_raft::disk::Disk;
 use kvorum_raft::wal::{Recovery, Wal, WalConfig, move_spares, remove_spare};
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,11 @@
 //! The surroundings of a node: disk, network, clocks and random numbers. They are injected, so a simulation can run
 //! whole clusters in one process, on simulated time, from one seed.
 
-use crate::config::NodeConfig;
-use crate::error::StartError;
-use crate::peer::grpc::GrpcPeerRpc;
-use crate::peer::rpc::PeerRpc;
-use crate::time::{SystemTimeSource, TimeSource};
+use crate::control::grpc::GrpcPeerRpc;
+use crate::control::rpc::PeerRpc;
+use crate::local::config::NodeConfig;
+use crate::local::error::StartError;
+use crate::local::time::{SystemTimeSource, TimeSource};
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ShardId, ShardMachine};
 use kvorum_raft::disk::{Disk, StdDisk};

@@ -3,8 +3,8 @@
 //! A leader lets data grow only when a majority of its shard's voters have room. A leader whose disk is full transfers
 //! its leadership to a replica with room (`leadership/full_disk.rs`).
 
-use crate::config::DOWN_AFTER;
 use crate::local::LocalServer;
+use crate::local::config::DOWN_AFTER;
 use kvorum_cluster::ServerId;
 use kvorum_raft::Status;
 use kvorum_raft::wal::Wal;

@@ -6,13 +6,13 @@
 
 use crate::data_dir::atomic_file::write_durably;
 use crate::data_dir::identity::{Identity, Membership};
-use crate::data_dir::layout::META_GROUP;
+use crate::data_dir::layout::{META_GROUP, UNFINISHED};
 use crate::data_dir::running::Running;
-use crate::data_dir::secured;
 use crate::data_dir::topology::TopologyFile;
+use crate::local::platform::boot_id;
+use crate::local::secured;
 use crate::membership::members;
 use crate::membership::meta;
-use crate::platform::boot_id;
 use crate::shard::state;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Durability, MetaMachine, ServerId, Shard, ShardMachine, Topology};
@@ -23,10 +23,6 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Content of `identity.json` until a new directory is complete. No server starts with it.
-pub(super) const UNFINISHED: &[u8] =
-    b"{\"unfinished\": \"The command that wrote this directory did not end. Remove the directory and run it again.\"}\n";
 
 /// Why a new data directory cannot be written.
 #[derive(Debug, thiserror::Error)]
