@@ -18,6 +18,7 @@ mod leadership;
 mod local;
 mod membership;
 mod memory;
+mod meta;
 mod moves;
 mod node;
 mod peer;
@@ -57,10 +58,10 @@ pub use local::error::{Failure, StartError};
 pub use local::platform::{Observer, Platform, boot_id};
 pub use local::set_aside::FormerPlace;
 pub use local::time::{SystemTimeSource, TimeSource};
-pub use membership::users::UsersError;
 pub use memory::copies::CopyStream;
 pub use memory::defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
 pub use memory::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
+pub use meta::users::UsersError;
 pub use moves::{
     MigrationStats, MovesStatus, PlannedMove, Progress, Reshard, ReshardPlan, ReshardRequest, Weight,
 };

@@ -2,8 +2,6 @@
 
 pub(crate) mod backups;
 pub(crate) mod budgets;
-pub(crate) mod divergence;
-pub(crate) mod log;
 pub(crate) mod metrics;
 pub(crate) mod placement;
 pub(crate) mod ready;

@@ -5,7 +5,7 @@ use crate::data_dir::layout::DIVERGED;
 use crate::local::LocalServer;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
-use crate::membership::replacements::Replacements;
+use crate::meta::replacements::Replacements;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
 use kvorum_cluster::ReplicaId;

@@ -7,7 +7,7 @@ use crate::control::{ControlError, LeaderTransferError, Rejection};
 use crate::local::LocalServer;
 use crate::local::capacity::Resources;
 use crate::local::views::Views;
-use crate::membership::changes::MetaChanges;
+use crate::meta::changes::MetaChanges;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;

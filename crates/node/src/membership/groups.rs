@@ -2,13 +2,13 @@
 //! replica has joined or left.
 
 use super::error::DriverError;
-use super::{STEP_TIMEOUT, TURN, members};
 use crate::control::Rejection;
 use crate::leadership::transfer::{LeaderTransfers, TransferReason};
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::membership::changes::MetaChanges;
 use crate::membership::rejoin::report_lost_data;
+use crate::meta::changes::MetaChanges;
+use crate::meta::{STEP_TIMEOUT, TURN, members};
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;

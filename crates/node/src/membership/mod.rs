@@ -11,7 +11,7 @@
 //!   voters and removes the replaced ones ([`groups`]). Then it tells the meta group that the new replica
 //!   has joined.
 //! - *On a server with a replica that cannot be trusted*: asks the leader of the meta group for a new replica until the
-//!   topology has one ([`replacements`]). That leader agrees only while another replica leads the shard, so the
+//!   topology has one ([`replacements`](crate::meta::replacements)). That leader agrees only while another replica leads the shard, so the
 //!   last copies of data are never given up. The topology allows no more than a minority of a shard's replicas to join
 //!   at a time.
 //!
@@ -21,40 +21,17 @@
 //! Replicas also come and go with servers ([`servers`]). The topology then lists the new replicas beside the old ones,
 //! and the same drivers do the rest. An old replica votes until the new one has all data. Its data are deleted when its
 //! group has agreed that it has left. A server whose whole data directory cannot be trusted is taken in again as
-//! a new server ([`rejoin`]). Every change of the topology goes through [`changes`].
+//! a new server ([`rejoin`]). Every change of the topology goes through [`changes`](crate::meta::changes).
 
-pub(crate) mod changes;
+pub(crate) mod announce;
 pub(crate) mod creation;
+pub(crate) mod divergence;
 mod error;
 pub(crate) mod groups;
-pub(crate) mod meta;
+pub(crate) mod log_watcher;
 pub(crate) mod rejoin;
-pub(crate) mod replacements;
 pub(crate) mod replicas;
 pub(crate) mod servers;
-pub(crate) mod serving;
-pub(crate) mod upgrade;
-pub(crate) mod users;
-
-use kvorum_cluster::Topology;
-use kvorum_raft::Member;
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// How often the drivers check whether there is something to do.
-const TURN: Duration = Duration::from_millis(200);
-
-/// Time-out of one step of a membership change. The step is repeated after that.
-const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The members that a shard's group should have according to the topology.
-pub(crate) fn members(topology: &Topology, shard: &kvorum_cluster::Shard) -> BTreeMap<u64, Member> {
-    let members = shard.members().filter_map(|replica| {
-        let server = topology.server(replica.server)?;
-        Some((replica.id.0, Member { server: server.id.0, addr: server.peer_addr() }))
-    });
-    members.collect()
-}
 
 #[cfg(test)]
 mod tests;

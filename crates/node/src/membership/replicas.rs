@@ -1,7 +1,6 @@
 //! Opens the replicas that the topology places on this server, and closes and deletes those that have left it or whose shard was removed.
 //! The old replicas of a recovered shard are set aside instead.
 
-use super::members;
 use crate::data_dir::applying::Applying;
 use crate::data_dir::running::{Running, RunningError};
 use crate::health::budgets::Budgets;
@@ -12,7 +11,8 @@ use crate::local::capacity::Capacity;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
 use crate::membership::creation::found;
-use crate::membership::replacements::Replacements;
+use crate::meta::members;
+use crate::meta::replacements::Replacements;
 use crate::recovery::founder::{self, FoundingError};
 use crate::recovery::{fenced, upload};
 use crate::shard::Shard;

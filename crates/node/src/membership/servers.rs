@@ -13,15 +13,15 @@
 //! of a shard, move at a time.
 
 use super::error::DriverError;
-use super::{STEP_TIMEOUT, TURN};
 use crate::control::ControlError;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
-use crate::membership::changes::MetaChanges;
 use crate::membership::rejoin::report_lost_data;
-use crate::membership::serving::Serving;
+use crate::meta::changes::MetaChanges;
+use crate::meta::serving::Serving;
+use crate::meta::{STEP_TIMEOUT, TURN};
 use crate::moves::Moves;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::spread::Step;

@@ -28,7 +28,7 @@ use crate::health::budgets::Budgets;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::membership::changes::MetaChanges;
+use crate::meta::changes::MetaChanges;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;

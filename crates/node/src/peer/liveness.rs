@@ -272,7 +272,7 @@ impl Shard {
 
 /// What a replica may announce about itself. The role and the term must come from one status: a leader that is
 /// deposed between two reads would claim its successor's term, and peers keep that until the next election.
-pub(super) fn own_leadership(status: &Status) -> Option<Leader> {
+pub(crate) fn own_leadership(status: &Status) -> Option<Leader> {
     let replica = ReplicaId(status.leader?);
     status.ready.then_some(Leader { term: status.term, replica })
 }

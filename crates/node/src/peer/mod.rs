@@ -1,7 +1,6 @@
 //! The messages between servers beside those of Raft.
 
 pub(crate) mod addresses;
-pub(crate) mod announce;
 pub(crate) mod archive;
 pub(crate) mod console;
 pub(crate) mod exit;

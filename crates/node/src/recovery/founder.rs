@@ -4,8 +4,8 @@
 
 use super::{fenced, upload};
 use crate::local::LocalServer;
-use crate::membership::members;
 use crate::memory::defrag::ReplayDefragmenter;
+use crate::meta::members;
 use crate::shard::state::Frozen;
 use kvorum_cluster::{
     Configure, Phase, RecoverySource, RestoreError, Shard, ShardMachine, ShardRecovery, Topology, Unobserved,

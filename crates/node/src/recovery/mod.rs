@@ -23,8 +23,8 @@ pub use protocol::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survi
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::membership::changes::MetaChanges;
-use crate::membership::replacements::Replacements;
+use crate::meta::changes::MetaChanges;
+use crate::meta::replacements::Replacements;
 use crate::moves::Moves;
 use crate::peer::liveness::Peers;
 use crate::shard::registry::Shards;

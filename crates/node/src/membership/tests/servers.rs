@@ -472,7 +472,7 @@ async fn a_placement_step_does_not_overwrite_a_concurrent_leave() {
         }
     };
     tokio::time::timeout(Duration::from_secs(5), settled).await.unwrap();
-    let next_turn = tokio::time::Instant::now() - 2 * delay + crate::membership::TURN;
+    let next_turn = tokio::time::Instant::now() - 2 * delay + crate::meta::TURN;
 
     // In that turn, the leave is in the log but not applied yet.
     set(ServerState::Settling).await;

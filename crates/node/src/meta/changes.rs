@@ -1,7 +1,6 @@
 //! Changes of the topology. Any server passes a request on to the leader of the meta group. That leader checks the
 //! request and proposes an entry of the meta log.
 
-use super::STEP_TIMEOUT;
 use crate::control::rpc::Rpc;
 use crate::control::wire::to_u16;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
@@ -9,9 +8,10 @@ use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
-use crate::membership::meta;
-use crate::membership::serving::Serving;
-use crate::membership::upgrade::{check_recount, report};
+use crate::meta::STEP_TIMEOUT;
+use crate::meta::group;
+use crate::meta::serving::Serving;
+use crate::meta::upgrade::{check_recount, report};
 use crate::peer::liveness::Peers;
 use crate::shard::registry::Shards;
 use futures::future::BoxFuture;
@@ -402,8 +402,8 @@ impl MetaChanges {
         if command.applied_to(topology)?.is_none() {
             return Ok(());
         }
-        meta::propose(&group, command).await?;
-        debug!(command = meta::name(command), "proposed");
+        group::propose(&group, command).await?;
+        debug!(command = group::name(command), "proposed");
         Ok(())
     }
 }

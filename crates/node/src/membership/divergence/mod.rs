@@ -11,7 +11,7 @@
 use crate::leadership::transfer::LeaderTransfers;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
-use crate::membership::replacements::Replacements;
+use crate::meta::replacements::Replacements;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
 use kvorum_cluster::checks::{Finding, compare};

@@ -4,7 +4,6 @@
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::running::Running;
 use crate::health::budgets::Budgets;
-use crate::health::divergence::{CHECK_TURNS, Divergence};
 use crate::health::placement::Placement;
 use crate::health::ready::Readiness;
 use crate::leadership::timeline::Introductions;
@@ -13,7 +12,8 @@ use crate::local::config::ANNOUNCE_INTERVAL;
 use crate::local::recovery_fence::FenceState;
 use crate::local::views::Views;
 use crate::local::{LocalServer, REMOVED};
-use crate::membership::serving::Serving;
+use crate::membership::divergence::{CHECK_TURNS, Divergence};
+use crate::meta::serving::Serving;
 use crate::peer::addresses::Addresses;
 use crate::peer::liveness::{Peers, own_leadership};
 use crate::shard::Shard;

@@ -1,8 +1,8 @@
 //! Which replica leads a shard and serves. The leader of the meta group asks this before it gives up the log of another
 //! replica.
 
-use super::TURN;
 use crate::local::LocalServer;
+use crate::meta::TURN;
 use crate::peer::liveness::Peers;
 use crate::shard::registry::Shards;
 use kvorum_cluster::{ReplicaId, ShardId, Topology};

@@ -5,7 +5,7 @@ use crate::local::LocalServer;
 use crate::local::config::ANNOUNCE_INTERVAL;
 use crate::local::error::Failure;
 use crate::local::lifecycle::Lifecycle;
-use crate::peer::announce::Announcements;
+use crate::membership::announce::Announcements;
 use kvorum_raft::wal::Wal;
 use std::sync::Arc;
 

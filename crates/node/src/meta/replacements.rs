@@ -5,7 +5,7 @@ use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::running::Running;
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::membership::changes::MetaChanges;
+use crate::meta::changes::MetaChanges;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
 use kvorum_cluster::{ReplicaId, ServerId, ShardId};
