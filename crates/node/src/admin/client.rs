@@ -50,7 +50,7 @@ impl AdminClient {
         Box::pin(async move { AdminClient::connect_by(&connector, addr).await })
     }
 
-    pub(super) async fn connect_by(connector: &Connector, addr: &str) -> Result<AdminClient, AdminError> {
+    pub(crate) async fn connect_by(connector: &Connector, addr: &str) -> Result<AdminClient, AdminError> {
         let channel =
             endpoint(addr)?.timeout(CALL_TIMEOUT).connect_with_connector(connector.clone()).await.map_err(
                 |error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) },
@@ -95,7 +95,7 @@ impl AdminClient {
     }
 
     /// Like [`describe`](Self::describe), for a server that is new to the cluster and may run the first release.
-    pub(super) async fn describe_new(&mut self) -> Result<Description, AdminError> {
+    pub(crate) async fn describe_new(&mut self) -> Result<Description, AdminError> {
         let description = self.describe().await?;
         if description.build.level == BASE_LEVEL
             && let Err(status) = self.client.console(rpc::ConsoleRequest::default()).await
@@ -409,7 +409,7 @@ impl AdminClient {
         })
     }
 
-    pub(super) async fn adopt(&mut self, request: rpc::AdoptRequest) -> Result<(), AdminError> {
+    pub(crate) async fn adopt(&mut self, request: rpc::AdoptRequest) -> Result<(), AdminError> {
         let reply = self.client.adopt(request).await;
         reply.map(|_| ()).map_err(|status| self.error(&status))
     }

@@ -1,28 +1,25 @@
-//! Administration over the peer port: the client, the service that answers operators and other servers, and the status
-//! of a cluster.
+//! The tools of operators: the client of the peer port and its reports, backups, and the offline recovery of data
+//! directories. The service that answers the client needs the whole server, so it belongs to [`node`](crate::node).
 
-mod audit;
-mod backup;
-mod client;
+pub(crate) mod backup;
+pub(crate) mod client;
 mod failover;
 pub(crate) mod new_directory;
 pub(crate) mod recover;
-mod secure;
-mod service;
-mod status;
+pub(crate) mod secure;
+pub(crate) mod status;
 
 pub(crate) use backup::BackupContext;
 pub use backup::{BackupCut, BackupError, BackupProgress, ReplayPoint, ShardCut};
 pub use client::{AdminClient, AdminError, BackupParts};
 pub use failover::FailoverClient;
-pub(crate) use service::AdminService;
 pub use status::{ClusterStatus, Description, ReplicaStatus, ServerStatus, ShardStatus};
 
 use kvorum_cluster::{DEFAULT_REPLICAS, Durability, Mode};
 use std::time::Duration;
 
 /// Time-out of a request to another server.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The layout of a new cluster, as given to `kvorum cluster create`.
 #[derive(Clone, PartialEq, Eq, Debug)]

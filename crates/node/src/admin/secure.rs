@@ -12,7 +12,7 @@ use kvorum_proto::admin::secure_request::Step;
 use tracing::info;
 
 /// Takes a step on this server, or both steps on all servers.
-pub(super) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Result<(), ControlError> {
+pub(crate) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Result<(), ControlError> {
     match step {
         Step::Unspecified => {
             for step in [Step::Check, Step::Require] {

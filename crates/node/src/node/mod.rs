@@ -3,7 +3,9 @@
 //! No part and no job holds a `Node`: each holds the handles that it uses. Only the admin service, which passes
 //! requests on to all parts, has the whole server.
 
+pub(crate) mod admin_service;
 mod api;
+mod audit;
 mod clocks;
 mod drain;
 mod join;
@@ -11,6 +13,7 @@ mod open;
 mod restore;
 mod runtimes;
 mod start;
+mod status;
 
 use crate::admin::BackupContext;
 use crate::data_dir::applying::Applying;

@@ -1,12 +1,12 @@
 //! Starts a server with its peer port, and stops it.
 
 use super::Node;
-use crate::admin::AdminService;
 use crate::data_dir::staged::StagedRestore;
 use crate::local::config::{NodeConfig, PEER_PORT_OFFSET};
 use crate::local::error::StartError;
 use crate::local::platform::Platform;
 use crate::local::secured;
+use crate::node::admin_service::AdminService;
 use crate::node::runtimes::Runtimes;
 use futures::future::BoxFuture;
 use kvorum_cluster::Address;

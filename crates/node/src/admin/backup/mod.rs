@@ -14,7 +14,7 @@ mod leader;
 mod progress;
 mod session;
 
-pub(super) use leader::{serve_copy, serve_mark};
+pub(crate) use leader::{serve_copy, serve_mark};
 pub use progress::BackupProgress;
 
 use super::client::AdminClient;
@@ -151,7 +151,7 @@ impl From<BackupError> for Status {
 }
 
 /// A stream of parts, as gRPC carries it.
-pub(super) type Parts = BoxStream<'static, Result<rpc::BackupPart, Status>>;
+pub(crate) type Parts = BoxStream<'static, Result<rpc::BackupPart, Status>>;
 
 type PartSender = mpsc::Sender<Result<rpc::BackupPart, Status>>;
 
@@ -182,7 +182,7 @@ fn json(value: &impl Serialize) -> Bytes {
 }
 
 /// Makes one attempt at a backup.
-pub(super) fn backup(context: BackupContext, request: rpc::BackupRequest) -> Parts {
+pub(crate) fn backup(context: BackupContext, request: rpc::BackupRequest) -> Parts {
     let content = if request.replayable { Content::WholeState } else { Content::Data };
     parts_of(async move |parts| {
         let (cut, copies) = context.cut(content).await?;

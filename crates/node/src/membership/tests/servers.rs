@@ -1,7 +1,7 @@
 //! Servers that join and leave.
 
 use super::*;
-use crate::admin::AdminService;
+use crate::node::admin_service::AdminService;
 use kvorum_cluster::{ServerState, Topology};
 use kvorum_proto::admin::admin_server::Admin;
 use kvorum_proto::admin::change_request::Change;

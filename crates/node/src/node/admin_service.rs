@@ -1,10 +1,10 @@
 //! The admin service: answers the requests of operators and of other servers, creates a cluster, and takes new servers in.
 
-use super::CALL_TIMEOUT;
 use super::audit::log_request;
-use super::backup::{self, Parts};
+use crate::admin::CALL_TIMEOUT;
+use crate::admin::backup::{self, Parts};
 use crate::admin::client::AdminClient;
-use crate::admin::status::{ClusterStatus, cluster_status};
+use crate::admin::status::ClusterStatus;
 use crate::control::rpc::PeerCall;
 use crate::control::version::Build;
 use crate::control::wire::to_u16;
@@ -12,6 +12,7 @@ use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
 use crate::local::set_aside;
 use crate::node::Node;
+use crate::node::status::cluster_status;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
     BASE_LEVEL, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaError, MetaMachine, Mode,
@@ -380,7 +381,7 @@ impl Admin for AdminService {
         if step == rpc::secure_request::Step::Unspecified {
             log_request(&request);
         }
-        super::secure::secure(self.node.config(), &self.node.0.views, step).await?;
+        crate::admin::secure::secure(self.node.config(), &self.node.0.views, step).await?;
         Ok(Response::new(rpc::SecureReply {}))
     }
 
