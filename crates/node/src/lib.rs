@@ -29,8 +29,7 @@ pub use admin::new_directory::{NewDirectory, WriteError};
 pub use admin::recover::{Cut, RecoverError, RecoveredShard, Recovery, recover};
 pub use admin::{
     AdminClient, AdminError, BackupCut, BackupError, BackupParts, BackupProgress, ClusterStatus,
-    CreateCluster, Created, Description, FailoverClient, ReplayPoint, ReplicaStatus, ServerStatus, ShardCut,
-    ShardStatus,
+    CreateCluster, Created, Description, FailoverClient, ReplicaStatus, ServerStatus, ShardStatus,
 };
 pub use control::RecoveryRejection;
 pub use control::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
@@ -43,7 +42,6 @@ pub use data_dir::running::RunningError;
 pub use data_dir::staged::StagedRestore;
 pub use data_dir::topology::saved_topology;
 pub use health::backups::{BackupListing, BackupStatus, StoredBackup};
-pub use health::budgets::{DataLimit, MeasuredMemory};
 pub use kvorum_raft::metrics::{Buckets, Metrics};
 pub use kvorum_raft::wal::WalConfig;
 pub use kvorum_raft::{
@@ -58,6 +56,7 @@ pub use local::error::{Failure, StartError};
 pub use local::platform::{Observer, Platform, boot_id};
 pub use local::set_aside::FormerPlace;
 pub use local::time::{SystemTimeSource, TimeSource};
+pub use memory::budget::{DataLimit, MeasuredMemory};
 pub use memory::copies::CopyStream;
 pub use memory::defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
 pub use memory::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
@@ -71,18 +70,19 @@ pub use peer::console::AnswersConsole;
 pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 pub use peer::link::LinkGreeting;
 pub use peer::presence::PresenceTransport;
-pub use peer::publish::{EndpointEvent, EventSender, MessageId, Publication};
+pub use peer::publish::{EndpointEvent, EventSender, MessageId};
 pub use peer::relay::ClientAddresses;
 pub use peer::wait::{ReplicaCount, WaitKind};
 pub use recovery::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Revoker, Served, Waiter};
-pub use shard::copy::CopyError;
+pub use shard::copy::{CopyError, ReplayPoint, ShardCut};
 pub use shard::debug::{DebugCopy, DebugError};
 pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::load::Load;
 pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;
+pub use shard::publication::Publication;
 pub use shard::sessions::{BatchVerdict, RecoveredReplies, SessionError, ShardSession, SinkContents};
 pub use shard::state::ChangeListener;
 pub use shard::{ReadError, Shard};

@@ -10,7 +10,7 @@ pub(crate) mod secure;
 pub(crate) mod status;
 
 pub(crate) use backup::BackupContext;
-pub use backup::{BackupCut, BackupError, BackupProgress, ReplayPoint, ShardCut};
+pub use backup::{BackupCut, BackupError, BackupProgress};
 pub use client::{AdminClient, AdminError, BackupParts};
 pub use failover::FailoverClient;
 pub use status::{ClusterStatus, Description, ReplicaStatus, ServerStatus, ShardStatus};

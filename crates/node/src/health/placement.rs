@@ -3,10 +3,11 @@
 //! A shard may grow only as far as its fullest server allows. So a replica that does not fit would make every
 //! shard on that server reject writes or evict keys. Replicas that are still being copied count at their full size.
 
-use crate::health::budgets::{Budgets, utilization};
+use crate::health::budgets::Budgets;
 use crate::local::LocalServer;
 use crate::local::capacity::Resources;
 use crate::local::views::Views;
+use crate::memory::budget::utilization;
 use kvorum_cluster::{Feature, FeatureLevel, Replica, ServerId, Shard, ShardId, Stage, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::wal::Wal;
@@ -184,7 +185,7 @@ impl Usage {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::health::budgets::legacy_cache_limit;
+    use crate::memory::budget::legacy_cache_limit;
     use kvorum_cluster::{
         Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerState,
     };

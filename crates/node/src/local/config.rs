@@ -1,7 +1,7 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
 use crate::control::version::Build;
-use crate::health::budgets::DataLimit;
+use crate::memory::budget::DataLimit;
 use crate::memory::defrag::Heap;
 use crate::memory::pool::PoolLimits;
 use kvorum_cluster::{Address, Location, Server};

@@ -1,5 +1,7 @@
-//! The memory of one server: the [`pool`] for everything beside the data, and the consumers that all replicas share.
+//! The memory of one server: the [`budget`] for its data, the [`pool`] for everything else, and the pool's
+//! consumers that all replicas share.
 
+pub(crate) mod budget;
 pub(crate) mod copies;
 pub(crate) mod defrag;
 pub(crate) mod large_writes;

@@ -4,8 +4,8 @@
 //! the [staged keys](crate::memory::staging).
 
 use crate::control::NoRoom;
-use crate::health::budgets;
 use crate::health::placement::Usage;
+use crate::memory::budget;
 use crate::memory::staging;
 use kvorum_cluster::{MAX_MEMORY, ServerId, ShardId, Topology, Transfer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,7 +125,7 @@ impl<'a> Room<'a> {
         }
         let sizes: Vec<u64> =
             self.topology.replicas_on(server).map(|(shard, _)| self.size(shard.id)).collect();
-        budgets::legacy_cache_limit(staging::limit_beside(self.usage.limit(server), staged), &sizes)
+        budget::legacy_cache_limit(staging::limit_beside(self.usage.limit(server), staged), &sizes)
     }
 
     fn free_disk(&self, server: ServerId, shard: ShardId) -> Result<u64, NoRoom> {
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_full_cache_of_level_2_can_split_its_shards_but_not_merge_them() {
-        let half = budgets::legacy_cache_limit(LIMIT, &[1, 1]) / 2;
+        let half = budget::legacy_cache_limit(LIMIT, &[1, 1]) / 2;
         let (topology, mut usage) = cluster(3, 3, &[half, half, 0]);
         usage.evicts = true;
         let check = |target| {

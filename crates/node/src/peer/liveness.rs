@@ -256,11 +256,6 @@ impl Heard {
 }
 
 impl Shard {
-    /// Whether this replica leads, but no majority has followed it for longer than an election takes.
-    pub(crate) fn lost_majority(&self) -> bool {
-        self.group().quorum_age().is_some_and(|age| age > DOWN_AFTER)
-    }
-
     /// On a leader that is ready to serve: how long ago a majority followed it. `None` on other replicas, and when no majority ever did.
     fn served_ago(&self) -> Option<Duration> {
         if !self.serves() {

@@ -10,6 +10,7 @@ use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::memory::pool::{MemoryUse, Reservation};
 use crate::peer::liveness::Peers;
+use crate::shard::publication::Publication;
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
@@ -38,31 +39,6 @@ const TOGETHER_BYTES: usize = 1 << 20;
 
 /// A server that takes longer misses the messages. It gets as long again for each [`QUEUE_BYTES`].
 const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A message to the subscribers of a channel.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Publication {
-    /// The channel.
-    pub channel: Bytes,
-    /// The message.
-    pub message: Bytes,
-    /// Whether the channel belongs to a shard (SPUBLISH).
-    pub sharded: bool,
-    /// Assigned when the message is sent to subscribers.
-    pub id: Option<MessageId>,
-}
-
-impl From<Publication> for rpc::Publication {
-    fn from(Publication { channel, message, sharded, id }: Publication) -> rpc::Publication {
-        rpc::Publication { channel, message, sharded, id, is_event: false }
-    }
-}
-
-impl From<rpc::Publication> for Publication {
-    fn from(rpc::Publication { channel, message, sharded, id, .. }: rpc::Publication) -> Publication {
-        Publication { channel, message, sharded, id }
-    }
-}
 
 /// Something that happened on one server, for the listeners at an endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]

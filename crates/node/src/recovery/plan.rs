@@ -4,8 +4,8 @@ use super::protocol::{Inspection, RecoveryCall};
 use super::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRecoveries, ShardRequest, Survivor};
 use crate::control::RecoveryRejection;
 use crate::control::{ControlError, Rejection};
-use crate::health::budgets::with_import_margin;
 use crate::local::config::DOWN_AFTER;
+use crate::memory::budget::with_import_margin;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::{

@@ -3,12 +3,12 @@
 //! Each copy takes a thread and may need a spill file, so a shard has few at a time.
 
 use super::Shard;
-use crate::admin::{ReplayPoint, ShardCut};
 use crate::memory::copies::{CopyKind, CopyStream, ReplicaCopies};
-use kvorum_cluster::ShardMachine;
+use kvorum_cluster::{ShardMachine, SlotSet};
 use kvorum_keyspace::CopyHost;
 use kvorum_raft::AppliedLog;
 use kvorum_raft::wal::Position;
+use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,38 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// Copies of one shard at a time: one for a backup, and one for an export.
 pub(super) const COPIES: usize = 2;
+
+/// A shard at the cut of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShardCut {
+    /// Its slots.
+    pub slots: SlotSet,
+    /// The index of its last entry.
+    pub index: u64,
+    /// Its keys in all databases, including expired ones that were not removed yet.
+    pub keys: u64,
+    /// The accounted size of its data; 0 from a leader before version 0.3.
+    #[serde(default)]
+    pub bytes: u64,
+    /// How long its writes were held.
+    pub held: Duration,
+    /// `None` from a leader whose version has no log archive.
+    #[serde(default)]
+    pub replay: Option<ReplayPoint>,
+}
+
+/// Identifies the last entry of a [`ShardCut`], and the state after it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplayPoint {
+    /// The shard's Raft group.
+    pub group: u64,
+    /// The entry's term.
+    pub term: u64,
+    /// Distinguishes leaders of the same term.
+    pub leader: u64,
+    /// The checksum of the state.
+    pub checksum: u64,
+}
 
 /// Why there is no copy. Another attempt may succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

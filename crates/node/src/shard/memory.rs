@@ -2,7 +2,7 @@
 //!
 //! While the policy has keys to evict, no write is refused for `maxmemory`: its entry, or the next one, makes room.
 
-use crate::health::budgets::with_import_margin;
+use crate::memory::budget::{Allowed, with_import_margin};
 use crate::memory::staging::{Ended, Handovers};
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Budget, Order};
@@ -11,47 +11,6 @@ use std::sync::atomic::{
     AtomicBool, AtomicU16, AtomicU64,
     Ordering::{Acquire, Relaxed, Release},
 };
-
-/// The limits that `server-memory` sets for a shard, in accounted bytes; `u64::MAX` stands for no limit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Allowed {
-    /// See [`Budget::ceiling`].
-    pub(crate) ceiling: u64,
-    /// See [`Budget::room`].
-    pub(crate) room: u64,
-    /// The size at which keys are evicted.
-    pub(crate) cache: u64,
-    /// How far a cache may exceed its limits while eviction catches up. 0 where `cache` is far below them instead,
-    /// or staged keys need that memory.
-    pub(crate) lag: u64,
-    /// The size up to which a cache grows at the expense of larger shards.
-    pub(crate) even: u64,
-    /// The lag of all shards together. A large write up to this size needs no free memory for its chunks.
-    pub(crate) large: u64,
-    /// Whether one of the shard's servers has used up half of that lag.
-    pub(crate) is_over: bool,
-    /// Whether half of the shard's servers are almost out of memory.
-    pub(crate) is_short: bool,
-    /// The feature level of the sizes that these limits were computed from.
-    pub(crate) sized_at: u16,
-    /// The [mark](Handovers::mark) of those sizes.
-    pub(crate) mark: u64,
-}
-
-impl Allowed {
-    pub(crate) const UNLIMITED: Allowed = Allowed {
-        ceiling: u64::MAX,
-        room: u64::MAX,
-        cache: u64::MAX,
-        lag: 0,
-        even: 0,
-        large: 0,
-        is_over: false,
-        is_short: false,
-        sized_at: 0,
-        mark: 0,
-    };
-}
 
 /// The data of a shard beside their limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]

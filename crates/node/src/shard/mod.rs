@@ -11,6 +11,7 @@ pub(crate) mod load;
 pub(crate) mod memory;
 mod moves;
 pub(crate) mod proposer;
+pub(crate) mod publication;
 mod read_index;
 pub(crate) mod registry;
 pub(crate) mod scripts;
@@ -21,10 +22,11 @@ mod stopwatch;
 pub(crate) mod testing;
 
 use crate::control::cancellation::Cancellation;
-use crate::local::config::{FollowerReads, NodeConfig, ReadMode};
+use crate::local::config::{DOWN_AFTER, FollowerReads, NodeConfig, ReadMode};
+use crate::memory::budget::Allowed;
 use crate::memory::pool::MemoryPool;
 use crate::shard::batch::{Batch, ReplySink};
-use crate::shard::memory::{Allowed, Occupancy};
+use crate::shard::memory::Occupancy;
 use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
     COMMAND_BYTES, Proposer,
@@ -206,6 +208,11 @@ impl Shard {
     /// The same, as a channel that reports changes.
     pub fn statuses(&self) -> watch::Receiver<Arc<Status>> {
         self.0.group.status()
+    }
+
+    /// Whether this replica leads, but no majority has followed it for longer than an election takes.
+    pub(crate) fn lost_majority(&self) -> bool {
+        self.group().quorum_age().is_some_and(|age| age > DOWN_AFTER)
     }
 
     /// Whether this replica leads, and has heard a majority lately.

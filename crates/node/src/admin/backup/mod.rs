@@ -21,7 +21,7 @@ use super::client::AdminClient;
 use crate::control::Rejection;
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::shard::copy::CopyError;
+use crate::shard::copy::{CopyError, ShardCut};
 use crate::shard::registry::Shards;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -52,38 +52,6 @@ pub struct BackupCut {
     pub topology: Topology,
     /// The shards, in the order of the topology.
     pub shards: Vec<ShardCut>,
-}
-
-/// A shard at the cut of a backup.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ShardCut {
-    /// Its slots.
-    pub slots: SlotSet,
-    /// The index of its last entry.
-    pub index: u64,
-    /// Its keys in all databases, including expired ones that were not removed yet.
-    pub keys: u64,
-    /// The accounted size of its data; 0 from a leader before version 0.3.
-    #[serde(default)]
-    pub bytes: u64,
-    /// How long its writes were held.
-    pub held: Duration,
-    /// `None` from a leader whose version has no log archive.
-    #[serde(default)]
-    pub replay: Option<ReplayPoint>,
-}
-
-/// Identifies the last entry of a [`ShardCut`], and the state after it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ReplayPoint {
-    /// The shard's Raft group.
-    pub group: u64,
-    /// The entry's term.
-    pub term: u64,
-    /// Distinguishes leaders of the same term.
-    pub leader: u64,
-    /// The checksum of the state.
-    pub checksum: u64,
 }
 
 /// What the leaders copy at a cut.

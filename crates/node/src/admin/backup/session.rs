@@ -1,9 +1,10 @@
 //! The steps of a cut, as the coordinating server takes them with one leader.
 
 use super::progress::ProgressGuard;
-use super::{BackupContext, BackupError, Content, PartSender, Parts, ShardCut, send, serve_copy, serve_mark};
+use super::{BackupContext, BackupError, Content, PartSender, Parts, send, serve_copy, serve_mark};
 use crate::admin::CALL_TIMEOUT;
 use crate::admin::client::AdminClient;
+use crate::shard::copy::ShardCut;
 use bytes::Bytes;
 use futures::StreamExt;
 use kvorum_cluster::{Server, ServerId, Shard, ShardId, View};

@@ -1,6 +1,6 @@
 //! The packed form of replies, in the reply cache and in the log. `crates/cluster/FORMATS.md` describes it.
 
-use crate::peer::publish::Publication;
+use crate::shard::publication::Publication;
 use bytes::Bytes;
 use kvorum_keyspace::Watched;
 use kvorum_keyspace::argv::{put_text, take_text};

@@ -2,7 +2,7 @@
 
 use super::cache::BATCH_BYTES;
 use super::record::{self, ITEM_BYTES, SinkContents};
-use crate::peer::publish::Publication;
+use crate::shard::publication::Publication;
 use crate::shard::state::{ChangeListener, INCOMPLETE, NO_ROOM};
 use bytes::Bytes;
 use kvorum_cluster::{BatchTag, LoggedReply, ReadTerms, Refusal, ShardMachine};

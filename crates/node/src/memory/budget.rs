@@ -1,0 +1,268 @@
+//! Computes the memory limits of a shard from the limits of its servers and the sizes of their replicas. Pure:
+//! [`Budgets`](crate::health::budgets::Budgets) collects the inputs and passes the results to the shards.
+//!
+//! With [`Feature::AllocatedSizes`], a cache has the same limit as other data, and may exceed it briefly while eviction catches up. Below that
+//! level, accounted sizes are too low and servers may keep a full copy of a shard during a snapshot, so a cache evicts much earlier.
+
+use kvorum_cluster::{Feature, FeatureLevel};
+
+/// Resident bytes for each accounted one, while keys come and go. A server does not measure this, because resident memory does not fall when keys
+/// are evicted, and would make more of them go.
+const OVERHEAD: f64 = 2.0;
+/// Bytes that a server under full load needs beside its data, and an idle one does not: the end of the log, and the half-empty chunks of
+/// every slot, in both copies.
+const BUSY_BYTES: u64 = 64 << 20;
+
+/// A cache may exceed its limit by this part of it, and at least by this many bytes, while eviction catches up.
+pub(crate) const LAG_PART: u64 = 16;
+const MIN_LAG_BYTES: u64 = 4 << 20;
+
+/// The accounted bytes that all replicas of a server may take together; `u64::MAX` for no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DataLimit {
+    /// With [`Feature::AllocatedSizes`].
+    pub allocated: u64,
+    /// Below that level.
+    pub legacy: u64,
+}
+
+impl DataLimit {
+    /// The limit at a feature level.
+    pub fn at(self, level: u16) -> u64 {
+        if level.supports(Feature::AllocatedSizes) { self.allocated } else { self.legacy }
+    }
+}
+
+/// The same limit at every level.
+impl From<u64> for DataLimit {
+    fn from(bytes: u64) -> DataLimit {
+        DataLimit { allocated: bytes, legacy: bytes }
+    }
+}
+
+/// A measurement of a server's process, in accounted bytes. A cache evicts keys to stay within it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MeasuredMemory {
+    /// The data of all replicas at that time.
+    pub data: u64,
+    /// How much data the process could hold.
+    pub capacity: u64,
+}
+
+impl MeasuredMemory {
+    /// The capacity for replicas that take `all` bytes by now. A server that is loading a snapshot has allocated data
+    /// that it does not count yet, so data that is missing from the measurement never causes evictions.
+    fn capacity_for(self, all: u64) -> u64 {
+        self.capacity.saturating_add(all.saturating_sub(self.data))
+    }
+}
+
+/// The limits that `server-memory` sets for a shard, in accounted bytes; `u64::MAX` stands for no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Allowed {
+    /// See [`kvorum_keyspace::Budget::ceiling`].
+    pub(crate) ceiling: u64,
+    /// See [`kvorum_keyspace::Budget::room`].
+    pub(crate) room: u64,
+    /// The size at which keys are evicted.
+    pub(crate) cache: u64,
+    /// How far a cache may exceed its limits while eviction catches up. 0 where `cache` is far below them instead,
+    /// or staged keys need that memory.
+    pub(crate) lag: u64,
+    /// The size up to which a cache grows at the expense of larger shards.
+    pub(crate) even: u64,
+    /// The lag of all shards together. A large write up to this size needs no free memory for its chunks.
+    pub(crate) large: u64,
+    /// Whether one of the shard's servers has used up half of that lag.
+    pub(crate) is_over: bool,
+    /// Whether half of the shard's servers are almost out of memory.
+    pub(crate) is_short: bool,
+    /// The feature level of the sizes that these limits were computed from.
+    pub(crate) sized_at: u16,
+    /// The [mark](super::staging::Handovers::mark) of those sizes.
+    pub(crate) mark: u64,
+}
+
+impl Allowed {
+    pub(crate) const UNLIMITED: Allowed = Allowed {
+        ceiling: u64::MAX,
+        room: u64::MAX,
+        cache: u64::MAX,
+        lag: 0,
+        even: 0,
+        large: 0,
+        is_over: false,
+        is_short: false,
+        sized_at: 0,
+        mark: 0,
+    };
+}
+
+/// A limit in `import-mode`. A full server exceeds its limits by its last writes, and its export has to fit the
+/// same configuration. The margin is that of eviction lag, which is free because the mode suspends eviction.
+pub(crate) fn with_import_margin(limit: u64) -> u64 {
+    limit.saturating_add(limit / LAG_PART)
+}
+
+/// The limits of a shard of `used` bytes, whose voters are on this server and on the others.
+pub(crate) fn allowed<'a>(
+    used: u64,
+    here: &'a Server,
+    others: impl Iterator<Item = &'a Server> + Clone,
+    level: u16,
+) -> Allowed {
+    let servers = others.chain([here]);
+    let least = |bytes: &dyn Fn(&Server) -> u64| servers.clone().map(bytes).fold(u64::MAX, u64::min);
+    let is_allocated = level.supports(Feature::AllocatedSizes);
+    let for_cache = |server: &Server| {
+        let limit = if is_allocated { server.memory + server.borrowed } else { server.for_cache() };
+        let measured = server.measured.filter(|_| limit < u64::MAX);
+        measured.map_or(limit, |measured| limit.min(measured.capacity_for(server.all.max(used))))
+    };
+    let cache = least(&|server| ceiling(for_cache(server), server.all.max(used), used));
+    let ceiling = least(&|server| ceiling(server.memory, server.all.max(used), used));
+    let [room, cache] = [ceiling, cache].map(|most| room(most, used, here.all, here.replicas));
+    // On a full server, a small cache grows towards an even share in steps, in which the larger shards shrink.
+    // Otherwise the shard that was filled first would keep the memory.
+    let even = least(&|server| for_cache(server) / server.replicas);
+    let may_lag = is_allocated && ceiling < u64::MAX && !servers.clone().any(Server::is_overdrawn);
+    let whole_lag = |server: &Server| if may_lag { (server.memory / LAG_PART).max(MIN_LAG_BYTES) } else { 0 };
+    let lag = least(&|server| whole_lag(server) / server.replicas);
+    let large = least(&whole_lag);
+    let is_over =
+        servers.clone().any(|server| server.all.saturating_sub(server.memory) > whole_lag(server) / 2);
+    let step = if is_allocated { lag } else { even / 4 };
+    Allowed {
+        ceiling,
+        room,
+        cache: cache.max(even.min(used + step)),
+        lag,
+        even,
+        large,
+        is_over,
+        ..Allowed::UNLIMITED
+    }
+}
+
+/// The memory of a server, and the accounted bytes of its replicas.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Server {
+    pub(crate) memory: u64,
+    /// Staged keys have lowered `memory` by this much, and no key may be evicted for them.
+    pub(crate) borrowed: u64,
+    pub(crate) all: u64,
+    largest: u64,
+    /// At least one.
+    replicas: u64,
+    pub(crate) measured: Option<MeasuredMemory>,
+}
+
+impl Server {
+    pub(crate) fn of(memory: u64, sizes: impl Iterator<Item = u64> + Clone) -> Server {
+        let replicas = sizes.clone().count().max(1) as u64;
+        Server {
+            memory,
+            borrowed: 0,
+            replicas,
+            measured: None,
+            all: sizes.clone().fold(0, u64::saturating_add),
+            largest: sizes.max().unwrap_or(0),
+        }
+    }
+
+    /// Whether staged keys have used up the margin for eviction lag, so that a cache has to reject writes.
+    fn is_overdrawn(&self) -> bool {
+        self.all.saturating_sub(self.memory).min(self.borrowed) > self.memory / LAG_PART
+    }
+
+    /// The accounted bytes that its replicas may take together while keys are evicted, without [`Feature::AllocatedSizes`].
+    fn for_cache(&self) -> u64 {
+        let copy = self.largest.max(1) as f64 / self.all.max(1) as f64;
+        let memory = self.memory - (self.memory / 2).min(BUSY_BYTES);
+        if self.memory == u64::MAX { u64::MAX } else { (memory as f64 / OVERHEAD / (1.0 + copy)) as u64 }
+    }
+}
+
+/// The size at which a server with these replicas evicts keys, without [`Feature::AllocatedSizes`].
+pub(crate) fn legacy_cache_limit(memory: u64, sizes: &[u64]) -> u64 {
+    Server::of(memory, sizes.iter().copied()).for_cache()
+}
+
+/// The part of a server's limit that replicas of these sizes take. The limit of a cache is where it evicts.
+pub(crate) fn utilization(memory: u64, sizes: &[u64], is_cache: bool) -> f64 {
+    let server = Server::of(memory, sizes.iter().copied());
+    let limit = if is_cache { server.for_cache() } else { memory };
+    server.all as f64 / limit.max(1) as f64
+}
+
+/// How large a shard of `used` bytes may be on a server with this much memory, whose replicas take `all` bytes together. When they take too
+/// much, each has to shrink by the same part.
+fn ceiling(memory: u64, all: u64, used: u64) -> u64 {
+    match memory.checked_sub(all) {
+        _ if memory == u64::MAX => u64::MAX,
+        Some(free) => used + free,
+        None => (u128::from(used) * u128::from(memory) / u128::from(all)) as u64,
+    }
+}
+
+/// The [room](kvorum_keyspace::Budget::room) of a shard below its ceiling. Half of the free memory is divided evenly among the replicas of the
+/// server, and half by their sizes.
+fn room(ceiling: u64, used: u64, all: u64, replicas: u64) -> u64 {
+    let Some(free) = ceiling.checked_sub(used).filter(|_| ceiling < u64::MAX) else { return ceiling };
+    let even = 1.0 / replicas as f64;
+    let by_size = if all == 0 { even } else { used as f64 / all as f64 };
+    used + (free as f64 * f64::midpoint(even, by_size)) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_may_take_the_memory_that_the_others_leave() {
+        assert_eq!(ceiling(1000, 700, 100), 400);
+        assert_eq!(ceiling(1000, 2000, 500), 250, "all shrink by half");
+        assert_eq!(ceiling(u64::MAX, 700, 100), u64::MAX);
+    }
+
+    const MB: u64 = 1 << 20;
+
+    #[test]
+    fn a_cache_has_the_limit_of_other_data_from_level_3_on() {
+        let here = Server::of(320 * MB, [10 * MB].into_iter());
+        let at = |level| allowed(10 * MB, &here, [].iter(), level);
+        assert_eq!((at(3).ceiling, at(3).cache, at(3).lag), (320 * MB, 320 * MB, 20 * MB));
+        assert_eq!((at(2).ceiling, at(2).cache, at(2).lag), (320 * MB, 64 * MB, 0));
+    }
+
+    #[test]
+    fn a_cache_shrinks_for_a_short_follower_but_not_for_one_that_loads_a_snapshot() {
+        let here = Server::of(320 * MB, [300 * MB].into_iter());
+        let cache = |data, capacity| {
+            let follower = Server { measured: Some(MeasuredMemory { data, capacity }), ..here };
+            allowed(300 * MB, &here, [follower].iter(), 3).cache
+        };
+        assert_eq!(cache(300 * MB, 250 * MB), 250 * MB);
+        assert_eq!(cache(0, 0), 300 * MB);
+    }
+
+    #[test]
+    fn a_legacy_cache_leaves_room_for_a_copy_of_its_largest_shard() {
+        let for_cache = |sizes: &[u64]| Server::of(2400, sizes.iter().copied()).for_cache();
+        assert_eq!([for_cache(&[]), for_cache(&[300]), for_cache(&[50, 50, 50, 50])], [300, 300, 480]);
+        assert_eq!(Server::of(u64::MAX, [5].into_iter()).for_cache(), u64::MAX);
+    }
+
+    #[test]
+    fn the_rooms_of_all_shards_fit_together() {
+        for sizes in [&[0, 0, 0][..], &[600, 0, 0], &[100, 200, 300, 0], &[5]] {
+            let all = sizes.iter().sum();
+            let capacity =
+                sizes.iter().map(|&used| room(ceiling(1200, all, used), used, all, sizes.len() as u64));
+            let together: u64 = capacity.sum();
+            assert!((1195..=1200).contains(&together), "{sizes:?}: {together}");
+        }
+        assert_eq!(room(250, 500, 2000, 3), 250);
+        assert_eq!(room(u64::MAX, 500, 2000, 3), u64::MAX);
+    }
+}
