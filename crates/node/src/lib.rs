@@ -9,6 +9,28 @@
 //!
 //! Functions that start, stop or administer a node return boxed futures. The compiler then builds their bodies once,
 //! not again in each crate that awaits them.
+//!
+//! # Layers
+//!
+//! A module imports only those below it, and never through the re-exports of this file. When a lower module needs a
+//! type of a higher one, move the type down. `tools/xtask/tests/layers.rs` reads this table and enforces its order.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `node` | [`Node`]: assembly, startup and shutdown, the public API and the admin service |
+//! | `admin` | the admin client, backups, and the offline recovery of data directories |
+//! | `membership` | announcements, and the drivers that add, replace and remove replicas and servers |
+//! | `recovery` | online recovery of shards that lost their majority |
+//! | `moves` | slot migration |
+//! | `leadership` | leader transfers, leader balancing and the failover timeline |
+//! | `meta` | the meta group, and requests to change the topology |
+//! | `health` | readiness, metrics, and the memory and disk usage of all servers |
+//! | `peer` | liveness and addresses of other servers, forwarding, relays and pub/sub |
+//! | `shard` | [`Shard`]: proposals, apply, reads and sessions |
+//! | `local` | this server's settings, platform, identity, tasks and view of the cluster |
+//! | `data_dir` | the small files of the data directory |
+//! | `control` | requests between servers: their types, transport, errors and version checks |
+//! | `memory` | the budget and the pool, copies of data, and defragmentation |
 
 mod admin;
 mod control;
@@ -31,10 +53,12 @@ pub use admin::{
     AdminClient, AdminError, BackupCut, BackupError, BackupParts, BackupProgress, ClusterStatus,
     CreateCluster, Created, Description, FailoverClient, ReplicaStatus, ServerStatus, ShardStatus,
 };
-pub use control::RecoveryRejection;
 pub use control::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
 pub use control::version::{Build, IncompatibleVersion};
-pub use control::{ControlError, Indefinite, LeaderTransferError, NoRoom, PlanError, Rejection, Unavailable};
+pub use control::{
+    ControlError, Indefinite, LeaderTransferError, NoRoom, PlanError, RecoveryRejection, Rejection,
+    Unavailable,
+};
 pub use data_dir::applying::Interrupted;
 pub use data_dir::identity::IdentityError;
 pub use data_dir::old_formats::OldData;

@@ -517,9 +517,7 @@ impl AdminError {
         let reason = error.to_string();
         match error {
             ControlError::Indefinite(_) => AdminError::Indefinite { addr, reason },
-            ControlError::Rejected(crate::Rejection::RemoteOverLimit(_)) => {
-                AdminError::OverLimit { addr, reason }
-            }
+            ControlError::Rejected(Rejection::RemoteOverLimit(_)) => AdminError::OverLimit { addr, reason },
             error if error.is_transient() => AdminError::Interrupted { addr, reason },
             _ => AdminError::Rejected { addr, reason },
         }

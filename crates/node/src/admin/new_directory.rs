@@ -11,7 +11,7 @@ use crate::data_dir::running::Running;
 use crate::data_dir::topology::TopologyFile;
 use crate::local::platform::boot_id;
 use crate::local::secured;
-use crate::meta::group;
+use crate::meta::group::MetaImage;
 use crate::meta::members;
 use crate::shard::state;
 use futures::future::BoxFuture;
@@ -86,7 +86,7 @@ impl NewDirectory {
                 members: members.collect(),
                 voters: voters.iter().map(|voter| voter.0).collect(),
             };
-            let state = group::Frozen(MetaMachine::starting_with(topology.clone()));
+            let state = MetaImage(MetaMachine::starting_with(topology.clone()));
             self.begin_group(me.0, beginning, Box::new(state)).await?;
             TopologyFile::new(Arc::new(StdDisk), &self.dir).save(topology);
             // Like a server that joined, this one founds no group.

@@ -1,4 +1,5 @@
-//! Errors of control-plane requests: topology changes, slot migrations and other calls between servers.
+//! Control-plane requests, such as topology changes and slot migrations: their types ([`rpc`]), their transport
+//! ([`grpc`]) and their errors. Higher layers answer them.
 //!
 //! Contract: a request may have taken effect only if its error is [`ControlError::Indefinite`]. If a request
 //! has several steps, the error describes the step that failed.

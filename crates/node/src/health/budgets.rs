@@ -4,7 +4,7 @@
 use crate::local::capacity::Capacity;
 use crate::local::views::Views;
 use crate::memory::budget::{
-    Allowed, DataLimit, LAG_PART, MeasuredMemory, Server, allowed, with_import_margin,
+    DataLimit, EVICTION_LAG_PART, MeasuredMemory, ServerMemory, ShardLimits, shard_limits, with_import_margin,
 };
 use crate::memory::staging;
 use crate::shard::Shard;
@@ -30,9 +30,10 @@ struct Announced {
 
 impl Announced {
     /// The server, whose replicas had the sizes `there`. Those `here` are newer, if it lags or is down.
-    fn server(&self, there: &Sizes, here: &Sizes, level: u16) -> Server {
+    fn server(&self, there: &Sizes, here: &Sizes, level: u16) -> ServerMemory {
         let limit = staging::limit_beside(self.limit.at(level), self.staged.values().sum());
-        let mut server = Server::of(limit, there.iter().map(|(id, bytes)| *here.get(id).unwrap_or(bytes)));
+        let mut server =
+            ServerMemory::of(limit, there.iter().map(|(id, bytes)| *here.get(id).unwrap_or(bytes)));
         // Sizes from before and after a handover would count its slots twice.
         if self.is_migrating && (!self.staged.is_empty() || there.keys().any(|id| !here.contains_key(id))) {
             server.all = server.all.min(there.values().sum());
@@ -151,7 +152,7 @@ impl Budgets {
         let (own, sizes) = self.here();
         let limit = own.limit.at(self.level());
         let server = own.server(&sizes, &sizes, self.level());
-        server.memory < limit && server.all.saturating_sub(server.memory) > limit / LAG_PART
+        server.memory < limit && server.all.saturating_sub(server.memory) > limit / EVICTION_LAG_PART
     }
 
     /// The staged keys on each server.
@@ -240,7 +241,7 @@ impl Budgets {
             let (_, leader) = view.topology.replica(view.leaders.last(id)?.replica)?;
             announced.get(&leader.server)?.1.get(&id).copied()
         };
-        let others: BTreeMap<u64, Server> = announced
+        let others: BTreeMap<u64, ServerMemory> = announced
             .iter()
             .map(|(id, (it, there))| (id.0, server(it, &caught_up(there, at_leader))))
             .collect();
@@ -250,7 +251,12 @@ impl Budgets {
             let voters =
                 status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
             let is_short = self.capacity.is_memory_short(|| Arc::clone(&status));
-            shard.limit_memory(Allowed { is_short, sized_at, mark, ..allowed(used, &here, voters, level) });
+            shard.limit_memory(ShardLimits {
+                is_short,
+                sized_at,
+                mark,
+                ..shard_limits(used, &here, voters, level)
+            });
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whether this server and its replicas are fit: equal data, free memory and disk, a working log, readiness, metrics.
+//! Whether this server and its replicas are fit: free memory and disk, redundancy, readiness and metrics.
 
 pub(crate) mod backups;
 pub(crate) mod budgets;

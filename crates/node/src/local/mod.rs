@@ -1,5 +1,5 @@
-//! The handles that most parts of a server share: its settings and identity, its view of the cluster, its replicas,
-//! and its tasks. They know nothing of the background jobs that hold them.
+//! The handles that most parts of a server share: its settings, platform and identity, its view of the cluster,
+//! and its tasks. They know nothing of the shards and background jobs that hold them.
 
 pub(crate) mod capacity;
 pub(crate) mod config;
@@ -21,7 +21,6 @@ use crate::memory::defrag::Defragmenter;
 use crate::memory::large_writes::LargeWrites;
 use crate::memory::pool::MemoryPool;
 use crate::memory::scratch::ServerScratch;
-use crate::shard::sessions::ReplyCaches;
 use kvorum_cluster::ServerId;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
@@ -57,7 +56,6 @@ pub(crate) struct LocalServer {
     memory_pool: MemoryPool,
     large_writes: LargeWrites,
     scratch: Arc<ServerScratch>,
-    reply_caches: Arc<ReplyCaches>,
     copy_ledger: Arc<CopyLedger>,
     defragmenter: Option<Arc<Defragmenter>>,
 }
@@ -79,7 +77,6 @@ impl LocalServer {
             defragmenter,
             scratch: ServerScratch::new(memory_pool.clone()),
             large_writes: LargeWrites::new(memory_pool.clone()),
-            reply_caches: ReplyCaches::new(memory_pool.clone()),
             memory_pool,
         }
     }
@@ -111,10 +108,6 @@ impl LocalServer {
 
     pub(crate) fn scratch(&self) -> &Arc<ServerScratch> {
         &self.scratch
-    }
-
-    pub(crate) fn reply_caches(&self) -> &Arc<ReplyCaches> {
-        &self.reply_caches
     }
 
     pub(crate) fn defragmenter(&self) -> Option<&Arc<Defragmenter>> {

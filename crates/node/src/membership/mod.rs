@@ -22,6 +22,9 @@
 //! and the same drivers do the rest. An old replica votes until the new one has all data. Its data are deleted when its
 //! group has agreed that it has left. A server whose whole data directory cannot be trusted is taken in again as
 //! a new server ([`rejoin`]). Every change of the topology goes through [`changes`](crate::meta::changes).
+//!
+//! The drivers rely on what servers [`announce`] to each other. [`divergence`] finds the replicas whose data is wrong,
+//! and [`log_watcher`] stops a server whose log has failed.
 
 pub(crate) mod announce;
 pub(crate) mod creation;

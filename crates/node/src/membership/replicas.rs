@@ -19,6 +19,7 @@ use crate::shard::Shard;
 use crate::shard::clock::{LogClock, WallClocks};
 use crate::shard::proposer::Proposer;
 use crate::shard::registry::Shards;
+use crate::shard::sessions::ReplyCaches;
 use crate::shard::state::ShardState;
 use kvorum_cluster::{Configure, Durability, ReplicaId, ServerId, ShardRecovery, Stage, Topology};
 use kvorum_raft::wal::Wal;
@@ -49,6 +50,8 @@ pub(crate) struct LocalReplicas {
     pub(crate) transfers: Arc<LeaderTransfers>,
     pub(crate) replacements: Arc<Replacements>,
     pub(crate) follower: Arc<LeaderFollower>,
+    /// Shared by all replicas. Otherwise a busy one could not evict the old replies of an idle one.
+    pub(crate) reply_caches: Arc<ReplyCaches>,
     /// Groups whose replica on this server has left, and whose data here are deleted.
     pub(crate) forgotten: BTreeSet<u64>,
 }
@@ -269,10 +272,11 @@ impl LocalReplicas {
             Arc::clone(&self.views),
             self.applying.clone(),
             &self.local,
+            &self.reply_caches,
         );
         if let Some(defragmenter) = self.local.defragmenter() {
             let runtime = self.local.platform().threads.of(GroupId(shard.group));
-            defragmenter.register(&replica, runtime.cloned().unwrap_or_else(Handle::current));
+            replica.enable_defrag(defragmenter, runtime.cloned().unwrap_or_else(Handle::current));
         }
         let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
         if self.local.config().snapshots.archive_bytes > 0 {

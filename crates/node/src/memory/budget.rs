@@ -14,7 +14,7 @@ const OVERHEAD: f64 = 2.0;
 const BUSY_BYTES: u64 = 64 << 20;
 
 /// A cache may exceed its limit by this part of it, and at least by this many bytes, while eviction catches up.
-pub(crate) const LAG_PART: u64 = 16;
+pub(crate) const EVICTION_LAG_PART: u64 = 16;
 const MIN_LAG_BYTES: u64 = 4 << 20;
 
 /// The accounted bytes that all replicas of a server may take together; `u64::MAX` for no limit.
@@ -59,7 +59,7 @@ impl MeasuredMemory {
 
 /// The limits that `server-memory` sets for a shard, in accounted bytes; `u64::MAX` stands for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Allowed {
+pub(crate) struct ShardLimits {
     /// See [`kvorum_keyspace::Budget::ceiling`].
     pub(crate) ceiling: u64,
     /// See [`kvorum_keyspace::Budget::room`].
@@ -83,8 +83,8 @@ pub(crate) struct Allowed {
     pub(crate) mark: u64,
 }
 
-impl Allowed {
-    pub(crate) const UNLIMITED: Allowed = Allowed {
+impl ShardLimits {
+    pub(crate) const UNLIMITED: ShardLimits = ShardLimits {
         ceiling: u64::MAX,
         room: u64::MAX,
         cache: u64::MAX,
@@ -101,20 +101,20 @@ impl Allowed {
 /// A limit in `import-mode`. A full server exceeds its limits by its last writes, and its export has to fit the
 /// same configuration. The margin is that of eviction lag, which is free because the mode suspends eviction.
 pub(crate) fn with_import_margin(limit: u64) -> u64 {
-    limit.saturating_add(limit / LAG_PART)
+    limit.saturating_add(limit / EVICTION_LAG_PART)
 }
 
 /// The limits of a shard of `used` bytes, whose voters are on this server and on the others.
-pub(crate) fn allowed<'a>(
+pub(crate) fn shard_limits<'a>(
     used: u64,
-    here: &'a Server,
-    others: impl Iterator<Item = &'a Server> + Clone,
+    here: &'a ServerMemory,
+    others: impl Iterator<Item = &'a ServerMemory> + Clone,
     level: u16,
-) -> Allowed {
+) -> ShardLimits {
     let servers = others.chain([here]);
-    let least = |bytes: &dyn Fn(&Server) -> u64| servers.clone().map(bytes).fold(u64::MAX, u64::min);
+    let least = |bytes: &dyn Fn(&ServerMemory) -> u64| servers.clone().map(bytes).fold(u64::MAX, u64::min);
     let is_allocated = level.supports(Feature::AllocatedSizes);
-    let for_cache = |server: &Server| {
+    let for_cache = |server: &ServerMemory| {
         let limit = if is_allocated { server.memory + server.borrowed } else { server.for_cache() };
         let measured = server.measured.filter(|_| limit < u64::MAX);
         measured.map_or(limit, |measured| limit.min(measured.capacity_for(server.all.max(used))))
@@ -125,14 +125,16 @@ pub(crate) fn allowed<'a>(
     // On a full server, a small cache grows towards an even share in steps, in which the larger shards shrink.
     // Otherwise the shard that was filled first would keep the memory.
     let even = least(&|server| for_cache(server) / server.replicas);
-    let may_lag = is_allocated && ceiling < u64::MAX && !servers.clone().any(Server::is_overdrawn);
-    let whole_lag = |server: &Server| if may_lag { (server.memory / LAG_PART).max(MIN_LAG_BYTES) } else { 0 };
+    let may_lag = is_allocated && ceiling < u64::MAX && !servers.clone().any(ServerMemory::is_overdrawn);
+    let whole_lag = |server: &ServerMemory| {
+        if may_lag { (server.memory / EVICTION_LAG_PART).max(MIN_LAG_BYTES) } else { 0 }
+    };
     let lag = least(&|server| whole_lag(server) / server.replicas);
     let large = least(&whole_lag);
     let is_over =
         servers.clone().any(|server| server.all.saturating_sub(server.memory) > whole_lag(server) / 2);
     let step = if is_allocated { lag } else { even / 4 };
-    Allowed {
+    ShardLimits {
         ceiling,
         room,
         cache: cache.max(even.min(used + step)),
@@ -140,27 +142,27 @@ pub(crate) fn allowed<'a>(
         even,
         large,
         is_over,
-        ..Allowed::UNLIMITED
+        ..ShardLimits::UNLIMITED
     }
 }
 
 /// The memory of a server, and the accounted bytes of its replicas.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Server {
+pub(crate) struct ServerMemory {
     pub(crate) memory: u64,
     /// Staged keys have lowered `memory` by this much, and no key may be evicted for them.
     pub(crate) borrowed: u64,
     pub(crate) all: u64,
     largest: u64,
-    /// At least one.
+    /// At least one, also on an empty server, because limits are divided by it.
     replicas: u64,
     pub(crate) measured: Option<MeasuredMemory>,
 }
 
-impl Server {
-    pub(crate) fn of(memory: u64, sizes: impl Iterator<Item = u64> + Clone) -> Server {
+impl ServerMemory {
+    pub(crate) fn of(memory: u64, sizes: impl Iterator<Item = u64> + Clone) -> ServerMemory {
         let replicas = sizes.clone().count().max(1) as u64;
-        Server {
+        ServerMemory {
             memory,
             borrowed: 0,
             replicas,
@@ -172,7 +174,7 @@ impl Server {
 
     /// Whether staged keys have used up the margin for eviction lag, so that a cache has to reject writes.
     fn is_overdrawn(&self) -> bool {
-        self.all.saturating_sub(self.memory).min(self.borrowed) > self.memory / LAG_PART
+        self.all.saturating_sub(self.memory).min(self.borrowed) > self.memory / EVICTION_LAG_PART
     }
 
     /// The accounted bytes that its replicas may take together while keys are evicted, without [`Feature::AllocatedSizes`].
@@ -185,12 +187,12 @@ impl Server {
 
 /// The size at which a server with these replicas evicts keys, without [`Feature::AllocatedSizes`].
 pub(crate) fn legacy_cache_limit(memory: u64, sizes: &[u64]) -> u64 {
-    Server::of(memory, sizes.iter().copied()).for_cache()
+    ServerMemory::of(memory, sizes.iter().copied()).for_cache()
 }
 
 /// The part of a server's limit that replicas of these sizes take. The limit of a cache is where it evicts.
 pub(crate) fn utilization(memory: u64, sizes: &[u64], is_cache: bool) -> f64 {
-    let server = Server::of(memory, sizes.iter().copied());
+    let server = ServerMemory::of(memory, sizes.iter().copied());
     let limit = if is_cache { server.for_cache() } else { memory };
     server.all as f64 / limit.max(1) as f64
 }
@@ -198,6 +200,8 @@ pub(crate) fn utilization(memory: u64, sizes: &[u64], is_cache: bool) -> f64 {
 /// How large a shard of `used` bytes may be on a server with this much memory, whose replicas take `all` bytes together. When they take too
 /// much, each has to shrink by the same part.
 fn ceiling(memory: u64, all: u64, used: u64) -> u64 {
+    // Otherwise a shard on an overfull server would get a ceiling above the memory of the whole server.
+    assert!(used <= all, "the replicas of a server include the shard");
     match memory.checked_sub(all) {
         _ if memory == u64::MAX => u64::MAX,
         Some(free) => used + free,
@@ -229,18 +233,18 @@ mod tests {
 
     #[test]
     fn a_cache_has_the_limit_of_other_data_from_level_3_on() {
-        let here = Server::of(320 * MB, [10 * MB].into_iter());
-        let at = |level| allowed(10 * MB, &here, [].iter(), level);
+        let here = ServerMemory::of(320 * MB, [10 * MB].into_iter());
+        let at = |level| shard_limits(10 * MB, &here, [].iter(), level);
         assert_eq!((at(3).ceiling, at(3).cache, at(3).lag), (320 * MB, 320 * MB, 20 * MB));
         assert_eq!((at(2).ceiling, at(2).cache, at(2).lag), (320 * MB, 64 * MB, 0));
     }
 
     #[test]
     fn a_cache_shrinks_for_a_short_follower_but_not_for_one_that_loads_a_snapshot() {
-        let here = Server::of(320 * MB, [300 * MB].into_iter());
+        let here = ServerMemory::of(320 * MB, [300 * MB].into_iter());
         let cache = |data, capacity| {
-            let follower = Server { measured: Some(MeasuredMemory { data, capacity }), ..here };
-            allowed(300 * MB, &here, [follower].iter(), 3).cache
+            let follower = ServerMemory { measured: Some(MeasuredMemory { data, capacity }), ..here };
+            shard_limits(300 * MB, &here, [follower].iter(), 3).cache
         };
         assert_eq!(cache(300 * MB, 250 * MB), 250 * MB);
         assert_eq!(cache(0, 0), 300 * MB);
@@ -248,9 +252,9 @@ mod tests {
 
     #[test]
     fn a_legacy_cache_leaves_room_for_a_copy_of_its_largest_shard() {
-        let for_cache = |sizes: &[u64]| Server::of(2400, sizes.iter().copied()).for_cache();
+        let for_cache = |sizes: &[u64]| ServerMemory::of(2400, sizes.iter().copied()).for_cache();
         assert_eq!([for_cache(&[]), for_cache(&[300]), for_cache(&[50, 50, 50, 50])], [300, 300, 480]);
-        assert_eq!(Server::of(u64::MAX, [5].into_iter()).for_cache(), u64::MAX);
+        assert_eq!(ServerMemory::of(u64::MAX, [5].into_iter()).for_cache(), u64::MAX);
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl Machine for MetaReplica {
     }
 
     fn snapshot(&self) -> Box<dyn Image> {
-        Box::new(Frozen(self.machine.lock().clone()))
+        Box::new(MetaImage(self.machine.lock().clone()))
     }
 
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
@@ -95,9 +95,9 @@ impl Machine for MetaReplica {
 }
 
 /// The meta group's state at one position of its log.
-pub(crate) struct Frozen(pub(crate) MetaMachine);
+pub(crate) struct MetaImage(pub(crate) MetaMachine);
 
-impl Image for Frozen {
+impl Image for MetaImage {
     fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
         out.write_all(&self.0.snapshot())
     }

@@ -3,7 +3,7 @@
 //! Writes are [throttled](super::throttle) well below the capacity. The backlog reaches it when the target
 //! does not answer, and then the redo stream is dropped.
 
-use crate::{MemoryPool, MemoryUse, Reservation};
+use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 
 /// The capacity in an exhausted pool. With less, a few log entries would interrupt the stream.
 const MIN_BYTES: u64 = 4 << 20;

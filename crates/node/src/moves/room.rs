@@ -5,8 +5,7 @@
 
 use crate::control::NoRoom;
 use crate::health::placement::Usage;
-use crate::memory::budget;
-use crate::memory::staging;
+use crate::memory::{budget, staging};
 use kvorum_cluster::{MAX_MEMORY, ServerId, ShardId, Topology, Transfer};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -24,6 +24,7 @@ use crate::peer::link::LinkGreeting;
 use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::{EndpointEvent, EventSender};
 use crate::peer::relay::ClientAddresses;
+use crate::peer::wait::{ReplicaCount, WaitKind};
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use crate::shard::publication::Publication;
@@ -182,10 +183,10 @@ impl Node {
     pub async fn wait_at_leader(
         &self,
         shard: ShardId,
-        kind: crate::WaitKind,
-        wanted: crate::ReplicaCount,
+        kind: WaitKind,
+        wanted: ReplicaCount,
         timeout: Option<Duration>,
-    ) -> crate::ReplicaCount {
+    ) -> ReplicaCount {
         self.0.forwarder.wait_at_leader(shard, kind, wanted, timeout).await
     }
 

@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::control::{ControlError, Rejection};
+use crate::shard::Shard;
 use crate::shard::clock::MAX_AHEAD_MS;
 use kvorum_cluster::{CLOCK_OFFSET, Feature, FeatureLevel, ShardId, clock_offset};
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ impl Node {
         let Some(view) = self.view() else { return BTreeMap::new() };
         let offset_ms = clock_offset(&view.topology.settings).0;
         // A new leader knows its lead before it has announced it.
-        let own = |id| self.shard(id).filter(crate::Shard::serves)?.clock().lead_ms();
+        let own = |id| self.shard(id).filter(Shard::serves)?.clock().lead_ms();
         let ahead = |id| Some((id, own(id).or(self.0.clocks.lead_ms(id))?.saturating_sub(offset_ms)));
         view.topology
             .shards

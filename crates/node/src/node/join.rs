@@ -17,6 +17,7 @@ use crate::membership::replicas::LocalReplicas;
 use crate::membership::servers::ServerSteps;
 use crate::meta::group::{MetaDriver, MetaReplica};
 use crate::meta::upgrade::LevelRecorder;
+use crate::shard::sessions::ReplyCaches;
 use kvorum_cluster::ServerId;
 use kvorum_raft::{GroupId, HostError, Member, SyncMode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -186,6 +187,7 @@ impl Node {
             transfers: Arc::clone(&inner.transfers),
             replacements: Arc::clone(&inner.replacements),
             follower,
+            reply_caches: ReplyCaches::new(inner.local.memory_pool().clone()),
             forgotten: BTreeSet::default(),
         };
         lifecycle.spawn(replicas.run(me));

@@ -5,7 +5,7 @@
 
 use crate::data_dir::layout::{META_GROUP, fenced_group};
 use crate::local::LocalServer;
-use crate::meta::group;
+use crate::meta::group::MetaImage;
 use kvorum_cluster::{Layout, MetaMachine, Moves, RecoveryDecision, Shard, SlotSet, Topology};
 use kvorum_raft::disk::has_files;
 use kvorum_raft::wal::{GroupLog, Wal, WalConfig};
@@ -114,6 +114,6 @@ async fn write_topology(local: &LocalServer, wal: &Wal, dir: &Path, topology: To
         voters: [me].into(),
     };
     let snapshots = SnapshotConfig { dir: dir.join("snapshots"), ..local.config().snapshots.clone() };
-    let state = group::Frozen(MetaMachine::starting_with(topology));
+    let state = MetaImage(MetaMachine::starting_with(topology));
     begin_with(wal, &snapshots, local.environment(), me, beginning, Box::new(state)).await
 }

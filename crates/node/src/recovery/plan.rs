@@ -2,8 +2,7 @@
 
 use super::protocol::{Inspection, RecoveryCall};
 use super::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRecoveries, ShardRequest, Survivor};
-use crate::control::RecoveryRejection;
-use crate::control::{ControlError, Rejection};
+use crate::control::{ControlError, RecoveryRejection, Rejection};
 use crate::local::config::DOWN_AFTER;
 use crate::memory::budget::with_import_margin;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 //!
 //! While the policy has keys to evict, no write is refused for `maxmemory`: its entry, or the next one, makes room.
 
-use crate::memory::budget::{Allowed, with_import_margin};
+use crate::memory::budget::{ShardLimits, with_import_margin};
 use crate::memory::staging::{Ended, Handovers};
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Budget, Order};
@@ -116,7 +116,7 @@ impl Memory {
     /// No data, and no limits.
     pub(crate) fn new() -> Memory {
         let memory = Memory::default();
-        memory.allow(Allowed::UNLIMITED);
+        memory.allow(ShardLimits::UNLIMITED);
         memory
     }
 
@@ -133,7 +133,7 @@ impl Memory {
         self.counts_uses.store(size.order == Some(Order::Lfu), Relaxed);
     }
 
-    pub(crate) fn allow(&self, allowed: Allowed) {
+    pub(crate) fn allow(&self, allowed: ShardLimits) {
         self.ceiling.store(allowed.ceiling, Relaxed);
         self.room.store(allowed.room, Relaxed);
         self.cache.store(allowed.cache, Relaxed);
@@ -282,8 +282,14 @@ impl Memory {
 mod tests {
     use super::*;
 
-    const FULL: Allowed =
-        Allowed { ceiling: 1000, room: 1000, cache: 1000, lag: 100, sized_at: 3, ..Allowed::UNLIMITED };
+    const FULL: ShardLimits = ShardLimits {
+        ceiling: 1000,
+        room: 1000,
+        cache: 1000,
+        lag: 100,
+        sized_at: 3,
+        ..ShardLimits::UNLIMITED
+    };
     const CACHE: Size = Size {
         staged: 0,
         bytes: 1500,
@@ -303,14 +309,14 @@ mod tests {
         assert_eq!(memory.eviction_limit(u64::MAX), Some(1000));
         memory.record(Size { bytes: 1030, ended: Some(Ended { id: 1, has_arrived: true }), ..CACHE });
         assert_eq!(memory.eviction_limit(u64::MAX), Some(1030));
-        memory.allow(Allowed { mark: memory.handovers.mark(), ..FULL });
+        memory.allow(ShardLimits { mark: memory.handovers.mark(), ..FULL });
         assert_eq!(memory.eviction_limit(u64::MAX), Some(1000));
     }
 
     #[test]
     fn a_cache_rejects_writes_only_when_it_has_no_victims() {
         let memory = Memory::new();
-        memory.allow(Allowed { is_short: true, ..FULL });
+        memory.allow(ShardLimits { is_short: true, ..FULL });
         memory.record(CACHE);
         assert!(memory.is_eviction_behind() && !memory.occupancy(u64::MAX).is_full);
         memory.set_exhausted(true);
@@ -322,7 +328,7 @@ mod tests {
         let memory = Memory::new();
         memory.record(Size { bytes: 10, order: None, ..CACHE });
         for is_short in [true, false] {
-            memory.allow(Allowed { is_short, ..FULL });
+            memory.allow(ShardLimits { is_short, ..FULL });
             assert_eq!(memory.occupancy(u64::MAX).is_full, is_short);
         }
     }
@@ -330,7 +336,7 @@ mod tests {
     #[test]
     fn the_limit_of_the_level_before_evicts_nothing() {
         let memory = Memory::new();
-        memory.allow(Allowed { sized_at: 2, ..FULL });
+        memory.allow(ShardLimits { sized_at: 2, ..FULL });
         memory.record(CACHE);
         assert_eq!(memory.eviction_limit(u64::MAX), Some(CACHE.bytes));
     }
@@ -338,7 +344,7 @@ mod tests {
     #[test]
     fn eviction_may_lag_only_by_the_room_below_the_ceiling() {
         let memory = Memory::new();
-        memory.allow(Allowed { ceiling: 1000, room: 1000, cache: 800, ..Allowed::UNLIMITED });
+        memory.allow(ShardLimits { ceiling: 1000, room: 1000, cache: 800, ..ShardLimits::UNLIMITED });
         let size = Size {
             staged: 50,
             bytes: 800,
@@ -370,7 +376,7 @@ mod tests {
     #[test]
     fn a_large_write_counts_once_up_to_the_lag_and_twice_above_it() {
         let memory = Memory::new();
-        memory.allow(Allowed { large: 100, ..FULL });
+        memory.allow(ShardLimits { large: 100, ..FULL });
         for (bytes, largest) in [(950, 50), (900, 100), (600, 200)] {
             memory.record(Size { bytes, order: None, ..CACHE });
             assert!(memory.admits_large(largest, 0));

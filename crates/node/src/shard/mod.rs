@@ -23,7 +23,7 @@ pub(crate) mod testing;
 
 use crate::control::cancellation::Cancellation;
 use crate::local::config::{DOWN_AFTER, FollowerReads, NodeConfig, ReadMode};
-use crate::memory::budget::Allowed;
+use crate::memory::budget::ShardLimits;
 use crate::memory::pool::MemoryPool;
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::memory::Occupancy;
@@ -288,7 +288,7 @@ impl Shard {
     }
 
     /// Sets what `server-memory` allows the shard.
-    pub(crate) fn limit_memory(&self, allowed: Allowed) {
+    pub(crate) fn limit_memory(&self, allowed: ShardLimits) {
         self.0.replica.memory.allow(allowed);
     }
 

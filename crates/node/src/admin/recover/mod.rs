@@ -16,7 +16,7 @@ use crate::data_dir::old_formats::OldData;
 use crate::data_dir::running::LastNotes;
 use crate::local::config::NodeConfig;
 use crate::local::set_aside::ASIDE;
-use crate::meta::group;
+use crate::meta::group::MetaImage;
 use futures::future::BoxFuture;
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
@@ -306,7 +306,7 @@ impl Machine for OldMeta {
     }
 
     fn snapshot(&self) -> Box<dyn Image> {
-        Box::new(group::Frozen(self.0.lock().clone()))
+        Box::new(MetaImage(self.0.lock().clone()))
     }
 
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {

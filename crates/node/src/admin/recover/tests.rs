@@ -94,7 +94,7 @@ async fn leave_with(
     let config = WalConfig { segment_bytes: 1 << 20, reserve_bytes: 0, ..WalConfig::default() };
     let (wal, _) = Wal::open(disk.clone(), dir.join("wal"), config).unwrap();
     let snapshots = SnapshotConfig { dir: dir.join("snapshots"), ..SnapshotConfig::default() };
-    let meta = Box::new(group::Frozen(MetaMachine::starting_with(topology.clone())));
+    let meta = Box::new(MetaImage(MetaMachine::starting_with(topology.clone())));
     let beginning = Beginning {
         group: GroupId(META_GROUP),
         at: Reached { term: 1, index: 0 },

@@ -33,7 +33,7 @@ async fn start(free_mib: u64, spare_mib: u64) -> (Town, Shard, Arc<Defragmenter>
     let ledger = Arc::clone(town.node(server).0.local.copy_ledger());
     let defragmenter = Defragmenter::new(Arc::new(TestHeap(Mutex::new(usage))), ledger);
     let shard = town.shard(server).unwrap();
-    defragmenter.register(shard.replica_state(), shard.runtime().clone());
+    shard.replica_state().enable_defrag(&defragmenter, shard.runtime().clone());
     (town, shard, defragmenter)
 }
 

@@ -10,7 +10,6 @@ mod replay;
 pub use replay::ReplayDefragmenter;
 
 use crate::memory::copies::CopyLedger;
-use crate::shard::state::ShardState;
 use kvorum_keyspace::{DefragCounts, DefragCursor, DefragStep};
 use kvorum_raft::block_in_place;
 use parking_lot::Mutex;
@@ -79,6 +78,16 @@ pub struct DefragStats {
     pub running_since: Option<Instant>,
 }
 
+/// The data of one replica, as a pass sees it.
+pub(crate) trait DefragTarget: Send + Sync {
+    /// Runs one step; `None` while another task holds the replica's lock. Waiting for a long write would stall all
+    /// other replicas of the thread.
+    fn defragment(&self, step: DefragStep<'_>) -> Option<DefragCounts>;
+
+    /// The accounted bytes of the data.
+    fn data_bytes(&self) -> u64;
+}
+
 /// The defragmentation of one server.
 pub(crate) struct Defragmenter {
     heap: Arc<dyn Heap>,
@@ -101,7 +110,7 @@ pub(crate) struct Defragmenter {
 /// The part of a pass that visits one replica.
 #[derive(Clone)]
 struct Walk {
-    replica: Weak<ShardState>,
+    replica: Weak<dyn DefragTarget>,
     runtime: Handle,
     cursor: DefragCursor,
 }
@@ -131,12 +140,11 @@ impl Defragmenter {
         })
     }
 
-    /// Includes a replica in all later passes, and makes its writes wait for them when necessary.
-    pub(crate) fn register(self: &Arc<Self>, replica: &Arc<ShardState>, runtime: Handle) {
-        replica.defragmenter.get_or_init(|| Arc::clone(self));
+    /// Includes a replica in all later passes. A strong reference would keep the data of a closed replica alive.
+    pub(crate) fn register(&self, replica: Weak<dyn DefragTarget>, runtime: Handle) {
         let mut replicas = self.replicas.lock();
         replicas.retain(|walk| walk.replica.strong_count() > 0);
-        replicas.push(Walk { replica: Arc::downgrade(replica), runtime, cursor: DefragCursor::default() });
+        replicas.push(Walk { replica, runtime, cursor: DefragCursor::default() });
     }
 
     pub(crate) fn stats(&self) -> DefragStats {
@@ -230,7 +238,7 @@ impl Defragmenter {
         self.walks()
             .iter()
             .filter_map(|walk| walk.replica.upgrade())
-            .map(|replica| replica.used_bytes())
+            .map(|replica| replica.data_bytes())
             .sum()
     }
 

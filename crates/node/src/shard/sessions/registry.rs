@@ -1,8 +1,7 @@
 //! Keeps a replica's session handles, reply cache and memory reservation in step with its state machine.
 
-use super::ReplyCache;
-use crate::local::LocalServer;
-use crate::memory::pool::{MemoryUse, Reservation};
+use super::{ReplyCache, ReplyCaches};
+use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use kvorum_cluster::Sessions;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,11 +51,11 @@ struct Known {
 }
 
 impl LocalSessions {
-    pub(crate) fn new(local: &LocalServer) -> LocalSessions {
-        let table_memory = local.memory_pool().reservation(MemoryUse::Sessions);
+    pub(crate) fn new(pool: &MemoryPool, reply_caches: &Arc<ReplyCaches>) -> LocalSessions {
+        let table_memory = pool.reservation(MemoryUse::Sessions);
         let known =
             Known { open: BTreeMap::new(), forgetting: BTreeSet::new(), revision: None, table_memory };
-        LocalSessions { replies: local.reply_caches().add(), known: Mutex::new(known) }
+        LocalSessions { replies: reply_caches.add(), known: Mutex::new(known) }
     }
 
     /// Number of open sessions, on the leader.

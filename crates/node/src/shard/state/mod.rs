@@ -16,7 +16,7 @@ use crate::local::LocalServer;
 use crate::local::platform::Observer;
 use crate::local::views::Views;
 use crate::memory::copies::ReplicaCopies;
-use crate::memory::defrag::Defragmenter;
+use crate::memory::defrag::{DefragTarget, Defragmenter};
 use crate::memory::large_writes::{LargeWrites, WriteTicket};
 use crate::memory::pool::MemoryPool;
 use crate::memory::scratch::ReplicaScratch;
@@ -28,7 +28,7 @@ use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
-use crate::shard::sessions::LocalSessions;
+use crate::shard::sessions::{LocalSessions, ReplyCaches};
 use kvorum_cluster::{
     BASE_LEVEL, Durability, Feature, FeatureLevel, ReplicaId, ShardId, ShardMachine, Topology,
 };
@@ -37,6 +37,7 @@ use kvorum_keyspace::{Budget, Command, DefragCounts, DefragStep, Effect, Keyspac
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 /// Those who want to know of changes of data.
@@ -100,7 +101,7 @@ pub(crate) struct ShardState {
     pub(crate) leads: Notify,
     configured: AtomicBool,
     is_unloaded: AtomicBool,
-    pub(crate) defragmenter: OnceLock<Arc<Defragmenter>>,
+    defragmenter: OnceLock<Arc<Defragmenter>>,
     /// The commands that wait for a key.
     pub(crate) blocked_clients: BlockedClients,
     pub(crate) sessions: LocalSessions,
@@ -127,6 +128,7 @@ impl ShardState {
         views: Arc<Views>,
         applying: Applying,
         local: &LocalServer,
+        reply_caches: &Arc<ReplyCaches>,
     ) -> Arc<ShardState> {
         let platform = local.platform();
         let pool = local.memory_pool().clone();
@@ -162,7 +164,7 @@ impl ShardState {
             is_unloaded: AtomicBool::new(false),
             defragmenter: OnceLock::new(),
             blocked_clients: BlockedClients::default(),
-            sessions: LocalSessions::new(local),
+            sessions: LocalSessions::new(local.memory_pool(), reply_caches),
             change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
             wrong: OnceLock::new(),
@@ -239,9 +241,11 @@ impl ShardState {
         work(self.machine.write().outlet())
     }
 
-    /// Runs a step of defragmentation; `None` while another task holds the lock.
-    pub(crate) fn defragment(&self, step: DefragStep<'_>) -> Option<DefragCounts> {
-        self.machine.try_write().map(|mut machine| step.run(&mut *machine))
+    /// Includes this replica in all later passes, and makes its writes wait for them when necessary.
+    pub(crate) fn enable_defrag(self: &Arc<Self>, defragmenter: &Arc<Defragmenter>, runtime: Handle) {
+        let is_first = self.defragmenter.set(Arc::clone(defragmenter)).is_ok();
+        assert!(is_first, "a replica is registered once, or each pass would visit it twice");
+        defragmenter.register(Arc::<Self>::downgrade(self), runtime);
     }
 
     /// See [`Defragmenter::make_room`].
@@ -365,6 +369,16 @@ impl ShardState {
             self.tick_wanted.notify_one();
             moved.await;
         }
+    }
+}
+
+impl DefragTarget for ShardState {
+    fn defragment(&self, step: DefragStep<'_>) -> Option<DefragCounts> {
+        self.machine.try_write().map(|mut machine| step.run(&mut *machine))
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.used_bytes()
     }
 }
 
