@@ -72,6 +72,55 @@ fn a_cycle_is_found_in_every_form_of_import() {
     assert!(cyclic_part(imports).is_empty());
 }
 
+#[test]
+fn the_modules_of_node_import_only_lower_layers() {
+    let src = crate_dir("node").join("src");
+    let root = fs::read_to_string(src.join("lib.rs")).expect("sources are readable");
+    let layers: Vec<_> =
+        root.lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next()).collect();
+    let imports = imports(&src);
+    assert_eq!(
+        BTreeSet::from_iter(layers.iter().copied()),
+        imports.keys().map(String::as_str).collect(),
+        "the table in lib.rs must list the top-level modules"
+    );
+    let upward = upward_imports(&layers, &imports);
+    assert!(upward.is_empty(), "imports from a higher layer, or through lib.rs: {upward:?}");
+}
+
+/// A method needs no import, so a lower layer could call one that a higher layer adds to its type.
+#[test]
+fn no_module_of_node_exports_methods_on_the_type_of_another() {
+    let mut modules = BTreeMap::<String, String>::new();
+    for (module, source) in sources(&crate_dir("node").join("src")) {
+        modules.entry(module[0].clone()).or_default().push_str(&source);
+    }
+    for (module, source) in &modules {
+        let extended = extended_types(source);
+        assert!(extended.is_empty(), "the methods that {module} adds to {extended:?} must be private");
+    }
+}
+
+#[test]
+fn an_upward_import_is_found_in_every_form() {
+    let upward = |source| {
+        let imports = Imports::from([("middle".to_owned(), root_names(source, 2))]);
+        upward_imports(&["top", "middle", "bottom"], &imports)
+    };
+    assert!(upward("use crate::bottom::X; use super::sibling;").is_empty());
+    assert_eq!(upward("use crate::{bottom::X, top::Y};"), ["middle -> top"]);
+    assert_eq!(upward("fn f() { super::super::top::f() }"), ["middle -> top"]);
+    assert_eq!(upward("use crate::Reexported;"), ["middle -> Reexported"]);
+    assert_eq!(upward("use crate::*;"), ["middle -> *"]);
+}
+
+#[test]
+fn an_exported_method_on_a_foreign_type_is_found() {
+    let source = "struct Own;\nimpl Own {\n    pub fn f() {}\n}\nimpl Private {\n    fn f() {}\n}\n\
+        impl<T> lower::Foreign<T> {\n    pub(crate) fn f() {}\n}";
+    assert_eq!(extended_types(source), ["Foreign"]);
+}
+
 fn crate_dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates").join(name)
 }
@@ -95,6 +144,17 @@ fn dependencies(name: &str) -> BTreeSet<String> {
 
 fn imports(src: &Path) -> Imports {
     let mut imports = Imports::new();
+    for (module, source) in sources(src) {
+        let mut names = root_names(&source, module.len());
+        names.remove(&module[0]);
+        imports.entry(module[0].clone()).or_default().extend(names);
+    }
+    imports
+}
+
+/// The module path and the text of each file, except for the crate root and files of tests.
+fn sources(src: &Path) -> Vec<(Vec<String>, String)> {
+    let mut sources = Vec::new();
     let mut pending = vec![src.to_owned()];
     while let Some(path) = pending.pop() {
         let relative = path.strip_prefix(src).expect("it is below src").with_extension("");
@@ -108,12 +168,41 @@ fn imports(src: &Path) -> Imports {
             pending.extend(entries.flatten().map(|entry| entry.path()));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let source = fs::read_to_string(&path).expect("sources are readable");
-            let mut names = root_names(&source, module.len());
-            names.remove(module[0]);
-            imports.entry(module[0].to_owned()).or_default().extend(names);
+            sources.push((module.into_iter().map(str::to_owned).collect(), source));
         }
     }
-    imports
+    sources
+}
+
+/// The imports of anything but a lower layer, which includes re-exports. `layers` begins with the top one.
+fn upward_imports(layers: &[&str], imports: &Imports) -> Vec<String> {
+    let mut upward = Vec::new();
+    for (index, layer) in layers.iter().enumerate() {
+        for name in imports.get(*layer).into_iter().flatten() {
+            if !layers[index + 1..].contains(&name.as_str()) {
+                upward.push(format!("{layer} -> {name}"));
+            }
+        }
+    }
+    upward
+}
+
+/// The types that get methods other than private ones in this source, but are not defined in it.
+fn extended_types(source: &str) -> Vec<&str> {
+    let words: Vec<_> = source.split(|c: char| !c.is_alphanumeric()).collect();
+    let is_defined =
+        |name: &str| words.windows(2).any(|it| matches!(it[0], "struct" | "enum" | "trait") && it[1] == name);
+    let extended = source.split("\nimpl").skip(1).filter_map(|rest| {
+        let (header, body) = rest.split_once('{')?;
+        let exports = body
+            .lines()
+            .skip(1)
+            .take_while(|line| line.is_empty() || line.starts_with(' '))
+            .any(|line| line.starts_with("    pub"));
+        let path = if header.starts_with('<') { header.split_once("> ")?.1 } else { header };
+        path.trim().split(['<', '\n']).next()?.rsplit([':', ' ']).next().filter(|_| exports)
+    });
+    extended.filter(|name| !is_defined(name)).collect()
 }
 
 /// The names in the crate root that a file refers to. Its module is `depth` levels below the root.
@@ -126,8 +215,9 @@ fn root_names(source: &str, depth: usize) -> BTreeSet<String> {
 
 /// The first segment of a path, or of each path in a group such as `{a::b, c::{d, e}}`.
 fn first_segments(path: &str) -> Vec<String> {
-    let identifier =
-        |text: &str| text.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    let identifier = |text: &str| {
+        text.trim_start().chars().take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '*')).collect()
+    };
     if !path.starts_with('{') {
         return vec![identifier(path)];
     }

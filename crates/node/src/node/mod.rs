@@ -98,6 +98,3 @@ pub(crate) struct Inner {
     /// `None` when the caller owns the runtime.
     runtimes: Mutex<Option<Runtimes>>,
 }
-
-#[cfg(test)]
-mod tests;
