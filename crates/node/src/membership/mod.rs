@@ -35,6 +35,3 @@ pub(crate) mod log_watcher;
 pub(crate) mod rejoin;
 pub(crate) mod replicas;
 pub(crate) mod servers;
-
-#[cfg(test)]
-mod tests;

@@ -3,7 +3,7 @@
 //! No part and no job holds a `Node`: each holds the handles that it uses. Only the admin service, which passes
 //! requests on to all parts, has the whole server.
 
-pub(crate) mod admin_service;
+mod admin_service;
 mod api;
 mod audit;
 mod clocks;
@@ -98,3 +98,6 @@ pub(crate) struct Inner {
     /// `None` when the caller owns the runtime.
     runtimes: Mutex<Option<Runtimes>>,
 }
+
+#[cfg(test)]
+mod tests;

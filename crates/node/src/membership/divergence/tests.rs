@@ -1,4 +1,4 @@
-//! Comparison of topologies. `membership::tests::divergence` tests whole servers with corrupt data.
+//! Comparison of topologies. `node::tests::divergence` tests whole servers with corrupt data.
 
 use super::Checks;
 use kvorum_cluster::ServerId;
