@@ -17,9 +17,15 @@ pub(super) const SHARED_PATHS: &str = "Cargo. rust-toolchain.toml .cargo/ tools/
 const DATA: &str = "crates/keyspace/ crates/script/ crates/json/ crates/probabilistic/ crates/value/";
 const REPLICATION: &str = "crates/raft/ crates/node/ crates/cluster/ crates/proto/ crates/platform/";
 const CLIENTS: &str = "crates/frontend/ crates/endpoint/ crates/resp/ crates/tls/";
-const SERVER: &str = "crates/server/ crates/config/ crates/platform/ crates/node/src/admin/";
-const MONITORING: &str = "crates/monitoring/ crates/node/src/health/ crates/frontend/src/stat";
-const BACKUP: &str = "crates/backup/ crates/node/src/admin/ crates/server/src/cli/backup.rs";
+const SERVER: &str =
+    "crates/server/ crates/config/ crates/platform/ crates/node/src/admin/ crates/node/src/node/";
+const MONITORING: &str = "crates/monitoring/ crates/node/src/health/ crates/frontend/src/stat \
+    crates/node/src/memory/ crates/node/src/local/capacity.rs crates/node/src/membership/divergence/ \
+    crates/node/src/membership/log_watcher.rs";
+const BACKUP: &str = "crates/backup/ crates/node/src/admin/ crates/node/src/node/ crates/node/src/shard/copy.rs \
+    crates/server/src/cli/backup.rs";
+const PEERS: &str = "crates/raft/src/transport/ crates/node/src/peer/ crates/node/src/control/ \
+    crates/node/src/membership/announce.rs";
 const IMPORT: &str = "crates/transfer/ crates/progress/ tests/transfer/";
 const MEMORY: &str = "crates/allocator/ crates/global-allocator/ crates/keyspace/ crates/value/ crates/cluster/ \
     crates/node/ crates/config/src/memory/ crates/frontend/src/memory/";
@@ -182,7 +188,7 @@ pub(super) const SUITES: &[Suite] = &[
         GateExcept(30, &["common_certificate_forms"]),
         50,
         &[Redis, Python],
-        &[SERVER, CLIENTS, PYTHON, "crates/raft/src/transport/ crates/node/src/peer/ tests/deploy/"],
+        &[SERVER, CLIENTS, PYTHON, PEERS, "tests/deploy/"],
     ),
     suite(
         "series",
