@@ -32,7 +32,7 @@ pub struct Description {
     pub replicas: Vec<ReplicaStatus>,
     /// Set on a server that does not trust its data directory and waits until its cluster takes it in again.
     pub was: Option<FormerPlace>,
-    /// See [`Node::claimed_by`].
+    /// See [`Node::claimed_by`](crate::Node::claimed_by).
     pub claimed_by: Option<String>,
     /// Whether it runs with the setting `standalone`.
     #[serde(default)]
