@@ -27,6 +27,7 @@ mod top;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kvorum_config::Source;
 use kvorum_progress::show_during;
@@ -109,7 +110,7 @@ enum Command {
     Import(Box<kvorum_transfer::import::Args>),
     /// Export the data of a cluster to an RDB file or a Redis server
     Export(Box<kvorum_transfer::export::Args>),
-    /// Convert the data directories of a stopped cluster from the legacy format of early 0.1 builds
+    /// Convert the data directories of early 0.1 builds. To migrate from Redis, use `import`
     Migrate(migrate::Args),
     /// Generate a shell completion script
     Completions {
@@ -166,13 +167,25 @@ fn parse() -> Cli {
     }
     let mut matches = Cli::command()
         .try_get_matches_from(&args)
-        .unwrap_or_else(|error| redact::usage_error(error, &args).exit());
+        .unwrap_or_else(|error| redact::usage_error(suggest_cluster_command(error), &args).exit());
     let defaults = local::flags(&matches);
     if !defaults.is_empty() {
         matches =
             Cli::command().get_matches_from(args.into_iter().chain(defaults.into_iter().map(OsString::from)));
     }
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+}
+
+/// Points from `kvorum status` to `kvorum cluster status`. Clap itself only suggests commands of the same level.
+fn suggest_cluster_command(mut error: clap::Error) -> clap::Error {
+    if error.kind() == clap::error::ErrorKind::InvalidSubcommand
+        && let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
+        && cluster::Command::has_subcommand(name)
+    {
+        let suggestion = ContextValue::String(format!("kvorum cluster {name}"));
+        error.insert(ContextKind::SuggestedSubcommand, suggestion);
+    }
+    error
 }
 
 /// The text of an error and of its causes. Many errors already quote their cause; it is not repeated.
@@ -209,6 +222,14 @@ mod tests {
                 !help.split(|c: char| !c.is_alphanumeric()).any(|word| is_commit(word) || word == "level"),
                 "{help}"
             );
+        }
+    }
+
+    #[test]
+    fn a_cluster_command_without_its_prefix_gets_a_suggestion() {
+        for (name, is_suggested) in [("status", true), ("nonsense", false)] {
+            let error = suggest_cluster_command(Cli::try_parse_from(["kvorum", name]).unwrap_err());
+            assert_eq!(error.to_string().contains(&format!("kvorum cluster {name}")), is_suggested);
         }
     }
 
