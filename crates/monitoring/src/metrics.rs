@@ -355,7 +355,7 @@ fn clients(
     for (name, help, value) in [
         ("kvorum_connected_clients", "Open client connections.", port.connections() as f64),
         ("kvorum_max_clients", "Maximum number of client connections.", stats.maxclients as f64),
-        ("kvorum_port", "Client port number.", f64::from(port.number())),
+        ("kvorum_port", "Data port number.", f64::from(port.number())),
     ] {
         out.add((&named(name), help, MetricType::GAUGE), labels, |metric| set_gauge(metric, value));
     }

@@ -8,7 +8,7 @@
 //! | `net` | blocking connections to Redis and Kvorum |
 //! | `destination` | delivers commands to the shards of Kvorum, each of them once |
 //! | `selection` | chooses the keys and databases to copy, and maps their names |
-//! | [`import`] | checks a source, copies it, follows it, and guides the cut-over |
+//! | [`import`] | checks a source, copies it, follows it, and guides the cutover |
 //! | [`export`] | merges the snapshots of all shards into one file, or runs a live import towards Redis |
 //!
 //! Each source and each shard has threads of its own. A command that fails leaves them behind, because the process ends with it.

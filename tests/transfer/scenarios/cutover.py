@@ -80,7 +80,7 @@ def expirations(world: World) -> None:
     importer = following(world, source.url, target, "--compare", "none")
     source.client.eval("for n = 1, 1000 do redis.call('SET', n, 1, 'PX', 3 * n) end", 0)
     importer.press_enter()
-    importer.finish("cut-over is done")
+    importer.finish("cutover is done")
     assert target.leaders()[0].info("commandstats")["cmdstat_pexpiretime"]["calls"] == 1
 
     send(source.client, "FLUSHALL", "DEBUG POPULATE 5000")

@@ -40,13 +40,13 @@ def survive(world: World, source: Redis, target: Kvorum, *texts: str) -> None:
     dataset.change(source.client, has_field_deadlines=False)
     stopped = time.monotonic()
     importer.press_enter()
-    importer.finish(EQUAL, "The cut-over is done")
+    importer.finish(EQUAL, "The cutover is done")
     ended = time.monotonic()
     assert increments(target) == written
     assert target.ask("XPENDING", "stream", "workers") == source.client.execute_command("XPENDING", "stream", "workers")
     assert all(leader.fcall("price", 0) == 42 for leader in target.leaders())
     assert_cut_over(world, [source], target)
-    print(f"{KEYS} keys, {written} increments: {stopped - started:.1f} s, and {ended - stopped:.1f} s for the cut-over")
+    print(f"{KEYS} keys, {written} increments: {stopped - started:.1f} s, and {ended - stopped:.1f} s for the cutover")
 
 
 def psync(world: World) -> None:
@@ -106,7 +106,7 @@ def late_requests(world: World) -> None:
 
 
 def cutover(world: World) -> None:
-    """The cut-over is refused while the source gets writes or the sides differ. A lost history needs --flush."""
+    """The cutover is refused while the source gets writes or the sides differ. A lost history needs --flush."""
     source, target = Redis(world), Kvorum(world, 1, shards=2)
     send(source.client, "MSET a 1 b 2", "SADD set 1 2", "SET deadline 1 EX 100000")
     world.importer(source.url, target, "--dry-run").finish("4 keys", "Nothing was written")
@@ -136,7 +136,7 @@ def cutover(world: World) -> None:
     importer.finish("cannot replay RENAME with cross-slot keys", EQUAL)
     assert_cut_over(world, [source], target)
 
-    # Keys that expire during the cut-over are neither writes nor differences.
+    # Keys that expire during the cutover are neither writes nor differences.
     with source.client.pipeline(transaction=False) as sessions:
         for n in range(3000):
             sessions.set(f"session:{n}", 1, px=1 + n).set(f"copy:{n}", 1, px=100_000_000)

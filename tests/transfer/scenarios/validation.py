@@ -105,7 +105,7 @@ def permissions(world: World) -> None:
     world.importer(source.url, target, "--flush", *as_mover, "--dry-run", "--method", "scan").finish("XINFO", code=1)
     send(leader, "ACL SETUSER mover -xrange")
     world.importer(source.url, target, "--flush", *as_mover, "--dry-run").finish("XRANGE", code=1)
-    world.importer(source.url, target, "--flush", *as_mover, "--once").finish("may fail", "XRANGE", "cut-over is done")
+    world.importer(source.url, target, "--flush", *as_mover, "--once").finish("may fail", "XRANGE", "cutover is done")
 
 
 def disk(world: World) -> None:

@@ -22,7 +22,7 @@ const COMMON: &[(&str, &str)] = &[
     ("bootstrap", "Mode of a new cluster: `cluster`, `standalone` or `off`"),
     ("standalone", "Run as a single server"),
     ("bind", "Listen address"),
-    ("base-port", "First client port"),
+    ("base-port", "First data port"),
     ("endpoint-port", "Port on which plain clients reach all shards"),
     ("dir", "Data directory"),
     ("requirepass-file", "File containing the client password"),

@@ -37,7 +37,7 @@ function routes({ mode, endpoint, seeds, sentinels }) {
       note: "Sentinel clients look up the leader, and must reach every server." },
     mode === "cluster"
       ? { kind: "cluster", label: "Cluster", addresses: seeds, note: "Cluster clients connect to each shard's leader, and must reach every server." }
-      : { kind: seeds.length > 1 ? "replicas" : "single", label: "Client ports", addresses: seeds, note: "For clients that find the leader among these addresses." },
+      : { kind: seeds.length > 1 ? "replicas" : "single", label: "Data ports", addresses: seeds, note: "For clients that find the leader among these addresses." },
   ]
   return all.filter(route => route.addresses.length)
 }

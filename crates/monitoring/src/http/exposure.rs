@@ -36,13 +36,14 @@ pub(super) enum Denial {
     #[error("Protected mode rejects remote clients. Set a password for the default user.")]
     ProtectedMode,
     #[error(
-        "The client ports listen only on loopback, so keys are not shown remotely. To allow it, set \
+        "The data ports listen only on loopback, so keys are not shown remotely. To allow it, set \
              http-key-browser to open."
     )]
     LoopbackPorts,
     #[error(
-        "Without a password, the key browser answers only on loopback (localhost). Log in as a user with \
-             a password, or set http-key-browser to open."
+        "Without a password, the key browser answers only on loopback (localhost), and a container's \
+             published port does not count as loopback. Log in as a user with a password, \
+             or set http-key-browser to open."
     )]
     NoPassword,
 }

@@ -126,7 +126,7 @@ enum Compare {
     None,
 }
 
-/// Runs the import to its end, which for a running source is the cut-over.
+/// Runs the import to its end, which for a running source is the cutover.
 ///
 /// # Errors
 /// If the source is corrupt or has unsupported data, the target is not empty, or a server stays unreachable.

@@ -1,4 +1,4 @@
-//! The client ports of new shards, for `kvorum cluster add-shard`.
+//! The data ports of new shards, for `kvorum cluster add-shard`.
 
 use crate::cli::local;
 use anyhow::{Result, bail};
@@ -44,7 +44,7 @@ pub(super) async fn preview(client: &mut AdminClient, count: u16) -> Result<Stri
     let base_ports: BTreeSet<u16> = servers.iter().map(|server| server.base_port).collect();
     for (shard, _) in &added {
         let ports: Vec<String> = base_ports.iter().map(|base| (base + shard.0).to_string()).collect();
-        let _ = writeln!(text, "client ports of shard {shard}: {}", ports.join(", "));
+        let _ = writeln!(text, "data ports of shard {shard}: {}", ports.join(", "));
     }
     Ok(text)
 }

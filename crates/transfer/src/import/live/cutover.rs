@@ -1,6 +1,6 @@
 //! Guides the user from a target that follows the source to one that stands alone.
 //!
-//! Contract: the cut-over succeeds only when all of this holds. The importer never stops the source's clients itself.
+//! Contract: the cutover succeeds only when all of this holds. The importer never stops the source's clients itself.
 //!
 //! - The source is *current*: it has the same identity, and a replica has heard from its master since the attempt began.
 //! - It is *quiet*: neither its own counters nor its stream or notifications show a client's write.
@@ -30,7 +30,7 @@ use crate::net::runtime;
 use crate::report::{counted, note, quoted, say, warn};
 
 const POLL: Duration = Duration::from_millis(10);
-/// With less lag, the target counts as in step.
+/// With less lag, the target counts as in sync.
 const IN_STEP_LAG: Duration = Duration::from_secs(2);
 /// The source must have no write for this time before a comparison begins.
 const QUIET: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ impl CutoverRequests {
             // A key that was pressed earlier is no answer to this question.
             _ = self.requests.try_recv();
             say(format_args!(
-                "The target is in step with the source. To cut over, stop the source's writers, then press Enter or run: kill -USR1 {}",
+                "The target is in sync with the source. To cut over, stop the source's writers, then press Enter or run: kill -USR1 {}",
                 std::process::id()
             ));
         }

@@ -1,4 +1,4 @@
-//! Imports from a running Redis, Valkey or Redis Cluster. Each master is one stream, which a thread follows until the cut-over.
+//! Imports from a running Redis, Valkey or Redis Cluster. Each master is one stream, which a thread follows until the cutover.
 //!
 //! Writes reach the target in one of two ways. They are *replayed* from the replication stream, or the changed keys are *copied*. SCAN
 //! always copies. PSYNC replays until the first command that the target cannot run, and copies from then on: a copied key is ahead of the
@@ -90,7 +90,7 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
     }
     run(std::slice::from_ref(&url.address), args.source_credentials.load(url)?, Plan::new(args)?)?;
     if !args.dry_run {
-        say("The cut-over is done. Start the writers on Kvorum.");
+        say("The cutover is done. Start the writers on Kvorum.");
     }
     Ok(())
 }
