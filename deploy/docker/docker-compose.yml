@@ -4,7 +4,7 @@
 #   redis-cli -c -p 7100
 #   docker compose exec kvorum-1 kvorum cluster status
 #
-# `down` keeps the data, `down -v` removes it. docs/docker.md has the variables and the runbooks.
+# `down` keeps the data, `down -v` removes it. docs/deploy/docker.md has the variables and links the runbooks.
 #
 # Cluster-aware clients connect to each server at the address that the server announces. So each server has different ports,
 # and they are published under the same numbers. The servers reach each other by name on a private network, authenticate

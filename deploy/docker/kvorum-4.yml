@@ -1,4 +1,4 @@
-# Adds a fourth server to docker-compose.yml. See "Add a server" in docs/docker.md.
+# Adds a fourth server to docker-compose.yml. See "Add a server" in docs/operate/compose.md.
 
 services:
   kvorum-4:

@@ -1,4 +1,4 @@
-# Adds a fifth server to docker-compose.yml. See "Add a server" in docs/docker.md.
+# Adds a fifth server to docker-compose.yml. See "Add a server" in docs/operate/compose.md.
 
 services:
   kvorum-5:

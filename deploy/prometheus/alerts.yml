@@ -213,7 +213,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The {{ $labels.role }} certificate of proxy {{ $labels.instance }} for {{ $labels.side }} has expired or expires within a week
-          description: Renew it. See "Rotate certificates" in docs/security.md.
+          description: Renew it. See "Rotate certificates" in docs/operate/certificates.md.
 
       - alert: KvorumProxyCertificateMismatch
         expr: kvorum_tls_certificate_regressions > 0 unless on (job, instance) kvorum_problems
@@ -221,7 +221,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The new certificate of proxy {{ $labels.instance }} lacks a name, purpose or issuer of its predecessor
-          description: Its log names what is missing. See "Rotate certificates" in docs/security.md.
+          description: Its log names what is missing. See "Rotate certificates" in docs/operate/certificates.md.
 
       - alert: KvorumSlotMigrationStalled
         expr: >-

@@ -1,4 +1,4 @@
-// Counts visits with StackExchange.Redis, with the settings of docs/clients.md. CI does not build this program.
+// Counts visits with StackExchange.Redis, with the settings of docs/develop/dotnet.md. CI does not build this program.
 //
 //     kvorum dev
 //     dotnet new console --output visits && cp Program.cs visits && cd visits

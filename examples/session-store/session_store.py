@@ -1,4 +1,4 @@
-"""A web farm that keeps its sessions in Kvorum as ASP.NET's Redis session provider does. docs/clients.md#aspnet-session-store explains it.
+"""A web farm that keeps its sessions in Kvorum as ASP.NET's Redis session provider does. docs/develop/sessions.md explains it.
 
     session_store.py --sentinels 127.0.0.1:26379,127.0.0.1:26380,127.0.0.1:26381    # kvorum dev --mode standalone
     session_store.py --cluster 127.0.0.1:7100,127.0.0.1:7200,127.0.0.1:7300         # kvorum dev

@@ -44,7 +44,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// The fault.
     pub fault: &'static str,
-    /// The promise that must hold during the fault; see `docs/consistency.md`.
+    /// The promise that must hold during the fault; see `docs/reference/consistency.md`.
     pub promise: &'static str,
     /// The tools that the machine must have.
     pub needs: &'static [Need],

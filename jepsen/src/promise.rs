@@ -1,4 +1,4 @@
-//! The promises that the scenarios test; see `docs/consistency.md`.
+//! The promises that the scenarios test; see `docs/reference/consistency.md`.
 
 /// About writes.
 pub(crate) const WRITES: &str =

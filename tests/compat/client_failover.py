@@ -23,7 +23,7 @@ from redis.exceptions import RedisClusterException, RedisError
 from redis.retry import Retry
 
 PACE = 0.005
-# What docs/clients.md recommends. Clients of Sentinel repeat nothing by themselves: they would repeat it on the same server.
+# What docs/develop/python.md recommends. Clients of Sentinel repeat nothing by themselves: they would repeat it on the same server.
 BACKOFF = ExponentialWithJitterBackoff(base=0.01, cap=0.1)
 RETRIES = 10
 TIMEOUTS = {"socket_timeout": 2, "socket_connect_timeout": 1}

@@ -31,7 +31,7 @@ const AFTERMATH: Duration = Duration::from_secs(2);
 const WELL: usize = 10;
 /// Pause between two writes of a client.
 const PACE: Duration = Duration::from_millis(5);
-/// Time-outs that docs/clients.md recommends.
+/// Time-outs that docs/develop/clients.md recommends.
 const CONNECT: Duration = Duration::from_secs(1);
 const REPLY: Duration = Duration::from_secs(2);
 

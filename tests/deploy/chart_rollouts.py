@@ -51,7 +51,7 @@ def with_a_broken_image(release: Release) -> None:
 
 def with_a_new_secret(release: Release) -> None:
     old = release.get("secret", "kvorum")["data"]["cluster-secret"]
-    script = manual_block("kubernetes.md", "rotate secret")
+    script = manual_block("operate/kubernetes.md", "rotate secret")
     run("sh", "-ec", script.replace("kubectl", f"kubectl --kubeconfig={release.api.kubeconfig} --namespace={release.namespace}"))
     release.upgrade("--dry-run=server")
     check(release.get("secret", "kvorum")["data"]["cluster-secret"] != old, "the secret is unchanged")

@@ -1,4 +1,4 @@
-"""Scenarios of chart.py that execute the commands in docs/kubernetes.md."""
+"""Scenarios of chart.py that execute the commands of the manual's Kubernetes runbooks."""
 
 import re
 import shlex
@@ -17,7 +17,9 @@ KEYS = ["a", "b", "c"]
 
 def steps(release: Release, heading: str, placeholders: dict[str, str]) -> list[Callable[[], str]]:
     """The shell commands of a section."""
-    section = (ROOT / "docs/kubernetes.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+    pages = [(ROOT / "docs" / page).read_text() for page in ("operate/kubernetes.md", "recover/kubernetes.md")]
+    [text] = [text for text in pages if f"# {heading}\n" in text]
+    section = text.split(f"# {heading}\n")[1].split("\n##")[0]
     script = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
     check(script, f"{heading} has no commands")
     for name, value in {**placeholders, "deploy/helm/kvorum": shlex.quote(str(CHART))}.items():

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/docker.md on a copy of deploy/docker, under a project name of its own.
+"""Runs the manual's Docker commands on a copy of deploy/docker, under a project name of its own.
 
 Usage: docker_manual.py IMAGE. Needs Docker, Compose, openssl, redis-py and the Compose file's default ports.
 """
@@ -43,7 +43,9 @@ def sh(script):
 
 def follow(step, replacements=None):
     """Runs the block that follows `<!-- step -->`, with the example's values replaced."""
-    [script] = re.findall(rf"<!-- {step} -->\n```sh\n(.*?)```", (ROOT / "docs/docker.md").read_text(), re.DOTALL)
+    pages = ("deploy/docker.md", "operate/compose.md", "recover/compose.md")
+    text = "".join((ROOT / "docs" / page).read_text() for page in pages)
+    [script] = re.findall(rf"<!-- {step} -->\n```sh\n(.*?)```", text, re.DOTALL)
     if replacements:
         script = re.sub("|".join(map(re.escape, replacements)), lambda found: replacements[found[0]], script)
     return sh(script)

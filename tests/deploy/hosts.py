@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs the packages on hosts with systemd, by the commands of docs/install.md, and then operates them.
+"""Installs the packages on hosts with systemd, by the commands of docs/deploy/hosts.md, and then operates them.
 
 The hosts are containers. Needs root, Docker, the files of `cargo xtask package`, and debootstrap unless --image is given.
 """
@@ -35,7 +35,7 @@ class Host:
 
     def follow(self, step: str) -> str:
         """Runs the block of the manual that follows the comment `<!-- step -->`."""
-        script = manual_block("install.md", step)
+        script = manual_block("deploy/hosts.md", step)
         print(textwrap.indent(script, f"{self.name}# "), flush=True)
         return self.sh(script)
 

@@ -79,7 +79,7 @@ class Site:
         host = self.hosts[number] = Host(number, self.folder, self.binary)
         for file in ["secret", "password"]:
             self.first.copy_to(host, f"/etc/kvorum/{file}", "/root")
-        host.follow("install.md", "start", {} if has_seeds else {"seeds =": "#", "bootstrap =": "#"})
+        host.follow("deploy/hosts.md", "start", {} if has_seeds else {"seeds =": "#", "bootstrap =": "#"})
 
     def lose(self, number: int) -> None:
         self.hosts.pop(number).power_off()
@@ -115,8 +115,8 @@ class Site:
 
 
 def install(site: Site) -> None:
-    site.first.follow("install.md", "secrets")
-    site.first.follow("install.md", "start")
+    site.first.follow("deploy/hosts.md", "secrets")
+    site.first.follow("deploy/hosts.md", "start")
     site.install(2)
     site.install(3)
     site.write("installed")
@@ -142,10 +142,10 @@ def rotate_certificates(site: Site) -> None:
         check(status["health"] == "bad" and json.dumps(status).count("certificate-expired") == 3, status)
 
     wait("status reports every server's certificate", reports_all)
-    check("expired at" in refusal(lambda: site.first.follow("security.md", "rotate certificate")), "no cause is named")
+    check("expired at" in refusal(lambda: site.first.follow("operate/certificates.md", "rotate certificate")), "no cause is named")
     for host in site.hosts.values():
         issue(host, 365)
-        host.follow("security.md", "rotate certificate")
+        host.follow("operate/certificates.md", "rotate certificate")
         wait("the new certificate is served", lambda host=host: host.sh(f"{REDIS} --tls --cacert new.crt ping"))
 
 
@@ -155,12 +155,12 @@ def rotate_secret(site: Site) -> None:
 
     for file, owner in [("/etc/kvorum/fresh", "kvorum"), ("fresh", "root")]:
         check(site.first.sh(f"kvorum secret {file} >&2; stat -c '%U %a' {file}") == f"{owner} 600", f"wrong owner of {file}")
-    for step in manual_block("security.md", "rotate secret").splitlines():
+    for step in manual_block("operate/certificates.md", "rotate secret").splitlines():
         before = reloads()
         site.first.sh(step)
         for host in site.others():
             site.first.copy_to(host, "/etc/kvorum/secret", "/root")
-            host.follow("security.md", "install secret")
+            host.follow("deploy/security.md", "install secret")
         wait("all servers reload", lambda before=before: check(all(map(int.__gt__, reloads(), before)), before))
     said = refusal(lambda: site.first.sh("kvorum cluster status --cluster-secret-file /root/secret"))
     check("cluster secret mismatch" in said, said)
@@ -170,13 +170,13 @@ def restore(site: Site) -> None:
     [backup] = re.findall(r"Backup (/backups/\S+)", site.first.sh("kvorum backup --server db1:7198 --to /backups"))
     site.first.sh(f"{REDIS} set a overwritten")
     for host in site.hosts.values():
-        host.follow("recovery.md", "set aside")
-    said = site.first.follow("backup.md", "restore", {"/backups/NAME": backup})
+        host.follow("recover/disaster.md", "set aside")
+    said = site.first.follow("recover/restore.md", "restore", {"/backups/NAME": backup})
     [printed] = re.findall(r"(kvorum restore .*) FILE", said)
-    [documented] = re.findall(r"kvorum restore .*", manual_block("backup.md", "restore"), re.DOTALL)
+    [documented] = re.findall(r"kvorum restore .*", manual_block("recover/restore.md", "restore"), re.DOTALL)
     for host in site.others():
         site.first.copy_to(host, "/backups", "/")
-        host.follow("backup.md", "restore", {documented: f"{printed} /etc/kvorum/kvorum.toml", "/backups/NAME": backup})
+        host.follow("recover/restore.md", "restore", {documented: f"{printed} /etc/kvorum/kvorum.toml", "/backups/NAME": backup})
     for host in site.hosts.values():
         host.sh("systemctl start kvorum; rm -r /var/lib/kvorum.old")
 
@@ -184,10 +184,10 @@ def restore(site: Site) -> None:
 def recover_from_disaster(site: Site) -> None:
     site.lose(2)
     for host in site.hosts.values():
-        host.follow("recovery.md", "set aside")
+        host.follow("recover/disaster.md", "set aside")
     site.hosts[3].copy_to(site.first, "/var/lib/kvorum.old", "/var/lib/kvorum.server-3")
-    site.first.follow("recovery.md", "inspect")
-    site.first.follow("recovery.md", "recover")
+    site.first.follow("recover/disaster.md", "inspect")
+    site.first.follow("recover/disaster.md", "recover")
     for host in site.hosts.values():
         host.sh("systemctl start kvorum; rm -r /var/lib/kvorum.*")
     site.install(2)
@@ -203,7 +203,7 @@ def replace_at_a_new_address(site: Site) -> None:
     site.lose(2)
     site.install(4, has_seeds=False)
     # `remove` fails until the server counts as down, and `status` until its replicas are rebuilt.
-    for command in manual_block("recovery.md", "replace").replace("--id 2", f"--id {dead}").splitlines():
+    for command in manual_block("recover/replace-server.md", "replace").replace("--id 2", f"--id {dead}").splitlines():
         wait(command, lambda command=command: site.first.sh(command))
 
 
@@ -216,10 +216,10 @@ def recover_shards(site: Site) -> None:
     site.lose(3)
     site.lose(4)
     shards = {"--shard 1": "--shard 0,1,2"}
-    plan = wait("the plan is shown", lambda: site.first.follow("recovery.md", "plan", shards))
+    plan = wait("the plan is shown", lambda: site.first.follow("recover/shard.md", "plan", shards))
     stopped = ",".join(map(str, sorted(lost)))
     check(f"--confirm-stopped {stopped} " in plan, plan)
-    site.first.follow("recovery.md", "recover shard", {**shards, "4,5": stopped})
+    site.first.follow("recover/shard.md", "recover shard", {**shards, "4,5": stopped})
     for server in lost:
         wait("the server is removed", lambda server=server: site.first.sh(f"kvorum cluster remove --id {server}"))
     wait("replicas are rebalanced", lambda: site.first.sh("kvorum cluster rebalance"))

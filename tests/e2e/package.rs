@@ -52,7 +52,7 @@ fn a_program_that_is_not_static_is_refused() -> Result<()> {
 
 #[test]
 fn the_examples_in_the_configuration_are_settings() -> Result<()> {
-    let settings = read_to_string(workspace().join("docs/configuration.md"))?;
+    let settings = read_to_string(workspace().join("docs/reference/settings.md"))?;
     let file = read_to_string(workspace().join("deploy/package/kvorum.toml"))?;
     let examples = file.lines().filter_map(|line| line.trim_start_matches('#').split_once(" = "));
     for (name, _) in examples {

@@ -137,7 +137,7 @@ async fn a_majority_waits_for_an_operator() -> Result<()> {
         .await?;
     let status = kvorum(&["cluster", "status", "--server", &cluster.peer_addr(3)]).output()?;
     let table = String::from_utf8(status.stdout)?;
-    assert!(status.status.code() == Some(3) && table.contains("recovery.md"), "{table}");
+    assert!(status.status.code() == Some(3) && table.contains("troubleshooting.md"), "{table}");
     assert!(table.contains("distrusted") && table.contains("was not started"), "{table}");
     assert!(table.contains("trust-log"), "{table}");
     assert!(!table.contains("The other replicas serve"), "{table}");

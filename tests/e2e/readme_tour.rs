@@ -1,8 +1,8 @@
-//! Checks that the examples in the README and in `docs/getting-started.md` print exactly what the pages show.
+//! Checks that the examples in the README and in `docs/start/getting-started.md` print exactly what the pages show.
 //!
 //! A fenced block after a line `<!-- tour -->` is a terminal session: a line that starts with `$ ` is a command, and
 //! the lines up to the next command are its output. The test uses free ports and translates them back in the output.
-//! The commands run in one directory with a new `kvorum dev`, with the program under test first in the path.
+//! The commands run in one directory with the program under test first in the path. Each page starts `kvorum dev` there.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,6 +12,7 @@ use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
 
+const GETTING_STARTED: &str = "docs/start/getting-started.md";
 const DEFAULT_BASE: u16 = 7100;
 const DEFAULT_PROXY_PORT: &str = "6379";
 const SERVERS: u16 = 3;
@@ -84,29 +85,31 @@ fn run(command: &str, dir: &Path) -> Result<String> {
 
 #[test]
 fn the_tour_prints_what_the_page_shows() -> Result<()> {
-    follow("docs/getting-started.md")
+    follow(GETTING_STARTED, tempfile::tempdir()?.path(), &PortBlock::take()?)
 }
 
 #[test]
-fn the_failover_example_of_the_readme_prints_what_it_shows() -> Result<()> {
-    follow("README.md")
+fn the_readme_and_then_the_tour_print_what_they_show() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let ports = PortBlock::take()?;
+    follow("README.md", dir.path(), &ports)?;
+    follow(GETTING_STARTED, dir.path(), &ports)
 }
 
-fn follow(path: &'static str) -> Result<()> {
+fn follow(path: &'static str, dir: &Path, ports: &PortBlock) -> Result<()> {
     let page = std::fs::read_to_string(binary::workspace().join(path)).context(path)?;
     let steps = steps(&page);
     ensure!(steps.len() >= 3, "{path} has a tour of {} commands only", steps.len());
-    let (dir, ports) = (tempfile::tempdir()?, PortBlock::take()?);
     let base = ports.base();
     let sentinel = ports.sentinel();
     let proxy = (base + 100 * SERVERS).to_string();
     let flags =
         ["--base-port", &base.to_string(), "--proxy-port", &proxy, "--sentinel-port", &sentinel.to_string()];
-    let playground = Playground::start(dir.path(), &flags)?;
+    let playground = Playground::start(dir, &flags)?;
     for step in &steps {
         // A later `-p` overrides this one.
         let command = moved(&step.command, DEFAULT_BASE, base).replace(DEFAULT_PROXY_PORT, &proxy);
-        let said = run(&command.replace("redis-cli ", &format!("redis-cli -p {proxy} ")), dir.path())?;
+        let said = run(&command.replace("redis-cli ", &format!("redis-cli -p {proxy} ")), dir)?;
         let said = moved(&said, base, DEFAULT_BASE);
         assert_eq!(said.trim_end(), step.output.trim_end(), "{path} line {}: $ {}", step.line, step.command);
     }

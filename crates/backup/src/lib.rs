@@ -1,4 +1,4 @@
-//! Backups of a cluster, and new clusters from them. `docs/backup.md` is the manual, and `docs/internals/formats.md` has the format.
+//! Backups of a cluster, and new clusters from them. `docs/operate/backup.md` is the manual, and `docs/internals/formats.md` has the format.
 //!
 //! A [`Store`] is a directory or a prefix in an object store, with one folder for each backup. [`take`] fills such a folder from a running cluster, and the
 //! [`Schedule`] does so regularly. A [`Backup`] reads one, and a [`Restoration`] writes the data directories of a new cluster from it.

@@ -1,5 +1,5 @@
 //! Feature levels. A cluster has one active level, and every server applies, stores and sends what the version that
-//! brought this level understands. `docs/upgrade.md` describes how operators raise it.
+//! brought this level understands. `docs/upgrade/rolling.md` describes how operators raise it.
 //!
 //! A level is named after the version that brought it: level 2 came with Kvorum 0.2, and level 103 would come with 1.3.
 //! So a server can name the version that it needs for data that it cannot read.

@@ -15,7 +15,7 @@ pub struct ClusterSetting {
     pub name: &'static str,
     /// A name that it had in earlier versions of Redis.
     pub old_name: Option<&'static str>,
-    /// Its purpose, for `docs/configuration.md`.
+    /// Its purpose, for `docs/reference/settings.md`.
     pub about: &'static str,
     /// The unit of its value.
     pub unit: Unit,
@@ -253,8 +253,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: NOTIFY_EVENTS,
         old_name: None,
-        about: "Keyspace notification classes as in Redis, such as `KEA`. Per server until an upgrade from \
-                0.1 is finished",
+        about: "Keyspace notification classes as in Redis, such as `KEA`",
         unit: Unit::Events,
         default: 0,
         range: 0..=0xffff,
@@ -441,8 +440,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         name: SCRIPT_WORK,
         old_name: None,
         about: "CPU time limit per script, at 150,000,000 units per second (30 s by default). A script that \
-                exceeds it is rolled back. Until an upgrade from 0.1 is finished, it counts instructions \
-                and defaults to 300000000",
+                exceeds it is rolled back",
         unit: Unit::Count,
         default: 4_500_000_000,
         range: 100_000..=100_000_000_000,
@@ -452,8 +450,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: SCRIPT_MEMORY,
         old_name: None,
-        about: "Memory limit per script, capped at half of its shard's free `server-memory`. Until an \
-                upgrade from 0.1 is finished, it defaults to 64 MiB",
+        about: "Memory limit per script, capped at half of its shard's free `server-memory`",
         unit: Unit::Bytes,
         default: 1 << 30,
         range: 1 << 20..=16 << 30,

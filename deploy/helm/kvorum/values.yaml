@@ -1,4 +1,4 @@
-# See docs/kubernetes.md for how to install and scale a cluster.
+# See docs/deploy/kubernetes.md for how to install a cluster, and docs/operate/kubernetes.md to scale it.
 
 image:
   # No image is published. Build one with deploy/docker/Dockerfile, and push it to your registry.
@@ -35,12 +35,12 @@ existingSecret: ""
 password: ""
 
 tls:
-  # An existing Secret of type kubernetes.io/tls. Enables TLS on the client ports.
+  # An existing Secret of type kubernetes.io/tls. Enables TLS on the data ports.
   existingSecret: ""
   # `required` or `optional`.
   mode: required
 
-# Additional settings from docs/configuration.md, such as `maxmemory-policy: allkeys-lru`.
+# Additional settings from docs/reference/settings.md, such as `maxmemory-policy: allkeys-lru`.
 # Add `read-mode: quorum` if the hypervisor pauses nodes with their clocks. On AKS, this is detected.
 settings: {}
 
@@ -72,7 +72,7 @@ persistence:
   # If empty, the default StorageClass is used.
   storageClass: ""
 
-# 2Gi holds 1504 MiB of data; see docs/production.md#memory. Avoid a CPU limit: throttling delays heartbeats
+# 2Gi holds 1504 MiB of data; see docs/deploy/sizing.md#memory. Avoid a CPU limit: throttling delays heartbeats
 # and triggers elections.
 resources:
   requests: {cpu: 500m, memory: 2Gi}

@@ -6,7 +6,7 @@ from kombu.exceptions import OperationalError
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-# What docs/clients.md recommends.
+# What docs/develop/python.md recommends.
 QUICK = {"retry": Retry(NoBackoff(), 0), "socket_timeout": 1}
 app = Celery("celery_jobs")
 app.conf.broker_url = ";".join(f"sentinel://{host}:{port}" for host, port in jobs.SENTINELS)

@@ -38,7 +38,7 @@ PACE = 0.01
 # Seconds until a lock ends by itself, and that a thread keeps it.
 LOCK_ENDS = 3
 INSIDE = 0.02
-# What docs/clients.md recommends.
+# What docs/develop/python.md recommends.
 NEVER = Retry(NoBackoff(), 0)
 TIMEOUTS = {"socket_timeout": 2, "socket_connect_timeout": 1}
 OF_SENTINELS = {"socket_timeout": 1, "socket_connect_timeout": 1, "retry": NEVER}

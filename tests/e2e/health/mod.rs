@@ -179,7 +179,7 @@ async fn a_lost_majority_pages_and_shows_on_the_dashboard() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_is_documented_and_has_an_alert_at_every_level() -> Result<()> {
-    let manual = std::fs::read_to_string(repository_file("docs/monitoring.md"))?;
+    let manual = std::fs::read_to_string(repository_file("docs/reference/alerts.md"))?;
     let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
     let mut replay = Replay::default();
     for (level, severity) in [("advice", "info|ticket"), ("risk", "ticket|page"), ("bad", "page")] {

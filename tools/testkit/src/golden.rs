@@ -25,7 +25,7 @@
 //! @range 90 100                the reply is an integer from 90 to 100; the script has no expected text
 //! @member                      the reply is one of the expected lines
 //! @x86                         compares the reply with Redis only on x86-64, whose `long double` Kvorum has
-//! @differs <id>                does not compare the reply with Redis; docs/compatibility.md has the reason with this name
+//! @differs <id>                does not compare the reply with Redis; docs/reference/compatibility.md has the reason with this name
 //! @cached                      through an endpoint or proxy, which may reply from a cache, repeats until the reply fits
 //! @except proxy: <reason>      accepts any reply through a proxy; `endpoint` also covers the servers' endpoints
 //! ```
@@ -211,7 +211,11 @@ impl Script {
                     ("except", _) if rest.starts_with("proxy: ") => except = Some(Via::Proxy),
                     ("differs", _) => {
                         let id = rest.split([' ', ':']).next().unwrap_or_default();
-                        ensure!(reasons.contains_key(id), "{}: docs/compatibility.md knows no {id:?}", at());
+                        ensure!(
+                            reasons.contains_key(id),
+                            "{}: docs/reference/compatibility.md knows no {id:?}",
+                            at()
+                        );
                         differs = true;
                     }
                     _ => bail!("{}: no such directive", at()),
@@ -545,12 +549,12 @@ fn is_like(pattern: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// The accepted differences between Kvorum and Redis, with their reasons: the table of docs/compatibility.md.
+/// The accepted differences between Kvorum and Redis, with their reasons: the table of docs/reference/compatibility.md.
 ///
 /// # Errors
 /// When the file cannot be read, or has no table.
 pub fn reasons() -> Result<BTreeMap<String, String>> {
-    let path = workspace().join("docs/compatibility.md");
+    let path = workspace().join("docs/reference/compatibility.md");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{}", path.display()))?;
     let row = |line: &str| {
         let mut cells = line.strip_prefix("| `")?.splitn(2, '`');

@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_sizing_rule() {
-        let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/production.md");
+        let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/deploy/sizing.md");
         let manual = std::fs::read_to_string(manual).unwrap();
         assert!(manual.contains("data limit = 75 % of the server's memory − 32 MiB"));
         for mib in [256, 512, 2048, 8192] {

@@ -1,7 +1,7 @@
 //! The settings of a server.
 //!
 //! The list below is the one place that defines a setting: its name, type, default and range, and whether CONFIG SET can change it. The
-//! configuration file, the environment, the flags of `kvorum server`, CONFIG GET, SET and REWRITE, and the tables in `docs/configuration.md` follow from it. A setting is
+//! configuration file, the environment, the flags of `kvorum server`, CONFIG GET, SET and REWRITE, and the tables in `docs/reference/settings.md` follow from it. A setting is
 //! called `base-port` in the file, `KVORUM_BASE_PORT` in the environment and `--base-port` on the command line.
 //!
 //! Settings of the whole cluster are defined in the crate `cluster`, because the meta group's log has their values. Durability, mode, shards and slots
@@ -217,10 +217,10 @@ settings! {
         /// Host name or IP address that clients use to reach this server, as shown in `MOVED` and CLUSTER
         /// NODES [default: 127.0.0.1]
         announce_host: String = "127.0.0.1".to_owned();
-        /// First client port to announce when ports are mapped, as in a container; 0 uses `base-port`
+        /// First data port to announce when ports are mapped, as in a container; 0 uses `base-port`
         /// [default: 0]
         announce_port: u16 = 0;
-        /// Highest announced client port that clients can reach, if only some are published; 0 means all
+        /// Highest announced data port that clients can reach, if only some are published; 0 means all
         /// [default: 0]
         announce_last_port: u16 = 0;
         /// Check that the announced address is reachable. Turn this off if only clients can reach it
@@ -265,7 +265,7 @@ settings! {
         bind: IpAddr = Ipv4Addr::LOCALHOST.into();
         /// Listen address for other servers and `kvorum cluster` [default: bind]
         peer_bind: OwnBind = OwnBind::default();
-        /// First of 98 client ports. The peer port is base-port + 98 [default: 7100]
+        /// First of 98 data ports. The peer port is base-port + 98 [default: 7100]
         base_port: u16 = 7100, 1..=HIGHEST_BASE_PORT;
         /// Port for the web console, health checks and metrics; 0 disables it [default: base-port + 99]
         http_port: HttpPort = HttpPort::default();
@@ -740,7 +740,7 @@ mod tests {
     fn the_documentation_lists_the_settings() {
         const BEGIN: &str = "<!-- From the list of settings. UPDATE_DOCS=1 cargo test -p kvorum-config documentation_lists -->\n\n";
         const END: &str = "\n<!-- End of the settings -->";
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/settings.md");
         let text = std::fs::read_to_string(path).unwrap();
         let mut parts = text.split(BEGIN);
         let mut wanted = parts.next().unwrap().to_owned();
@@ -751,7 +751,10 @@ mod tests {
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, wanted).unwrap();
         } else {
-            assert!(text == wanted, "docs/configuration.md is not what the list says: see the comment there");
+            assert!(
+                text == wanted,
+                "docs/reference/settings.md is not what the list says: see the comment there"
+            );
         }
     }
 }

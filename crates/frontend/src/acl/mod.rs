@@ -1,4 +1,4 @@
-//! Users and their permissions, as in Redis's ACL. `docs/security.md` describes them for operators.
+//! Users and their permissions, as in Redis's ACL. `docs/deploy/users.md` describes them for operators.
 //!
 //! Contract: `Session::admit` checks every request, and EXEC checks its commands again. The commands of a
 //! script are checked where the script runs, before its writes enter the log. Applying an entry therefore

@@ -37,7 +37,7 @@ fn each_command_can_be_found_and_is_described() {
     }
 }
 
-/// The tables of `docs/commands.md`.
+/// The tables of `docs/reference/commands.md`.
 fn documented() -> String {
     let mut text = String::new();
     let groups = [
@@ -95,7 +95,7 @@ fn documented() -> String {
 fn the_documentation_lists_the_commands_of_the_table() {
     const BEGIN: &str = "<!-- From the command table. UPDATE_DOCS=1 cargo test -p kvorum-frontend documentation_lists -->\n\n";
     const END: &str = "<!-- End of the commands -->";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(BEGIN).unwrap();
     let (tables, after) = rest.split_once(END).unwrap();
@@ -104,15 +104,15 @@ fn the_documentation_lists_the_commands_of_the_table() {
     } else {
         assert!(
             tables == documented(),
-            "docs/commands.md is not what the command table says: see the comment there"
+            "docs/reference/commands.md is not what the command table says: see the comment there"
         );
     }
 }
 
-/// Each command of Redis 8.6 and Valkey 9.1 works here, or `docs/compatibility.md` says why it does not.
+/// Each command of Redis 8.6 and Valkey 9.1 works here, or `docs/reference/compatibility.md` says why it does not.
 #[test]
 fn each_command_of_others_exists_or_has_a_reason() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compatibility.md");
     let text = std::fs::read_to_string(path).unwrap();
     let (_, section) = text.split_once("## Missing commands\n").unwrap();
     let section = section.split("\n## ").next().unwrap();

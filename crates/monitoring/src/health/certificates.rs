@@ -59,7 +59,7 @@ fn expiry(server: u64, side: TlsSide, certificate: &CertificateStatus) -> Option
     let means = format!("{}. Outside its validity period, {effect}.", certificate.summary);
     let remedies = vec![
         remedy(format!("{}:", certificate.remedy.text), Some(certificate.remedy.command.clone())),
-        remedy("No restart is needed. See \"Rotate certificates\" in docs/security.md.", None),
+        remedy("No restart is needed. See \"Rotate certificates\" in docs/operate/certificates.md.", None),
     ];
     Some(found(kind, level, title, None, means, remedies).0)
 }

@@ -347,8 +347,9 @@ fn access(scene: &Observations<'_>) -> Vec<Found> {
             .exposures
             .iter()
             .map(|exposure| remedy(format!("On server {}, {exposure}.", first.id), None));
-        let means = "Any machine on the network can read and change all data. See docs/security.md to \
-                     secure the cluster without downtime.";
+        let means = "Anyone who can reach the ports can read and change all data. In a container, that \
+                     depends on where they are published. See docs/deploy/security.md to secure the \
+                     cluster without downtime.";
         all.push(found(
             ProblemKind::UnauthenticatedAccess,
             Level::Advice,

@@ -43,8 +43,9 @@ pub(super) fn leaderless(scene: &Observations<'_>) -> Option<Found> {
     let hosts: BTreeSet<u64> = short.iter().flat_map(|shard| &shard.replicas).map(|it| it.server).collect();
     remedies.extend(restart(scene, &(&(&hosts & &down) - &emptied)));
     if shards.iter().flat_map(|shard| &shard.replicas).any(|replica| replica.failed.is_some()) {
-        let text = "Replicas have stopped. See `kvorum cluster status` for the cause, and docs/recovery.md for the \
-                    recovery steps. After a power loss, use `kvorum cluster trust-log`.";
+        let text = "Replicas have stopped. See `kvorum cluster status` for the cause, and \
+                    docs/recover/troubleshooting.md for the recovery steps. After a power loss, use \
+                    `kvorum cluster trust-log`.";
         remedies.push(remedy(text, None));
     }
     if !short.is_empty() {

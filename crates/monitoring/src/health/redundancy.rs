@@ -44,7 +44,7 @@ pub(crate) fn problems(shortages: &[Shortage], servers: &[ServerRow], peer: &str
         let accept = format!("kvorum cluster replicas --server {peer} --count {}", available.max(1));
         let remedies = if cause == ShortageCause::NoMajority && have_all_lost_data(servers) {
             let text = "The missing servers are running, but have lost their data. See \"The meta group lost its \
-                        majority\" in docs/recovery.md.";
+                        majority\" in docs/recover/disaster.md.";
             vec![remedy(text, None)]
         } else {
             remedies(cause, accept)

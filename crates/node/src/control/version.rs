@@ -1,4 +1,4 @@
-//! The programs that the servers run, and which of them can work together. See `docs/upgrade.md`.
+//! The programs that the servers run, and which of them can work together. See `docs/upgrade/rolling.md`.
 //!
 //! Contract: two servers exchange Raft messages only if each knows the active level of the other. Both releases of
 //! Kvorum 0.1 report the same version and no level, so they are told apart by what they lack.

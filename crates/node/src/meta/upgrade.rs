@@ -1,4 +1,4 @@
-//! The active level of a cluster: asks servers for their versions before it is raised, and records it afterwards. See `docs/upgrade.md`.
+//! The active level of a cluster: asks servers for their versions before it is raised, and records it afterwards. See `docs/upgrade/rolling.md`.
 //!
 //! Contract: the level is raised only to one that every server of the topology has just reported. A server that goes
 //! back between its report and the entry stops at that entry, and the others refuse it until it is upgraded again.

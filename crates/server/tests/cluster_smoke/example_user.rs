@@ -1,4 +1,4 @@
-//! The example user of `docs/security.md`, with the requests of the client libraries in `docs/clients.md`.
+//! The example user of `docs/deploy/users.md`, with the requests of the client libraries in `docs/develop/clients.md`.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ const SENTINEL_REQUESTS: [&str; 4] = [
 ];
 
 fn documented_rules() -> Result<String> {
-    let manual = std::fs::read_to_string(workspace().join("docs/security.md"))?.replace("\\\n", " ");
+    let manual = std::fs::read_to_string(workspace().join("docs/deploy/users.md"))?.replace("\\\n", " ");
     let found = manual.lines().find_map(|line| line.split_once("shop on '>a long password' "));
     Ok(Vec::from_iter(found.context("the example user")?.1.split_whitespace()).join(" ").replace('\'', ""))
 }

@@ -1,5 +1,5 @@
 //! Decides whether two replies agree. They may differ only in what depends on clocks, chance, hash table order or
-//! the identity of a server, and in what docs/compatibility.md lists.
+//! the identity of a server, and in what docs/reference/compatibility.md lists.
 
 use super::{is, nesting};
 use crate::client::reply::Reply;
@@ -59,7 +59,7 @@ pub(super) fn agree(argv: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
         // RESTORE checks the payload.
         "DUMP" => same_type,
         "HELLO" => without_identity(ours) == without_identity(theirs),
-        // `frequency` in docs/compatibility.md.
+        // `frequency` in docs/reference/compatibility.md.
         "OBJECT" if word(1) == "FREQ" => true,
         // The clocks differ, and HELP has Kvorum's own wording.
         "OBJECT" if matches!(word(1).as_str(), "IDLETIME" | "HELP") => same_type,
@@ -67,7 +67,7 @@ pub(super) fn agree(argv: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
         "OBJECT" if word(1) == "REFCOUNT" => matches!((ours, theirs), (Reply::Int(1), Reply::Int(2))),
         "CLIENT" => matches!(word(1).as_str(), "ID" | "INFO" | "LIST" | "HELP") && same_type,
         "CONFIG" if word(1) == "GET" => ours.clone().sorted() == theirs.clone().sorted(),
-        // A command may be slow on only one server; `memory` in docs/compatibility.md.
+        // A command may be slow on only one server; `memory` in docs/reference/compatibility.md.
         "SLOWLOG" => matches!(word(1).as_str(), "GET" | "LEN") && same_type,
         // The list of all commands: Redis has more of them, in another order.
         "COMMAND" => argv.len() <= 2 && same_type,

@@ -1,6 +1,6 @@
 //! Commands that the generators leave out, because Kvorum differs from Redis on purpose.
 //!
-//! Most are input that release 0.2 accepted and Redis 8.6 rejects: `released` in docs/compatibility.md. The golden script
+//! Most are input that release 0.2 accepted and Redis 8.6 rejects: `released` in docs/reference/compatibility.md. The golden script
 //! `generic/released_input` covers them.
 
 use std::collections::BTreeSet;

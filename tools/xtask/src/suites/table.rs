@@ -31,7 +31,8 @@ const MEMORY: &str = "crates/allocator/ crates/global-allocator/ crates/keyspace
     crates/node/ crates/config/src/memory/ crates/frontend/src/memory/";
 const SIMULATOR: &str = "jepsen/ tests/sim/ tests/corpus/ tools/bugs/";
 const PYTHON: &str = "tests/compat/redis_py tests/compat/waiting.py tests/compat/programs/";
-const RUNBOOKS: &str = "docs/backup.md docs/install.md docs/recovery.md docs/security.md";
+const RUNBOOKS: &str =
+    "docs/deploy/hosts.md docs/deploy/security.md docs/operate/certificates.md docs/recover/";
 
 /// Suites of one kind start in this order, so the longest come first.
 pub(super) const SUITES: &[Suite] = &[
@@ -57,7 +58,8 @@ pub(super) const SUITES: &[Suite] = &[
         &[Root, Docker, Kubernetes, Openssl, Redis, Python],
         &[
             SERVER,
-            "deploy/helm/ deploy/docker/Dockerfile docs/kubernetes.md tests/deploy/",
+            "deploy/helm/ deploy/docker/Dockerfile tests/deploy/",
+            "docs/operate/kubernetes.md docs/recover/kubernetes.md",
             "tests/released/",
         ],
     ),
@@ -70,7 +72,8 @@ pub(super) const SUITES: &[Suite] = &[
         &[
             SERVER,
             PYTHON,
-            ".env .gitignore deploy/docker/ deploy/package/licences/ docs/docker.md tests/deploy/",
+            ".env .gitignore deploy/docker/ deploy/package/licences/ tests/deploy/",
+            "docs/deploy/docker.md docs/operate/compose.md docs/recover/compose.md",
             "tests/released/ tools/xtask/src/package/notices.rs",
         ],
     ),
@@ -164,7 +167,7 @@ pub(super) const SUITES: &[Suite] = &[
         GateExcept(30, &["faults_", "a_lost_majority_pages"]),
         90,
         &[Redis, Promtool],
-        &[SERVER, REPLICATION, MONITORING, "deploy/grafana/ deploy/prometheus/ docs/monitoring.md"],
+        &[SERVER, REPLICATION, MONITORING, "deploy/grafana/ deploy/prometheus/ docs/reference/alerts.md"],
     ),
     suite(
         "programs",
@@ -299,7 +302,7 @@ pub(super) const SUITES: &[Suite] = &[
         Gate,
         10,
         &[Redis, Python],
-        &[SERVER, "README.md docs/getting-started.md"],
+        &[SERVER, "README.md docs/start/getting-started.md"],
     ),
     suite("leak", Concurrent, Gate, 10, &[], &[CLIENTS]),
     suite(
@@ -320,7 +323,7 @@ pub(super) const SUITES: &[Suite] = &[
         &[
             SERVER,
             "LICENSE deploy/package/ deploy/docker/ deploy/helm/kvorum/Chart.yaml",
-            "docs/configuration.md tests/chaos/ tools/xtask/src/package/",
+            "docs/reference/settings.md tests/chaos/ tools/xtask/src/package/",
         ],
     ),
     suite("pgo", Concurrent, Full, 30, &[], &[DATA, "tools/xtask/src/pgo/"]),

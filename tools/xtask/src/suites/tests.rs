@@ -80,7 +80,7 @@ fn every_crate_deployment_and_test_file_has_a_suite_beyond_the_quick_one() {
 
 #[test]
 fn a_change_selects_the_suites_that_cover_it() {
-    assert_eq!(covering("docs/json.md"), ["quick"]);
+    assert_eq!(covering("docs/develop/json.md"), ["quick"]);
     assert_eq!(covering("deploy/helm/kvorum/values.yaml"), ["quick", "chart"]);
     assert_eq!(covering("tests/e2e/recover_shard.rs"), ["quick", "recover_shard"]);
     assert!(covering("crates/raft/src/lib.rs").contains(&"bugs"));

@@ -1,4 +1,4 @@
-/* The connection string or code of each client library, with the settings of docs/clients.md. No password ever reaches this module. */
+/* The connection string or code of each client library, with the settings of docs/develop/clients.md. No password ever reaches this module. */
 
 /** @typedef {{ host: string, port: number }} HostPort */
 /**
@@ -58,7 +58,7 @@ function stackExchange({ kind, addresses, master, user, tls, timeoutMs }) {
 function stackExchangeHint({ kind, user, auth }) {
   return join(" ", auth && "Parse it with ConfigurationOptions.Parse, then set Password.",
     user.includes(",") && "Set User too, because a connection string cannot quote a comma.",
-    kind === "sentinel" && "Prefer the client ports: with Sentinel, Connect throws during an election.")
+    kind === "sentinel" && "Prefer the data ports: with Sentinel, Connect throws during an election.")
 }
 
 /** @param {Target} target */

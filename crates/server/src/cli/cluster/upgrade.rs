@@ -1,4 +1,4 @@
-//! `kvorum cluster upgrade`: shows the version of each server, and finishes an upgrade. See `docs/upgrade.md`.
+//! `kvorum cluster upgrade`: shows the version of each server, and finishes an upgrade. See `docs/upgrade/rolling.md`.
 
 use std::fmt::Write as _;
 use std::time::Duration;

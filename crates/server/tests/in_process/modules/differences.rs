@@ -1,4 +1,4 @@
-//! The lines of each recording that differ. `docs/compatibility.md` lists their kinds.
+//! The lines of each recording that differ. `docs/reference/compatibility.md` lists their kinds.
 
 /// Each kind of difference, with its line numbers. These lines must differ in both protocols.
 pub(super) type Differences = [(&'static str, &'static [usize])];
