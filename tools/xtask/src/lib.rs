@@ -8,6 +8,7 @@ mod cpu;
 pub mod e2e_build;
 mod licences;
 mod linters;
+pub mod manual;
 pub mod package;
 pub mod pgo;
 pub mod portability;

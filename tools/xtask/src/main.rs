@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use kvorum_xtask::e2e_build::E2eBuild;
-use kvorum_xtask::{cargo, package, pgo, portability, runner};
+use kvorum_xtask::{cargo, manual, package, pgo, portability, runner};
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
@@ -26,6 +26,8 @@ enum Task {
     Build,
     /// Builds and runs the simulator
     Sim(Passed),
+    /// Builds the manual as a searchable site, and prints the path of its first page
+    Manual,
     /// Prints the licence notices that must accompany the binary
     Notices,
     /// Installs the tools that the tests need, or prints how to install them
@@ -82,6 +84,7 @@ fn run(task: Task) -> Result<()> {
             let simulator = E2eBuild::run()?.server.with_file_name("kvorum-sim");
             Err(Command::new(simulator).args(arguments).exec()).context("starting the simulator")
         }
+        Task::Manual => manual::run(),
         Task::Notices => Ok(stdout().write_all(package::notices::text()?.as_bytes())?),
         Task::Prepare => runner::prepare_all(),
         Task::Package(args) => package::run(&args),

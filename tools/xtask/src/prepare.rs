@@ -90,6 +90,7 @@ fn plan(missing: &BTreeSet<Tool>) -> Vec<InstallStep> {
     }
     for (tool, packages, prefix) in [
         (Tool::Actionlint, "actionlint=1.7", tools::conda_environment()),
+        (Tool::Mdbook, "mdbook=0.5", tools::mdbook_environment()),
         (Tool::Redis6, "redis-server=6.2", tools::redis6_environment()),
         (Tool::Redis8, "redis-server=8.6", tools::redis8_environment()),
         (

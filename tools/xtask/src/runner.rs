@@ -53,7 +53,7 @@ pub struct Args {
 pub fn ci() -> Result<()> {
     let report = Report::new(true);
     let mut selection = Selection::gate();
-    let wanted = selection.tools().into_iter().chain(linters::TOOLS).collect();
+    let wanted = selection.tools().into_iter().chain(linters::TOOLS).chain([Tool::Mdbook]).collect();
     std::thread::scope(|scope| {
         // Installing mostly waits, and the linters use one core.
         scope.spawn(|| build_quick_tests(&report));
@@ -61,6 +61,7 @@ pub fn ci() -> Result<()> {
         report.run(Budget("format", 30), cargo::command(&["fmt", "--all", "--check"]));
         report.perform(Budget("linters", 60), || linters::run(&tools::python()));
         report.perform(Budget("licences", 10), crate::licences::check);
+        report.perform(Budget("manual", 20), crate::manual::build);
         // The fuzz targets are a separate workspace; nothing else checks its lock file.
         let fetch = cargo::command(&["fetch", "--locked", "--manifest-path", "fuzz/Cargo.toml"]);
         report.run(Budget("fuzz lock", 10), fetch);

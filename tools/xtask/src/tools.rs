@@ -43,6 +43,8 @@ pub enum Tool {
     Linters,
     /// The linter for GitHub Actions workflows.
     Actionlint,
+    /// The generator of the manual's site.
+    Mdbook,
     /// The Docker engine and Compose.
     Docker,
     /// Helm, kubectl and a Kubernetes control plane.
@@ -69,6 +71,7 @@ impl Tool {
             Tool::LlvmProfdata => "llvm-profdata of rustc's LLVM version (rustup component add llvm-tools)",
             Tool::Linters => "eslint, tsc, shellcheck and promtool",
             Tool::Actionlint => "actionlint (or micromamba or conda, to install it)",
+            Tool::Mdbook => "mdBook 0.5 (or micromamba or conda, to install it)",
             Tool::Docker => "a running Docker with Compose",
             Tool::Kubernetes => {
                 "Helm, kubectl, etcd and the Kubernetes servers (or micromamba or conda, to install them)"
@@ -89,6 +92,9 @@ impl Tool {
             }
             Tool::LlvmProfdata => LlvmProfdata::find().is_ok(),
             Tool::Actionlint => find("actionlint").is_some(),
+            Tool::Mdbook => {
+                output(Command::new(mdbook()).arg("--version")).is_ok_and(|line| line.contains(" v0.5."))
+            }
             Tool::Kubernetes => {
                 ["helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]
                     .iter()
@@ -106,7 +112,9 @@ impl Tool {
     pub(crate) fn missing_packages(self) -> Vec<&'static str> {
         let has = |program| find(program).is_some();
         let packages = match self {
-            Tool::Root | Tool::Redis6 | Tool::Redis8 | Tool::Actionlint | Tool::Kubernetes => vec![],
+            Tool::Root | Tool::Redis6 | Tool::Redis8 | Tool::Actionlint | Tool::Mdbook | Tool::Kubernetes => {
+                vec![]
+            }
             // Installed separately: many distributions lack this version, and apt-get would then install nothing.
             Tool::LlvmProfdata => vec![],
             Tool::Redis => vec![
@@ -192,6 +200,16 @@ pub(crate) fn redis8_environment() -> PathBuf {
 
 fn is_redis(program: PathBuf, version: &str) -> bool {
     output(Command::new(program).arg("--version")).is_ok_and(|line| line.contains(&format!(" v={version}.")))
+}
+
+/// The program of [`Tool::Mdbook`]: the installed one, or else the one on PATH.
+pub(crate) fn mdbook() -> PathBuf {
+    let installed = mdbook_environment().join("bin/mdbook");
+    if installed.is_file() { installed } else { "mdbook".into() }
+}
+
+pub(crate) fn mdbook_environment() -> PathBuf {
+    target_dir().join("mdbook")
 }
 
 /// Where [`Tool::Kubernetes`] is installed.

@@ -1,5 +1,5 @@
-//! Checks the Markdown pages of the repository: links, anchors and cited source paths resolve, and the manual
-//! contains the terms that users search for. External links and fenced code blocks are not checked.
+//! Checks the Markdown pages of the repository: links, anchors and cited paths resolve, both there and on the
+//! manual's site, and task pages stay short. External links are not checked.
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
 use std::fs;
@@ -10,6 +10,26 @@ const SOURCE_DIRS: [&str; 8] = ["crates", "deploy", "docs", "examples", "fuzz", 
 
 const SEARCH_TERMS: [&str; 8] =
     ["TTL", "rollback", "resharding", "slot migration", "split brain", "mTLS", "OOM", "disaster recovery"];
+
+const TASK_SECTIONS: [&str; 6] = ["start", "develop", "deploy", "operate", "recover", "migrate"];
+const MAX_TASK_WORDS: usize = 1200;
+const MAX_WORDS_BEFORE_COMMAND: usize = 80;
+
+/// What the binaries, alerts, charts, packages and examples of the releases name in `docs/`. Never remove an entry.
+const RELEASED_LINKS: [&str; 12] = [
+    "backup.md",
+    "clients.md#aspnet-session-store",
+    "configuration.md",
+    "docker.md#add-a-server",
+    "install.md#containers",
+    "kubernetes.md",
+    "operating.md#ports",
+    "production.md#memory",
+    "recovery.md#the-meta-group-lost-its-majority",
+    "recovery.md#two-clusters-share-an-address",
+    "security.md#rotate-certificates",
+    "session-store.md",
+];
 
 #[test]
 fn relative_links_and_anchors_resolve() {
@@ -22,6 +42,65 @@ fn relative_links_and_anchors_resolve() {
         }
     }
     assert!(broken.is_empty(), "broken links: {broken:#?}");
+}
+
+#[test]
+fn every_page_of_the_manual_is_on_the_site() {
+    let summary = prose(&docs().join("SUMMARY.md"));
+    let listed = relative_links(&summary);
+    for page in files_below(&docs()).iter().filter(|file| is_page(file)) {
+        let name = page.strip_prefix(docs()).unwrap().to_str().unwrap();
+        assert!(name == "SUMMARY.md" || listed.contains(&name), "SUMMARY.md lacks {name}");
+    }
+}
+
+/// The site has only the files of `docs/`, and no directory listings.
+#[test]
+fn links_of_the_manual_stay_on_the_site() {
+    let site = docs().canonicalize().unwrap();
+    for page in files_below(&site).iter().filter(|file| is_page(file)) {
+        for link in relative_links(&prose(page)).into_iter().filter(|link| !link.starts_with('#')) {
+            let target = page.with_file_name(link.split('#').next().unwrap());
+            let is_on_site = target.is_file()
+                && !target.ends_with("SUMMARY.md")
+                && target.canonicalize().unwrap().starts_with(&site);
+            assert!(is_on_site, "{}: {link} is not on the site; cite the path as code", page.display());
+        }
+    }
+}
+
+#[test]
+fn links_that_releases_print_still_resolve() {
+    for link in RELEASED_LINKS {
+        assert!(resolves(&docs().join("README.md"), link), "{link}");
+    }
+}
+
+#[test]
+fn code_names_current_pages_and_headings() {
+    let mut outdated = Vec::new();
+    for file in ["crates", "deploy", "examples"].iter().flat_map(|dir| files_below(&root().join(dir))) {
+        // Binary files name no pages.
+        let Ok(text) = fs::read_to_string(&file) else { continue };
+        for link in named_pages(&text) {
+            // Outside the sections, there are only the index and the pointers for released links.
+            if !link.contains('/') || !resolves(&docs().join("README.md"), &link) {
+                outdated.push(format!("{}: {link}", file.display()));
+            }
+        }
+    }
+    assert!(outdated.is_empty(), "{outdated:#?}");
+}
+
+#[test]
+fn task_pages_are_short_and_start_with_a_command() {
+    for page in task_pages() {
+        let text = fs::read_to_string(&page).unwrap();
+        let words = text.split_whitespace().count();
+        assert!(words <= MAX_TASK_WORDS, "{} has {words} words", page.display());
+        let introduction = text.split("```").next().unwrap().split_whitespace().count();
+        assert!(introduction <= MAX_WORDS_BEFORE_COMMAND, "{} must start with a command", page.display());
+    }
 }
 
 #[test]
@@ -39,7 +118,8 @@ fn cited_source_paths_exist() {
 
 #[test]
 fn the_user_manual_contains_the_usual_search_terms() {
-    let manual: String = pages_in(&root().join("docs")).map(|page| prose(&page).to_lowercase()).collect();
+    let user_pages = task_pages().chain(pages_in(&docs().join("reference")));
+    let manual: String = user_pages.map(|page| prose(&page).to_lowercase()).collect();
     let words: Vec<&str> = manual.split(|c: char| !c.is_alphanumeric()).collect();
     let words = words.join(" ");
     let mut missing = SEARCH_TERMS.to_vec();
@@ -55,6 +135,9 @@ fn links_paths_and_anchors_are_recognised() {
     assert_eq!(cited_paths(text), ["tests/run.py"]);
     assert_eq!(anchor("## Raft's log: `read-only_wal/`").unwrap(), "rafts-log-read-only_wal");
     assert_eq!(anchor("#!lua is not a heading"), None);
+    let code =
+        "See \\\"Two \\\n  words\\\" in docs/a/b.md. Also docs/c.md#d, docs/plots and COMMIT:docs/old.md";
+    assert_eq!(named_pages(code), ["a/b.md#two-words", "c.md#d"]);
 }
 
 fn root() -> &'static Path {
@@ -65,18 +148,53 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path())
 }
 
-fn pages_in(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    entries(dir).filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+fn docs() -> PathBuf {
+    root().join("docs")
+}
+
+fn is_page(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+fn pages_in(dir: &Path) -> Vec<PathBuf> {
+    entries(dir).filter(|path| is_page(path)).collect()
+}
+
+fn task_pages() -> impl Iterator<Item = PathBuf> {
+    TASK_SECTIONS.into_iter().flat_map(|section| pages_in(&docs().join(section)))
 }
 
 fn all_pages() -> Vec<PathBuf> {
-    let mut pages: Vec<PathBuf> = pages_in(root()).collect();
-    let mut pending = SOURCE_DIRS.map(|dir| root().join(dir)).to_vec();
-    while let Some(dir) = pending.pop() {
-        pages.extend(pages_in(&dir));
-        pending.extend(entries(&dir).filter(|path| path.is_dir() && !path.ends_with("target")));
+    let nested = SOURCE_DIRS.iter().flat_map(|dir| files_below(&root().join(dir)));
+    entries(root()).chain(nested).filter(|path| is_page(path)).collect()
+}
+
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let sources = entries(dir).filter(|path| !path.ends_with("target"));
+    sources.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
+/// The pages that source code names, relative to `docs/`. In `"Heading" in PAGE`, the heading becomes the anchor.
+fn named_pages(code: &str) -> Vec<String> {
+    let mut links = Vec::new();
+    for (start, prefix) in code.match_indices("docs/") {
+        let before = &code[..start];
+        let is_separator = |c: char| !c.is_alphanumeric() && !"/-_.#".contains(c);
+        let link = code[start + prefix.len()..].split(is_separator).next().unwrap().trim_end_matches('.');
+        // A colon precedes a path in an earlier commit.
+        if !link.contains(".md") || before.ends_with(':') {
+            continue;
+        }
+        let quoted = before.trim_end_matches([' ', '\n', '\\']).strip_suffix("\" in");
+        links.push(match quoted.and_then(|text| text.rsplit('"').next()) {
+            Some(heading) => {
+                let heading = Vec::from_iter(heading.replace('\\', "").split_whitespace()).join(" ");
+                format!("{link}#{}", anchor(&format!("# {heading}")).unwrap())
+            }
+            None => link.to_owned(),
+        });
     }
-    pages
+    links
 }
 
 /// The text of a page without its fenced code blocks.
