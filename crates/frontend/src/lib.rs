@@ -14,6 +14,7 @@
 //! | `connection` | sockets, pipelining and batching |
 //! | `link` | the leader's end of the links from endpoints |
 //! | `command` | sessions, and the commands that do not run in the keyspace |
+//! | `executor` | runs a batch of data commands, from any entrance |
 //! | `port` | the state of a port and of the server; the replica behind a port |
 //! | `auth` | logins, and changes to users |
 //! | `client` | the state of a connection that others can see; pub/sub and tracking |
@@ -28,6 +29,7 @@ mod auth;
 mod client;
 mod command;
 mod connection;
+mod executor;
 mod limits;
 mod link;
 mod memory;
@@ -72,6 +74,10 @@ pub use stats::slowlog::SlowLogEntry;
 pub use status::port::{ClientSnapshot, PortSnapshot, PortStatus};
 pub use status::{Permissions, ServerSnapshot, ServerStatus};
 pub use tls::{CertificateGap, TlsSide, TlsStatus};
+
+// For the test that has to cover each of them.
+#[doc(hidden)]
+pub use executor::Entrance;
 
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]

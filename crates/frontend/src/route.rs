@@ -22,7 +22,7 @@ pub(crate) const NOT_FORWARDED: &str =
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Decision {
     /// Run it.
-    Run(Executor),
+    Run(Destination),
     /// Hold the client until there is a leader.
     Hold,
     /// Answer with this error.
@@ -31,11 +31,11 @@ pub(crate) enum Decision {
 
 /// Which replica runs a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Executor {
+pub(crate) enum Destination {
     /// This replica, which leads.
-    Leads,
+    Leader,
     /// This replica, a follower, from its own state.
-    Stale,
+    Follower,
     /// The leader, to which this server forwards the command.
     Forward,
 }
@@ -62,19 +62,19 @@ pub(crate) fn decide(
     };
     match route_for(intent) {
         // A follower runs a script until it writes.
-        Route::Moved { .. } | Route::ReadOnly if is_read_here() => Decision::Run(Executor::Stale),
+        Route::Moved { .. } | Route::ReadOnly if is_read_here() => Decision::Run(Destination::Follower),
         Route::Local => match refused_in_cluster(view, command, args) {
             Some(error) => Decision::Refused(error),
-            None => Decision::Run(Executor::Leads),
+            None => Decision::Run(Destination::Leader),
         },
-        Route::Stale => Decision::Run(Executor::Stale),
+        Route::Stale => Decision::Run(Destination::Follower),
         Route::Hold => Decision::Hold,
-        Route::Forward => Decision::Run(Executor::Forward),
+        Route::Forward => Decision::Run(Destination::Forward),
         Route::Moved { slot, .. } => Decision::Refused(to_leader(view, slot, addressing)),
         Route::CrossSlot => Decision::Refused(CROSS_SLOT.to_owned()),
         Route::NotServed => Decision::Refused(NOT_SERVED.to_owned()),
         // Clients of a cluster send such commands to each node, and a replica of Redis accepts them.
-        Route::ReadOnly if is_for_all_nodes(command) => Decision::Run(Executor::Forward),
+        Route::ReadOnly if is_for_all_nodes(command) => Decision::Run(Destination::Forward),
         Route::ReadOnly => Decision::Refused(READ_ONLY.to_owned()),
     }
 }

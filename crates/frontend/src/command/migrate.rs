@@ -4,9 +4,9 @@
 //! changed is sent again. So no write is lost, and after any error a key is here, or there, or in both places.
 
 use super::{Answer, Call, DeferredReply, in_order, integer, lookup, reply, serve};
-use crate::port::backend::{Failure, submit};
+use crate::port::backend::{Failure, own};
 use crate::port::outcome::BatchOutcome;
-use crate::route::{self, Decision, Executor};
+use crate::route::{self, Decision, Destination};
 use bytes::Bytes;
 use kvorum_cluster::ExpectedRole;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -130,7 +130,7 @@ fn migrate(Call { session, args, context, .. }: Call<'_>) -> Answer {
         ExpectedRole::Any,
         session.addressing,
     ) {
-        Decision::Run(Executor::Leads) => {}
+        Decision::Run(Destination::Leader) => {}
         Decision::Run(_) => return Err(Error::new(route::READ_ONLY)),
         Decision::Hold => return Err(Error::new(route::CLUSTER_DOWN)),
         Decision::Refused(text) => return Err(Error::owned(text)),
@@ -273,11 +273,12 @@ impl Migration {
             let (command, args) = transaction.command();
             batch.push(command, self.db, &args);
         }
-        let outcome = submit(self.shard.clone(), batch, Box::new(BatchOutcome::new(Protocol::Resp2))).await;
-        let replies = local_replies(outcome.map_err(|failure| match failure {
+        let outcome = self.shard.submit(batch, Box::new(BatchOutcome::new(Protocol::Resp2))).await;
+        let replies = local_replies(outcome.map(own).map_err(|error| match Failure::from(error) {
+            Failure::NotRun => Error::new(route::CLUSTER_DOWN),
             Failure::Refused(text) => Error::owned(text.into_owned()),
             // The target has the keys, so no error of this step is definite.
-            Failure::NotLeader(_) | Failure::Unknown => Error::new(route::UNKNOWN),
+            Failure::NotLeader(_) | Failure::Paused { .. } | Failure::Unknown => Error::new(route::UNKNOWN),
         })?)?;
         let changed = group.into_iter().zip(replies).filter(|(_, reply)| *reply == Reply::Null);
         Ok(changed.map(|(dumped, _)| dumped.watched.key.into()).collect())

@@ -4,7 +4,6 @@
 
 mod acl;
 mod attach;
-mod audit;
 mod client;
 mod client_list;
 mod cluster;
@@ -42,7 +41,6 @@ mod tests;
 mod tracking;
 mod transaction;
 
-pub(crate) use audit::{audit, is_audited};
 pub(crate) use client::check_name;
 pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use deferred_reply::{DeferredReply, Reply, UNBLOCKED, reply};
@@ -57,6 +55,7 @@ pub(crate) use transaction::{NOT_INSIDE_MULTI, Prepared};
 
 use crate::auth::Author;
 use crate::command::session::Session;
+use crate::executor::audit;
 use crate::port::{Port, PortContext};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{Table, data};

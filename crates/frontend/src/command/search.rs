@@ -135,6 +135,8 @@ impl Gathering {
                 Err(ForwardError::NotTaken(_)) => {
                     return Err(Error::new("ERR TSDB: a label query is limited to 2 MiB"));
                 }
+                // The leader has waited before it returned the query.
+                Err(ForwardError::Paused(_)) => continue,
                 Err(ForwardError::NotLeader(_) | ForwardError::Unknown) => {}
             }
             self.pause(|| {

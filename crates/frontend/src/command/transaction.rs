@@ -5,9 +5,10 @@
 //! EXEC also waits for the replies that the endpoint gets from other servers. The session's checkpoint undoes the changes
 //! to the connection if the transaction does not run.
 
-use super::{Answer, Call, DONE, DeferredReply, Next, at_once, audit, lookup, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, Next, at_once, lookup, reply, serve};
 use crate::acl::Context;
 use crate::command::session::Multi;
+use crate::executor::{Announcement, audit};
 use crate::port::upstream::RunContext;
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{PortStats, Tally, clock, count_error};
@@ -85,6 +86,8 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         !context.port.is_endpoint() && multi.commands.iter().any(|(command, _)| command.is_write());
     session.proxy.context = if needs_data { RunContext::BesideData } else { RunContext::Transaction };
     session.is_in_exec = true;
+    // The executor knows only the user at the end of the transaction, and would blame it for all commands.
+    let is_audited = multi.commands.iter().any(|(command, _)| command.flags.has(Flags::NO_AUTH));
     let mut tally = Tally::default();
     let mut parts = Vec::with_capacity(multi.commands.len());
     for (command, args) in &multi.commands {
@@ -98,11 +101,14 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
             continue;
         }
         if permitted.is_ok() && uses_data(command) {
-            if !context.port.is_endpoint() {
+            let db = session.client.db();
+            // Monitors have seen the command when it was queued.
+            Announcement { tracker: session.tracker(), monitors: None }
+                .make(context.port, [(*command, db, &*args)]);
+            if is_audited {
                 audit(&session.client, command, &args);
             }
-            session.track(command, &args, context.port);
-            parts.push(Part::Data { db: session.client.db() });
+            parts.push(Part::Data { db });
             continue;
         }
         let protocol_before = session.client.protocol();
@@ -141,7 +147,7 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         None => _ = tally.flush(&context.port.stats),
     }
     let mut prepared =
-        Prepared { protocol, transaction, multi, parts, stats: Arc::clone(&context.port.stats) };
+        Prepared { protocol, is_audited, transaction, multi, parts, stats: Arc::clone(&context.port.stats) };
     if needs_data {
         return Ok(Next::Run(Box::new(prepared)));
     }
@@ -224,6 +230,8 @@ pub(super) fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Opti
 pub(crate) struct Prepared {
     /// The protocol in which the shard begins its reply.
     pub(crate) protocol: Protocol,
+    /// Whether the audit log has its commands already.
+    pub(crate) is_audited: bool,
     /// Has only the watched keys so far.
     transaction: Transaction,
     multi: Multi,

@@ -1,6 +1,9 @@
-//! Collects keyspace commands into batches, dispatches them, and counts them when their replies are there.
+//! Collects keyspace commands into batches, passes them to the executor or to the leader, and takes their replies.
 
+use super::caller::DataPortCaller;
 use super::*;
+use crate::executor::submission::{DirectRead, Pipelined};
+use crate::executor::{BatchTimes, account, audit_batch, execute, may_be_audited};
 
 /// Most commands in one batch. It bounds latency and memory; how long the shard's lock is held has a limit of its own.
 pub(super) const BATCH_COMMANDS: usize = 256;
@@ -21,7 +24,9 @@ pub(super) struct BatchOptions {
     /// CLIENT NO-TOUCH: reads do not count as a use of their keys.
     pub(super) no_touch: bool,
     /// Which replica runs it.
-    pub(super) executor: Executor,
+    pub(super) destination: Destination,
+    /// The audit log has its commands, and must not get them again when they are routed again.
+    pub(super) is_audited: bool,
 }
 
 /// A batch that still takes commands.
@@ -31,13 +36,9 @@ pub(super) struct Open {
     /// When the first command arrived.
     pub(super) arrived: Instant,
     pub(super) batch: Batch,
-    pub(super) commands: Commands,
+    pub(super) commands: CommandRuns,
     pub(super) between: Interleaved,
 }
-
-/// The commands of a batch, each with the number of times it is repeated in a row.
-#[derive(Debug, Default)]
-pub(super) struct Commands(SmallVec<[(&'static Command, usize); 4]>);
 
 impl BatchOptions {
     /// An empty batch for commands with these settings.
@@ -47,66 +48,28 @@ impl BatchOptions {
         batch
     }
 
+    /// The settings with which these commands are routed again after an attempt to run them.
+    fn after_attempt(self, commands: &CommandRuns) -> BatchOptions {
+        BatchOptions { is_audited: self.is_audited || may_be_audited(commands), ..self }
+    }
+
     /// Whether a command with the `other` settings fits into a batch with these. Only a forwarded batch needs one database.
     fn takes(self, other: BatchOptions) -> bool {
         BatchOptions { db: other.db, ..self } == other
-            && (self.db == other.db || self.executor != Executor::Forward)
+            && (self.db == other.db || self.destination != Destination::Forward)
     }
 }
 
 impl Open {
     /// Whether the batch consists only of reads that this replica serves.
     fn is_local_read(&self) -> bool {
-        let is_read = match self.options.executor {
-            Executor::Leads => self.batch.writes() == 0,
+        let is_read = match self.options.destination {
+            Destination::Leader => self.batch.writes() == 0,
             // The writes that a follower takes are scripts, which run until they write.
-            Executor::Stale => true,
-            Executor::Forward => false,
+            Destination::Follower => true,
+            Destination::Forward => false,
         };
         is_read && !self.batch.is_empty() && self.between.is_empty()
-    }
-}
-
-impl Commands {
-    pub(super) fn push(&mut self, command: &'static Command) {
-        match self.0.last_mut() {
-            Some((last, times)) if std::ptr::eq(*last, command) => *times += 1,
-            _ => self.0.push((command, 1)),
-        }
-    }
-
-    /// Each command with the number of times it is repeated.
-    pub(super) fn runs(&self) -> std::iter::Copied<std::slice::Iter<'_, (&'static Command, usize)>> {
-        self.0.iter().copied()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.0.iter().map(|(_, times)| times).sum()
-    }
-
-    /// Keeps the first `n` commands.
-    pub(super) fn truncate(&mut self, mut n: usize) {
-        self.0.retain(|(_, times)| {
-            *times = n.min(*times);
-            n -= *times;
-            *times > 0
-        });
-    }
-
-    /// Whether the batch is a blocking command, which is always alone.
-    pub(super) fn is_blocking(&self) -> bool {
-        self.get(0).is_some_and(|command| command.flags.has(Flags::BLOCKING))
-    }
-
-    /// The `n`-th command.
-    pub(super) fn get(&self, mut n: usize) -> Option<&'static Command> {
-        for &(command, times) in &self.0 {
-            if n < times {
-                return Some(command);
-            }
-            n -= times;
-        }
-        None
     }
 }
 
@@ -125,7 +88,7 @@ impl Observer {
 
 pub(super) struct Running {
     pub(super) work: Work,
-    pub(super) commands: Commands,
+    pub(super) commands: CommandRuns,
     pub(super) between: Interleaved,
     pub(super) options: BatchOptions,
     pub(super) bytes: usize,
@@ -176,7 +139,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 options,
                 arrived: self.arrived,
                 batch,
-                commands: Commands::default(),
+                commands: CommandRuns::default(),
                 between: Interleaved::default(),
             }
         });
@@ -194,10 +157,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return !round.order.is_full();
         }
         self.pipeline.open_batch().is_some_and(|open| {
-            let is_submitted = match open.options.executor {
-                Executor::Leads => open.batch.writes() > 0 || self.pipeline.has_dispatched(),
-                Executor::Forward => true,
-                Executor::Stale => false,
+            let is_submitted = match open.options.destination {
+                Destination::Leader => open.batch.writes() > 0 || self.pipeline.has_dispatched(),
+                Destination::Forward => true,
+                Destination::Follower => false,
             };
             is_submitted && open.between.len() < BATCH_BYTES
         })
@@ -233,7 +196,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.reply(|_, _, out| between.merge(&[], out));
             return false;
         }
-        if options.executor != Executor::Leads && self.pipeline.has_dispatched() {
+        if options.destination != Destination::Leader && self.pipeline.has_dispatched() {
             // Waits for its turn, because the leader could not tell in which order this server sent the batches.
             self.defer_batch(batch, between, options);
             return false;
@@ -250,11 +213,26 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let bytes = batch.size_bytes() + between.len();
         let out = self.sink(options.protocol);
         let Some(replica) = &self.replica else { return false };
-        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = match options.executor {
-            Executor::Forward => Box::pin(replica.forward(options.db, batch, out)),
-            Executor::Leads | Executor::Stale => Box::pin(replica.submit(batch, out)),
-        };
         let since = clock::now();
+        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = if options.destination == Destination::Forward
+        {
+            // The leader does not learn who the client is.
+            if !options.is_audited {
+                audit_batch(|| Arc::clone(&self.client), &batch);
+            }
+            Box::pin(replica.forward(options.db, batch, out))
+        } else {
+            let shared = Arc::clone(&self.shared);
+            let client = Arc::clone(&self.client);
+            let replica = Arc::clone(replica);
+            let addressing = self.session.addressing;
+            let commands = commands.clone();
+            Box::pin(async move {
+                let caller = DataPortCaller::new(&shared, &client, addressing, options);
+                let times = BatchTimes { arrived, started: since };
+                execute(&caller, &mut batch, &commands, times, Pipelined { replica: &*replica, out }).await
+            })
+        };
         let served = replica.served_waiters();
         // The first poll decides the batch's place in the order.
         let first = work.as_mut().poll(cx);
@@ -280,7 +258,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Runs the open batch of reads directly. No earlier request is pending, so the replies go right behind the others.
     async fn read(&mut self) {
-        let Some(Open { options, batch, mut commands, .. }) = self.pipeline.take_open_batch() else { return };
+        let Some(Open { options, arrived, mut batch, mut commands, .. }) = self.pipeline.take_open_batch()
+        else {
+            return;
+        };
         let Some(replica) = &self.replica else { return };
         let since = clock::now();
         self.out.set_protocol(options.protocol);
@@ -290,37 +271,32 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.out.user = self.client.if_restricted(Arc::clone);
         self.out.reset_counts();
         let mark = self.out.mark();
-        let read = if options.executor == Executor::Stale {
-            replica.read_on_follower(&batch, self.arrivals.latest().unwrap_or(since), &mut self.out).await
-        } else {
-            replica.read(&batch, &mut self.out).await
-        };
+        let caller = DataPortCaller::new(&self.shared, &self.client, self.session.addressing, options);
+        let on_follower =
+            (options.destination == Destination::Follower).then(|| self.arrivals.latest().unwrap_or(since));
+        let submission = DirectRead { replica: &**replica, on_follower, out: &mut self.out };
+        let times = BatchTimes { arrived, started: since };
+        let has_run = execute(&caller, &mut batch, &commands, times, submission).await.is_ok();
         self.out.take_at_most(None);
-        match read {
-            Ok(()) => {
-                self.has_leader();
-                let done = self.out.replies();
-                if done < commands.len() {
-                    // The replies are large. The remaining commands run when the client has taken these replies.
-                    let mut rest = options.batch();
-                    for (command, db, args) in batch.commands_from(done) {
-                        rest.push(command, db, &args);
-                    }
-                    self.defer_batch(rest, Interleaved::default(), options);
-                    commands.truncate(done);
-                }
+        if !has_run {
+            debug_assert_eq!(batch.len(), commands.len(), "a direct read leaves its batch intact");
+            self.defer_batch(batch, Interleaved::default(), options.after_attempt(&commands));
+            // Held since the read began, because asking the majority in vain took time already.
+            return self.hold(since);
+        }
+        self.has_leader();
+        let done = self.out.replies();
+        if done < batch.len() {
+            // The replies are large. The remaining commands run when the client has taken these replies.
+            let mut rest = options.batch();
+            for (command, db, args) in batch.commands_from(done) {
+                rest.push(command, db, &args);
             }
-            Err(ReadError::NotLeader | ReadError::SessionClosed) => {
-                self.defer_batch(batch, Interleaved::default(), options);
-                // Held since the read began, because asking the majority in vain took time already.
-                return self.hold(since);
-            }
-            Err(ReadError::TooStale) => {
-                (0..commands.len()).for_each(|_| self.out.error(kvorum_node::MASTER_DOWN.as_bytes()));
-            }
+            self.defer_batch(rest, Interleaved::default(), options.after_attempt(&commands));
+            commands.truncate(done);
         }
         let mut out = std::mem::take(&mut self.out);
-        self.account(&mut out, mark, &commands, options, (self.arrived, since));
+        self.finish_replies(&mut out, mark, &commands, options);
         self.out = out;
     }
 
@@ -395,13 +371,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             failure => failure,
         };
         let waited = matches!(&running.work, Work::Later(later) if later.is_idle);
-        let Running { commands, between, options, mut arrived, mut since, .. } = running;
-        if waited {
-            // The time of a wait does not count as the time of the command.
-            arrived = clock::now();
-            since = arrived;
+        let is_accounted = matches!(running.work, Work::Batch(_)) && outcome.is_ok();
+        let Running { commands, between, options, arrived, since, .. } = running;
+        let times = if waited { BatchTimes::now() } else { BatchTimes { arrived, started: since } };
+        if matches!(outcome, Err(Failure::Paused { .. })) {
+            // There is a leader, so a pause that outlasts the hold time must not end in CLUSTERDOWN.
+            self.held = Some(Hold::Leaderless(clock::now()));
         }
-        if options.executor == Executor::Forward {
+        if options.destination == Destination::Forward {
             self.arrivals.note_forwarded(clock::now());
         }
         let (mut out, ran) = match outcome {
@@ -409,26 +386,40 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.pipeline.record_success(&commands);
                 (out, true)
             }
-            Err(Failure::NotLeader(batch)) => {
-                return Dispatched::Returned { batch, between, options, arrived };
+            Err(Failure::NotLeader(batch) | Failure::Paused { batch, .. }) => {
+                let options = options.after_attempt(&commands);
+                return Dispatched::Returned { batch, between, options, arrived: times.arrived };
             }
             Err(Failure::Unknown) => {
-                self.pipeline.record_unknown_outcome(options.executor);
+                self.pipeline.record_unknown_outcome(options.destination);
                 self.finishing |= self.pipeline.has_lost_order();
                 let unknown = &self.shared.port.stats.unknown_outcomes;
                 unknown.fetch_add(commands.len() as u64, Ordering::Relaxed);
                 (self.errors(commands.len(), route::UNKNOWN, options), true)
             }
+            // The same error as after the hold time.
+            Err(Failure::NotRun) => (self.rejections(&commands, route::CLUSTER_DOWN, options), false),
             Err(Failure::Refused(text)) => (self.rejections(&commands, &text, options), false),
         };
         self.early_unblock.take_if(|_| commands.is_blocking());
         self.has_leader();
-        self.account(&mut out, 0, &commands, options, (arrived, since));
+        if !is_accounted {
+            let caller = DataPortCaller::new(&self.shared, &self.client, self.session.addressing, options);
+            account(&caller, &commands, &mut out, times);
+        } else if options.destination == Destination::Forward {
+            self.client.meters.commands.fetch_add(commands.len() as u64, Ordering::Relaxed);
+        }
+        self.finish_replies(&mut out, 0, &commands, options);
         Dispatched::Done { out: self.merged(out, &between), ran }
     }
 
     /// The replies of a batch that the shard did not accept.
-    fn rejections(&mut self, commands: &Commands, reason: &str, options: BatchOptions) -> Box<BatchOutcome> {
+    fn rejections(
+        &mut self,
+        commands: &CommandRuns,
+        reason: &str,
+        options: BatchOptions,
+    ) -> Box<BatchOutcome> {
         let mut out = self.sink(options.protocol);
         for (command, times) in commands.runs() {
             let error = kvorum_keyspace::command::transaction::rejected(command, reason.as_bytes());
@@ -450,59 +441,24 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         out
     }
 
-    /// Counts the commands of a batch and finishes its replies, which begin at `mark`. `arrived` is when the batch's
-    /// first request arrived, `since` when the batch was dispatched.
-    pub(super) fn account(
+    /// Applies the outcome of a batch to the connection. Its replies begin at `mark`.
+    fn finish_replies(
         &mut self,
         out: &mut BatchOutcome,
         mark: usize,
-        commands: &Commands,
+        commands: &CommandRuns,
         options: BatchOptions,
-        (arrived, since): (Instant, Instant),
     ) {
         let total = commands.len().max(1);
         debug_assert_eq!(out.replies(), total, "one reply for each command");
-        if out.has_unserved()
-            && let Some(replica) = &self.replica
-        {
-            // The view of this turn may be older than the reply.
-            let view = replica.view();
-            out.resolve_unserved(|slot| {
-                route::redirection(&view, replica.id(), slot, self.session.addressing)
-            });
-        }
-        let elapsed = clock::since(since);
-        let tracked = self.shared.port.settings.latency_tracking.get();
-        // Replies leave together, so each command took as long as the whole batch.
-        let latency = elapsed + since.saturating_duration_since(arrived);
-        for &(command, times) in &commands.0 {
-            let share = if times == total { elapsed } else { elapsed.mul_f64(times as f64 / total as f64) };
-            self.tally.call(command, times as u64, share);
-            if tracked {
-                self.tally.latency(command, times as u64, latency);
-            }
-        }
-        for (index, denied) in out.take_denials() {
-            if let Some(command) = commands.get(index) {
-                self.client.record_command(command.name);
-            }
-            self.shared.port.record_denial(denied, Some(&self.client));
-        }
-        out.report_calls(&mut self.tally);
         out.take_watched().into_iter().for_each(|watched| self.session.watches.note(watched));
         self.publishes |= out.take_has_published();
         for publication in out.take_publications() {
             self.publishes = true;
             context(&self.shared, &self.replica).publish(publication);
         }
-        for slow in out.take_slow() {
-            self.shared.port.record_slow(slow, &self.client);
-        }
-        for (index, text) in out.errors() {
-            if let Some(command) = commands.get(index) {
-                self.tally.fail(command, text);
-            }
-            self.record_error(text);
+        for (_, error) in out.errors() {
+            self.close_if_leader_is_needed(error);
         }
         let bytes = out.bytes().len() - mark;
         self.record_reply_bytes(bytes / total);

@@ -7,12 +7,13 @@
 //! A leader change ends all waits. In standalone mode, a command that consumes elements is then routed again.
 
 use super::Connection;
-use super::batch::{Commands, Running, Work};
+use super::batch::{Running, Work};
 use crate::addressing::Addressing;
 use crate::auth::blocked::{PermissionWatch, Revocation};
 use crate::client::{Client, Unblock};
 use crate::command::{DeferredReply, Reply, UNBLOCKED, reply};
 use crate::connection::Socket;
+use crate::executor::CommandRuns;
 use crate::port::backend::{Backend, own};
 use crate::port::outcome::BatchOutcome;
 use crate::port::state::PortState;
@@ -55,7 +56,7 @@ struct Permission<R> {
 impl<R> Permission<R> {
     fn refuse(&self, Revocation { error, denied, .. }: Revocation) -> Reply {
         if let Some(denied) = denied {
-            self.shared.port.record_denial(denied, Some(&self.client));
+            self.shared.port.record_denial(denied, &self.client);
         }
         reply(move |out| out.error(error.text()))
     }
@@ -85,7 +86,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Copies a blocking command for [`resume`](Self::resume). Reads are left out, because a position such as
     /// XREAD's `$` would skip entries.
-    pub(super) fn copy_if_resumable(&self, batch: &Batch, commands: &Commands) -> Option<Box<Batch>> {
+    pub(super) fn copy_if_resumable(&self, batch: &Batch, commands: &CommandRuns) -> Option<Box<Batch>> {
         let first = commands.get(0)?;
         if !(first.flags.has(Flags::BLOCKING)
             && first.flags.has(Flags::WRITE)

@@ -74,7 +74,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let outcome =
                 copy.run((request.command, client.db(), &args), console.clone(), is_attended, &mut *out);
             for (_, denied) in out.take_denials() {
-                port.record_denial(denied, Some(&client));
+                port.record_denial(denied, &client);
             }
             (console.last_output.take(), outcome.map(|()| out).map_err(rejected))
         });

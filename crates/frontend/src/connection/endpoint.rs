@@ -86,12 +86,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     #[inline(never)]
     pub(super) fn decide_at_endpoint(&self, command: &Command, args: Args<'_>) -> Decision {
-        let Some(view) = self.base_port_view() else { return Decision::Run(Executor::Forward) };
+        let Some(view) = self.base_port_view() else { return Decision::Run(Destination::Forward) };
         let Some(leader) = view.topology.shards.first().and_then(|shard| view.leader(shard)) else {
             return Decision::Hold;
         };
         match route::decide(view, leader.id, command, args, ExpectedRole::Any, self.session.addressing) {
-            Decision::Run(_) => Decision::Run(Executor::Forward),
+            Decision::Run(_) => Decision::Run(Destination::Forward),
             other => other,
         }
     }
@@ -122,7 +122,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         // With CLIENT REPLY in the transaction, the outcome decides whether the client gets the reply.
         let muted =
             self.session.is_muted() && self.session.checkpoint.as_ref().is_none_or(|before| before.muted);
-        let options = BatchOptions { protocol: prepared.protocol, muted, ..self.options() };
+        let options = BatchOptions {
+            protocol: prepared.protocol,
+            muted,
+            is_audited: prepared.is_audited,
+            ..self.options()
+        };
         let transaction = prepared.into_transaction();
         let (command, args) = transaction.command();
         if !self.shared.port.is_endpoint() {

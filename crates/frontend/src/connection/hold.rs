@@ -216,10 +216,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Until when the gate holds a command of this batch, if it does.
     fn is_paused(&self, batch: &Batch) -> Option<Instant> {
-        self.shared.port.pause.holds_requests(|| {
-            let filter = self.write_filter();
-            batch.commands().any(|(command, _, args)| filter.may_write(command, &args))
-        })
+        self.shared.port.pause.holds_batch(batch, || self.write_filter())
     }
 
     /// Until when the gate holds this request, if it does.
@@ -229,10 +226,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     fn write_filter(&self) -> WriteFilter {
         let context = context(&self.shared, &self.replica);
-        let is_endpoint = context.port.is_endpoint();
+        if !context.port.is_endpoint() {
+            return WriteFilter::of_replica(context.shard());
+        }
         // An endpoint is paused only in standalone mode, which has one shard.
-        let only_shard = || context.node.filter(|_| is_endpoint)?.shards_here().into_iter().next();
-        WriteFilter { shard: context.shard().or_else(only_shard), is_endpoint }
+        WriteFilter::of_endpoint(context.node.and_then(|node| node.shards_here().into_iter().next()))
     }
 
     fn defer(&mut self, deferred: Deferred) {
@@ -243,12 +241,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.defer(Deferred::Batch {
             batch,
             between,
-            options: BatchOptions { executor: Executor::Leads, ..options },
+            options: BatchOptions { destination: Destination::Leader, ..options },
         });
     }
 
     pub(super) fn defer_command(&mut self, command: &'static Command, args: Args<'_>, options: BatchOptions) {
-        let options = BatchOptions { executor: Executor::Leads, ..options };
+        let options = BatchOptions { destination: Destination::Leader, ..options };
         if let Some(Deferred::Batch { batch, options: same, .. }) = self.pipeline.last_deferred_mut()
             && *same == (BatchOptions { db: same.db, ..options })
         {

@@ -1,11 +1,12 @@
 //! Handles one request: asks the session what to do with it, and then queues, routes or answers it.
 
 use super::*;
-use crate::client::monitor;
+use crate::executor::{Announcement, MonitorAudience};
 use kvorum_cluster::{Feature, FeatureLevel, Mode, needs_upgrade};
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
 use kvorum_keyspace::Error;
 use kvorum_keyspace::command::message;
+use std::net::SocketAddr;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Handles one request. The session already knows whether the client wants its reply.
@@ -94,17 +95,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     async fn take_command(&mut self, command: &'static Command, args: Args<'_>) {
         let options = self.options();
         self.last_command = command.name;
-        // The leader audits the commands of a link.
-        if !self.shared.port.is_endpoint() {
-            crate::command::audit(&self.client, command, args);
-        }
-        self.session.track(command, args, &self.shared.port);
-        // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
-        if self.shared.port.is_monitored()
-            && !matches!(self.decide(command, args, options), Some(Decision::Refused(_)))
-        {
-            self.notify_monitors(command, args);
-        }
+        // Not in `run_command`, which runs again when a batch is routed again.
+        let is_shown = self.shared.port.is_monitored()
+            && !matches!(self.decide(command, args, options), Some(Decision::Refused(_)));
+        let monitors = is_shown.then(|| self.monitors_of(command)).flatten();
+        Announcement { tracker: self.session.tracker(), monitors }
+            .make(&self.shared.port, [(command, options.db, args)]);
         self.run_command(command, args, options).await;
     }
 
@@ -194,7 +190,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && self.pipeline.waiting_commands().next().is_none()
             && !self.pipeline.dispatched().any(waits_to_publish);
         let row = is_behind_data.then(|| message::row(args[0]))??;
-        matches!(self.decide(row, args, self.options())?, Decision::Run(Executor::Leads)).then_some(row)
+        matches!(self.decide(row, args, self.options())?, Decision::Run(Destination::Leader)).then_some(row)
     }
 
     /// Lets the session send the message of a batch that has found another leader. Sent by that one, it could be overtaken by the next message,
@@ -235,11 +231,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    /// Counts the error of a keyspace command. If a former leader cannot serve its client, it answers the
-    /// requests received so far and closes: Sentinel clients look for the leader only when they reconnect.
+    /// Counts the error of a keyspace command that no executor has counted.
     pub(super) fn record_error(&mut self, text: &[u8]) {
         count_error(&self.shared.port.stats, text);
-        let needs_leader = [route::READ_ONLY, route::NOT_FORWARDED].map(str::as_bytes).contains(&text);
+        self.close_if_leader_is_needed(text);
+    }
+
+    /// If a former leader cannot serve its client, it answers the requests received so far and closes: Sentinel
+    /// clients look for the leader only when they reconnect.
+    pub(super) fn close_if_leader_is_needed(&mut self, error: &[u8]) {
+        let needs_leader = [route::READ_ONLY, route::NOT_FORWARDED].map(str::as_bytes).contains(&error);
         self.read_closed |= needs_leader && self.affinity.expects_leader();
     }
 
@@ -305,30 +306,30 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             _ if self.client.if_restricted(|_| has_no_rights()) == Some(true) => {
                 Some(needs_upgrade(Feature::AclUsers.level()))
             }
-            Decision::Run(Executor::Forward) if command.flags.has(Flags::PUBLISHES) => {
+            Decision::Run(Destination::Forward) if command.flags.has(Flags::PUBLISHES) => {
                 return self.publish_in_turn(args, options.muted).await;
             }
-            Decision::Run(Executor::Forward) if self.uses_links(options) => {
+            Decision::Run(Destination::Forward) if self.uses_links(options) => {
                 return self.add_to_round(command, args, options).await;
             }
             // The reply of a command that waits would come too late for a call between servers.
-            Decision::Run(Executor::Forward) if command.flags.has(Flags::BLOCKING) => {
+            Decision::Run(Destination::Forward) if command.flags.has(Flags::BLOCKING) => {
                 Some(route::READ_ONLY.to_owned())
             }
-            Decision::Run(executor) if command.flags.has(Flags::BLOCKING) || kills => {
+            Decision::Run(destination) if command.flags.has(Flags::BLOCKING) || kills => {
                 // Nothing behind it runs before its reply is there, so it goes alone. A kill that went through the log would find no script.
                 self.close_batch().await;
                 if self.pipeline.has_deferred() || kills && self.pipeline.has_dispatched() {
                     return self.defer_command(command, args, options);
                 }
-                self.add_to_batch(command, args, BatchOptions { executor, ..options }).await;
+                self.add_to_batch(command, args, BatchOptions { destination, ..options }).await;
                 return self.close_batch().await;
             }
-            Decision::Run(executor) => {
-                if executor == Executor::Forward {
+            Decision::Run(destination) => {
+                if destination == Destination::Forward {
                     self.shared.port.tracking.forwards(&self.client, command, args);
                 }
-                return self.add_to_batch(command, args, BatchOptions { executor, ..options }).await;
+                return self.add_to_batch(command, args, BatchOptions { destination, ..options }).await;
             }
             Decision::Hold => None,
             Decision::Refused(text) => Some(text),
@@ -406,30 +407,29 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Next::Close => self.finishing = true,
             Next::Run(transaction) => return Some(transaction),
             Next::Later(later) => {
-                let mut commands = Commands::default();
-                if is_busy {
-                    commands.push(command);
-                }
+                let commands = if is_busy { CommandRuns::of(command) } else { CommandRuns::default() };
                 self.queue_later(*later, commands, slow);
             }
         }
         None
     }
 
+    /// Shows a command that the session answers or queues.
     pub(super) fn notify_monitors(&self, command: &'static Command, args: Args<'_>) {
-        if self.is_monitored_upstream(command) {
-            return;
-        }
-        if let Some(line) = monitor::line(&self.client.peer, self.client.db(), command, args) {
-            self.shared.port.notify_monitors(&line);
-        }
+        Announcement { tracker: None, monitors: self.monitors_of(command) }
+            .make(&self.shared.port, [(command, self.client.db(), args)]);
+    }
+
+    fn monitors_of(&self, command: &Command) -> Option<(MonitorAudience, SocketAddr)> {
+        (!self.is_monitored_upstream(command))
+            .then_some((MonitorAudience::PortAndEndpoints, self.client.peer))
     }
 
     /// Queues a reply that comes later.
     pub(super) fn queue_later(
         &mut self,
         later: DeferredReply,
-        commands: Commands,
+        commands: CommandRuns,
         slow: Option<SlowCommand>,
     ) {
         self.pipeline.push(Dispatched::Running(Running {
@@ -453,7 +453,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             muted: self.session.is_muted(),
             protocol: self.client.protocol(),
             no_touch: self.client.no_touch.is_on(),
-            executor: Executor::Leads,
+            destination: Destination::Leader,
+            is_audited: false,
         }
     }
 

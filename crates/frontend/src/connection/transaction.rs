@@ -48,7 +48,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 Error::new(flow::CLIENTS_FULL)
             }
             Some(Decision::Refused(text)) => Error::owned(text),
-            Some(Decision::Run(Executor::Leads)) if lacks_memory => Error::OVER_MAX_MEMORY,
+            Some(Decision::Run(Destination::Leader)) if lacks_memory => Error::OVER_MAX_MEMORY,
             _ => {
                 self.session.queue(command, args);
                 if self.shared.port.is_monitored() {

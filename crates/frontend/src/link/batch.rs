@@ -1,24 +1,24 @@
 //! Runs one batch of a link, from its validation to its status.
 
 use super::in_flight::Cancellation;
-use super::origin::{Origin, READ_REPLY_BYTES};
-use super::validate::{self, Checked, Rejection, Validator};
+use super::origin::Origin;
+use super::validate::{Checked, Rejection, Validator};
 use super::{Link, call};
 use crate::acl::User;
 use crate::auth::blocked::PermissionWatch;
+use crate::client::tracking::TrackingFeed;
 use crate::command;
+use crate::executor::submission::InLinkTask;
+use crate::executor::{BatchCaller, BatchTimes, CommandRuns, execute};
 use crate::port::backend::{Failure, own};
 use crate::port::outcome::BatchOutcome;
-use crate::port::pause::WriteFilter;
-use crate::stats::clock;
+use crate::stats::Tally;
 use kvorum_cluster::Mode;
 use kvorum_endpoint::Outcome;
 use kvorum_endpoint::wire::{BatchRequest, Frame, Request, Status};
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Command, Error, Sink};
-use kvorum_node::{Batch, Served, Shard, ShardSession, SubmitError, Waiter};
-use kvorum_resp::RespSink;
-use std::sync::atomic::Ordering;
+use kvorum_node::{Batch, Served, Shard, ShardSession, Waiter};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -68,36 +68,36 @@ impl From<Stop> for Status {
 
 impl<'a> Job<'a> {
     async fn run(&self) -> Result<Outcome, Stop> {
-        let (origin, mut checked) = loop {
-            let origin = self.origin().await?;
-            let checked = self.check(&origin)?;
-            // Permissions may change during a pause.
-            match self.paused_until(&checked) {
-                Some(until) => Box::pin(self.pause(until)).await?,
-                None => break (origin, checked),
+        // Permissions may change during a pause, so each attempt begins with the checks.
+        loop {
+            let mut origin = self.origin().await?;
+            let Checked { mut batch, commands, rejections } = self.check(&origin)?;
+            if batch.is_empty() {
+                return Ok(self.reject(&origin, rejections));
             }
-        };
-        if checked.batch.is_empty() {
-            return Ok(self.reject(&origin, checked.rejections));
-        }
-        if self.request.checks_scripts && self.lacks_script(&checked.batch) {
-            return Ok(Outcome::MissingScript);
-        }
-        self.prepare(&origin, &mut checked)?;
-        let mut since = clock::now();
-        let mut out = self.execute(checked.batch, self.sink(&origin)).await?;
-        if let Some(waiter) = out.take_waiter() {
-            let served = Box::pin(self.wait(&origin, waiter)).await?;
-            since = clock::now();
-            let Some(served) = served else {
-                // The endpoint writes the reply. This one only makes the command count.
-                out.null_array();
-                origin.finish(&checked.commands, &mut out, since);
-                return Err(Stop::Cancelled);
+            if self.request.checks_scripts && self.lacks_script(&batch) {
+                return Ok(Outcome::MissingScript);
+            }
+            self.bind_to_session(&mut batch, &commands)?;
+            origin.feed = self.tracking_feed(&origin);
+            let submission = InLinkTask {
+                shard: self.shard,
+                large_replies: &self.link.large_replies,
+                allowance: &origin.port.server.allowance,
+                out: self.sink(&origin),
             };
-            (**out).append_draft(&served);
+            let until = match execute(&origin, &mut batch, &commands, BatchTimes::now(), submission).await {
+                Ok(mut out) => {
+                    let Some(waiter) = out.take_waiter() else { return Ok(origin.take_replies(&mut out)) };
+                    return Box::pin(self.finish_blocked(&origin, &commands, waiter, out)).await;
+                }
+                Err(Failure::Paused { until, .. }) => until,
+                Err(Failure::NotLeader(_) | Failure::NotRun) => return Err(Stop::NotRun),
+                Err(Failure::Unknown) => return Err(Stop::InDoubt),
+                Err(Failure::Refused(text)) => return Err(Stop::Refused(Error::owned(text.into_owned()))),
+            };
+            Box::pin(self.pause(until)).await?;
         }
-        Ok(origin.finish(&checked.commands, &mut out, since))
     }
 
     pub(super) async fn origin(&self) -> Result<Origin<'a>, Stop> {
@@ -134,18 +134,6 @@ impl<'a> Job<'a> {
         self.link.client.is_some().then(|| self.link.port().clients.count_proxied_waiter())
     }
 
-    fn paused_until(&self, checked: &Checked) -> Option<Instant> {
-        // Rejected commands get their errors at once.
-        if checked.batch.is_empty() {
-            return None;
-        }
-        self.link.port().pause.holds_requests(|| {
-            let filter = WriteFilter { shard: Some(self.shard.clone()), is_endpoint: false };
-            checked.publishes.is_some()
-                || checked.batch.commands().any(|(command, _, args)| filter.may_write(command, &args))
-        })
-    }
-
     fn check(&self, origin: &Origin<'_>) -> Result<Checked, Stop> {
         let session = self.session.upgrade();
         let slots = session.as_deref().filter(|_| self.link.mode == Mode::Cluster).map(ShardSession::slots);
@@ -154,14 +142,18 @@ impl<'a> Job<'a> {
 
     fn reject(&self, origin: &Origin<'_>, rejections: Vec<(&'static Command, Rejection)>) -> Outcome {
         let mut out = self.sink(origin);
+        let mut tally = Tally::default();
         for (command, Rejection { error, denied }) in rejections {
             if let Some(denied) = denied {
-                origin.record_denial(denied, command);
+                let client = origin.client();
+                client.record_command(command.name);
+                origin.port.record_denial(denied, &client);
             }
-            origin.count_rejection(command);
+            tally.reject(command);
             out.error(&transaction::refused(command, error.text()));
         }
-        origin.finish(&[], &mut out, clock::now())
+        tally.flush(&origin.port.stats);
+        origin.finish(&CommandRuns::default(), &mut out, BatchTimes::now())
     }
 
     fn lacks_script(&self, batch: &Batch) -> bool {
@@ -171,54 +163,43 @@ impl<'a> Job<'a> {
             })
     }
 
-    /// Binds the batch to its session, and shows it to the audit log, tracking and monitors.
-    fn prepare(&self, origin: &Origin<'_>, checked: &mut Checked) -> Result<(), Stop> {
-        let BatchRequest { tag, protocol, tracking, .. } = *self.request;
-        checked.batch.comes_next();
-        if !checked.commands[0].kills_scripts() {
+    /// Tags the batch, so that the next leader can tell whether it has run.
+    fn bind_to_session(&self, batch: &mut Batch, commands: &CommandRuns) -> Result<(), Stop> {
+        let BatchRequest { tag, protocol, .. } = *self.request;
+        batch.comes_next();
+        if !commands.get(0).is_some_and(Command::kills_scripts) {
             let session =
                 self.session.upgrade().filter(|session| !session.is_closed()).ok_or(Stop::NotRun)?;
-            session.tag(&mut checked.batch, tag.lane, tag.number, protocol);
+            session.tag(batch, tag.lane, tag.number, protocol);
         }
-        validate::audit(origin, checked);
-        if tracking && origin.proxy.and(origin.restricted_user()).is_none_or(|user| may_track(user)) {
-            origin.port.tracking.feed_runs(&self.link.feed, &checked.batch);
-        } else if tracking {
-            // The user has lost the permission, so its clients must not cache these replies.
-            self.link.feed.report_loss();
-        }
-        origin.port.show_link_batch(&checked.batch, origin, origin.proxy.is_some());
         Ok(())
     }
 
-    /// Scripts and long reads keep the task that starts them busy, so they get their own.
-    async fn execute(&self, batch: Batch, mut out: Box<BatchOutcome>) -> Result<Box<BatchOutcome>, Stop> {
-        let allowance = &self.link.port().server.allowance;
-        let is_read = batch.writes() == 0;
-        if is_read {
-            out.take_at_most(Some(READ_REPLY_BYTES));
+    fn tracking_feed(&self, origin: &Origin<'_>) -> Option<&'a Arc<TrackingFeed>> {
+        let feed = self.request.tracking.then_some(&self.link.feed)?;
+        if origin.proxy.and(origin.restricted_user()).is_some_and(|user| !may_track(user)) {
+            // The user has lost the permission, so its clients must not cache these replies.
+            feed.report_loss();
+            return None;
         }
-        if !batch.runs_lua() {
-            if !is_read {
-                return write(self.shard, batch, out).await;
-            }
-            if self.link.large_replies.has_room(allowance) && self.shard.try_read(&batch, &mut *out) {
-                return Ok(out);
-            }
-        }
-        let shard = self.shard.clone();
-        let task = if is_read {
-            let (meter, is_postponed) = self.link.large_replies.meter(allowance);
-            **out = RespSink::draft(&out, Some(meter));
-            out.take_at_most(Some(READ_REPLY_BYTES));
-            tokio::spawn(async move {
-                let has_run = shard.read(&batch, &mut *out).await.is_ok();
-                if has_run && !is_postponed.load(Ordering::Relaxed) { Ok(out) } else { Err(Stop::NotRun) }
-            })
-        } else {
-            tokio::spawn(async move { write(&shard, batch, out).await })
+        Some(feed)
+    }
+
+    async fn finish_blocked(
+        &self,
+        origin: &Origin<'_>,
+        commands: &CommandRuns,
+        waiter: Waiter,
+        mut out: Box<BatchOutcome>,
+    ) -> Result<Outcome, Stop> {
+        let Some(served) = self.wait(origin, waiter).await? else {
+            // The endpoint writes the reply. This one only makes the command count.
+            out.null_array();
+            origin.finish(commands, &mut out, BatchTimes::now());
+            return Err(Stop::Cancelled);
         };
-        task.await.unwrap_or(Err(Stop::InDoubt))
+        (**out).append_draft(&served);
+        Ok(origin.finish(commands, &mut out, BatchTimes::now()))
     }
 
     /// The reply of a blocked command; `None` if the log ended its wait first.
@@ -240,7 +221,7 @@ impl<'a> Job<'a> {
             return ended;
         }
         if let Some(denied) = revocation.denied {
-            origin.port.record_denial(denied, Some(&origin.client()));
+            origin.port.record_denial(denied, &origin.client());
         }
         Err(Stop::Refused(revocation.error))
     }
@@ -265,17 +246,6 @@ fn reply_of(served: Option<Served>) -> Result<Option<Box<BatchOutcome>>, Stop> {
         Some(Served::Not) => Err(Stop::NotRun),
         None => Err(Stop::InDoubt),
     }
-}
-
-async fn write(shard: &Shard, batch: Batch, out: Box<BatchOutcome>) -> Result<Box<BatchOutcome>, Stop> {
-    shard.submit(batch, out).await.map(own).map_err(|error| match error {
-        SubmitError::TimedOut | SubmitError::SessionClosed => Stop::NotRun,
-        error => match Failure::from(error) {
-            Failure::NotLeader(_) => Stop::NotRun,
-            Failure::Unknown => Stop::InDoubt,
-            Failure::Refused(text) => Stop::Refused(Error::owned(text.into_owned())),
-        },
-    })
 }
 
 /// Whether a proxy's user may learn which keys change.

@@ -5,6 +5,7 @@ use super::in_flight::Cancellation;
 use super::validate::{BAD_DATABASE, request_limit, unpack};
 use crate::command::session::{Action, Session};
 use crate::command::{DeferredReply, Next, Reply, lookup};
+use crate::executor::{BatchCaller, BatchTimes, CommandRuns};
 use crate::stats::clock;
 use kvorum_endpoint::Outcome;
 use kvorum_keyspace::{Command, Error, Flags, Sink};
@@ -75,7 +76,7 @@ pub(super) async fn run(job: &Job<'_>) -> Result<Outcome, Stop> {
     if out.slow_after().is_some_and(|after| elapsed >= after) {
         out.slow(command, &args, elapsed);
     }
-    Ok(origin.finish(&[command], &mut out, since))
+    Ok(origin.finish(&CommandRuns::of(command), &mut out, BatchTimes { arrived: since, started: since }))
 }
 
 async fn deferred_reply(job: &Job<'_>, mut later: Box<DeferredReply>) -> Reply {

@@ -7,7 +7,6 @@ mod batch;
 mod call;
 mod handler;
 mod in_flight;
-mod large_replies;
 mod node;
 pub(crate) mod origin;
 mod session;
@@ -17,12 +16,12 @@ pub(crate) use node::NodeLinks;
 
 use crate::client::Client;
 use crate::client::tracking::TrackingFeed;
+use crate::executor::large_replies::LargeReplies;
 use crate::port::{OpenPort, Port};
 use in_flight::InFlight;
 use kvorum_cluster::Mode;
 use kvorum_endpoint::LinkStream;
 use kvorum_node::{Node, Shard};
-use large_replies::LargeReplies;
 pub(crate) use node::PEER_KEEPALIVE;
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! The links of a server: in-process to its own replicas, and over the peer port to other servers.
 
-use super::origin::{Origin, READ_REPLY_BYTES};
-use crate::command::is_audited;
+use super::origin::Origin;
+use crate::executor::submission::ImmediateRead;
+use crate::executor::{BatchTimes, CommandRuns, Entrance, execute, may_be_audited};
 use crate::port::state::OpenPorts;
 use crate::port::{OpenPort, ServerContext};
-use crate::stats::clock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ServerId, ShardId, View};
@@ -16,7 +16,6 @@ use kvorum_endpoint::{
 use kvorum_node::{Batch, LinkGreeting, Node, Publication, RELAY_TAKEN, Shard};
 use kvorum_resp::BufferMeter;
 use kvorum_tls::Stream;
-use smallvec::SmallVec;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::sync::Arc;
@@ -135,25 +134,22 @@ impl Transport for NodeTransport {
         let mut batch = Batch::new();
         batch.leave_untouched(reads.options.no_touch);
         batch.reserve(reads.size_bytes());
-        let mut commands = SmallVec::<[_; 16]>::new();
+        let mut commands = CommandRuns::default();
         for read in reads.iter() {
-            let command = read.command;
-            if command.transaction || is_audited(command) || port.pause.holds(Some(command)).is_some() {
-                return None;
-            }
-            batch.push_packed(command, read.db, read.packed);
-            commands.push(command);
+            batch.push_packed(read.command, read.db, read.packed);
+            commands.push(read.command);
         }
-        let request = BatchRequest::new(&reads.options);
-        let origin = Origin::new(port, &request, None).filter(|_| !batch.runs_lua())?;
-        let mut out = origin.sink(&open, 0, commands.len());
-        out.take_at_most(Some(READ_REPLY_BYTES));
-        let since = clock::now();
-        if !replica.try_read(&batch, &mut out) || out.has_unserved() {
+        // After a failed attempt the batch takes the link, which would record it a second time.
+        if batch.runs_lua() || may_be_audited(&commands) || !port.monitors.is_empty() {
             return None;
         }
-        port.show_link_batch(&batch, &origin, false);
-        Some(origin.finish(&commands, &mut out, since))
+        let request = BatchRequest::new(&reads.options);
+        let mut origin = Origin::new(port, &request, None)?;
+        origin.entrance = Entrance::LocalRead;
+        let submission = ImmediateRead { shard: &replica, out: &mut origin.sink(&open, 0, batch.len()) };
+        let out =
+            execute(&origin, &mut batch, &commands, BatchTimes::now(), submission).now_or_never()?.ok()?;
+        Some(origin.take_replies(out))
     }
 }
 

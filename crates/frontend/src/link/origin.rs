@@ -1,28 +1,24 @@
-//! The client behind a batch: its user, its sink, and what the leader's port records about its commands.
+//! The client behind a batch: its user, its sink, and the form of its replies.
 
-use crate::acl::{DEFAULT, Denied, Login, User};
+use crate::acl::{DEFAULT, Login, User};
+use crate::client::tracking::TrackingFeed;
 use crate::client::{Client, Clients};
+use crate::executor::{BatchCaller, BatchTimes, CommandRuns, Entrance, ReadTracker, account};
 use crate::port::outcome::BatchOutcome;
 use crate::port::{IMPORTER_NAME, OpenPort, Port};
-use crate::route;
-use crate::stats::{Tally, clock, count_error};
+use crate::stats::clock;
 use bytes::Bytes;
 use kvorum_endpoint::wire::{BatchRequest, PART_BYTES, metered};
 use kvorum_endpoint::{Message, Outcome, Replies};
-use kvorum_keyspace::Command;
 use kvorum_node::Publication;
 use kvorum_resp::RespSink;
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
 
-/// A read-only batch ends early when its replies reach this size.
-pub(super) const READ_REPLY_BYTES: usize = 1 << 20;
 /// The room that a sink reserves for each reply.
 const RESERVED_REPLY_BYTES: usize = 32;
 
-/// The client that sent a batch. It displays as its address.
+/// The client that sent a batch.
 pub(crate) struct Origin<'a> {
     pub(super) port: &'a Port,
     pub(super) request: &'a BatchRequest<'a>,
@@ -31,6 +27,9 @@ pub(crate) struct Origin<'a> {
     /// `None` for `default` while the cluster has no such user.
     user: Option<Arc<User>>,
     is_restricted: bool,
+    pub(super) entrance: Entrance,
+    /// The feed of the link, if the client tracks its reads.
+    pub(super) feed: Option<&'a Arc<TrackingFeed>>,
 }
 
 impl<'a> Origin<'a> {
@@ -51,7 +50,8 @@ impl<'a> Origin<'a> {
             *port.importer_seen.lock() = Some(clock::now());
         }
         let is_restricted = user.as_ref().is_some_and(|user| user.is_restricted());
-        Some(Origin { port, request, proxy, user, is_restricted })
+        let entrance = if proxy.is_some() { Entrance::ProxyLink } else { Entrance::ServerLink };
+        Some(Origin { port, request, proxy, user, is_restricted, entrance, feed: None })
     }
 
     pub(super) fn user_name(&self) -> &[u8] {
@@ -73,18 +73,6 @@ impl<'a> Origin<'a> {
         self.proxy.map(|proxy| proxy.peer).or_else(claimed).unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into())
     }
 
-    /// An unregistered client that stands for it in logs and server commands.
-    pub(super) fn client(&self) -> Arc<Client> {
-        let local = SocketAddr::new(self.port.settings.start.bind, self.port.number);
-        let client = Clients::default().enter(self.address(), local, -1);
-        client.set_login(Login { user: self.user.clone(), proof: None });
-        client.set_protocol(self.request.protocol);
-        client.is_remote.set(!self.is_local());
-        let name = self.request.name.iter().copied().filter(u8::is_ascii_graphic);
-        client.update(|profile| profile.name = name.collect());
-        client
-    }
-
     /// An empty sink for this many replies.
     pub(super) fn sink(&self, open: &Arc<dyn OpenPort>, author: u64, replies: usize) -> BatchOutcome {
         let allowance = &self.port.server.allowance;
@@ -102,20 +90,8 @@ impl<'a> Origin<'a> {
         out
     }
 
-    /// Counts the `commands` that have replies, and takes those out of the sink.
-    pub(super) fn finish(
-        &self,
-        commands: &[&'static Command],
-        out: &mut BatchOutcome,
-        since: Instant,
-    ) -> Outcome {
-        if out.has_unserved() && !out.is_cut() {
-            out.resolve_unserved(|_| route::NOT_SERVED.to_owned());
-        }
-        self.count(&commands[..out.replies().min(commands.len())], out, since);
-        for slow in out.take_slow() {
-            self.port.record_slow(slow, &self.client());
-        }
+    /// Takes the replies out of the sink.
+    pub(super) fn take_replies(&self, out: &mut BatchOutcome) -> Outcome {
         let publications = out.take_publications();
         if out.is_cut() {
             return Outcome::TooLarge;
@@ -132,48 +108,41 @@ impl<'a> Origin<'a> {
         })
     }
 
-    fn count(&self, commands: &[&'static Command], out: &mut BatchOutcome, since: Instant) {
-        let elapsed = clock::since(since);
-        let mut tally = Tally::default();
-        for run in commands.chunk_by(|a, b| std::ptr::eq(*a, *b)) {
-            tally.call(run[0], run.len() as u64, elapsed / commands.len() as u32 * run.len() as u32);
-            if self.port.settings.latency_tracking.get() {
-                tally.latency(run[0], run.len() as u64, elapsed);
-            }
-        }
-        for (index, text) in out.errors() {
-            if let Some(command) = commands.get(index) {
-                tally.fail(command, text);
-            }
-            count_error(&self.port.stats, text);
-        }
-        for (index, denied) in out.take_denials() {
-            match commands.get(index) {
-                Some(command) => self.record_denial(denied, command),
-                None => self.port.record_denial(denied, Some(&self.client())),
-            }
-        }
-        out.report_calls(&mut tally);
-        tally.flush(&self.port.stats);
-    }
-
-    /// Adds an entry to ACL LOG, for a request with this command.
-    pub(super) fn record_denial(&self, denied: Denied, command: &Command) {
-        let client = self.client();
-        client.record_command(command.name);
-        self.port.record_denial(denied, Some(&client));
-    }
-
-    pub(super) fn count_rejection(&self, command: &'static Command) {
-        let mut tally = Tally::default();
-        tally.reject(command);
-        tally.flush(&self.port.stats);
+    /// Accounts for replies that did not come straight from the executor, and takes them out of the sink.
+    pub(super) fn finish(
+        &self,
+        commands: &CommandRuns,
+        out: &mut BatchOutcome,
+        times: BatchTimes,
+    ) -> Outcome {
+        account(self, commands, out, times);
+        self.take_replies(out)
     }
 }
 
-impl fmt::Display for Origin<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.address().fmt(f)
+impl BatchCaller for Origin<'_> {
+    fn entrance(&self) -> Entrance {
+        self.entrance
+    }
+
+    fn port(&self) -> &Port {
+        self.port
+    }
+
+    /// An unregistered client that stands for it in logs and server commands.
+    fn client(&self) -> Arc<Client> {
+        let local = SocketAddr::new(self.port.settings.start.bind, self.port.number);
+        let client = Clients::default().enter(self.address(), local, -1);
+        client.set_login(Login { user: self.user.clone(), proof: None });
+        client.set_protocol(self.request.protocol);
+        client.is_remote.set(!self.is_local());
+        let name = self.request.name.iter().copied().filter(u8::is_ascii_graphic);
+        client.update(|profile| profile.name = name.collect());
+        client
+    }
+
+    fn tracker(&self) -> Option<ReadTracker<'_>> {
+        self.feed.map(ReadTracker::Feed)
     }
 }
 

@@ -6,7 +6,8 @@
 use super::origin::Origin;
 use crate::acl::{self, Context, Denied};
 use crate::command::session::check_offset;
-use crate::command::{self, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, is_audited};
+use crate::command::{self, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI};
+use crate::executor::CommandRuns;
 use crate::route;
 use kvorum_cluster::SlotSet;
 use kvorum_endpoint::{MAX_BATCH_BYTES, reply_len};
@@ -14,7 +15,6 @@ use kvorum_keyspace::command::routed;
 use kvorum_keyspace::command::transaction::{self, Part};
 use kvorum_keyspace::{ArgVec, Args, Command, Error, Flags, Watched, argv, slot_of, unknown_command};
 use kvorum_node::Batch;
-use smallvec::SmallVec;
 
 const MALFORMED: Error = Error::new("ERR Protocol error: malformed command in a link batch");
 const BAD_TRANSACTION: Error = Error::new("ERR Protocol error: malformed transaction in a link batch");
@@ -41,9 +41,7 @@ pub(crate) struct Validator<'a> {
 #[derive(Default)]
 pub(crate) struct Checked {
     pub(crate) batch: Batch,
-    pub(super) commands: SmallVec<[&'static Command; 16]>,
-    /// The row of PUBLISH, if a read-only transaction has a message. CLIENT PAUSE treats that as a write.
-    pub(super) publishes: Option<&'static Command>,
+    pub(super) commands: CommandRuns,
     pub(super) rejections: Vec<(&'static Command, Rejection)>,
 }
 
@@ -91,15 +89,9 @@ impl Validator<'_> {
             }
             match verdict.and_then(|()| self.check_slots(command, &args)) {
                 Err(Fault::Malformed(error)) => return Err(error),
-                Ok(()) if checked.commands.len() == index => {
+                Ok(()) if checked.batch.len() == index => {
                     checked.batch.push_packed(command, db, &start[..start.len() - rest.len()]);
                     checked.commands.push(command);
-                    if command.transaction
-                        && command.is_read()
-                        && args[2..].iter().any(|part| is_message(part))
-                    {
-                        checked.publishes = command::lookup(b"publish");
-                    }
                 }
                 Err(Fault::Rejected(why)) if checked.rejections.len() == index => {
                     checked.rejections.push((command, *why));
@@ -233,10 +225,6 @@ fn part_arguments(part: &[u8]) -> u64 {
     std::iter::from_fn(|| argv::take_varint(&mut rest).ok()).nth(2).unwrap_or(0).min(part.len() as u64)
 }
 
-fn is_message(part: &[u8]) -> bool {
-    matches!(transaction::part(part), Ok(Part::Message(..)))
-}
-
 /// CLIENT REPLY inside a transaction leaves an empty reply.
 fn is_one_reply(encoded: &[u8]) -> bool {
     encoded.is_empty() || reply_len(encoded) == Some(encoded.len())
@@ -260,23 +248,4 @@ pub(super) fn unpack<'a>(packed: &mut &'a [u8], limit: usize) -> Result<ArgVec<'
         return Err(TOO_MANY_ARGUMENTS);
     }
     argv::unpack(packed).map_err(|_| MALFORMED)
-}
-
-/// Writes the audit records of a batch that is about to run.
-pub(super) fn audit(origin: &Origin<'_>, checked: &Checked) {
-    if !checked.commands.iter().any(|command| command.transaction || is_audited(command)) {
-        return;
-    }
-    let mut record = |command: &Command, args: Args<'_>| {
-        if is_audited(command) {
-            command::audit(&origin.client(), command, routed::inner(command, args).unwrap_or(args));
-        }
-    };
-    for (command, _, args) in checked.batch.commands() {
-        if command.transaction {
-            transaction::for_each_command(&args, &mut record);
-        } else {
-            record(command, &args);
-        }
-    }
 }

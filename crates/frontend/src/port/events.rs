@@ -8,12 +8,9 @@
 use crate::client::{Client, Flag, monitor};
 use crate::port::{Port, ServerContext};
 use bytes::Bytes;
-use kvorum_keyspace::command::routed;
-use kvorum_keyspace::command::transaction::{self, Part};
-use kvorum_keyspace::{Args, Effect};
-use kvorum_node::{Batch, EndpointEvent, EventSender, Node};
+use kvorum_keyspace::Effect;
+use kvorum_node::{EndpointEvent, EventSender, Node};
 use parking_lot::Mutex;
-use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 /// A server's share of the delivery.
@@ -111,45 +108,4 @@ impl Port {
         events.has_monitors.set(has_monitors);
         self.server.channels.announcements.set_monitored(has_monitors);
     }
-
-    /// Shows a batch from a link. If it comes from a server, the endpoints have already seen its commands.
-    pub(crate) fn show_link_batch(&self, batch: &Batch, source: &dyn Display, from_proxy: bool) {
-        if from_proxy && self.is_monitored() {
-            self.notify_monitors(&self.monitor_lines(batch, source));
-        } else if !self.monitors.is_empty() {
-            self.notify_own_monitors(&self.monitor_lines(batch, source));
-        }
-    }
-
-    /// The commands of a batch as its client sent them.
-    fn monitor_lines(&self, batch: &Batch, source: &dyn Display) -> Vec<u8> {
-        let mut lines = Vec::new();
-        let mut show = |db: u16, args: Args<'_>| {
-            let command = self.server.commands.acl.lookup(args[0]).and_then(|top| top.resolve(args).ok());
-            if let Some(command) = command.filter(|_| lines.len() <= monitor::OUTBOX_BYTES) {
-                lines.extend(monitor::line(source, db, command, args).unwrap_or_default());
-            }
-        };
-        for (command, db, args) in batch.commands() {
-            if command.transaction {
-                show_transaction(db, &args, &mut show);
-            } else if let Some(args) = routed::shown(command, &args) {
-                show(db, args);
-            }
-        }
-        lines
-    }
-}
-
-fn show_transaction(db: u16, args: Args<'_>, show: &mut dyn FnMut(u16, Args<'_>)) {
-    show(db, &[b"MULTI"]);
-    for part in args.iter().skip(2).filter_map(|packed| transaction::part(packed).ok()) {
-        match part {
-            Part::Data(_, db, args) => show(db, &args),
-            Part::Message(args, false) => show(db, &[b"PUBLISH", args[0], args[1]]),
-            Part::Message(args, true) => show(db, &[b"SPUBLISH", args[0], args[1]]),
-            Part::Encoded(_) | Part::Hello(..) => {}
-        }
-    }
-    show(db, &[b"EXEC"]);
 }

@@ -6,7 +6,6 @@ pub(crate) mod all_ports;
 pub(crate) mod backend;
 pub(crate) mod client_memory;
 mod events;
-pub(crate) mod forwarded;
 pub(crate) mod last_led;
 pub(crate) mod links;
 pub(crate) mod moves;
@@ -238,15 +237,15 @@ impl Port {
         }
     }
 
-    /// Counts a refused command and enters it into ACL LOG. The client is missing when it is one of another server.
-    pub(crate) fn record_denial(&self, denied: Denied, client: Option<&Client>) {
-        let client = client.map(|client| client.describe(crate::stats::clock::now())).unwrap_or_default();
+    /// Counts a refused command and enters it into ACL LOG.
+    pub(crate) fn record_denial(&self, denied: Denied, client: &Client) {
+        let client = client.describe(crate::stats::clock::now());
         let reason = self.server.users.denials.record(denied, client, self.settings.acllog_max_len.get());
         self.stats.denials[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Sends lines to the monitors of this port only.
-    fn notify_own_monitors(&self, lines: &[u8]) {
+    pub(crate) fn notify_own_monitors(&self, lines: &[u8]) {
         let cut = self.monitors.notify(lines);
         if cut > 0 {
             self.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);

@@ -7,7 +7,7 @@ use crate::client::tracking::ChangeCount;
 use crate::limits::throttle;
 use crate::memory::rejections::OomCause;
 use crate::port::backend::own;
-use crate::port::{CommandSet, OpenPort, Port};
+use crate::port::{OpenPort, Port};
 use crate::stats::costs::CommandCost;
 use crate::stats::errors::ErrorCounts;
 use crate::stats::slowlog::SlowCommand;
@@ -68,8 +68,6 @@ pub(crate) struct BatchOutcome {
     monitored: Vec<u8>,
     /// The port of the replica that runs the batch.
     port: Option<Arc<dyn OpenPort>>,
-    /// The commands that scripts may name. Also set for a forwarded batch whose port is not open yet.
-    pub(super) commands: Option<&'static CommandSet>,
     /// The number of the client.
     author: u64,
     /// Its user, unless that may do everything.
@@ -112,7 +110,6 @@ impl BatchOutcome {
     pub(crate) fn belongs_to(&mut self, client: u64, port: impl FnOnce() -> Arc<dyn OpenPort>) {
         self.author = client;
         let port = self.port.get_or_insert_with(port).port();
-        self.commands = Some(port.server.commands);
         self.wants_misses = port.announces_misses();
         self.changes_before = port.tracking.changes();
         let is_measured = port.costs.are_measured(port.settings.cluster_slot_stats_enabled.get());
@@ -145,32 +142,23 @@ impl BatchOutcome {
         self.port().map_or(Duration::ZERO, |port| clock::since(port.started))
     }
 
-    /// Counts the commands of transactions and scripts, and shows the latter to the monitors of the port, which it returns.
+    /// Counts the commands of transactions and scripts, and shows the latter to the monitors of the port.
     /// Announces the remaining misses there, too.
-    pub(crate) fn report_calls(&mut self, tally: &mut Tally) -> Option<&Port> {
+    pub(crate) fn report_calls(&mut self, tally: &mut Tally) {
         tally.take_from(&mut self.calls);
-        let lines = std::mem::take(&mut self.monitored);
-        let denials = std::mem::take(&mut self.denials);
-        let misses = std::mem::take(&mut self.misses);
-        let caught_oom = std::mem::take(&mut self.caught_oom);
-        let inner_errors = std::mem::take(&mut self.inner_errors);
-        self.port().inspect(|port| {
-            for (code, count) in inner_errors.iter() {
-                port.stats.add_errors(code.as_bytes(), count);
-            }
-            if caught_oom > 0 {
-                port.stats.oom.record(OomCause::Data, caught_oom);
-            }
-            for miss in misses {
-                port.announce_miss(miss);
-            }
-            for (_, denied) in denials {
-                port.record_denial(denied, port.clients.get(self.author).as_deref());
-            }
-            if !lines.is_empty() {
-                port.notify_monitors(&lines);
-            }
-        })
+        let Some(port) = self.port.as_deref().map(OpenPort::port) else { return };
+        for (code, count) in std::mem::take(&mut self.inner_errors).iter() {
+            port.stats.add_errors(code.as_bytes(), count);
+        }
+        if self.caught_oom > 0 {
+            port.stats.oom.record(OomCause::Data, std::mem::take(&mut self.caught_oom));
+        }
+        for miss in std::mem::take(&mut self.misses) {
+            port.announce_miss(miss);
+        }
+        if !self.monitored.is_empty() {
+            port.notify_monitors(&std::mem::take(&mut self.monitored));
+        }
     }
 
     /// Whether messages were sent since the last call.
@@ -182,6 +170,11 @@ impl BatchOutcome {
     pub(crate) fn take_publications(&mut self) -> Vec<Publication> {
         self.places.clear();
         std::mem::take(&mut self.publications)
+    }
+
+    /// Whether the command waits for a key.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.waiter.is_some()
     }
 
     /// Takes the wait of the command, if it waits for a key. Then there is no reply yet.
@@ -420,7 +413,7 @@ impl Sink for BatchOutcome {
     }
 
     fn server_command(&self, args: Args<'_>) -> Option<&'static Command> {
-        let command = self.commands?.acl.lookup(args[0])?;
+        let command = self.port()?.server.commands.acl.lookup(args[0])?;
         command.resolve(args).ok().or(command.opaque.then_some(command))
     }
 
@@ -521,7 +514,6 @@ impl ReplySink for BatchOutcome {
             slow_after,
             port,
             author,
-            commands: self.commands,
             user: self.user.clone(),
             is_for_endpoint: self.is_for_endpoint,
             wants_misses: self.wants_misses,

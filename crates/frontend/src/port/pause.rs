@@ -13,7 +13,7 @@
 use crate::stats::clock;
 use kvorum_keyspace::command::{declares_no_writes, transaction};
 use kvorum_keyspace::{Args, Command, Flags};
-use kvorum_node::Shard;
+use kvorum_node::{Batch, Shard};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -111,6 +111,14 @@ impl Pause {
         if may_write() { Some(until) } else { self.holds_class(Held::Commands) }
     }
 
+    /// Until when a command of this batch is held. Calls `filter` only during a pause.
+    pub(crate) fn holds_batch(&self, batch: &Batch, filter: impl FnOnce() -> WriteFilter) -> Option<Instant> {
+        self.holds_requests(|| {
+            let filter = filter();
+            batch.commands().any(|(command, _, args)| filter.may_write(command, &args))
+        })
+    }
+
     fn holds_class(&self, least: Held) -> Option<Instant> {
         if self.strictest.load(Ordering::Acquire) < least as u8 {
             return None;
@@ -153,15 +161,26 @@ fn writes(command: &Command) -> bool {
 /// Decides which requests CLIENT PAUSE WRITE holds. Scripts and functions with the flag `no-writes` pass.
 pub(crate) struct WriteFilter {
     /// The replica that knows the flags.
-    pub(crate) shard: Option<Shard>,
-    /// An endpoint leaves the scripts that it does not know to the leader's pause.
-    pub(crate) is_endpoint: bool,
+    shard: Option<Shard>,
+    passes_unknown_scripts: bool,
 }
 
 impl WriteFilter {
+    /// For the port of the replica that runs the requests.
+    pub(crate) fn of_replica(shard: Option<Shard>) -> WriteFilter {
+        WriteFilter { shard, passes_unknown_scripts: false }
+    }
+
+    /// For an endpoint, which leaves the scripts that it does not know to the leader's pause.
+    pub(crate) fn of_endpoint(shard: Option<Shard>) -> WriteFilter {
+        WriteFilter { shard, passes_unknown_scripts: true }
+    }
+
     pub(crate) fn may_write(&self, command: &Command, args: Args<'_>) -> bool {
         if command.transaction {
-            let mut any = false;
+            let is_message =
+                |part: &&[u8]| matches!(transaction::part(part), Ok(transaction::Part::Message(..)));
+            let mut any = args.iter().skip(2).any(is_message);
             transaction::for_each_command(args, &mut |command, args| {
                 any = any || self.may_write(command, args)
             });
@@ -173,7 +192,7 @@ impl WriteFilter {
     fn passes_script(&self, command: &Command, args: Args<'_>) -> bool {
         let look_up =
             |shard: &Shard| shard.with_keyspace(|keyspace| declares_no_writes(keyspace, command, args));
-        self.shard.as_ref().and_then(look_up).unwrap_or(self.is_endpoint)
+        self.shard.as_ref().and_then(look_up).unwrap_or(self.passes_unknown_scripts)
     }
 }
 

@@ -5,7 +5,7 @@ use super::error::{Retries, UpstreamError};
 use super::subscriptions::Mirror;
 use crate::client::Client;
 use crate::command::for_proxy::{check_request, run_request};
-use crate::command::is_audited;
+use crate::executor::is_audited;
 use crate::port::routers::Routers;
 use crate::port::upstream::{ListenChange, RunContext, Upstream};
 use crate::route::UNKNOWN;

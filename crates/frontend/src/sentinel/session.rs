@@ -235,7 +235,7 @@ impl Session {
             _ if command.container() == "acl" => return Err(Error::SYNTAX),
             _ if command.container() == "command" => introspect::command(table(), args, out)?,
             _ if command.container() == "sentinel" => {
-                crate::command::audit(&self.client, command, args);
+                crate::executor::audit(&self.client, command, args);
                 return self.sentinel(command, args, around, out);
             }
             // There are no keys to track, but rueidis enables tracking on every connection and fails on an error.

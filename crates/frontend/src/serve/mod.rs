@@ -14,10 +14,11 @@ use crate::auth::login;
 use crate::command;
 use crate::connection::listener::open_listener;
 use crate::connection::relay::{self, LeaderRelay};
+use crate::executor::forwarded::run_forwarded;
 use crate::link::NodeLinks;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::{OpenPorts, PortState};
-use crate::port::{CommandSet, Port, ServerContext, forwarded, outbox_limit};
+use crate::port::{CommandSet, Port, ServerContext, outbox_limit};
 use crate::sentinel::{self, SentinelPort};
 use crate::shutdown::Control;
 use crate::stats::CommandIndex;
@@ -151,7 +152,8 @@ impl Frontend {
         self.endpoint_listener = Some((stop, endpoint::listen(&self.endpoint, relay, stopped)?));
 
         self.server.exchange_events(&self.node);
-        forwarded::run_forwarded(&self.node, &self.server);
+        let server = Arc::clone(&self.server);
+        run_forwarded(&self.node, move |shard| Some(server.all_ports.of(shard.replica())?));
         let server = Arc::clone(&self.server);
         self.node.on_publication(move |publication| {
             server.channels.publish(&publication, outbox_limit(&server.settings), None)

@@ -47,6 +47,8 @@ pub(crate) enum Step {
     Run,
     /// It finds no leader.
     NotLeader,
+    /// It is forwarded to a paused leader.
+    Paused,
     /// Its outcome is indefinite; it does not run.
     Unknown,
     /// A test decides later.
@@ -331,6 +333,7 @@ impl Backend for Scripted {
             };
             match step {
                 Step::NotLeader => Err(Failure::NotLeader(batch)),
+                Step::Paused => Err(Failure::Paused { batch, until: crate::stats::clock::now() }),
                 Step::Unknown | Step::Later(_) => Err(Failure::Unknown),
                 Step::Run => {
                     replica.run(&batch, &mut out);

@@ -1,10 +1,10 @@
 //! Client ports without sockets, for the simulation of whole clusters.
 
 use crate::connection;
+use crate::executor::forwarded::run_forwarded;
 use crate::link::{self, NodeLinks};
 use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
-use crate::port::forwarded::run_forwarded;
 use crate::port::state::PortState;
 use crate::port::{OpenPort, ServerContext};
 use crate::serve::endpoint;
@@ -44,13 +44,11 @@ impl ClientPorts {
         server.settings.slowlog_log_slower_than.set(-1);
         let context = Arc::clone(&server);
         node.on_publication(move |publication| context.channels.publish(&publication, usize::MAX, None));
-        run_forwarded(node, &server);
-        ClientPorts(Arc::new(Ports {
-            node: node.clone(),
-            server,
-            open: Mutex::default(),
-            endpoint: OnceLock::new(),
-        }))
+        let ports =
+            Arc::new(Ports { node: node.clone(), server, open: Mutex::default(), endpoint: OnceLock::new() });
+        let weak = Arc::downgrade(&ports);
+        run_forwarded(node, move |shard| weak.upgrade()?.of_shard(shard.id()));
+        ClientPorts(ports)
     }
 
     /// Whether a client can connect to this port: a replica on this server has it.

@@ -100,7 +100,8 @@ impl Forwarder {
                 Some(Outcome::Replies(replies)) if replies.count as usize == batch.len() => {
                     Ok(replies.into())
                 }
-                Some(Outcome::NotLeader(_)) => Err(ForwardError::NotLeader(batch)),
+                Some(Outcome::NotLeader(false)) => Err(ForwardError::Paused(batch)),
+                Some(Outcome::NotLeader(true)) => Err(ForwardError::NotLeader(batch)),
                 Some(Outcome::Refused(text)) => Err(ForwardError::Refused(text)),
                 None => Err(ForwardError::NotTaken(batch)),
                 Some(Outcome::Unknown(_) | Outcome::Replies(_) | Outcome::Count(_)) => {
@@ -157,6 +158,8 @@ impl Forwarder {
         {
             Ok(replies) => Some(Outcome::Replies(replies.into())),
             Err(ForwardError::NotLeader(_)) => Some(Outcome::NotLeader(true)),
+            // Released senders ignore the value, and hold the batch as they do during an election.
+            Err(ForwardError::Paused(_)) => Some(Outcome::NotLeader(false)),
             Err(ForwardError::NotTaken(_)) => None,
             Err(ForwardError::Refused(text)) => Some(Outcome::Refused(text)),
             Err(ForwardError::Unknown) => Some(Outcome::Unknown(true)),
@@ -237,6 +240,8 @@ impl From<rpc::ForwardedReplies> for ForwardedReplies {
 pub enum ForwardError {
     /// Definite: no command ran. The error returns the batch; look up the leader again.
     NotLeader(Batch),
+    /// Definite: no command ran, because the leader is paused. The error returns the batch; send it again.
+    Paused(Batch),
     /// Definite: no command ran. The batch is too large to be forwarded, or the other server runs a version that accepts none.
     NotTaken(Batch),
     /// Definite: no command ran. Each command gets this error.

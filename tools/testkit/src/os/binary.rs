@@ -96,9 +96,17 @@ fn cargo() -> Command {
 /// # Errors
 /// When the script cannot be written.
 pub fn at_level(dir: &Path, level: u16) -> Result<PathBuf> {
+    program_at_level(kvorum(), dir, level)
+}
+
+/// Like [`at_level`], for this program.
+///
+/// # Errors
+/// When the script cannot be written.
+pub fn program_at_level(program: &Path, dir: &Path, level: u16) -> Result<PathBuf> {
     let path = dir.join(format!("kvorum-of-level-{level}"));
     // A shell writes it: a file that this process has open for writing cannot be run while another thread starts a child.
-    let script = format!("#!/bin/sh\nKVORUM_FEATURE_LEVEL={level} exec '{}' \"$@\"\n", kvorum().display());
+    let script = format!("#!/bin/sh\nKVORUM_FEATURE_LEVEL={level} exec '{}' \"$@\"\n", program.display());
     let write = ["-c", r#"printf %s "$1" > "$2" && chmod +x "$2""#, "sh", &script];
     ensure!(
         Command::new("sh").env("PATH", "/usr/bin:/bin").args(write).arg(&path).status()?.success(),

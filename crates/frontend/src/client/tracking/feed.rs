@@ -9,7 +9,6 @@ use super::wire::{Kind, Prefixes, RECORD_BYTES, Record, tag};
 use super::{ChangeCount, Table, Tracking, is_expiration};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Effect, Error};
-use kvorum_node::Batch;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use std::hash::{DefaultHasher, Hasher};
@@ -144,17 +143,16 @@ impl Tracking {
         Ok(())
     }
 
-    /// Remembers the keys that a batch of a tracking client is about to read.
-    pub(crate) fn feed_runs(&self, feed: &Arc<TrackingFeed>, batch: &Batch) {
+    /// Remembers the keys that a command of a tracking client is about to read.
+    pub(crate) fn feed_runs(&self, feed: &Arc<TrackingFeed>, command: &Command, args: Args<'_>) {
+        let runs_lua = command.runs_lua(args);
         let mut table = self.table.lock();
-        if batch.runs_lua() {
+        if runs_lua {
             table.last_changes.get_or_insert_default();
         }
         let interest = table.interest(feed);
-        interest.runs_scripts |= batch.runs_lua();
-        for (command, _, args) in batch.commands() {
-            interest.remember_reads(command, &args);
-        }
+        interest.runs_scripts |= runs_lua;
+        interest.remember_reads(command, args);
         self.record_listeners(&mut table);
     }
 

@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use kvorum_cluster::ShardId;
 use kvorum_endpoint::{ConnectError, LeaderView, LinkStream, Message, PushListener, Router, Transport};
 use kvorum_keyspace::lookup;
-use kvorum_node::Batch;
 use kvorum_resp::BufferMeter;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -72,9 +71,7 @@ impl Tables {
     fn dispatch(&self, reader: &Reader, args: Args<'_>) {
         let command = lookup(args[0]).unwrap();
         self.endpoint.runs(&reader.client, command, args, false, 100);
-        let mut batch = Batch::new();
-        batch.push(command, 0, args);
-        self.leader.feed_runs(&reader.feed, &batch);
+        self.leader.feed_runs(&reader.feed, command, args);
     }
 
     fn get(&self, reader: &Reader, key: &str) {

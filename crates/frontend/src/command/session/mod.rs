@@ -17,6 +17,7 @@ use crate::client::Client;
 use crate::client::watches::Watches;
 use crate::command::script_debug::{self, Debugging};
 use crate::command::{self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers};
+use crate::executor::ReadTracker;
 use crate::limits::admission::Rules;
 use crate::port::pause::WriteFilter;
 use crate::port::{Port, PortContext};
@@ -233,13 +234,11 @@ impl Session {
         }
     }
 
-    /// Remembers the keys of a command on data that is about to run, if the client tracks them.
+    /// What remembers the keys that the current request reads, if the client tracks them.
     #[inline]
-    pub(crate) fn track(&self, command: &Command, args: Args<'_>, port: &Port) {
-        if !port.tracking.is_empty() {
-            let after_caching = self.caching != Caching::Unset;
-            port.tracking.runs(&self.client, command, args, after_caching, port.max_tracked_keys());
-        }
+    pub(crate) fn tracker(&self) -> Option<ReadTracker<'_>> {
+        let after_caching = self.caching != Caching::Unset;
+        self.client.tracked.is_on().then_some(ReadTracker::Table { client: &self.client, after_caching })
     }
 
     /// Continues a request that was held. `muted` is what [`begin`](Session::begin) determined before.
@@ -347,7 +346,7 @@ impl Session {
                     self.client.record_command(if context == Context::Exec { "exec" } else { command.name });
                     port.record_denial(
                         Denied::new(reason, context, object, self.client.login().name()),
-                        Some(&self.client),
+                        &self.client,
                     );
                 }
                 Err(denial.error(command, context, self.client.login().name()))

@@ -18,12 +18,13 @@
 #[cfg(test)]
 mod tests;
 
-use super::batch::{BatchOptions, Commands, Observer, Open, Running, Work};
+use super::batch::{BatchOptions, Observer, Open, Running, Work};
 use super::interleaved::Interleaved;
 use super::round::Round;
 use crate::command::DeferredReply;
+use crate::executor::CommandRuns;
 use crate::port::outcome::BatchOutcome;
-use crate::route::Executor;
+use crate::route::Destination;
 use kvorum_keyspace::Flags;
 use kvorum_node::Batch;
 use std::collections::{VecDeque, vec_deque};
@@ -454,12 +455,12 @@ impl Pipeline {
         self.order == WriteOrder::Lost
     }
 
-    pub(super) fn record_unknown_outcome(&mut self, executor: Executor) {
-        self.order = if executor == Executor::Forward { WriteOrder::Lost } else { WriteOrder::InLog };
+    pub(super) fn record_unknown_outcome(&mut self, destination: Destination) {
+        self.order = if destination == Destination::Forward { WriteOrder::Lost } else { WriteOrder::InLog };
     }
 
     /// Records that the batch being settled has run.
-    pub(super) fn record_success(&mut self, commands: &Commands) {
+    pub(super) fn record_success(&mut self, commands: &CommandRuns) {
         // Only a write that was proposed later shows that the unknown one can no longer run.
         if self.order == WriteOrder::InLog
             && self.queue.iter().all(|other| matches!(other, Dispatched::Settling))

@@ -10,11 +10,12 @@ const OPTIONS: BatchOptions = BatchOptions {
     muted: false,
     protocol: Protocol::Resp2,
     no_touch: false,
-    executor: Executor::Leads,
+    destination: Destination::Leader,
+    is_audited: false,
 };
 
-fn commands(name: &str) -> Commands {
-    let mut commands = Commands::default();
+fn commands(name: &str) -> CommandRuns {
+    let mut commands = CommandRuns::default();
     commands.push(kvorum_keyspace::lookup(name.as_bytes()).unwrap());
     commands
 }
@@ -167,7 +168,7 @@ fn only_consecutive_session_replies_share_a_sink() {
 fn only_a_later_write_settles_an_unknown_outcome() {
     let mut pipeline = with_writes(2);
     pipeline.start_settling(1);
-    pipeline.record_unknown_outcome(Executor::Leads);
+    pipeline.record_unknown_outcome(Destination::Leader);
     pipeline.finish_settling(1, Dispatched::Done { out: reply(1), ran: true });
     succeed(&mut pipeline, 0);
     answers(&mut pipeline);
@@ -183,7 +184,7 @@ fn only_a_later_write_settles_an_unknown_outcome() {
 #[test]
 fn no_write_settles_the_unknown_outcome_of_a_forwarded_batch() {
     let mut pipeline = with_writes(1);
-    pipeline.record_unknown_outcome(Executor::Forward);
+    pipeline.record_unknown_outcome(Destination::Forward);
     succeed(&mut pipeline, 0);
     assert!(pipeline.has_lost_order());
 }

@@ -234,6 +234,21 @@ async fn followers_pass_scripts_on_to_their_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_forwarded_write_waits_for_a_pause_that_outlasts_the_hold_time() {
+    let replica = Scripted::leading(Mode::Standalone);
+    let server = Server::start(Some(&replica)).await;
+    server.shared.port.settings.failover_hold_ms.set(100);
+    let mut client = server.client().await;
+    client.send("INCR n\r\n").await;
+    client.expect(":1\r\n").await;
+    replica.elect(0, 2, 2);
+    replica.expect([const { Step::Paused }; 20]);
+    client.send("INCR n\r\n").await;
+    client.expect(":2\r\n").await;
+    assert_eq!(replica.expected(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_messages_of_a_client_of_a_former_leader_all_leave_from_here() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;

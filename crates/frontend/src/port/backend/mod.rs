@@ -9,11 +9,10 @@ pub(crate) mod vacancy;
 
 use self::admin::ReplicaAdmin;
 use crate::port::outcome::BatchOutcome;
-use crate::route;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, View};
 use kvorum_keyspace::Slot;
-use kvorum_node::{Batch, Publication, ReadError, ReplySink, Shard, SubmitError};
+use kvorum_node::{Batch, Publication, ReadError, ReplySink, SubmitError};
 use std::any::Any;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -24,6 +23,10 @@ use std::time::{Duration, Instant};
 pub(crate) enum Failure {
     /// Definite: no leader, so none of its commands ran. Returns the batch.
     NotLeader(Batch),
+    /// Definite: the leader holds such commands, for example because of CLIENT PAUSE. Ask again at `until`.
+    Paused { batch: Batch, until: Instant },
+    /// Definite: none of its commands ran, but they may on another attempt.
+    NotRun,
     /// Indefinite: its writes may or may not have run.
     Unknown,
     /// Definite: none of its commands ran, and each is answered with this error.
@@ -111,23 +114,13 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn admin(&self) -> &dyn ReplicaAdmin;
 }
 
-/// Submits a batch to the log of a shard.
-pub(crate) async fn submit(
-    shard: Shard,
-    batch: Batch,
-    out: Box<BatchOutcome>,
-) -> Result<Box<BatchOutcome>, Failure> {
-    Ok(own(shard.submit(batch, out).await?))
-}
-
 impl From<SubmitError> for Failure {
     fn from(error: SubmitError) -> Failure {
         let refused = |text: &'static str| Failure::Refused(text.into());
         match error {
             SubmitError::NotLeader(batch, _) => Failure::NotLeader(batch),
             SubmitError::Unknown => Failure::Unknown,
-            // The same error as after the hold time: no command ran.
-            SubmitError::TimedOut | SubmitError::SessionClosed => refused(route::CLUSTER_DOWN),
+            SubmitError::TimedOut | SubmitError::SessionClosed => Failure::NotRun,
             SubmitError::TooLarge => refused("ERR the command is larger than 1 GiB"),
             SubmitError::NeedsUpgrade(level) => Failure::Refused(kvorum_cluster::needs_upgrade(level).into()),
             SubmitError::OutOfMemory => {

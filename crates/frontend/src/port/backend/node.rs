@@ -6,6 +6,7 @@ use crate::auth::change::{UserStore, store_of};
 use crate::port::moves::await_owners;
 use crate::port::outcome::BatchOutcome;
 use crate::route;
+use crate::stats::clock;
 use crate::stats::keyspace::KeyspaceStats;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -109,6 +110,8 @@ impl Backend for NodeBackend {
                     Ok(out)
                 }
                 Err(ForwardError::NotLeader(batch)) => Err(Failure::NotLeader(batch)),
+                // The leader has waited already.
+                Err(ForwardError::Paused(batch)) => Err(Failure::Paused { batch, until: clock::now() }),
                 Err(ForwardError::NotTaken(_)) => Err(Failure::Refused(route::NOT_FORWARDED.into())),
                 Err(ForwardError::Refused(text)) => Err(Failure::Refused(text.into())),
                 Err(ForwardError::Unknown) => Err(Failure::Unknown),

@@ -75,6 +75,11 @@ pub fn ask_shard(args: &[Vec<u8>], most_bytes: u64) -> (&'static Command, Vec<Ve
     (&PART, [&[PART.name.into(), most_bytes.to_string().into_bytes()], args].concat())
 }
 
+/// Whether this is the command of [`ask_shard`].
+pub fn is_search_part(command: &Command) -> bool {
+    std::ptr::eq(command, &raw const PART)
+}
+
 pub(super) fn part(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let room = Room::of(reader).at_most(unsigned(args[1]).ok_or(Error::SYNTAX)?);
     let (mut bytes, owns) = (vec![0; SLOT_BYTES], reader.context().owns);

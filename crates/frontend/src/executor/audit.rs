@@ -1,8 +1,12 @@
 //! Logs administrative acts with their user.
 
+use super::CommandRuns;
 use crate::client::Client;
 use crate::stats::slowlog::is_secret;
+use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Args, Command, Flags};
+use kvorum_node::Batch;
+use std::sync::Arc;
 use tracing::info;
 
 /// Most arguments of a line, and most bytes of each.
@@ -14,6 +18,28 @@ const ARGUMENT_BYTES: usize = 128;
 pub(crate) fn audit(client: &Client, command: &Command, args: Args<'_>) {
     if is_audited(command) {
         log(client, command, args);
+    }
+}
+
+/// Whether [`audit_batch`] has to look at a batch with these commands.
+#[inline]
+pub(crate) fn may_be_audited(commands: &CommandRuns) -> bool {
+    commands.runs().any(|(command, _)| command.transaction || is_audited(command))
+}
+
+/// Logs such acts in a batch, including those in its transactions.
+pub(crate) fn audit_batch(client: impl Fn() -> Arc<Client>, batch: &Batch) {
+    let mut record = |command: &Command, args: Args<'_>| {
+        if is_audited(command) {
+            log(&client(), command, routed::inner(command, args).unwrap_or(args));
+        }
+    };
+    for (command, _, args) in batch.commands() {
+        if command.transaction {
+            transaction::for_each_command(&args, &mut record);
+        } else {
+            record(command, &args);
+        }
     }
 }
 

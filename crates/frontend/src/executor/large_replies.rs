@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// The large replies of one link.
 #[derive(Debug, Default)]
-pub(super) struct LargeReplies {
+pub(crate) struct LargeReplies {
     /// The number of those that have not reached the link's queue yet.
     unqueued: AtomicUsize,
     has_queued: AtomicBool,
 }
 
 impl LargeReplies {
-    pub(super) fn set_queued(&self, has_queued: bool) {
+    pub(crate) fn set_queued(&self, has_queued: bool) {
         self.has_queued.store(has_queued, Relaxed);
     }
 

@@ -1,0 +1,106 @@
+//! Shows commands to client-side caching and to monitors before they run.
+//!
+//! A key that is remembered only after its read could change in between, and would then stay in a cache for good.
+
+use crate::client::tracking::TrackingFeed;
+use crate::client::{Client, monitor};
+use crate::port::Port;
+use kvorum_keyspace::command::routed;
+use kvorum_keyspace::command::transaction::{self, Part};
+use kvorum_keyspace::{Args, Command};
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// Who has to learn of some commands.
+#[derive(Clone, Copy)]
+pub(crate) struct Announcement<'a> {
+    pub(crate) tracker: Option<ReadTracker<'a>>,
+    /// The monitors, and the client's address that they see.
+    pub(crate) monitors: Option<(MonitorAudience, SocketAddr)>,
+}
+
+/// What remembers the keys that a client reads.
+#[derive(Clone, Copy)]
+pub(crate) enum ReadTracker<'a> {
+    /// The table of the client's own port. `after_caching` says that CLIENT CACHING applies.
+    Table { client: &'a Client, after_caching: bool },
+    /// The feed of the link to the client's endpoint.
+    Feed(&'a Arc<TrackingFeed>),
+}
+
+/// Whose monitors see a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum MonitorAudience {
+    Port,
+    PortAndEndpoints,
+}
+
+impl MonitorAudience {
+    pub(super) fn listens(self, port: &Port) -> bool {
+        match self {
+            MonitorAudience::Port => !port.monitors.is_empty(),
+            MonitorAudience::PortAndEndpoints => port.is_monitored(),
+        }
+    }
+}
+
+impl Announcement<'_> {
+    /// Announces commands, each with its database and arguments. Usually nobody listens, and they are not unpacked.
+    #[inline(always)]
+    pub(crate) fn make<'a>(
+        self,
+        port: &Port,
+        commands: impl IntoIterator<Item = (&'static Command, u16, impl Deref<Target = [&'a [u8]]>)>,
+    ) {
+        if self.tracker.is_none() && self.monitors.is_none() {
+            return;
+        }
+        let mut lines = Vec::new();
+        for (command, db, args) in commands {
+            self.add(port, command, db, &args, &mut lines);
+        }
+        match self.monitors.filter(|_| !lines.is_empty()) {
+            Some((MonitorAudience::Port, _)) => port.notify_own_monitors(&lines),
+            Some((MonitorAudience::PortAndEndpoints, _)) => port.notify_monitors(&lines),
+            None => {}
+        }
+    }
+
+    fn add(self, port: &Port, command: &Command, db: u16, args: Args<'_>, lines: &mut Vec<u8>) {
+        match self.tracker {
+            Some(ReadTracker::Table { client, after_caching }) => {
+                port.tracking.runs(client, command, args, after_caching, port.max_tracked_keys());
+            }
+            Some(ReadTracker::Feed(feed)) => port.tracking.feed_runs(feed, command, args),
+            None => {}
+        }
+        let Some((_, address)) = self.monitors else { return };
+        let mut show = |db: u16, args: Args<'_>| {
+            let command = port.server.commands.acl.lookup(args[0]).and_then(|top| top.resolve(args).ok());
+            // More lines would only take memory: these disconnect every monitor already.
+            if let Some(command) = command.filter(|_| lines.len() <= monitor::OUTBOX_BYTES) {
+                lines.extend(monitor::line(&address, db, command, args).unwrap_or_default());
+            }
+        };
+        if command.transaction {
+            show_transaction(db, args, &mut show);
+        } else if let Some(args) = routed::shown(command, args) {
+            show(db, args);
+        }
+    }
+}
+
+/// Shows a packed transaction as its client sent it.
+fn show_transaction(db: u16, args: Args<'_>, show: &mut dyn FnMut(u16, Args<'_>)) {
+    show(db, &[b"MULTI"]);
+    for part in args.iter().skip(2).filter_map(|packed| transaction::part(packed).ok()) {
+        match part {
+            Part::Data(_, db, args) => show(db, &args),
+            Part::Message(args, false) => show(db, &[b"PUBLISH", args[0], args[1]]),
+            Part::Message(args, true) => show(db, &[b"SPUBLISH", args[0], args[1]]),
+            Part::Encoded(_) | Part::Hello(..) => {}
+        }
+    }
+    show(db, &[b"EXEC"]);
+}

@@ -1,0 +1,130 @@
+//! Runs a batch of data commands on a replica of this server, whichever way it has arrived.
+//!
+//! [`execute`] has the steps: pause, audit, tracking, MONITOR, submission and accounting. An [`Entrance`] only
+//! decodes and authorizes its batch before, and encodes the outcome afterwards. So a feature that concerns
+//! every command belongs here, or it will be missing for the clients of one entrance.
+//!
+//! Waiting is left to the entrances, because only they notice that their client has left or lost its permissions.
+//! A paused batch is returned, and a blocked command is [accounted](account) for when its wait ends.
+
+mod accounting;
+mod announcement;
+mod audit;
+pub(crate) mod forwarded;
+pub(crate) mod large_replies;
+pub(crate) mod submission;
+
+pub(crate) use accounting::{BatchTimes, CommandRuns, account};
+pub(crate) use announcement::{Announcement, MonitorAudience, ReadTracker};
+pub(crate) use audit::{audit, audit_batch, is_audited, may_be_audited};
+
+use crate::client::Client;
+use crate::port::Port;
+use crate::port::backend::Failure;
+use crate::port::pause::WriteFilter;
+use crate::route;
+use kvorum_keyspace::Slot;
+use kvorum_node::Batch;
+use std::sync::Arc;
+use submission::Submission;
+
+/// A way in which a batch reaches the replica that runs it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Entrance {
+    /// From a client of the replica's data port.
+    DataPort,
+    /// Over a link from a server: from its endpoint, or from a former leader.
+    ServerLink,
+    /// Over a link from a proxy.
+    ProxyLink,
+    /// Reads from this server's endpoint that can be answered at once, without the link.
+    LocalRead,
+    /// By the `Forward` RPC: a follower's SCRIPT LOAD, part of a label query, or below level 3 from a former leader.
+    Forward,
+}
+
+impl Entrance {
+    /// Whether each request has passed the pause and was announced when it arrived. A connection cannot leave that
+    /// to the batch: monitors would see a SELECT before the SET that precedes it, CLIENT CACHING applies to a single
+    /// command, and a transaction with CLIENT PAUSE would hold itself.
+    fn admits_on_arrival(self) -> bool {
+        self == Entrance::DataPort
+    }
+
+    /// The monitors that have not seen the commands yet.
+    fn audience(self) -> Option<MonitorAudience> {
+        match self {
+            Entrance::ProxyLink => Some(MonitorAudience::PortAndEndpoints),
+            // The server of the client has told the endpoints.
+            Entrance::ServerLink | Entrance::LocalRead => Some(MonitorAudience::Port),
+            Entrance::DataPort | Entrance::Forward => None,
+        }
+    }
+}
+
+/// The client of a batch, as its entrance knows it.
+pub(crate) trait BatchCaller {
+    fn entrance(&self) -> Entrance;
+
+    /// The port that records the batch.
+    fn port(&self) -> &Port;
+
+    /// The client that logs name. It may have to be built, so only rare paths call this.
+    fn client(&self) -> Arc<Client>;
+
+    /// Whether the audit log of some server has the batch already.
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    /// Whether the batch is only a step of a command that another server accounts for.
+    fn is_auxiliary(&self, _: &CommandRuns) -> bool {
+        false
+    }
+
+    /// What remembers the keys that the batch reads.
+    fn tracker(&self) -> Option<ReadTracker<'_>> {
+        None
+    }
+
+    /// The reply to a command whose slot has left the shard.
+    fn redirection(&self, _: Slot) -> String {
+        route::NOT_SERVED.to_owned()
+    }
+
+    /// Adds commands to the count that CLIENT LIST shows, if the client is connected to this port.
+    fn count_commands(&self, _: u64) {}
+}
+
+/// Runs a batch, and returns the sink of `submission`. The first poll decides the batch's place in the log.
+///
+/// Reads may end early when their replies are large. A direct read leaves `batch` intact for the rest.
+#[inline(always)]
+pub(crate) async fn execute<S: Submission>(
+    caller: &impl BatchCaller,
+    batch: &mut Batch,
+    commands: &CommandRuns,
+    times: BatchTimes,
+    submission: S,
+) -> Result<S::Sink, Failure> {
+    debug_assert!(batch.len() <= commands.len(), "each command of a batch is counted");
+    let port = caller.port();
+    let entrance = caller.entrance();
+    if !entrance.admits_on_arrival() {
+        let filter = || WriteFilter::of_replica(submission.shard().cloned());
+        if let Some(until) = port.pause.holds_batch(batch, filter) {
+            return Err(Failure::Paused { batch: std::mem::take(batch), until });
+        }
+        let audience = entrance.audience().filter(|audience| audience.listens(port));
+        let monitors = audience.map(|audience| (audience, caller.client().peer));
+        Announcement { tracker: caller.tracker(), monitors }.make(port, batch.commands());
+    }
+    if !caller.is_audited() && may_be_audited(commands) {
+        audit_batch(|| caller.client(), batch);
+    }
+    let mut out = submission.run(batch).await?;
+    if !out.is_blocked() && !caller.is_auxiliary(commands) {
+        account(caller, commands, &mut out, times);
+    }
+    Ok(out)
+}

@@ -1,0 +1,153 @@
+//! Hands a batch to its replica. The ways differ in which task may wait, and in where the replies go.
+
+use super::large_replies::LargeReplies;
+use crate::limits::allowance::Allowance;
+use crate::port::backend::{Backend, Failure, own};
+use crate::port::outcome::BatchOutcome;
+use kvorum_keyspace::Sink;
+use kvorum_node::{Batch, ReadError, Shard};
+use kvorum_resp::RespSink;
+use std::mem::take;
+use std::ops::DerefMut;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// Reads for an endpoint end early when their replies reach this size. The endpoint sends the rest again.
+const READ_REPLY_BYTES: usize = 1 << 20;
+
+/// A replica, and the sink for the replies of one batch.
+pub(crate) trait Submission {
+    type Sink: DerefMut<Target = BatchOutcome>;
+
+    /// The replica that tells a pause which scripts only read. Without one, all of them are held.
+    fn shard(&self) -> Option<&Shard> {
+        None
+    }
+
+    /// Only [`execute`](super::execute) calls this.
+    fn run(self, batch: &mut Batch) -> impl Future<Output = Result<Self::Sink, Failure>> + Send;
+}
+
+/// Queues a batch behind the earlier ones of its connection, so that even a read sees their writes.
+pub(crate) struct Pipelined<'a, R> {
+    pub(crate) replica: &'a R,
+    pub(crate) out: Box<BatchOutcome>,
+}
+
+impl<R: Backend> Submission for Pipelined<'_, R> {
+    type Sink = Box<BatchOutcome>;
+
+    fn run(self, batch: &mut Batch) -> impl Future<Output = Result<Self::Sink, Failure>> + Send {
+        self.replica.submit(take(batch), self.out)
+    }
+}
+
+/// Reads into the output buffer of a connection that has no earlier request pending.
+pub(crate) struct DirectRead<'a, R> {
+    pub(crate) replica: &'a R,
+    /// On a follower: a time by which all requests had arrived.
+    pub(crate) on_follower: Option<Instant>,
+    pub(crate) out: &'a mut BatchOutcome,
+}
+
+impl<'a, R: Backend> Submission for DirectRead<'a, R> {
+    type Sink = &'a mut BatchOutcome;
+
+    async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
+        let read = match self.on_follower {
+            Some(arrived) => self.replica.read_on_follower(batch, arrived, self.out).await,
+            None => self.replica.read(batch, self.out).await,
+        };
+        match read {
+            Ok(()) => {}
+            Err(ReadError::NotLeader | ReadError::SessionClosed) => return Err(Failure::NotRun),
+            Err(ReadError::TooStale) => {
+                for _ in 0..batch.len() {
+                    self.out.error(kvorum_node::MASTER_DOWN.as_bytes());
+                }
+            }
+        }
+        Ok(self.out)
+    }
+}
+
+/// Reads without waiting for anything, or fails with [`Failure::NotRun`].
+pub(crate) struct ImmediateRead<'a> {
+    pub(crate) shard: &'a Shard,
+    pub(crate) out: &'a mut BatchOutcome,
+}
+
+impl<'a> Submission for ImmediateRead<'a> {
+    type Sink = &'a mut BatchOutcome;
+
+    async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
+        self.out.take_at_most(Some(READ_REPLY_BYTES));
+        let has_run = self.shard.try_read(batch, self.out) && !self.out.has_unserved();
+        if has_run { Ok(self.out) } else { Err(Failure::NotRun) }
+    }
+}
+
+/// Runs a whole batch in a task that serves no other client.
+pub(crate) struct InOwnTask<'a> {
+    pub(crate) shard: &'a Shard,
+    pub(crate) out: Box<BatchOutcome>,
+}
+
+impl Submission for InOwnTask<'_> {
+    type Sink = Box<BatchOutcome>;
+
+    fn shard(&self) -> Option<&Shard> {
+        Some(self.shard)
+    }
+
+    async fn run(mut self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
+        if batch.writes() > 0 {
+            return Ok(own(self.shard.submit(take(batch), self.out).await?));
+        }
+        self.shard.read(batch, &mut *self.out).await.map_err(|_| Failure::NotLeader(take(batch)))?;
+        Ok(self.out)
+    }
+}
+
+/// Runs a batch in the task of a link. Scripts and long reads get their own, or they would delay all its clients.
+pub(crate) struct InLinkTask<'a> {
+    pub(crate) shard: &'a Shard,
+    pub(crate) large_replies: &'a Arc<LargeReplies>,
+    pub(crate) allowance: &'a Arc<Allowance>,
+    pub(crate) out: Box<BatchOutcome>,
+}
+
+impl Submission for InLinkTask<'_> {
+    type Sink = Box<BatchOutcome>;
+
+    fn shard(&self) -> Option<&Shard> {
+        Some(self.shard)
+    }
+
+    async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
+        let InLinkTask { shard, large_replies, allowance, mut out } = self;
+        let mut is_postponed = None;
+        if batch.writes() == 0 {
+            out.take_at_most(Some(READ_REPLY_BYTES));
+            if large_replies.has_room(allowance) && shard.try_read(batch, &mut *out) {
+                return Ok(out);
+            }
+            let (meter, flag) = large_replies.meter(allowance);
+            is_postponed = Some(flag);
+            **out = RespSink::draft(&out, Some(meter));
+            out.take_at_most(Some(READ_REPLY_BYTES));
+        } else if !batch.runs_lua() {
+            return Ok(own(shard.submit(take(batch), out).await?));
+        }
+        let shard = shard.clone();
+        let mut batch = take(batch);
+        let task = tokio::spawn(async move { InOwnTask { shard: &shard, out }.run(&mut batch).await });
+        let out = task.await.unwrap_or(Err(Failure::Unknown))?;
+        if is_postponed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+            Err(Failure::NotRun)
+        } else {
+            Ok(out)
+        }
+    }
+}
