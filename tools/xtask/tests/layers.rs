@@ -58,6 +58,22 @@ fn top_level_modules_form_no_import_cycle() {
     }
 }
 
+/// Each further test is one that a new role or feature can get wrong. Add a method to the role instead.
+#[test]
+fn few_lines_outside_the_role_types_test_a_role() {
+    let marks = "Role::DataPort( Role::Endpoint( Role::Proxy( .is_endpoint() client.is_endpoint .is_sentinel() \
+        .uses_base_port.is_on .uses_sentinel_port.is_on .needs_leader.is_on .checks_slots() .is_seed_node() \
+        .expects_leader() .upstream() node().is_";
+    let mut tests = Vec::new();
+    for (module, source) in sources(&crate_dir("frontend").join("src")) {
+        if !module.iter().any(|name| name == "role") {
+            let lines = source.lines().filter(|line| marks.split(' ').any(|mark| line.contains(mark)));
+            tests.extend(lines.map(|line| format!("{}: {}", module.join("::"), line.trim())));
+        }
+    }
+    assert!((1..=20).contains(&tests.len()), "{tests:#?}");
+}
+
 #[test]
 fn a_cycle_is_found_in_every_form_of_import() {
     let import = |module: &str, source, depth| (module.to_owned(), root_names(source, depth));

@@ -15,9 +15,7 @@ fn attach(Call { session, context, .. }: Call<'_>) -> Answer {
     if session.lacks_password(context.port) {
         return Err(super::session::NO_AUTH);
     }
-    if context.port.is_endpoint() && !session.client.uses_base_port.is_on() {
-        return Err(Error::new("ERR KVORUM ATTACH is only available on data ports"));
-    }
+    session.role.check_attach()?;
     let client = &session.client;
     let listens = client.is_subscriber() || client.monitors.is_on() || client.tracked.wishes().is_some();
     if listens || !session.watches.is_empty() {

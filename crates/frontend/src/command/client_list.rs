@@ -13,11 +13,9 @@ use std::sync::atomic::Ordering;
 
 const NO_SUCH_CLIENT: Error = Error::new("ERR No such client");
 
-/// Whether the command covers the cluster. A client that was relayed before an upgrade is on a data port.
+/// Whether the command covers the cluster.
 fn spans_servers(call: &Call<'_>) -> bool {
-    let port = call.context.port;
-    port.is_endpoint()
-        || call.session.client.needs_leader.is_on() && port.server.channels.spans_servers(false)
+    call.session.role.sees_all_clients(call.context.port, &call.session.client)
 }
 
 fn in_cluster(
@@ -45,7 +43,7 @@ pub(super) fn list(call: Call<'_>) -> Answer {
         [option, kind] if option.eq_ignore_ascii_case(b"type") => {
             match kind.to_ascii_lowercase().as_slice() {
                 b"sentinel" => sentinel = Some(port.server.all_ports.sentinel()),
-                b"endpoint" if !port.is_sentinel => filter.kind = Some(ClientType::Endpoint),
+                b"endpoint" if !port.role.is_sentinel() => filter.kind = Some(ClientType::Endpoint),
                 _ => filter.kind = Some(parse_type(kind)?),
             }
         }
@@ -65,7 +63,9 @@ pub(super) fn list(call: Call<'_>) -> Answer {
         out.verbatim("txt", text.as_bytes());
     };
     let clients = match sentinel {
-        Some(other) => other.filter(|_| !port.is_sentinel).map(|it| it.clients.all()).unwrap_or_default(),
+        Some(other) => {
+            other.filter(|_| !port.role.is_sentinel()).map(|it| it.clients.all()).unwrap_or_default()
+        }
         None if spans_servers(&call) || filter.kind == Some(ClientType::Endpoint) => {
             return in_cluster(&call, ClientQuery::new(ClientAction::List, filter), write);
         }

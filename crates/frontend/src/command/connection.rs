@@ -1,7 +1,7 @@
 //! Commands about the client's own connection.
 
 use super::endpoint::topology;
-use super::{Answer, Call, DONE, Next, ProxyRole, at_once, check_name, in_order, integer, serve};
+use super::{Answer, Call, DONE, Next, ProxyStep, at_once, check_name, in_order, integer, serve};
 use crate::acl::DEFAULT;
 use crate::command::session::Session;
 use crate::port::{Port, redis_version};
@@ -10,7 +10,7 @@ use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
 use kvorum_resp::{Protocol, RespSink};
 
 pub(super) static COMMANDS: &[Command] = &[
-    serve("ping", -1, &at_once(ping).in_proxy(ProxyRole::Ping))
+    serve("ping", -1, &at_once(ping).in_proxy(ProxyStep::Ping))
         .flags("fast for_subscribers")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[message]")
@@ -20,12 +20,12 @@ pub(super) static COMMANDS: &[Command] = &[
         "1.0.0",
         "Replies with the given message",
     ),
-    serve("hello", -1, &in_order(hello).stateful().in_proxy(ProxyRole::Hello))
+    serve("hello", -1, &in_order(hello).stateful().in_proxy(ProxyStep::Hello))
         .secret(super::secrets::of_hello)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[protover [AUTH username password] [SETNAME clientname]]")
         .about("connection", "6.0.0", "Selects the protocol version, and can authenticate"),
-    serve("auth", -2, &in_order(auth).stateful().in_proxy(ProxyRole::Auth))
+    serve("auth", -2, &in_order(auth).stateful().in_proxy(ProxyStep::Auth))
         .secret(|_, n| n > 0)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
@@ -38,10 +38,10 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .deprecated("7.2.0", "closing the connection")
         .about("connection", "1.0.0", "Disconnects the client"),
-    serve("reset", 1, &in_order(reset).in_proxy(ProxyRole::Reset))
+    serve("reset", 1, &in_order(reset).in_proxy(ProxyStep::Reset))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "6.2.0", "Resets the state of the connection"),
-    serve("monitor", 1, &at_once(monitor).stateful().in_proxy(ProxyRole::Monitor).on_server())
+    serve("monitor", 1, &at_once(monitor).stateful().in_proxy(ProxyStep::Monitor).on_server())
         .flags("admin noscript loading stale")
         .about("server", "1.0.0", "Shows all commands as they arrive"),
     serve("readonly", 1, &at_once(readonly).stateful().in_cluster().as_one_node(topology::accept))
@@ -123,8 +123,7 @@ fn selects_other_database(session: &Session, args: &[Vec<u8>]) -> bool {
 }
 
 fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let mode = match context.shown_mode() {
-        _ if session.is_at_base_port() => "cluster",
+    let mode = match session.role.hello_mode(context) {
         Mode::Cluster => "cluster",
         Mode::Standalone => "standalone",
     };
@@ -259,7 +258,7 @@ impl Session {
             self.set_name(name, port)?;
         }
         // Messages that wait have the form of the old protocol.
-        if !self.is_in_exec {
+        if !self.is_in_exec() {
             out.append_raw(&self.client.outbox.take());
         }
         if protocol != self.client.protocol() {

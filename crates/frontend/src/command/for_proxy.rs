@@ -11,8 +11,8 @@
 
 use super::session::{NO_AUTH, Session};
 use super::{
-    Answer, Call, DONE, DeferredReply, Next, ProxyRole, in_order, integer, lookup, proxied, proxy_role,
-    reply, serve, transaction,
+    Answer, Call, DONE, DeferredReply, Next, ProxyStep, in_order, integer, lookup, proxy_step, reply, role,
+    serve, transaction,
 };
 use crate::acl::{Context, Hash};
 use crate::addressing::Addressing;
@@ -64,6 +64,24 @@ pub(super) const REJECTED_SELECT: Command = serve("kvorum|rejected-select", 3, &
 const NEEDS_SERVER: Error =
     Error::new("ERR this command is not available through a proxy: connect to a server");
 const NO_CLUSTER: Error = Error::new("CLUSTERDOWN This server is starting or belongs to no cluster");
+
+/// What a server remembers about a connection from a proxy.
+#[derive(Debug, Default)]
+pub(super) struct ProxyConnection {
+    /// The questions for the proxy.
+    questions: Option<Arc<ProxyHandle>>,
+    /// It was checked against the limits for untrusted addresses.
+    has_passed_limits: bool,
+    next_message: Option<MessageId>,
+}
+
+impl ProxyConnection {
+    pub(super) fn take_message_id(&mut self) -> Option<MessageId> {
+        let id = self.next_message?;
+        self.next_message = Some(MessageId { sequence: id.sequence + 1, ..id });
+        Some(id)
+    }
+}
 
 /// What a server tells a proxy. Everything except `access` is public, like `/readyz`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -155,10 +173,7 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         let count = u32::try_from(integer(count)?).map_err(|_| Error::SYNTAX)?;
         client.meters.proxied_clients.store(count as usize, Ordering::Relaxed);
     }
-    // Proxies also verify passwords on connections that they never attach.
-    if !context.port.is_endpoint() {
-        client.is_internal.set(true);
-    }
+    session.role.mark_as_proxy(&client);
     let addressing = Addressing::of(&context.port.settings, client.peer);
     let mut views = node.views();
     let (digest, json) = Status::of(&node, &users, &client, addressing).ok_or(NO_CLUSTER)?.encode();
@@ -209,11 +224,7 @@ pub(crate) fn answer(port: &Port, user: &[u8], question: &[u8]) -> Vec<u8> {
 }
 
 fn check_attached(session: &Session, port: &Port) -> Result<(), Error> {
-    match port.is_endpoint() && session.client.is_internal.is_on() {
-        _ if session.lacks_password(port) => Err(NO_AUTH),
-        true => Ok(()),
-        false => Err(Error::new("ERR this command requires KVORUM ATTACH")),
-    }
+    if session.lacks_password(port) { Err(NO_AUTH) } else { session.role.check_attached(&session.client) }
 }
 
 fn request(header: &str, args: Args<'_>) -> Vec<Vec<u8>> {
@@ -318,8 +329,8 @@ fn run_admitted(
     out: &mut RespSink,
 ) -> Answer {
     match session.admit(super::table(), args, context.port) {
-        Ok(command) if proxy_role(command) == Some(ProxyRole::Rejected) => Err(NEEDS_SERVER),
-        Ok(command) if proxied::is_forwarded(command) => {
+        Ok(command) if proxy_step(command) == Some(ProxyStep::Rejected) => Err(NEEDS_SERVER),
+        Ok(command) if role::proxy::is_forwarded(command) => {
             super::run(Call { session, command, args, context, out })
         }
         Err(super::session::Action::Refuse { error, .. }) => Err(error),

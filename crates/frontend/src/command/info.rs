@@ -413,7 +413,11 @@ fn stats(facts: &Facts<'_>) -> String {
     let port = facts.context.port;
     // The subscriptions of the data ports do not count on the Sentinel port.
     let subscriptions = |kind| {
-        if port.is_sentinel { 0 } else { port.server.channels.estimate_names(kind, port.count_scope()) }
+        if port.role.is_sentinel() {
+            0
+        } else {
+            port.server.channels.estimate_names(kind, port.count_scope())
+        }
     };
     let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let refused: Vec<String> = facts
@@ -644,7 +648,7 @@ fn latencystats(facts: &Facts<'_>) -> String {
 }
 
 fn cluster(facts: &Facts<'_>) -> String {
-    if facts.context.port.is_endpoint() {
+    if facts.context.port.role.is_endpoint() {
         let mode = if facts.context.mode() == Mode::Cluster { "cluster" } else { "standalone" };
         return section("Cluster", &[("cluster_enabled", &0), ("kvorum_mode", &mode)]) + &base_ports(facts);
     }
@@ -698,7 +702,7 @@ fn keyspace(facts: &Facts<'_>) -> String {
 }
 
 fn raft(facts: &Facts<'_>) -> String {
-    let Some(replica) = facts.context.replica.filter(|_| !facts.context.port.is_endpoint()) else {
+    let Some(replica) = facts.context.shown_replica() else {
         return "# Raft\r\nraft_role:none\r\n".to_owned();
     };
     let raft_status = &facts.raft_status;

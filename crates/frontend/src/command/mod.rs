@@ -24,9 +24,9 @@ mod migrate;
 mod migration;
 mod modules;
 mod persistence;
-mod proxied;
 mod pubsub;
 mod replication;
+pub(crate) mod role;
 pub(crate) mod script_calls;
 pub(crate) mod script_debug;
 mod search;
@@ -46,8 +46,8 @@ pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use deferred_reply::{DeferredReply, Reply, UNBLOCKED, reply};
 pub(crate) use endpoint::is_upstream;
 pub(crate) use kvorum_keyspace::command::integer;
-pub(crate) use proxied::{ProxyRole, proxy_role};
 pub(crate) use pubsub::not_for_subscribers;
+pub(crate) use role::proxy::{ProxyStep, proxy_step};
 pub(crate) use secrets::of_sentinel_set;
 pub(crate) use sync::Export;
 pub(crate) use tracking::restore_tracking;
@@ -56,8 +56,7 @@ pub(crate) use transaction::{NOT_INSIDE_MULTI, Prepared};
 use crate::auth::Author;
 use crate::command::session::Session;
 use crate::executor::audit;
-use crate::port::{Port, PortContext};
-use kvorum_cluster::Mode;
+use crate::port::PortContext;
 use kvorum_keyspace::command::{Table, data};
 use kvorum_keyspace::{Args, Command, Error, Flags, Run};
 use kvorum_resp::RespSink;
@@ -100,7 +99,7 @@ struct Service {
     names_leaders: bool,
     needs_databases: bool,
     scope: endpoint::Scope,
-    proxy_role: Option<ProxyRole>,
+    proxy_step: Option<ProxyStep>,
     /// Whether its effect in a transaction depends on the outcome.
     needs_checkpoint: fn(&Session, &[Vec<u8>]) -> bool,
     /// Replaces `run` in a transaction, on every kind of port.
@@ -126,7 +125,7 @@ const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> S
         names_leaders: false,
         needs_databases: false,
         scope: endpoint::Scope::Process,
-        proxy_role: None,
+        proxy_step: None,
         needs_checkpoint: |_, _| false,
         schedule: None,
     }
@@ -151,8 +150,8 @@ impl Service {
     }
 
     /// A proxy treats it specially.
-    const fn in_proxy(self, role: ProxyRole) -> Service {
-        Service { proxy_role: Some(role), ..self }
+    const fn in_proxy(self, step: ProxyStep) -> Service {
+        Service { proxy_step: Some(step), ..self }
     }
 
     /// Its reply depends on the cluster's number of databases.
@@ -224,15 +223,6 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
     TABLE.lookup(name)
 }
 
-/// When a command of this crate runs.
-pub(crate) fn timing(command: &Command, args: Args<'_>, port: &Port) -> Timing {
-    match service(command) {
-        Some(service) if port.is_endpoint() && service.is_remote() => Timing::InOrder,
-        Some(service) => (service.timing)(args),
-        None => Timing::AtOnce,
-    }
-}
-
 /// Whether an endpoint cannot answer this command before it belongs to a cluster.
 pub(crate) fn needs_cluster(command: &Command) -> bool {
     command.is_read() || command.is_write() || service(command).is_some_and(|service| service.needs_databases)
@@ -246,24 +236,17 @@ pub(crate) fn names_leaders(command: &Command) -> bool {
 /// Runs a command of this crate.
 pub(crate) fn run(call: Call<'_>) -> Answer {
     audit(&call.session.client, call.command, call.args);
-    if let Some(upstream) = call.context.port.upstream()
-        && proxied::is_remote(call.command)
-    {
-        return proxied::run(upstream, call);
-    }
-    match service(call.command) {
-        Some(_) if endpoint::base_port::is_forwarded(call.session, call.command) => {
-            endpoint::base_port::forward(call)
-        }
-        Some(service) if call.context.port.is_endpoint() => run_service(service.endpoint_handler(), call),
-        Some(service) if service.in_cluster && call.context.mode() == Mode::Standalone => {
-            Err(cluster::DISABLED)
-        }
-        Some(service) => run_service(service.run, call),
-        None if call.command.flags.has(Flags::SEARCHES) => search::in_all_shards(call),
-        None if call.session.debugging.intercepts(call.command) => script_debug::run(call),
+    role::dispatch(call, run_without_service)
+}
+
+fn run_without_service(call: Call<'_>) -> Answer {
+    if call.command.flags.has(Flags::SEARCHES) {
+        search::in_all_shards(call)
+    } else if call.session.debugging.intercepts(call.command) {
+        script_debug::run(call)
+    } else {
         // DEBUG in a transaction, with an unknown subcommand.
-        None => call.command.resolve(call.args).and(Err(Error::SYNTAX)),
+        call.command.resolve(call.args).and(Err(Error::SYNTAX))
     }
 }
 

@@ -1,7 +1,7 @@
 //! SUBSCRIBE, PUBLISH and their relatives.
 
 use super::session::Session;
-use super::{Answer, Call, DONE, ProxyRole, at_once, in_order, observing, serve};
+use super::{Answer, Call, DONE, ProxyStep, at_once, in_order, observing, serve};
 use crate::addressing::Addressing;
 use crate::client::pubsub::Kind;
 use crate::port::PortContext;
@@ -29,7 +29,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "subscribe",
         -2,
-        &in_order(subscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
+        &in_order(subscribe).stateful().in_proxy(ProxyStep::Subscription(Kind::Channel)).on_server(),
     )
     .flags("for_subscribers subscription subscribes")
     .usage("channel [channel ...]")
@@ -37,7 +37,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "psubscribe",
         -2,
-        &in_order(psubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
+        &in_order(psubscribe).stateful().in_proxy(ProxyStep::Subscription(Kind::Pattern)).on_server(),
     )
     .flags("for_subscribers subscription subscribes patterns")
     .usage("pattern [pattern ...]")
@@ -45,7 +45,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "ssubscribe",
         -2,
-        &in_order(ssubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
+        &in_order(ssubscribe).stateful().in_proxy(ProxyStep::Subscription(Kind::Sharded)).on_server(),
     )
     .flags("for_subscribers subscription subscribes")
     .keys(CHANNELS)
@@ -54,7 +54,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "unsubscribe",
         -1,
-        &in_order(unsubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Channel)).on_server(),
+        &in_order(unsubscribe).stateful().in_proxy(ProxyStep::Subscription(Kind::Channel)).on_server(),
     )
     .flags("for_subscribers subscription")
     .usage("[channel [channel ...]]")
@@ -62,7 +62,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "punsubscribe",
         -1,
-        &in_order(punsubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Pattern)).on_server(),
+        &in_order(punsubscribe).stateful().in_proxy(ProxyStep::Subscription(Kind::Pattern)).on_server(),
     )
     .flags("for_subscribers subscription")
     .usage("[pattern [pattern ...]]")
@@ -70,7 +70,7 @@ pub(super) static COMMANDS: &[Command] = &[
     subscribing(
         "sunsubscribe",
         -1,
-        &in_order(sunsubscribe).stateful().in_proxy(ProxyRole::Subscription(Kind::Sharded)).on_server(),
+        &in_order(sunsubscribe).stateful().in_proxy(ProxyStep::Subscription(Kind::Sharded)).on_server(),
     )
     .flags("for_subscribers subscription")
     .keys(CHANNELS)
@@ -146,7 +146,7 @@ fn spublish(call: Call<'_>) -> Answer {
 
 /// Checks that the shard behind the port has the slot of these channels.
 fn check_shard(context: PortContext<'_>, addressing: Addressing, channels: Args<'_>) -> Result<(), Error> {
-    let Some(replica) = context.replica.filter(|_| !context.port.is_endpoint()) else { return Ok(()) };
+    let Some(replica) = context.shown_replica() else { return Ok(()) };
     let view = replica.view();
     let Some(slot) = channels.first().map(|channel| slot_of(channel)) else { return Ok(()) };
     if view.topology.mode != Mode::Cluster {
@@ -197,7 +197,7 @@ fn psubscribe(call: Call<'_>) -> Answer {
 }
 
 fn ssubscribe(call: Call<'_>) -> Answer {
-    if call.session.is_in_exec {
+    if call.session.is_in_exec() {
         return Err(Error::new("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
     check_shard(call.context, call.session.addressing, &call.args[1..])?;
@@ -217,7 +217,7 @@ fn leave(call: Call<'_>, kind: Kind) -> Answer {
     for name in &names {
         session.unsubscribe(kind, name, context.port);
         // No message comes behind the confirmation, or inside the reply of EXEC.
-        if !session.is_in_exec {
+        if !session.is_in_exec() {
             out.append_raw(&session.client.outbox.take());
         }
         confirm(command.name, Some(name), kind, session, out);

@@ -3,12 +3,10 @@
 use super::deferred_reply::Reply;
 use super::{Answer, Call, DONE, DeferredReply, at_once, in_order, integer, observing, reply, serve};
 use crate::addressing::Addressing;
+use crate::command::role::ReplicationSource;
 use crate::command::session::Session;
-use crate::port::PortContext;
 use futures::FutureExt;
-use kvorum_cluster::{
-    Feature, FeatureLevel, Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View,
-};
+use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View};
 use kvorum_endpoint::round::{self, Wait};
 use kvorum_keyspace::{Command, Error, Sink};
 use kvorum_node::{Node, ReplicaCount, WaitKind};
@@ -45,9 +43,7 @@ pub(super) static COMMANDS: &[Command] = &[
 /// ROLE: the role of the replica, and the addresses of the others.
 fn role(Call { session, context, out, .. }: Call<'_>) -> Answer {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let Some(replica) = context
-        .replica
-        .filter(|replica| !context.port.is_endpoint() && !replica.view().is_empty_node(replica.id()))
+    let Some(replica) = context.shown_replica().filter(|replica| !replica.view().is_empty_node(replica.id()))
     else {
         out.array(3);
         out.bulk(b"master");
@@ -103,8 +99,8 @@ pub(super) fn others<'a>(
 }
 
 fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let forwarded = forwarded_to(session, context);
-    if forwarded.is_none() && !context.port.is_endpoint() && !context.is_master() {
+    let source = session.role.replication_source(context, &session.client);
+    if matches!(source, ReplicationSource::Replica) && !context.is_master() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured \
              to be writable (which is not the default) writes to replicas are just local and are not propagated.",
@@ -113,13 +109,8 @@ fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[1])?;
     let replicas = usize::try_from(replicas).unwrap_or(0);
     let timeout = parse_timeout(args[2])?;
-    if let Some(answer) = wait_over_links(session, context, Wait::Replicas(replicas), timeout) {
+    if let Some(answer) = wait_remotely(session, source, Wait::Replicas(replicas), timeout) {
         return answer;
-    }
-    if let Some(leader) = forwarded {
-        let wanted = ReplicaCount { followers: replicas, leader_disk: false };
-        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::Applied, wanted, timeout))
-            .answer();
     }
     let Some(replica) = context.replica else {
         out.int(0);
@@ -143,13 +134,9 @@ fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[2]).ok().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or(Error::new("ERR value is out of range, must be positive"))?;
     let timeout = parse_timeout(args[3])?;
-    if let Some(answer) = wait_over_links(session, context, Wait::OnDisk { local, replicas }, timeout) {
+    let source = session.role.replication_source(context, &session.client);
+    if let Some(answer) = wait_remotely(session, source, Wait::OnDisk { local, replicas }, timeout) {
         return answer;
-    }
-    if let Some(leader) = forwarded_to(session, context) {
-        let wanted = ReplicaCount { followers: replicas, leader_disk: local };
-        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::OnDisk, wanted, timeout))
-            .answer();
     }
     if !context.is_master() {
         return Err(Error::new(
@@ -177,36 +164,37 @@ fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     until(timeout, count).answer()
 }
 
-/// At the endpoint and on a former leader: asks the leaders of the shards that the client has written.
-fn wait_over_links(
+/// Asks the leaders that have the client's writes, unless the port's own replica has them.
+fn wait_remotely(
     session: &Session,
-    context: PortContext<'_>,
+    source: ReplicationSource,
     what: Wait,
     timeout: Option<Duration>,
 ) -> Option<Answer> {
-    let has_links = || context.replica.is_some_and(|it| it.view().topology.level.supports(Feature::Sessions));
-    let uses_links = context.port.is_endpoint() || session.is_forwarded && has_links();
-    let router = uses_links.then(|| context.router(&session.client))??;
-    let count = |timeout| {
-        let shards = session.written_shards.clone();
-        round::wait(router.clone(), session.batch_options(), shards, what, timeout)
-            .map(|encoded| reply(move |out| out.encoded(&encoded)))
+    let later = match source {
+        ReplicationSource::Replica => return None,
+        ReplicationSource::Leader(node, shard) => {
+            until(timeout, |timeout| wait_at_leader(node.clone(), shard, what, timeout))
+        }
+        ReplicationSource::Links(router) => {
+            let count = |timeout| {
+                let shards = session.written_shards.clone();
+                round::wait(router.clone(), session.batch_options(), shards, what, timeout)
+                    .map(|encoded| reply(move |out| out.encoded(&encoded)))
+            };
+            DeferredReply { is_remote: true, ..until(timeout, count) }
+        }
     };
-    Some(DeferredReply { is_remote: true, ..until(timeout, count) }.answer())
+    Some(later.answer())
 }
 
-/// The node and the shard, if a former leader forwards this client's writes.
-fn forwarded_to(session: &Session, context: PortContext<'_>) -> Option<(Node, ShardId)> {
-    let node = context.node.filter(|_| session.is_forwarded)?;
-    Some((node.clone(), context.shard()?.id()))
-}
-
-async fn wait_at_leader(
-    (node, shard): (Node, ShardId),
-    kind: WaitKind,
-    wanted: ReplicaCount,
-    timeout: Option<Duration>,
-) -> Reply {
+async fn wait_at_leader(node: Node, shard: ShardId, what: Wait, timeout: Option<Duration>) -> Reply {
+    let (kind, wanted) = match what {
+        Wait::Replicas(followers) => (WaitKind::Applied, ReplicaCount { followers, leader_disk: false }),
+        Wait::OnDisk { local, replicas } => {
+            (WaitKind::OnDisk, ReplicaCount { followers: replicas, leader_disk: local })
+        }
+    };
     let count = node.wait_at_leader(shard, kind, wanted, timeout).await;
     reply(move |out| {
         if kind == WaitKind::OnDisk {

@@ -2,7 +2,7 @@
 
 use super::endpoint::leaders;
 use super::{
-    Answer, Call, DONE, DeferredReply, ProxyRole, at_once, help, in_order, integer, observing, reply, serve,
+    Answer, Call, DONE, DeferredReply, ProxyStep, at_once, help, in_order, integer, observing, reply, serve,
 };
 use crate::port::redis_version;
 use crate::stats::clock::wall_time;
@@ -20,7 +20,7 @@ pub(super) static COMMANDS: &[Command] = &[
         "5.0.0",
         "Returns the compatible Redis version",
     ),
-    serve("shutdown", -1, &in_order(shutdown).in_proxy(ProxyRole::Rejected).at_endpoint(leaders::shutdown))
+    serve("shutdown", -1, &in_order(shutdown).in_proxy(ProxyStep::Rejected).at_endpoint(leaders::shutdown))
         .flags("admin noscript loading stale no_multi allow_busy callable")
         .usage("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
         .about("server", "1.0.0", "Stops the server"),

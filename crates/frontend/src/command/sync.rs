@@ -64,20 +64,9 @@ fn sync(Call { session, command, context, .. }: Call<'_>) -> Answer {
     if session.export.is_replica {
         return Err(NO_REPLICA);
     }
-    if context.port.is_endpoint()
-        && context.mode() == kvorum_cluster::Mode::Cluster
-        && !session.is_at_base_port()
-    {
-        return Err(super::endpoint::needs_data_port(command));
-    }
-    if context.port.is_endpoint() && context.node.is_none() {
-        return Err(Error::new("ERR SYNC is not available through a proxy: connect to a server"));
-    }
-    let shard = context.replica.map(|replica| replica.view()).and_then(|view| {
-        let id =
-            if context.port.is_endpoint() { view.topology.shards.first()?.id } else { context.shard()?.id() };
-        Some((id, view))
-    });
+    session.role.check_sync(command, context)?;
+    let view = context.replica.map(|replica| replica.view());
+    let shard = view.and_then(|view| Some((context.shown_shard(&view.topology)?.id, view)));
     let (id, view) = shard.ok_or(Error::new("ERR this port has no replica"))?;
     if view.topology.moves.queue.iter().any(|it| it.transfer.concerns(id)) {
         return Err(MOVING);

@@ -18,10 +18,7 @@ pub(super) fn receiver(context: PortContext<'_>, id: u64) -> Result<Receiver, Er
     if let Some(client) = context.port.clients.get(id) {
         return Ok(Receiver::local(&client));
     }
-    if !context.port.is_endpoint() || context.node.is_none() {
-        return Err(NO_RECEIVER);
-    }
-    let peer = context.replica.and_then(|replica| server_of(id, &replica.view())).ok_or(NO_RECEIVER)?;
+    let peer = context.view_of_peers().and_then(|view| server_of(id, &view)).ok_or(NO_RECEIVER)?;
     let server = Arc::clone(&context.port.server);
     let deliver = move |keys| presence::invalidate(Arc::clone(&server), peer, id, keys);
     Ok(Receiver::remote(id, &context.port.server.allowance, deliver))
@@ -43,8 +40,8 @@ pub(super) fn start(
     wishes: Wishes,
     out: &mut RespSink,
 ) -> Answer {
-    let endpoint = context.port.server.all_ports.endpoint().filter(|_| context.port.is_endpoint());
-    let router = endpoint.as_ref().and_then(|_| context.router(client));
+    let endpoint = context.port.server.all_ports.endpoint();
+    let router = context.invalidation_source(client);
     let remote = wishes.redirect.as_ref().filter(|receiver| receiver.is_remote()).map(|receiver| receiver.id);
     let Some((endpoint, id)) = endpoint.zip(remote) else {
         let Some(subscribed) = enable(context.port, client, wishes, router.as_ref())? else {
@@ -89,7 +86,7 @@ pub(crate) async fn restore_tracking(
 ) -> Outcome {
     context.port.tracking.stop(client);
     let Some(wishes) = wishes else { return Ok(()) };
-    let router = context.port.is_endpoint().then(|| context.router(client)).flatten();
+    let router = context.invalidation_source(client);
     OptionFuture::from(enable(context.port, client, wishes, router.as_ref())?).await;
     invalidate_all(client);
     Ok(())

@@ -81,11 +81,8 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     watched.iter().for_each(|watched| transaction.watch(watched));
     let needs_data = !watched.is_empty() || multi.uses_data();
     let mut protocol = session.client.protocol();
-    // The endpoint keeps these replies to itself.
-    session.replies_are_logged =
-        !context.port.is_endpoint() && multi.commands.iter().any(|(command, _)| command.is_write());
-    session.proxy.context = if needs_data { RunContext::BesideData } else { RunContext::Transaction };
-    session.is_in_exec = true;
+    session.replies_are_logged = session.role.logs_replies_of(&multi);
+    session.run_context = if needs_data { RunContext::BesideData } else { RunContext::Transaction };
     // The executor knows only the user at the end of the transaction, and would blame it for all commands.
     let is_audited = multi.commands.iter().any(|(command, _)| command.flags.has(Flags::NO_AUTH));
     let mut tally = Tally::default();
@@ -176,7 +173,7 @@ fn serve_queued(call: Call<'_>, needs_data: bool, tally: &mut Tally) -> Option<B
     let pending = settle(run(Call { session, command, args, context, out }), needs_data, out);
     let is_counted_by_leader = match &pending {
         Some(later) => later.is_counted_by_leader,
-        None => schedule.is_some() && context.port.is_endpoint() && out.errors().next().is_none(),
+        None => schedule.is_some() && context.port.role.is_endpoint() && out.errors().next().is_none(),
     };
     if !is_counted_by_leader {
         let elapsed = clock::since(since);

@@ -379,7 +379,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.held = Some(Hold::Leaderless(clock::now()));
         }
         if options.destination == Destination::Forward {
-            self.arrivals.note_forwarded(clock::now());
+            self.after_forwarding();
         }
         let (mut out, ran) = match outcome {
             Ok(out) => {
@@ -454,8 +454,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         out.take_watched().into_iter().for_each(|watched| self.session.watches.note(watched));
         self.publishes |= out.take_has_published();
         for publication in out.take_publications() {
-            self.publishes = true;
-            context(&self.shared, &self.replica).publish(publication);
+            self.publish(publication);
         }
         for (_, error) in out.errors() {
             self.close_if_leader_is_needed(error);

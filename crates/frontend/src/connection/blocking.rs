@@ -88,10 +88,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// XREAD's `$` would skip entries.
     pub(super) fn copy_if_resumable(&self, batch: &Batch, commands: &CommandRuns) -> Option<Box<Batch>> {
         let first = commands.get(0)?;
-        if !(first.flags.has(Flags::BLOCKING)
-            && first.flags.has(Flags::WRITE)
-            && self.affinity.expects_leader())
-        {
+        if !(first.flags.has(Flags::BLOCKING) && first.flags.has(Flags::WRITE) && self.expects_leader()) {
             return None;
         }
         let (command, db, args) = batch.commands().next()?;

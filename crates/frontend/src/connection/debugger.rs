@@ -61,7 +61,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         out.limit(self.reply_limit(), || self.shared.port.server.allowance.meter());
         out.belongs_to(self.client.id, || port);
         out.user = self.client.if_restricted(Arc::clone);
-        out.is_for_endpoint = self.shared.port.is_endpoint();
+        out.is_for_endpoint = self.shared.port.role.is_endpoint();
         let port = Arc::clone(&self.shared.port);
         let client = Arc::clone(&self.client);
         let (commands, script_commands) = channel();

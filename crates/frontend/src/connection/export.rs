@@ -37,7 +37,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     async fn export_from_leader(&mut self) -> io::Result<()> {
-        let Some(node) = self.shared.node().filter(|_| self.shared.port.is_endpoint()).cloned() else {
+        let Some(node) = self.export_relay() else {
             return Ok(());
         };
         let request = ClientAddresses {

@@ -225,12 +225,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     fn write_filter(&self) -> WriteFilter {
-        let context = context(&self.shared, &self.replica);
-        if !context.port.is_endpoint() {
-            return WriteFilter::of_replica(context.shard());
-        }
-        // An endpoint is paused only in standalone mode, which has one shard.
-        WriteFilter::of_endpoint(context.node.and_then(|node| node.shards_here().into_iter().next()))
+        context(&self.shared, &self.replica).write_filter()
     }
 
     fn defer(&mut self, deferred: Deferred) {

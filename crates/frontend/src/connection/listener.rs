@@ -229,18 +229,13 @@ pub(super) fn admit(
     local: SocketAddr,
 ) -> Result<Arc<Client>, &'static str> {
     // The users may become known during the check, or during a TLS handshake.
-    let is_early = is_early(port);
+    let is_early = port.defers_admission();
     check_admission(port, peer)?;
     keep_alive(stream, &port.settings);
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
     let client = port.clients.enter(peer, local, stream.as_raw_fd());
     client.awaits_admission.set(is_early);
     Ok(client)
-}
-
-/// Whether the admission of a new client has to wait for the cluster.
-pub(super) fn is_early(port: &Port) -> bool {
-    port.upstream().is_some() || port.server.users.are_unknown()
 }
 
 /// Applies `protected-mode` and the connection limits, and counts a rejection.

@@ -16,30 +16,26 @@
 //!   that a long pipeline does not starve other connections.
 //! - Commands received before the client disconnects still run, unless they are held for a leader or paused.
 //!
-//! Command semantics, routing and the client's settings belong to the keyspace, the port and the session.
+//! Command semantics, routing and the client's settings belong to the keyspace, the `role` and the session.
 
-mod admission;
 mod arrivals;
 mod batch;
 mod blocking;
 mod caller;
 mod checkpoint;
 mod debugger;
-mod endpoint;
 pub(crate) mod endpoint_listener;
 mod export;
 mod flow;
-mod forwarding;
 mod hold;
 pub(crate) mod in_process;
 mod interleaved;
 pub(crate) mod listener;
 mod messages;
 mod pipeline;
-mod promotion;
-mod proxied;
 pub(crate) mod relay;
 mod request;
+mod role;
 mod round;
 mod rounds;
 pub(crate) mod socket;
@@ -52,12 +48,10 @@ mod tests;
 
 use self::arrivals::Arrivals;
 use self::batch::{BatchOptions, Observer, Running, Work};
-use self::forwarding::LeaderAffinity;
 use self::hold::Hold;
 use self::interleaved::Interleaved;
 use self::listener::Registration;
 use self::pipeline::{Deferred, Dispatched, Pipeline};
-use self::promotion::Promotion;
 use self::rounds::Uplink;
 use self::socket::Socket;
 use self::wire::Wire;
@@ -75,7 +69,6 @@ use crate::port::{OpenPort, PortContext};
 use crate::route::{self, Decision, Destination};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock, count_error};
-use futures::future::BoxFuture;
 use kvorum_cluster::{ExpectedRole, Mode, View};
 use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
 use kvorum_node::{Batch, ReplySink};
@@ -99,8 +92,6 @@ const SMALL_REPLY_BYTES: usize = 64;
 /// Assumed size of a reply before the first one is known. All replies of a batch are in memory at once, so batches are
 /// small until replies prove to be small.
 const FIRST_REPLY_BYTES: usize = UNSENT_BYTES / 16;
-/// A connecting client may have learned the leader's address up to this long ago.
-const LED_LATELY: Duration = Duration::from_secs(1);
 /// A buffer of replies may exceed the hard limit by this much, which a socket can take at once.
 const SOCKET_BYTES: u64 = 4 << 20;
 /// How often a publisher looks whether the other servers have taken its messages.
@@ -142,7 +133,6 @@ struct Connection<R, S> {
     room_since: Option<Instant>,
     /// The server's view of the cluster, as of this turn.
     view: Option<Arc<View>>,
-    affinity: LeaderAffinity,
     pipeline: Pipeline,
     /// A CLIENT UNBLOCK that arrived before the command began to wait.
     early_unblock: Option<Unblock>,
@@ -164,11 +154,8 @@ struct Connection<R, S> {
     requests: Charge,
     /// Held from the arrival of a large request to its outcome, while memory for clients is scarce.
     receive_turn: Option<ReceiveTurn>,
-    promotion: Promotion,
     /// The client has published since it last waited for the other servers.
     publishes: bool,
-    /// In a proxy: resolves when a server has the last message of the client's scripts and transactions.
-    last_message: Option<BoxFuture<'static, Result<usize, kvorum_keyspace::Error>>>,
 }
 
 /// Serves one client until it leaves, is disconnected, or the port closes.
@@ -183,7 +170,7 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
 impl<R: Backend, S: Socket> Connection<R, S> {
     fn new(shared: &Arc<PortState<R>>, stream: S, client: &Arc<Client>) -> Connection<R, S> {
         let now = clock::now();
-        if listener::is_early(&shared.port) {
+        if shared.port.defers_admission() {
             client.awaits_admission.set(true);
         }
         let mut connection = Connection {
@@ -205,7 +192,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             arrived: now,
             room_since: None,
             view: None,
-            affinity: LeaderAffinity::new(client.needs_leader.is_on()),
             pipeline: Pipeline::new(now),
             early_unblock: None,
             uplink: None,
@@ -218,10 +204,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             uses: 0,
             requests: Charge::default(),
             receive_turn: None,
-            promotion: Promotion::new(context(shared, &shared.replica())),
             publishes: false,
-            last_message: None,
         };
+        connection.enter_role();
         connection.requests.against(&connection.shared.port.server.allowance);
         connection.client.outbox.limit(&connection.shared.port.server.allowance);
         connection
@@ -350,7 +335,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.retry = None;
             progress = true;
         }
-        if self.affinity.poll_idle_timeout(cx) {
+        if self.poll_idle_timeout(cx) {
             // The client stays if more bytes have arrived by now.
             self.finishing |= !self.poll_read(cx)? && self.is_at_rest() && self.unsent() == 0;
             progress = true;
@@ -367,7 +352,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         progress |= self.poll_read(cx)?;
         // After the read, so that a request that has arrived is answered.
-        if self.is_dismissed() || self.has_lost_its_leader() {
+        if self.is_dismissed() {
             self.finishing = true;
             progress = true;
         }
@@ -378,7 +363,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     async fn turn(&mut self) -> bool {
         self.replica = self.shared.replica();
         if std::mem::take(&mut self.publishes) {
-            while self.replica.as_deref().is_some_and(Backend::publishing_lags) || self.upstream_lags() {
+            while self.publishing_lags() {
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }
@@ -477,42 +462,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    fn refresh_view(&mut self) {
-        self.view = self.replica.as_deref().map(Backend::view);
-        if self.shared.port.is_endpoint() { self.follow_cluster() } else { self.record_leader() }
-    }
-
-    /// Notes whether this replica leads. In standalone mode, that decides how the client is served.
-    fn record_leader(&mut self) {
-        let (Some(view), Some(replica)) = (&self.view, &self.replica) else { return };
-        if view.topology.mode == Mode::Cluster {
-            return;
-        }
-        let leads = self.shared.record_leader(view, replica.id());
-        // A client that connected shortly after the leadership ended may have been told that this replica leads.
-        let led_lately =
-            || self.shared.last_led.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
-        self.affinity.record_role(leads, led_lately);
-        self.session.is_forwarded = self.affinity.is_forwarding();
-    }
-
     /// After a turn, frees an idle client's queue and starts its idle timer if it is being forwarded.
     fn record_idleness(&mut self) {
         let is_idle = self.is_at_rest();
         if is_idle {
             self.pipeline.release_memory();
         }
-        self.affinity.reset_idle_timer(is_idle, self.client.id);
-    }
-
-    /// Whether a client of a leader port has to connect again now: this replica no longer leads, and the client is between requests.
-    fn has_lost_its_leader(&self) -> bool {
-        self.affinity.is_forwarding()
-            && self.client.needs_leader.is_on()
-            && !self.finishing
-            && self.is_at_rest()
-            && self.session.multi.is_none()
-            && self.unsent() == 0
+        self.reset_idle_timer(is_idle);
     }
 
     /// Whether no request of the client is pending.

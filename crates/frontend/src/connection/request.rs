@@ -1,12 +1,11 @@
 //! Handles one request: asks the session what to do with it, and then queues, routes or answers it.
 
 use super::*;
-use crate::executor::{Announcement, MonitorAudience};
-use kvorum_cluster::{Feature, FeatureLevel, Mode, needs_upgrade};
+use crate::executor::Announcement;
+use kvorum_cluster::{Feature, FeatureLevel, needs_upgrade};
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
 use kvorum_keyspace::Error;
 use kvorum_keyspace::command::message;
-use std::net::SocketAddr;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Handles one request. The session already knows whether the client wants its reply.
@@ -16,13 +15,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         {
             return self.hold_request(args, until).await;
         }
-        if self.lacks_cluster_for(args)
-            && let Err(error) = Box::pin(self.await_cluster(|this| !this.lacks_cluster_for(args))).await
-        {
-            return self.refuse_and_close(&error);
-        }
-        if self.must_consult_upstream(args) {
-            Box::pin(self.consult_upstream(args)).await;
+        if self.must_prepare_request(args) && !Box::pin(self.prepare_request(args)).await {
+            return;
         }
         let action = self.session.on_request(args, &self.shared.port);
         if let Action::Run(command) | Action::Serve { command, .. } = &action
@@ -86,11 +80,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    pub(super) fn is_in_cluster(&self) -> bool {
-        self.session.checks_slots
-            || self.view.as_ref().is_some_and(|view| view.topology.mode == Mode::Cluster)
-    }
-
     /// Handles a command on data.
     async fn take_command(&mut self, command: &'static Command, args: Args<'_>) {
         let options = self.options();
@@ -109,10 +98,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if crate::command::names_leaders(command) {
             Box::pin(self.await_successors()).await;
         }
-        let is_proxy = self.shared.port.upstream().is_some();
-        let timing = if is_proxy { self.timing_in_proxy(command, timing) } else { timing };
-        let publishes = command.flags.has(Flags::PUBLISHES) && self.shared.port.is_endpoint();
-        if (timing == Timing::Observing || publishes) && self.observe_in_round(command, args) {
+        let timing = self.service_timing(command, timing);
+        if self.may_wait_in_round(command, timing) && self.observe_in_round(command, args) {
             return;
         }
         let waits =
@@ -133,10 +120,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.session.needs_checkpoint(command) {
             Box::pin(self.set_checkpoint()).await;
         }
-        if is_proxy
-            && self.session.needs_upstream(command)
-            && !Box::pin(self.prepare_upstream(command, args)).await
-        {
+        if self.must_prepare_service(command) && !Box::pin(self.prepare_service(command, args)).await {
             return;
         }
         let watched_on = self.session.watches.shards();
@@ -237,44 +221,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.close_if_leader_is_needed(text);
     }
 
-    /// If a former leader cannot serve its client, it answers the requests received so far and closes: Sentinel
-    /// clients look for the leader only when they reconnect.
-    pub(super) fn close_if_leader_is_needed(&mut self, error: &[u8]) {
-        let needs_leader = [route::READ_ONLY, route::NOT_FORWARDED].map(str::as_bytes).contains(&error);
-        self.read_closed |= needs_leader && self.affinity.expects_leader();
-    }
-
-    /// How the client uses this replica, which decides about redirects.
-    pub(super) fn expected_role(&self, options: BatchOptions) -> ExpectedRole {
-        match (self.affinity.expects_leader(), options.readonly) {
-            (_, true) => ExpectedRole::Follower,
-            (true, false) => ExpectedRole::Leader,
-            (false, false) => ExpectedRole::Any,
-        }
-    }
-
-    /// Where a command on data would run now; `None` without a cluster.
-    #[inline(always)]
-    pub(super) fn decide(
-        &self,
-        command: &Command,
-        args: Args<'_>,
-        options: BatchOptions,
-    ) -> Option<Decision> {
-        if self.shared.port.is_endpoint() {
-            return Some(self.decide_at_endpoint(command, args));
-        }
-        let (replica, view) = (self.replica.as_ref()?, self.view.as_ref()?);
-        Some(route::decide(
-            view,
-            replica.id(),
-            command,
-            args,
-            self.expected_role(options),
-            self.session.addressing,
-        ))
-    }
-
     /// Routes a keyspace command: adds it to the batch, holds it, or answers with an error.
     pub(super) async fn run_command(
         &mut self,
@@ -294,7 +240,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             });
         };
         if !matches!(decision, Decision::Refused(_)) {
-            self.promotion.takes(command);
+            self.note_data_command(command);
         }
         let kills = command.kills_scripts();
         let has_no_rights = || {
@@ -327,7 +273,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
             Decision::Run(destination) => {
                 if destination == Destination::Forward {
-                    self.shared.port.tracking.forwards(&self.client, command, args);
+                    self.before_forwarding(command, args);
                 }
                 return self.add_to_batch(command, args, BatchOptions { destination, ..options }).await;
             }
@@ -362,7 +308,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             uplink.is_stale |=
                 !command.flags.has(Flags::PUBLISHES) && !command.flags.has(Flags::BEGINS_TRANSACTION);
         }
-        self.promotion.serves(command, context(&self.shared, &self.replica));
+        self.note_server_command(command);
         self.publishes |= command.flags.has(Flags::PUBLISHES);
         self.uses += u64::from(command.flags.has(Flags::PUBLISHES));
         let (next, failed) = self.reply(|session, context, out| {
@@ -418,11 +364,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn notify_monitors(&self, command: &'static Command, args: Args<'_>) {
         Announcement { tracker: None, monitors: self.monitors_of(command) }
             .make(&self.shared.port, [(command, self.client.db(), args)]);
-    }
-
-    fn monitors_of(&self, command: &Command) -> Option<(MonitorAudience, SocketAddr)> {
-        (!self.is_monitored_upstream(command))
-            .then_some((MonitorAudience::PortAndEndpoints, self.client.peer))
     }
 
     /// Queues a reply that comes later.

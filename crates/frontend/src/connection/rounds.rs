@@ -7,7 +7,7 @@
 use super::round::{AwaitedReply, Between, ReplyOrder, Round, RoundState};
 use super::transaction::has_extra_replies;
 use super::*;
-use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_cluster::ShardId;
 use kvorum_config::EndpointOrder;
 use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds};
 use kvorum_endpoint::{Caller, Message, Router};
@@ -30,21 +30,13 @@ pub(super) struct Uplink {
 }
 
 impl<R: Backend, S: Socket> Connection<R, S> {
-    /// Whether a forwarded command travels over a link, and not by the `Forward` RPC.
-    pub(super) fn uses_links(&mut self, options: BatchOptions) -> bool {
-        // A follower has to apply a forwarded SCRIPT LOAD before it replies, which only the RPC provides.
-        self.shared.port.is_endpoint()
-            || self.expected_role(options) == ExpectedRole::Leader
-                && self.view.as_ref().is_some_and(|view| view.topology.level.supports(Feature::Sessions))
-                && self.router().is_some()
-    }
-
     /// The router of this client; `None` if the port has none for it.
     pub(super) fn router(&mut self) -> Option<&Router> {
         if self.uplink.as_ref().is_none_or(|uplink| uplink.is_stale) {
             let before = self.uplink.take();
-            let router = context(&self.shared, &self.replica).router(&self.client)?;
-            let tracks = self.shared.port.is_endpoint() && self.client.tracked.is_on();
+            let context = context(&self.shared, &self.replica);
+            let router = context.router(&self.client)?;
+            let tracks = self.client.tracked.is_on() && context.invalidation_source(&self.client).is_some();
             if tracks {
                 self.shared.port.tracking.change_router(&self.client, &router);
             }
@@ -78,9 +70,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !self.round_takes(command, options) && !self.may_answer(true).await {
             return self.defer_command(command, args, options);
         }
-        if !self.shared.port.is_endpoint() {
-            self.shared.port.tracking.forwards(&self.client, command, args);
-        }
+        self.before_forwarding(command, args);
         let push = |commands: &mut Rounds| {
             // A link cannot carry extra replies, so a former leader keeps them here, as an endpoint does.
             if command.transaction
@@ -135,8 +125,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             EndpointOrder::Strict => Order::Strict,
             EndpointOrder::Slot => Order::Slot,
         };
-        let keyless_shard = self.base_port_view().and_then(|view| Some(view.topology.shards.first()?.id));
-        let round_options = RoundOptions { batch, order, keyless_shard };
+        let round_options = RoundOptions { batch, order, keyless_shard: self.keyless_shard() };
         if let Some(mut round) = spare {
             round.commands.reopen(round_options);
             round.options = options;
@@ -176,8 +165,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             round.commands.unblock(false);
             round.state = RoundState::Cancelling;
         }
+        let latency = self.own_latency(round.arrived);
         let mut output = RoundOutput {
-            latency: self.shared.node().is_none().then(|| clock::since(round.arrived)),
+            latency,
             connection: self,
             order: &mut round.order,
             is_cancelling: round.state == RoundState::Cancelling,
@@ -198,7 +188,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.reply_bytes = average;
             }
             self.record_reply_bytes(average);
-            if self.shared.node().is_some() {
+            // Otherwise the tally has them.
+            if latency.is_none() {
                 self.client.meters.commands.fetch_add(replies as u64, Ordering::Relaxed);
             }
         }
@@ -211,9 +202,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     fn end_round(&mut self, mut round: Box<Round>) {
-        if !self.shared.port.is_endpoint() {
-            self.arrivals.note_forwarded(clock::now());
-        }
+        self.after_forwarding();
         // In a proxy, the router stands for a user, and AUTH may have replaced it during the round.
         if let Some(uplink) = &mut self.uplink
             && uplink.router.id() == round.commands.shards().id()
@@ -293,9 +282,7 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
         }
         if !ran {
             connection.record_rejection(command, error);
-            // A former leader cannot reach its successor. The client may, once it reconnects.
-            connection.read_closed |=
-                error == route::CLUSTER_DOWN.as_bytes() && connection.affinity.is_forwarding();
+            connection.close_if_leader_is_unreachable(error);
         } else if is_unknown || self.latency.is_some() {
             connection.tally.fail(command, error);
         } else {
@@ -334,16 +321,7 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
     }
 
     fn publish(&mut self, Message { channel, message, sharded }: Message) {
-        let connection = &mut *self.connection;
-        connection.publishes = true;
-        let publication = Publication { channel, message, sharded, id: None };
-        match connection.shared.port.upstream() {
-            Some(upstream) => {
-                connection.session.proxy.has_published = true;
-                connection.last_message = Some(upstream.publish(&connection.client, publication));
-            }
-            None => _ = context(&connection.shared, &connection.replica).publish(publication),
-        }
+        self.connection.publish(Publication { channel, message, sharded, id: None });
     }
 
     fn wrote(&mut self, shard: ShardId) {

@@ -1,6 +1,7 @@
 //! The part of a transaction that depends on the pipeline: queues commands, and lets EXEC go on without the outcome of WATCH where it can.
 
 use super::*;
+use kvorum_cluster::ShardId;
 use kvorum_keyspace::Error;
 use kvorum_keyspace::command::transaction::{Part, has_replies, part};
 
@@ -63,6 +64,23 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.refuse_request(Some(command), &refusal);
     }
 
+    /// Runs the transaction of an EXEC. `watched_on` has the shards that answered its WATCH commands.
+    pub(super) async fn run_transaction(&mut self, mut prepared: Box<Prepared>, watched_on: &[ShardId]) {
+        if prepared.is_pending() && !Box::pin(prepared.await_replies(&mut self.out)).await {
+            return;
+        }
+        // With CLIENT REPLY in the transaction, the outcome decides whether the client gets the reply.
+        let muted =
+            self.session.is_muted() && self.session.checkpoint.as_ref().is_none_or(|before| before.muted);
+        let options = BatchOptions {
+            protocol: prepared.protocol,
+            muted,
+            is_audited: prepared.is_audited,
+            ..self.options()
+        };
+        self.route_transaction(&prepared.into_transaction(), options, watched_on).await;
+    }
+
     /// Whether a command has to wait for the outcome of a WATCH, because it ends the watch.
     ///
     /// No key can change between a WATCH and an EXEC that directly follows it in one batch. Such a WATCH is taken out of the batch here.
@@ -103,10 +121,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// The same shortcut for the open round. Returns whether it applies. In cluster mode it does not, because
     /// the watched keys take part in the slot check.
     fn withdraw_watches_from_round(&mut self, command: &Command) -> bool {
-        if self.session.checks_slots
-            || !self.batch_takes_replies()
-            || !self.round_takes(command, self.options())
-        {
+        if self.is_in_cluster() || !self.batch_takes_replies() || !self.round_takes(command, self.options()) {
             return false;
         }
         let Some(round) = self.pipeline.open_round_mut() else { return false };

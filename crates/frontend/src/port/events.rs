@@ -5,7 +5,7 @@
 //! which endpoints listen, so a new leader or shard needs no subscription, and nothing is sent without a
 //! listener. Delivery is at most once, as for pub/sub.
 
-use crate::client::{Client, Flag, monitor};
+use crate::client::{Flag, monitor};
 use crate::port::{Port, ServerContext};
 use bytes::Bytes;
 use kvorum_keyspace::Effect;
@@ -75,7 +75,8 @@ impl Port {
 
     /// Sends lines to these monitors.
     pub(crate) fn notify_monitors(&self, lines: &[u8]) {
-        if !self.is_endpoint() {
+        // The event below reaches the monitors of this server's endpoint too.
+        if !self.role.is_endpoint() {
             self.notify_own_monitors(lines);
         }
         if self.server.has_endpoint_monitors() {
@@ -85,23 +86,7 @@ impl Port {
         }
     }
 
-    /// Adds a monitor. At an endpoint, its next reply waits until the other servers know of it.
-    pub(crate) fn add_monitor(&self, client: &Arc<Client>) {
-        self.monitors.enter(client);
-        if self.is_endpoint() {
-            self.announce_monitors();
-            client.has_unannounced.set(true);
-        }
-    }
-
-    pub(crate) fn remove_monitor(&self, client: &Client) {
-        self.monitors.leave(client);
-        if self.is_endpoint() && client.monitors.is_on() {
-            self.announce_monitors();
-        }
-    }
-
-    fn announce_monitors(&self) {
+    pub(super) fn announce_monitors(&self) {
         let events = &self.server.events;
         let _in_order = events.announcing.lock();
         let has_monitors = !self.monitors.is_empty();

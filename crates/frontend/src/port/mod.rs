@@ -13,6 +13,7 @@ mod notify;
 pub(crate) mod outcome;
 pub(crate) mod pause;
 pub(crate) mod presence;
+pub(crate) mod role;
 pub(crate) mod routers;
 mod saves;
 mod server;
@@ -30,21 +31,21 @@ use crate::limits::admission::{Capacity, ConnectionLimits, Refusal, Rules};
 use crate::limits::throttle::Throttle;
 use crate::port::backend::Backend;
 use crate::port::pause::Pause;
+use crate::port::role::PortRole;
 use crate::port::saves::Saves;
-use crate::port::upstream::Upstream;
 use crate::stats::PortStats;
 use crate::stats::costs::PortCosts;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
-use kvorum_cluster::{BASE_LEVEL, Feature, FeatureLevel, Mode, ShownRole};
+use kvorum_cluster::{Feature, FeatureLevel, Mode, ShownRole};
 use kvorum_config::{OutputLimit, Settings};
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Effect, Flags, slot_of};
 use kvorum_node::{ChangeListener, Node, Publication, Shard};
 use parking_lot::Mutex;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tracing::warn;
 
@@ -64,10 +65,7 @@ pub fn redis_version(level: u16) -> &'static str {
 pub(crate) struct Port {
     /// The TCP port.
     pub(crate) number: u16,
-    /// Whether it is the Sentinel port.
-    pub(crate) is_sentinel: bool,
-    is_endpoint: bool,
-    upstream: OnceLock<Arc<dyn Upstream>>,
+    pub(crate) role: PortRole,
     /// The server's peer port, which clients see as the cluster bus port.
     pub(crate) peer_port: u16,
     /// 40 hex digits that identify the port from its opening to its closing.
@@ -106,9 +104,7 @@ impl Port {
     pub(crate) fn new(number: u16, peer_port: u16, server_hex: String, server: Arc<ServerContext>) -> Port {
         Port {
             number,
-            is_sentinel: false,
-            is_endpoint: false,
-            upstream: OnceLock::new(),
+            role: PortRole::Data,
             peer_port,
             run_id: random_hex(),
             importer_seen: Mutex::default(),
@@ -132,7 +128,7 @@ impl Port {
         }
     }
 
-    /// The endpoint of a server or proxy. Its number is 0 if it has no TCP listener.
+    /// The endpoint of a server. Its number is 0 if it has no TCP listener.
     pub(crate) fn endpoint(
         number: u16,
         peer_port: u16,
@@ -140,12 +136,7 @@ impl Port {
         server: Arc<ServerContext>,
     ) -> Port {
         let clients = Clients::of_port(number, Arc::clone(&server.client_ids), true);
-        Port { is_endpoint: true, clients, ..Port::new(number, peer_port, server_hex, server) }
-    }
-
-    /// Whether it is the endpoint, which has no replica and serves all shards as one Redis.
-    pub(crate) fn is_endpoint(&self) -> bool {
-        self.is_endpoint
+        Port { role: PortRole::Endpoint, clients, ..Port::new(number, peer_port, server_hex, server) }
     }
 
     /// Whether this endpoint has a listener, or has had a client.
@@ -156,21 +147,9 @@ impl Port {
             || self.clients.len() > 0
     }
 
-    /// The cluster behind the port, if this process is a proxy.
-    #[inline]
-    pub(crate) fn upstream(&self) -> Option<&dyn Upstream> {
-        self.upstream.get().map(Arc::as_ref)
-    }
-
-    pub(crate) fn set_upstream(&self, upstream: Arc<dyn Upstream>) {
-        self.upstream.get_or_init(|| upstream);
-    }
-
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
     pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
-        // Libraries give no name on the Sentinel port, so only the address tells a leak there.
-        let rules = Rules { spares_trusted: !self.is_sentinel, ..Rules::of(&self.settings) };
-        self.admit_by(&rules, address, now)
+        self.admit_by(&self.admission_rules(), address, now)
     }
 
     /// Whether `protected-mode` admits only local clients.
@@ -215,18 +194,11 @@ impl Port {
 
     /// An admitted connection has ended.
     pub(crate) fn leave(&self, client: &Client) {
-        if let Some(upstream) = self.upstream() {
-            upstream.leave(client);
-        }
+        self.role.release(client);
         self.clients.leave(client);
         self.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
         self.limits.leave(client.peer.ip(), &client.name());
         self.server.allowance.return_file();
-    }
-
-    /// Selects the subscribers that this port reports.
-    pub(crate) fn count_scope(&self) -> CountScope {
-        if self.is_endpoint() { CountScope::Endpoint } else { CountScope::DataPort(self.number) }
     }
 
     /// `tracking-table-max-keys`.
@@ -352,18 +324,6 @@ impl PortContext<'_> {
         self.layout().map_or(Mode::Cluster, |(mode, _)| mode)
     }
 
-    /// The mode in INFO and HELLO. An endpoint must not turn a plain client into a cluster client.
-    pub(crate) fn shown_mode(&self) -> Mode {
-        if self.port.is_endpoint() { Mode::Standalone } else { self.mode() }
-    }
-
-    /// The feature level of the cluster. While it is unknown, this is the lowest one possible, because clients
-    /// choose their commands by the version that they saw when they connected.
-    pub(crate) fn level(&self) -> u16 {
-        let lowest = if self.port.upstream().is_some() { Feature::Sessions.level() } else { BASE_LEVEL };
-        self.replica.map_or(lowest, |replica| replica.view().topology.level.max(lowest))
-    }
-
     /// Number of databases.
     pub(crate) fn databases(&self) -> u16 {
         self.layout().map_or(1, |(_, databases)| databases)
@@ -396,7 +356,7 @@ impl PortContext<'_> {
 
     /// Whether clients see this replica as the master of its shard.
     pub(crate) fn is_master(&self) -> bool {
-        let Some(replica) = self.replica.filter(|_| !self.port.is_endpoint()) else { return true };
+        let Some(replica) = self.shown_replica() else { return true };
         matches!(replica.view().shown_role(replica.id()), Some(ShownRole::Master(_)))
     }
 }

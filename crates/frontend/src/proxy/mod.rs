@@ -35,6 +35,7 @@ use crate::connection::endpoint_listener::EndpointListener;
 use crate::connection::listener;
 use crate::limits::allowance::{Resources, Shares};
 use crate::port::backend::vacancy::PortBackend;
+use crate::port::role::PortRole;
 use crate::port::state::PortState;
 use crate::port::{Port, client_memory, random_hex};
 use crate::serve::ServeError;
@@ -102,6 +103,7 @@ impl Proxy {
         server.client_ids.start_proxy();
 
         let mut port = Port::endpoint(config.clients.endpoint_port, 0, random_hex(), Arc::clone(&server));
+        port.role = PortRole::Proxy(OnceLock::new());
         port.tracking = Tracking::new(&pool);
         let endpoint = Arc::new(PortState::new(port, None));
         server.all_ports.set_endpoint(&endpoint);
@@ -117,7 +119,7 @@ impl Proxy {
         });
         let upstream = Arc::new(ClusterUpstream::new(&shared));
         endpoint.set_routers(upstream.clone());
-        endpoint.port.set_upstream(upstream);
+        endpoint.port.role.set_upstream(upstream);
 
         let (tcp, unix) = open_listeners(&server.settings.start)?;
         let (stop, stopped) = watch::channel(());

@@ -17,6 +17,7 @@ use crate::connection::relay::{self, LeaderRelay};
 use crate::executor::forwarded::run_forwarded;
 use crate::link::NodeLinks;
 use crate::port::backend::vacancy::PortBackend;
+use crate::port::role::PortRole;
 use crate::port::state::{OpenPorts, PortState};
 use crate::port::{CommandSet, Port, ServerContext, outbox_limit};
 use crate::sentinel::{self, SentinelPort};
@@ -232,7 +233,7 @@ fn open_sentinel(node: &Node, server: &Arc<ServerContext>) -> Result<Option<Sent
     let peer_port = node.config().base_port + PEER_PORT_OFFSET;
     let id = node.server().server_hex;
     let mut port = Port::new(address.port(), peer_port, id, Arc::clone(server));
-    port.is_sentinel = true;
+    port.role = PortRole::Sentinel;
     node.announce_sentinel(announced.unwrap_or(address.port()));
     info!(%address, "serving clients on the Sentinel port");
     Ok(Some(sentinel::open(listener, port, announced, node.clone())))

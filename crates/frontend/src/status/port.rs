@@ -39,12 +39,12 @@ impl PortStatus {
 
     /// Whether it is the Sentinel port.
     pub fn is_sentinel(&self) -> bool {
-        self.port.is_sentinel
+        self.port.role.is_sentinel()
     }
 
     /// Whether it is the endpoint.
     pub fn is_endpoint(&self) -> bool {
-        self.port.is_endpoint()
+        self.port.role.is_endpoint()
     }
 
     /// The number of open connections.

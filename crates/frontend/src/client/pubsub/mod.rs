@@ -126,9 +126,10 @@ impl Channels {
     }
 
     fn announce(&self, kind: Kind, name: &Bytes, client: &Client) {
-        if client.is_endpoint || self.shares_data_ports.load(Ordering::Relaxed) {
-            self.announcements.record(Some((kind, name)), client.is_endpoint);
-            client.has_unannounced.set(self.spans_servers(client.is_endpoint));
+        let at_endpoint = client.is_endpoint;
+        if at_endpoint || self.shares_data_ports.load(Ordering::Relaxed) {
+            self.announcements.record(Some((kind, name)), at_endpoint);
+            client.has_unannounced.set(self.spans_servers(at_endpoint));
         }
     }
 

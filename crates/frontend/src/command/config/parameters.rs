@@ -173,11 +173,9 @@ fn with_properties<T>(context: PortContext<'_>, read: impl FnOnce(PortProperties
         ShownRole::Slave { master, .. } => Addressing::Announced.replica(&view.topology, master.id),
         ShownRole::Master(_) => None,
     });
-    let replicas = context.replica.and_then(|replica| {
-        let topology = &replica.view().topology;
-        let first = topology.shards.first().filter(|_| context.port.is_endpoint());
-        Some(first.or_else(|| Some(topology.replica(replica.id())?.0))?.replicas.len())
-    });
+    let replicas = context
+        .replica
+        .and_then(|replica| Some(context.shown_shard(&replica.view().topology)?.replicas.len()));
     read(PortProperties {
         settings: &context.port.settings,
         number: context.port.number,

@@ -97,7 +97,7 @@ pub(in crate::command) fn standalone_only(call: Call<'_>) -> Answer {
 }
 
 /// Forwards any command. After a failover, it is repeated only if it has no effects.
-pub(super) fn forward_as_is(call: &Call<'_>, slot: Option<Slot>) -> Answer {
+pub(in crate::command) fn forward_as_is(call: &Call<'_>, slot: Option<Slot>) -> Answer {
     let flags = call.command.flags;
     let has_effects = flags.has(Flags::WRITE) || flags.has(Flags::ADMIN) && !flags.has(Flags::INSPECTS);
     forward(call, slot, if has_effects { Retry::Never } else { Retry::Always })

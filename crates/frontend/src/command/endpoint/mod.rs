@@ -3,7 +3,6 @@
 //! A command's row states its [`Scope`]. Commands that involve other servers return a
 //! [remote](super::DeferredReply::remote) reply.
 
-pub(super) mod base_port;
 pub(super) mod info;
 pub(super) mod leaders;
 pub(crate) mod servers;

@@ -181,7 +181,7 @@ fn run_on_ports(
         let context = open.context(replica.as_deref());
         let shard = replica.as_ref().and_then(|it| Some(it.view().topology.replica(it.id())?.0.id));
         let id = match (shard, ports) {
-            _ if context.port.is_endpoint() => PortId::Endpoint(server.peers.me()),
+            _ if context.port.role.is_endpoint() => PortId::Endpoint(server.peers.me()),
             (Some(shard), Ports::All) => PortId::Shard(shard),
             (Some(shard), Ports::EndpointAndLeaders) if context.is_master() => PortId::Shard(shard),
             _ => continue,

@@ -4,7 +4,6 @@
 //! caller keeps its [`Timing`].
 
 mod checkpoint;
-mod select;
 #[cfg(test)]
 mod tests;
 
@@ -15,16 +14,17 @@ use crate::addressing::Addressing;
 use crate::auth::login;
 use crate::client::Client;
 use crate::client::watches::Watches;
+use crate::command::role::Role;
 use crate::command::script_debug::{self, Debugging};
 use crate::command::{self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers};
 use crate::executor::ReadTracker;
-use crate::limits::admission::Rules;
 use crate::port::pause::WriteFilter;
+use crate::port::upstream::RunContext;
 use crate::port::{Port, PortContext};
 use crate::route::LOADING;
 use crate::stats::clock;
 use kvorum_cluster::ShardId;
-use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
+use kvorum_endpoint::round::CROSS_SLOT;
 use kvorum_endpoint::{BatchOptions, Caller};
 use kvorum_keyspace::command::Table;
 use kvorum_keyspace::{Args, Command, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink};
@@ -42,8 +42,8 @@ const ANONYMOUS_ADMIN: Error =
 const MONITOR_ON_KEYSPACE: Error = Error::new("ERR Replica can't interact with the keyspace");
 
 /// The state of one client.
-#[derive(Debug)]
 pub(crate) struct Session {
+    pub(crate) role: Role,
     /// The server addresses that the client sees.
     pub(crate) addressing: Addressing,
     /// Whether the client gave the password, or connected while none was required.
@@ -52,12 +52,8 @@ pub(crate) struct Session {
     pub(crate) penalty: Duration,
     /// The current request is a transaction that writes. The replies to its other commands become part of its entry.
     pub(crate) replies_are_logged: bool,
-    /// The current request is EXEC.
-    pub(super) is_in_exec: bool,
-    /// Its replica is a former leader, which forwards its commands.
-    pub(crate) is_forwarded: bool,
-    /// It belongs to the endpoint, in cluster mode.
-    pub(crate) checks_slots: bool,
+    /// Whether the current request is EXEC, and what its transaction contains.
+    pub(super) run_context: RunContext,
     /// Its last SELECT has failed.
     pub(super) has_rejected_select: bool,
     /// The shards that it has written over links, in ascending order.
@@ -78,7 +74,7 @@ pub(crate) struct Session {
     pub(crate) debugging: Debugging,
     /// Takes over the socket after [`Next::Close`].
     pub(crate) transfer: Option<Transfer>,
-    pub(crate) proxy: super::proxied::ProxyState,
+    pub(super) proxy: super::for_proxy::ProxyConnection,
     pub(crate) client: Arc<Client>,
 }
 
@@ -154,13 +150,12 @@ impl Session {
     /// The session of a newly accepted connection.
     pub(crate) fn new(client: Arc<Client>, port: &Port) -> Session {
         Session {
+            role: Role::new(port, &client),
             addressing: Addressing::of(&port.settings, client.peer),
             authenticated: login::begin(&port.server.users, &client),
             penalty: Duration::ZERO,
             replies_are_logged: false,
-            is_in_exec: false,
-            is_forwarded: false,
-            checks_slots: false,
+            run_context: RunContext::Request,
             written_shards: Vec::new(),
             replies: Replies::On,
             refused: false,
@@ -178,9 +173,8 @@ impl Session {
         }
     }
 
-    /// Whether it is a cluster client that reached the endpoint through a base port without a replica.
-    pub(crate) fn is_at_base_port(&self) -> bool {
-        self.checks_slots && self.client.uses_base_port.is_on()
+    pub(super) fn is_in_exec(&self) -> bool {
+        self.run_context != RunContext::Request
     }
 
     /// Whether the client wants no reply to the current request.
@@ -297,16 +291,7 @@ impl Session {
                 DEBUG_NOT_ALLOWED
             }
             Ok(()) if context == Context::Queue && command.flags.has(Flags::NO_MULTI) => NOT_INSIDE_MULTI,
-            // Redisson probes with keys of its own, and groups its keys by slot only after CROSSSLOT.
-            Ok(())
-                if self.checks_slots
-                    && self
-                        .client
-                        .if_restricted(|_| crosses_slots(command, args, context == Context::Queue))
-                        == Some(true) =>
-            {
-                CROSS_SLOT
-            }
+            Ok(()) if self.role.rejects_slots_first(&self.client, command, args, context) => CROSS_SLOT,
             Ok(()) => match self.permit(top, args, context, port) {
                 Ok(()) => return Ok(command),
                 Err(error) => error,
@@ -405,23 +390,21 @@ impl Session {
                 Err(error) => Action::Refuse { command: Some(command), error },
             },
             Run::Server(_) | Run::Container => {
-                let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order(port)
-                    || self.needs_checkpoint(command)
-                    || command::endpoint::base_port::is_forwarded(self, command);
+                let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order()
+                    || self.needs_checkpoint(command);
                 Action::Serve {
                     command,
-                    timing: if waits { Timing::InOrder } else { command::timing(command, args, port) },
+                    timing: if waits { Timing::InOrder } else { self.role.timing(command, args) },
                 }
             }
         }
     }
 
     /// Whether a command that waits for EXEC must run after the replies to all earlier requests.
-    fn queues_in_order(&self, port: &Port) -> bool {
+    fn queues_in_order(&self) -> bool {
         let queued = self.multi.iter().flat_map(|multi| &multi.commands);
         let mut served = queued.filter(|(command, _)| !command.flags.has(Flags::PUBLISHES));
-        self.is_at_base_port()
-            || served.any(|(command, _)| command::timing(command, &[], port) != Timing::AtOnce)
+        served.any(|(command, _)| self.role.timing(command, &[]) != Timing::AtOnce)
     }
 
     /// Whether this is the EXEC of a transaction that changes the session.
@@ -485,7 +468,7 @@ impl Session {
         out: &mut RespSink,
     ) -> Next {
         let answer = command::run(Call { session: self, command, args, context, out });
-        self.is_in_exec = false;
+        self.run_context = RunContext::Request;
         self.extend_caching(command);
         match answer {
             Ok(next) => next,
@@ -508,11 +491,7 @@ impl Session {
         if self.penalty >= login::LONGEST_PAUSE {
             return Err(WRONG_PASSWORD);
         }
-        let is_admitted = match port.upstream() {
-            Some(_) => self.proxy.is_verified(user, password) && login::log_in_verified(users, client, user),
-            None => login::log_in(users, client, user, Some(password)),
-        };
-        if !is_admitted {
+        if !self.role.log_in(users, client, user, password) {
             port.stats.denials[Reason::Auth as usize].fetch_add(1, Ordering::Relaxed);
             self.penalty +=
                 login::fail(users, (user, command), client.peer.ip(), client.describe(clock::now()));
@@ -545,8 +524,7 @@ impl Session {
     }
 
     pub(crate) fn set_name(&mut self, name: &[u8], port: &Port) -> Result<(), Error> {
-        let is_proxied = port.is_endpoint() && self.client.is_remote.is_on();
-        let rules = if is_proxied { Rules::untrusted(&port.settings) } else { Rules::of(&port.settings) };
+        let rules = port.naming_rules(&self.client);
         let address = self.client.peer.ip();
         let named = port.limits.rename(&rules, port.capacity(), address, (&self.client.name(), name));
         if let Err(refusal) = named {

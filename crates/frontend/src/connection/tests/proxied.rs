@@ -3,6 +3,7 @@
 use super::*;
 use crate::client::Client as Peer;
 use crate::connection::listener::DENIED;
+use crate::port::role::PortRole;
 use crate::port::upstream::{ListenChange, RunContext, Upstream};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -56,9 +57,9 @@ impl Upstream for Discovered {
 
 #[tokio::test(start_paused = true)]
 async fn protected_mode_applies_once_the_cluster_turns_out_to_have_no_password() {
-    let server = Server::start(None).await;
+    let server = Server::on(Port { role: PortRole::Proxy(Default::default()), ..port() }, None).await;
     let port = &server.shared.port;
-    port.set_upstream(Arc::new(Discovered));
+    port.role.set_upstream(Arc::new(Discovered));
     port.settings.protected_mode.set(true);
     port.server.users.await_cluster();
     let mut local = server.client().await;

@@ -37,7 +37,7 @@ pub(crate) async fn query_local_clients(server: &ServerContext, query: &ClientQu
     // First, because the query may close the connections of the proxies.
     let mut lines = server.proxies.ask(query).await;
     for open in server.all_ports.open() {
-        let is_shared = server.channels.spans_servers(open.port().is_endpoint());
+        let is_shared = server.channels.spans_servers(open.port().role.is_endpoint());
         let clients = open.port().clients.all().into_iter();
         if is_shared {
             lines.extend(query.run(clients));

@@ -3,16 +3,17 @@
 //! Most are forwarded to a server. Those that also change the session, such as AUTH and SUBSCRIBE, take two
 //! steps: [`Session::prepare`] waits for the server, and then the usual handler runs here.
 
-use super::connection::HelloOptions;
-use super::session::Session;
-use super::{Answer, Call, DeferredReply, is_upstream, pubsub, reply};
+use super::Role;
 use crate::acl::{DEFAULT, Hash};
-use crate::client::proxies::ProxyHandle;
+use crate::client::Client;
 use crate::client::pubsub::Kind;
+use crate::command::connection::HelloOptions;
+use crate::command::session::Session;
+use crate::command::{Answer, DeferredReply, is_upstream, pubsub, reply, service};
 use crate::port::Port;
 use crate::port::upstream::{ListenChange, RunContext, Upstream};
-use kvorum_keyspace::{ArgVec, Args, Command, Flags, Outcome, Sink};
-use kvorum_node::MessageId;
+use futures::future::BoxFuture;
+use kvorum_keyspace::{ArgVec, Args, Command, Error, Flags, Outcome, Sink};
 use std::sync::Arc;
 
 /// Further passwords in the same transaction count as wrong.
@@ -20,7 +21,7 @@ const MAX_LOGINS: usize = 8;
 
 /// What a proxy does for a command apart from running or forwarding it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ProxyRole {
+pub(crate) enum ProxyStep {
     Auth,
     Hello,
     Monitor,
@@ -31,32 +32,32 @@ pub(crate) enum ProxyRole {
     Rejected,
 }
 
-pub(crate) fn proxy_role(command: &Command) -> Option<ProxyRole> {
-    super::service(command)?.proxy_role
+pub(crate) fn proxy_step(command: &Command) -> Option<ProxyStep> {
+    service(command)?.proxy_step
 }
 
-/// The part of a session that concerns proxies.
-#[derive(Debug, Default)]
-pub(crate) struct ProxyState {
-    /// In a proxy: the client has published since its last command that involved a server.
+/// The state of a proxy's client.
+pub(crate) struct ProxyRole {
+    pub(crate) upstream: Arc<dyn Upstream>,
+    /// Whether the servers run in cluster mode, as of this turn.
+    pub(crate) is_sharded: bool,
+    /// The client has published since its last command that involved a server.
     pub(crate) has_published: bool,
-    /// In a proxy: where the current command runs.
-    pub(super) context: RunContext,
-    /// In a proxy: the users and passwords of the current request that a server has accepted.
+    /// Resolves when a server has the last message of the client's scripts and transactions.
+    pub(crate) last_message: Option<BoxFuture<'static, Result<usize, Error>>>,
+    /// The users and passwords of the current request that a server has accepted.
     verified: Vec<(Vec<u8>, Hash)>,
-    /// On a server: the questions for the proxy behind this connection.
-    pub(super) questions: Option<Arc<ProxyHandle>>,
-    /// On a server: the proxy's connection was checked against the limits for untrusted addresses.
-    pub(super) has_passed_limits: bool,
-    /// On a server: the ID of the proxy's next message.
-    pub(super) next_message: Option<MessageId>,
 }
 
-impl ProxyState {
-    pub(super) fn take_message_id(&mut self) -> Option<MessageId> {
-        let id = self.next_message?;
-        self.next_message = Some(MessageId { sequence: id.sequence + 1, ..id });
-        Some(id)
+impl ProxyRole {
+    pub(super) fn new(upstream: Arc<dyn Upstream>) -> ProxyRole {
+        ProxyRole {
+            upstream,
+            is_sharded: false,
+            has_published: false,
+            last_message: None,
+            verified: Vec::new(),
+        }
     }
 
     pub(super) fn is_verified(&self, user: &[u8], password: &[u8]) -> bool {
@@ -65,12 +66,12 @@ impl ProxyState {
 }
 
 /// Whether a proxy sends this command to a server with KVORUM RUN.
-pub(super) fn is_forwarded(command: &Command) -> bool {
+pub(in crate::command) fn is_forwarded(command: &Command) -> bool {
     is_upstream(command) && !command.flags.has(Flags::PUBLISHES) && !is_prepared(command)
 }
 
 fn is_prepared(command: &Command) -> bool {
-    !matches!(proxy_role(command), None | Some(ProxyRole::Ping | ProxyRole::Rejected))
+    !matches!(proxy_step(command), None | Some(ProxyStep::Ping | ProxyStep::Rejected))
 }
 
 /// Whether [`run`] replaces the command's handler in a proxy.
@@ -79,10 +80,16 @@ pub(super) fn is_remote(command: &Command) -> bool {
 }
 
 /// Publishes a message or forwards a command.
-pub(super) fn run(upstream: &dyn Upstream, Call { session, command, args, .. }: Call<'_>) -> Answer {
+pub(super) fn run(
+    proxy: &mut ProxyRole,
+    client: &Arc<Client>,
+    command: &'static Command,
+    args: Args<'_>,
+    context: RunContext,
+) -> Answer {
     if command.flags.has(Flags::PUBLISHES) {
-        session.proxy.has_published = true;
-        let receivers = upstream.publish(&session.client, pubsub::publication(command, args));
+        proxy.has_published = true;
+        let receivers = proxy.upstream.publish(client, pubsub::publication(command, args));
         let counted = async move {
             let receivers = receivers.await;
             reply(move |out| match receivers {
@@ -92,8 +99,8 @@ pub(super) fn run(upstream: &dyn Upstream, Call { session, command, args, .. }: 
         };
         return DeferredReply { is_publication: true, ..DeferredReply::new(counted) }.answer();
     }
-    let client = Arc::clone(&session.client);
-    let running = upstream.run(&client, command, args, session.proxy.context);
+    let client = Arc::clone(client);
+    let running = proxy.upstream.run(&client, command, args, context);
     DeferredReply::remote(async move {
         // The command may delete the client's own user.
         client.spare();
@@ -123,19 +130,16 @@ impl Session {
 
     /// A subscriber's PING is answered after the messages that were published before it.
     fn is_flush(&self, command: &Command) -> bool {
-        self.client.is_subscriber() && proxy_role(command) == Some(ProxyRole::Ping)
+        self.client.is_subscriber() && proxy_step(command) == Some(ProxyStep::Ping)
     }
 
     /// Does the server's part of a command, or of the commands that EXEC is about to run.
     pub(crate) async fn prepare(
         &mut self,
-        upstream: &dyn Upstream,
         port: &Port,
         command: &'static Command,
         args: Args<'_>,
     ) -> Outcome {
-        self.proxy.context = RunContext::Request;
-        self.proxy.verified = Vec::new();
         let commands: Vec<(&Command, ArgVec<'_>)> = match &self.multi {
             Some(multi) if command.flags.has(Flags::RUNS_TRANSACTION) => {
                 let queued = multi.commands.iter().filter(|(queued, _)| !multi.failed && is_prepared(queued));
@@ -143,37 +147,41 @@ impl Session {
             }
             _ => vec![(command, args.iter().copied().collect())],
         };
-        let mut logins = Vec::new();
-        for (command, args) in &commands {
-            logins.extend(credentials(command, args, port));
-            if let Some(change) = self.listen_change(command, args) {
-                upstream.listen(&self.client, change).await?;
-            }
+        let changes: Vec<_> =
+            commands.iter().filter_map(|(command, args)| self.listen_change(command, args)).collect();
+        let logins: Vec<_> = commands
+            .iter()
+            .filter_map(|(command, args)| credentials(command, args, port))
+            .take(MAX_LOGINS)
+            .collect();
+        let Role::Proxy(proxy) = &mut self.role else { return Ok(()) };
+        proxy.verified = Vec::new();
+        for change in changes {
+            proxy.upstream.listen(&self.client, change).await?;
         }
-        logins.truncate(MAX_LOGINS);
         for (user, password) in logins {
-            if upstream.verify(user, password).await? {
-                self.proxy.verified.push((user.to_vec(), Hash::of(password)));
+            if proxy.upstream.verify(user, password).await? {
+                proxy.verified.push((user.to_vec(), Hash::of(password)));
             }
         }
         Ok(())
     }
 
     fn listen_change(&self, command: &Command, args: Args<'_>) -> Option<ListenChange> {
-        let kind = match proxy_role(command)? {
+        let kind = match proxy_step(command)? {
             // EXEC rejects SSUBSCRIBE.
-            ProxyRole::Subscription(Kind::Sharded)
+            ProxyStep::Subscription(Kind::Sharded)
                 if self.multi.is_some() && command.flags.has(Flags::SUBSCRIBES) =>
             {
                 return None;
             }
             // The subscription ends only once the transaction has run.
-            ProxyRole::Subscription(_) if self.is_tentative() && !command.flags.has(Flags::SUBSCRIBES) => {
+            ProxyStep::Subscription(_) if self.is_tentative() && !command.flags.has(Flags::SUBSCRIBES) => {
                 return None;
             }
-            ProxyRole::Subscription(kind) => kind,
-            ProxyRole::Monitor => return Some(ListenChange::Monitor),
-            ProxyRole::Reset => return Some(ListenChange::Reset),
+            ProxyStep::Subscription(kind) => kind,
+            ProxyStep::Monitor => return Some(ListenChange::Monitor),
+            ProxyStep::Reset => return Some(ListenChange::Reset),
             _ => return self.is_flush(command).then_some(ListenChange::Flush),
         };
         let names = args[1..].iter().map(|name| name.to_vec()).collect();
@@ -186,10 +194,10 @@ impl Session {
 
 /// The user and password that AUTH or HELLO will try.
 fn credentials<'a>(command: &Command, args: Args<'a>, port: &Port) -> Option<(&'a [u8], &'a [u8])> {
-    match (proxy_role(command)?, args) {
-        (ProxyRole::Auth, [_, password]) if port.server.users.needs_login() => Some((DEFAULT, password)),
-        (ProxyRole::Auth, [_, user, password]) => Some((user, password)),
-        (ProxyRole::Hello, _) => HelloOptions::parse(args).ok()?.login,
+    match (proxy_step(command)?, args) {
+        (ProxyStep::Auth, [_, password]) if port.server.users.needs_login() => Some((DEFAULT, password)),
+        (ProxyStep::Auth, [_, user, password]) => Some((user, password)),
+        (ProxyStep::Hello, _) => HelloOptions::parse(args).ok()?.login,
         _ => None,
     }
 }

@@ -14,7 +14,7 @@ const IDLE_SPREAD_MS: u64 = 1000;
 /// How a connection relates to the leader. It never returns to `Unbound`, so a client that has used the
 /// leader never reads from a follower.
 #[derive(Debug)]
-pub(super) enum LeaderAffinity {
+pub(crate) enum LeaderAffinity {
     /// The client connected to a follower, or follows redirects.
     Unbound,
     /// The client expects the leader, and this replica is the leader.
@@ -24,20 +24,20 @@ pub(super) enum LeaderAffinity {
 }
 
 impl LeaderAffinity {
-    pub(super) fn new(expects_leader: bool) -> LeaderAffinity {
+    pub(crate) fn new(expects_leader: bool) -> LeaderAffinity {
         if expects_leader { LeaderAffinity::Local } else { LeaderAffinity::Unbound }
     }
 
-    pub(super) fn expects_leader(&self) -> bool {
+    pub(crate) fn expects_leader(&self) -> bool {
         !matches!(self, LeaderAffinity::Unbound)
     }
 
-    pub(super) fn is_forwarding(&self) -> bool {
+    pub(crate) fn is_forwarding(&self) -> bool {
         matches!(self, LeaderAffinity::Forwarding { .. })
     }
 
     /// Records the replica's role. `was_leader` tells whether it led about the time the client connected.
-    pub(super) fn record_role(&mut self, is_leader: bool, was_leader: impl FnOnce() -> bool) {
+    pub(crate) fn record_role(&mut self, is_leader: bool, was_leader: impl FnOnce() -> bool) {
         if is_leader {
             *self = LeaderAffinity::Local;
         } else if !self.is_forwarding() && (self.expects_leader() || was_leader()) {
@@ -46,7 +46,7 @@ impl LeaderAffinity {
     }
 
     /// Restarts the timer of an idle forwarded client, or stops that of a busy one.
-    pub(super) fn reset_idle_timer(&mut self, is_idle: bool, client_id: u64) {
+    pub(crate) fn reset_idle_timer(&mut self, is_idle: bool, client_id: u64) {
         if let LeaderAffinity::Forwarding { idle_timer } = self {
             let timeout = IDLE_TIMEOUT + Duration::from_millis(client_id % IDLE_SPREAD_MS);
             *idle_timer = is_idle.then(|| Box::pin(tokio::time::sleep(timeout)));
@@ -54,7 +54,7 @@ impl LeaderAffinity {
     }
 
     /// Returns `true` once when the idle timer expires.
-    pub(super) fn poll_idle_timeout(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn poll_idle_timeout(&mut self, cx: &mut Context<'_>) -> bool {
         let LeaderAffinity::Forwarding { idle_timer } = self else { return false };
         idle_timer.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some()
     }

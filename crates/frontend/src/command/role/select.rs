@@ -1,6 +1,7 @@
 //! Keeps a client that has ignored a rejected SELECT from flushing the database that it is still in.
 
-use super::Session;
+use super::Role;
+use crate::command::session::Session;
 use crate::port::Port;
 use kvorum_keyspace::command::integer;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome};
@@ -15,7 +16,9 @@ impl Session {
     #[cold]
     pub(crate) fn reject_select(&mut self, args: Args<'_>, port: &Port) {
         let client = &self.client;
-        if !port.is_endpoint() || args.get(1).and_then(|db| integer(db).ok()) == Some(client.db().into()) {
+        if matches!(self.role, Role::DataPort(_))
+            || args.get(1).and_then(|db| integer(db).ok()) == Some(client.db().into())
+        {
             return;
         }
         self.has_rejected_select = true;
@@ -25,9 +28,9 @@ impl Session {
         let address = format!("addr={} user=", client.peer);
         let description = [address.as_bytes(), client.login().name(), b" name=", &client.name()].concat();
         if port.server.rejected_selects.record(&description)
-            && let Some(upstream) = port.upstream()
+            && let Role::Proxy(proxy) = &self.role
         {
-            upstream.report_select(client, &description);
+            proxy.upstream.report_select(client, &description);
         }
     }
 

@@ -8,16 +8,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether [`complete_admission`](Self::complete_admission) is due. Other ports do not wait for the users, and
     /// leave the check to the session.
     #[inline]
-    pub(super) fn awaits_admission(&self) -> bool {
-        let port = &self.shared.port;
-        self.client.awaits_admission.is_on() && (port.is_endpoint() || port.upstream().is_some())
+    pub(in crate::connection) fn awaits_admission(&self) -> bool {
+        self.client.awaits_admission.is_on() && !matches!(self.session.role, Role::DataPort(_))
     }
 
     /// Waits for the users before the first request is decoded, because its size limits depend on whether a
     /// password is required. Returns false if the client was refused.
-    pub(super) async fn complete_admission(&mut self) -> bool {
+    pub(in crate::connection) async fn complete_admission(&mut self) -> bool {
         let port = Arc::clone(&self.shared.port);
-        let known = match port.upstream() {
+        let known = match self.upstream() {
             Some(upstream) => upstream.discovered().await,
             None => self.await_cluster(|_| !port.server.users.are_unknown()).await,
         };
@@ -31,7 +30,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return false;
         }
         self.client.awaits_admission.set(false);
-        self.follow_cluster();
+        self.refresh_view();
         self.session.authenticated =
             self.session.authenticated || login::begin(&port.server.users, &self.client);
         true

@@ -3,12 +3,18 @@
 //! Some clients note the role of each node when they connect, and send no write to a node that they know as a follower. They look again when
 //! the connection closes, or after a minute. A connection that writes here needs no such sign, and is spared.
 
-use super::*;
+use crate::client::Client;
+use crate::port::PortContext;
+use kvorum_cluster::Mode;
+use kvorum_keyspace::{Command, Flags};
+use kvorum_resp::Protocol;
+use std::sync::atomic::Ordering;
 
 /// What a client has reason to believe about the replica behind its connection.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Belief {
     /// It leads, or the client writes to it all the same.
+    #[default]
     Leads,
     /// The client has connected to a follower.
     Follows,
@@ -17,8 +23,8 @@ enum Belief {
 }
 
 /// The state of one connection.
-#[derive(Debug)]
-pub(super) struct Promotion {
+#[derive(Debug, Default)]
+pub(crate) struct Promotion {
     belief: Belief,
     /// The port's count of promotions when the belief arose.
     since: u64,
@@ -26,7 +32,7 @@ pub(super) struct Promotion {
 
 impl Promotion {
     /// The state of a new connection.
-    pub(super) fn new(context: PortContext<'_>) -> Promotion {
+    pub(crate) fn new(context: PortContext<'_>) -> Promotion {
         let since = context.port.promotions.load(Ordering::Acquire);
         let is_elected = || {
             context
@@ -40,7 +46,7 @@ impl Promotion {
     }
 
     /// A command that the session answers is about to run.
-    pub(super) fn serves(&mut self, command: &Command, context: PortContext<'_>) {
+    pub(crate) fn serves(&mut self, command: &Command, context: PortContext<'_>) {
         if command.flags.has(Flags::SHOWS_ROLE) {
             self.since = context.port.promotions.load(Ordering::Acquire);
             self.belief = if context.is_master() { Belief::Leads } else { Belief::WasTold };
@@ -49,7 +55,7 @@ impl Promotion {
 
     /// A command on data is run or held. Clients that remember roles send scripts to followers, too, so these prove nothing.
     #[inline]
-    pub(super) fn takes(&mut self, command: &Command) {
+    pub(crate) fn takes(&mut self, command: &Command) {
         if self.belief != Belief::Leads
             && command.is_write()
             && (self.belief == Belief::Follows || !command.is_scripting())
@@ -57,26 +63,26 @@ impl Promotion {
             self.belief = Belief::Leads;
         }
     }
-}
 
-impl<R: Backend, S: Socket> Connection<R, S> {
-    /// Whether the connection has to close now, because its replica has begun to lead.
-    pub(super) fn is_dismissed(&mut self) -> bool {
-        let port = &self.shared.port;
-        if self.promotion.belief == Belief::Leads
-            || port.promotions.load(Ordering::Acquire) == self.promotion.since
-        {
+    /// Whether the connection has to close between requests, because its replica has begun to lead.
+    #[inline]
+    pub(crate) fn is_due<'a>(&mut self, client: &Client, context: impl FnOnce() -> PortContext<'a>) -> bool {
+        if self.belief == Belief::Leads {
             return false;
         }
-        let listens = self.client.monitors.is_on()
-            || self.client.is_subscriber() && self.client.protocol() == Protocol::Resp2;
-        let is_harmed = context(&self.shared, &self.replica).mode() == Mode::Cluster
-            && !may_cache_roles(&self.client.profile().lib_name);
-        if listens || is_harmed || !port.settings.close_on_promotion.get() {
-            self.promotion.since = port.promotions.load(Ordering::Acquire);
+        let context = context();
+        let promotions = context.port.promotions.load(Ordering::Acquire);
+        if promotions == self.since {
             return false;
         }
-        !self.finishing && self.is_at_rest() && self.session.multi.is_none() && self.unsent() == 0
+        let listens =
+            client.monitors.is_on() || client.is_subscriber() && client.protocol() == Protocol::Resp2;
+        let is_harmed = context.mode() == Mode::Cluster && !may_cache_roles(&client.profile().lib_name);
+        let is_spared = listens || is_harmed || !context.port.settings.close_on_promotion.get();
+        if is_spared {
+            self.since = promotions;
+        }
+        !is_spared
     }
 }
 

@@ -1,0 +1,138 @@
+//! What a port is to its clients, and the facts about it that follow from that.
+//!
+//! Each connection takes its [`Role`](crate::command::role::Role) from its port.
+
+use super::backend::Backend;
+use super::pause::WriteFilter;
+use super::upstream::Upstream;
+use super::{Port, PortContext};
+use crate::client::Client;
+use crate::client::pubsub::counts::CountScope;
+use crate::limits::admission::Rules;
+use kvorum_cluster::{BASE_LEVEL, Feature, Mode, Shard, Topology, View};
+use kvorum_endpoint::Router;
+use std::sync::{Arc, OnceLock};
+
+#[derive(Debug)]
+pub(crate) enum PortRole {
+    /// One replica, which clients see as one node.
+    Data,
+    Sentinel,
+    /// All shards as one Redis, on a server.
+    Endpoint,
+    /// The same in a process without a node. The cluster behind it needs the port, so it is set afterwards.
+    Proxy(OnceLock<Arc<dyn Upstream>>),
+}
+
+impl PortRole {
+    /// Whether it is the endpoint of a server or proxy.
+    pub(crate) fn is_endpoint(&self) -> bool {
+        matches!(self, PortRole::Endpoint | PortRole::Proxy(_))
+    }
+
+    pub(crate) fn is_sentinel(&self) -> bool {
+        matches!(self, PortRole::Sentinel)
+    }
+
+    /// Must precede the first client of a proxy.
+    pub(crate) fn set_upstream(&self, upstream: Arc<dyn Upstream>) {
+        let is_set = matches!(self, PortRole::Proxy(cell) if cell.set(upstream).is_ok());
+        assert!(is_set, "only a proxy has an upstream, and only one");
+    }
+
+    /// Frees what a client that has left still holds on the servers.
+    pub(super) fn release(&self, client: &Client) {
+        if let PortRole::Proxy(cell) = self
+            && let Some(upstream) = cell.get()
+        {
+            upstream.leave(client);
+        }
+    }
+}
+
+impl Port {
+    /// Whether the admission of a new client has to wait for the cluster.
+    pub(crate) fn defers_admission(&self) -> bool {
+        matches!(self.role, PortRole::Proxy(_)) || self.server.users.are_unknown()
+    }
+
+    /// The limits for a new connection.
+    pub(super) fn admission_rules(&self) -> Rules {
+        // Libraries give no name on the Sentinel port, so only the address tells a leak there.
+        Rules { spares_trusted: !self.role.is_sentinel(), ..Rules::of(&self.settings) }
+    }
+
+    /// The limits for a client's name. A proxy's address must not lend its trust to the clients behind it.
+    pub(crate) fn naming_rules(&self, client: &Client) -> Rules {
+        let is_proxied = self.role.is_endpoint() && client.is_remote.is_on();
+        if is_proxied { Rules::untrusted(&self.settings) } else { Rules::of(&self.settings) }
+    }
+
+    /// Selects the subscribers that this port reports.
+    pub(crate) fn count_scope(&self) -> CountScope {
+        if self.role.is_endpoint() { CountScope::Endpoint } else { CountScope::DataPort(self.number) }
+    }
+
+    /// Adds a monitor. At an endpoint, its next reply waits until the other servers know of it.
+    pub(crate) fn add_monitor(&self, client: &Arc<Client>) {
+        self.monitors.enter(client);
+        if self.role.is_endpoint() {
+            self.announce_monitors();
+            client.has_unannounced.set(true);
+        }
+    }
+
+    pub(crate) fn remove_monitor(&self, client: &Client) {
+        self.monitors.leave(client);
+        if self.role.is_endpoint() && client.monitors.is_on() {
+            self.announce_monitors();
+        }
+    }
+}
+
+impl<'a> PortContext<'a> {
+    /// The replica that clients see as this node. An endpoint has a backend only for its view of the cluster.
+    pub(crate) fn shown_replica(&self) -> Option<&'a dyn Backend> {
+        self.replica.filter(|_| !self.port.role.is_endpoint())
+    }
+
+    /// The shard that a command about a single shard describes. At an endpoint, that is the first.
+    pub(crate) fn shown_shard<'t>(&self, topology: &'t Topology) -> Option<&'t Shard> {
+        match self.shown_replica() {
+            Some(replica) => Some(topology.replica(replica.id())?.0),
+            None => topology.shards.first(),
+        }
+    }
+
+    /// The mode in INFO and HELLO. An endpoint must not turn a plain client into a cluster client.
+    pub(crate) fn shown_mode(&self) -> Mode {
+        if self.port.role.is_endpoint() { Mode::Standalone } else { self.mode() }
+    }
+
+    /// The feature level of the cluster. While it is unknown, this is the lowest one possible, because clients
+    /// choose their commands by the version that they saw when they connected.
+    pub(crate) fn level(&self) -> u16 {
+        let is_proxy = matches!(self.port.role, PortRole::Proxy(_));
+        let lowest = if is_proxy { Feature::Sessions.level() } else { BASE_LEVEL };
+        self.replica.map_or(lowest, |replica| replica.view().topology.level.max(lowest))
+    }
+
+    /// The router whose links bring a client's invalidations. A data port gets them from its own replica.
+    pub(crate) fn invalidation_source(&self, client: &Client) -> Option<Router> {
+        self.port.role.is_endpoint().then(|| self.router(client))?
+    }
+
+    /// The cluster, if the clients of other servers can be named here. On a data port, their IDs are ambiguous.
+    pub(crate) fn view_of_peers(&self) -> Option<Arc<View>> {
+        self.replica.filter(|_| matches!(self.port.role, PortRole::Endpoint)).map(Backend::view)
+    }
+
+    /// Decides which requests CLIENT PAUSE WRITE holds on this port.
+    pub(crate) fn write_filter(&self) -> WriteFilter {
+        if !self.port.role.is_endpoint() {
+            return WriteFilter::of_replica(self.shard());
+        }
+        // An endpoint is paused only in standalone mode, which has one shard.
+        WriteFilter::of_endpoint(self.node.and_then(|node| node.shards_here().into_iter().next()))
+    }
+}
