@@ -1,5 +1,6 @@
 //! The connections of one port, for CLIENT LIST, CLIENT KILL and the like.
 
+pub(crate) mod auth;
 pub(crate) mod ids;
 pub(crate) mod leak;
 pub(crate) mod monitor;

@@ -1,7 +1,7 @@
 //! Replies that come later: a command that takes time is one function, which returns the future reply.
 
 use super::{Answer, Next};
-use crate::auth::Author;
+use crate::client::auth::Author;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_node::Node;

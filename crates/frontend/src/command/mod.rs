@@ -2,58 +2,41 @@
 //!
 //! A file has the rows of its commands and their functions. A row also says when its command runs: see [`Timing`].
 
-mod acl;
-mod attach;
+pub(crate) mod admin;
 mod client;
-mod client_list;
 mod cluster;
-mod config;
-mod connection;
-mod debug;
 mod deferred_reply;
+pub(crate) mod diagnostics;
 pub(crate) mod endpoint;
-mod failover;
-pub(crate) mod for_proxy;
-mod hotkeys;
-pub(crate) mod info;
-mod introspection;
-mod latency;
-mod link;
-mod memory;
-mod migrate;
-mod migration;
-mod modules;
-mod persistence;
+pub(crate) mod proxy_protocol;
 mod pubsub;
-mod replication;
 pub(crate) mod role;
-pub(crate) mod script_calls;
-pub(crate) mod script_debug;
-mod search;
+pub(crate) mod scripting;
 mod secrets;
-mod server;
 pub(crate) mod session;
-mod slots;
-mod slowlog;
-mod sync;
 #[cfg(test)]
 mod tests;
-mod tracking;
 mod transaction;
 
+pub(crate) use admin::sync::Export;
 pub(crate) use client::check_name;
-pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
+pub(crate) use client::tracking::restore_tracking;
 pub(crate) use deferred_reply::{DeferredReply, Reply, UNBLOCKED, reply};
+pub(crate) use diagnostics::debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use endpoint::is_upstream;
 pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use pubsub::not_for_subscribers;
 pub(crate) use role::proxy::{ProxyStep, proxy_step};
 pub(crate) use secrets::of_sentinel_set;
-pub(crate) use sync::Export;
-pub(crate) use tracking::restore_tracking;
 pub(crate) use transaction::{NOT_INSIDE_MULTI, Prepared};
 
-use crate::auth::Author;
+use self::admin::{acl, config, migrate, persistence, server, sync};
+use self::client::connection;
+use self::cluster::{failover, replication, search};
+use self::diagnostics::{debug, hotkeys, info, introspection, latency, memory, slowlog};
+use self::proxy_protocol::link;
+use self::scripting::script_debug;
+use crate::client::auth::Author;
 use crate::command::session::Session;
 use crate::executor::audit;
 use crate::port::PortContext;

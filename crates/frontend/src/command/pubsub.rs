@@ -2,10 +2,10 @@
 
 use super::session::Session;
 use super::{Answer, Call, DONE, ProxyStep, at_once, in_order, observing, serve};
-use crate::addressing::Addressing;
 use crate::client::pubsub::Kind;
 use crate::port::PortContext;
 use crate::route;
+use crate::route::addressing::Addressing;
 use bytes::Bytes;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{KeySpec, key, keys};

@@ -18,43 +18,27 @@
 //!
 //! Command semantics, routing and the client's settings belong to the keyspace, the `role` and the session.
 
-mod arrivals;
+pub(crate) mod accept;
 mod batch;
-mod blocking;
-mod caller;
-mod checkpoint;
-mod debugger;
-pub(crate) mod endpoint_listener;
-mod export;
-mod flow;
-mod hold;
-pub(crate) mod in_process;
-mod interleaved;
-pub(crate) mod listener;
-mod messages;
 mod pipeline;
-pub(crate) mod relay;
 mod request;
 mod role;
-mod round;
 mod rounds;
-pub(crate) mod socket;
-mod transaction;
-mod transfer;
-pub(crate) mod wire;
+pub(crate) mod takeover;
+pub(crate) mod transport;
 
 #[cfg(test)]
 mod tests;
 
-use self::arrivals::Arrivals;
+use self::accept::listener::{self, Registration};
+use self::batch::interleaved::Interleaved;
 use self::batch::{BatchOptions, Observer, Running, Work};
-use self::hold::Hold;
-use self::interleaved::Interleaved;
-use self::listener::Registration;
 use self::pipeline::{Deferred, Dispatched, Pipeline};
+use self::request::hold::Hold;
 use self::rounds::Uplink;
-use self::socket::Socket;
-use self::wire::Wire;
+use self::transport::arrivals::Arrivals;
+use self::transport::socket::Socket;
+use self::transport::wire::{self, Wire};
 use crate::client::{Client, Unblock};
 use crate::command::session::{Action, Session, Transfer};
 use crate::command::{DeferredReply, Next, Prepared, Timing};

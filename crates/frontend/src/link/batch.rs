@@ -5,7 +5,7 @@ use super::origin::Origin;
 use super::validate::{Checked, Rejection, Validator};
 use super::{Link, call};
 use crate::acl::User;
-use crate::auth::blocked::PermissionWatch;
+use crate::client::auth::blocked::PermissionWatch;
 use crate::client::tracking::TrackingFeed;
 use crate::command;
 use crate::executor::submission::InLinkTask;

@@ -1,7 +1,7 @@
 //! The registry of all ports of a server, and the memory that they use together.
 
 use crate::client::Flag;
-use crate::memory::report::MemoryReport;
+use crate::limits::memory::report::MemoryReport;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::PortState;
 use crate::port::{OpenPort, Port};

@@ -5,7 +5,7 @@
 //! that never reads its replies is disconnected before it harms others, and no client has to wait because of it.
 
 use crate::client::Client;
-use crate::memory::rejections::OomCause;
+use crate::limits::memory::rejections::OomCause;
 use crate::port::Port;
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -16,7 +16,7 @@ pub(crate) mod presence;
 pub(crate) mod role;
 pub(crate) mod routers;
 mod saves;
-mod server;
+pub(crate) mod server;
 pub(crate) mod state;
 pub(crate) mod upstream;
 

@@ -1,12 +1,12 @@
 //! The users that have authenticated at this proxy, and their rules.
 //!
-//! Contract: the port's [`Users`](crate::auth::Users) contain exactly the users with an [`Account`], without
+//! Contract: the port's [`Users`](crate::client::auth::Users) contain exactly the users with an [`Account`], without
 //! password hashes. While `default` has no account, it appears as a user that needs a password.
 
 use super::account::Account;
 use super::{Shared, follow};
 use crate::acl::{DEFAULT, to_text};
-use crate::auth::login;
+use crate::client::auth::login;
 use crate::port::Port;
 use kvorum_cluster::{StoredUser, StoredUsers};
 use kvorum_config::Password;

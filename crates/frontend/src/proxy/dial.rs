@@ -2,7 +2,7 @@
 
 use super::error::UpstreamError;
 use crate::client::monitor::OUTBOX_BYTES;
-use crate::command::for_proxy::{POLL_TIME, Status};
+use crate::command::proxy_protocol::for_proxy::{POLL_TIME, Status};
 use kvorum_cluster::Address;
 use kvorum_config::UpstreamTls;
 use kvorum_keyspace::Error;

@@ -9,7 +9,7 @@ use super::dial::{STEP_TIMEOUT, ServerConnection};
 use super::error::{RETRY_PAUSE, UpstreamError};
 use super::servers::Failures;
 use crate::acl::DEFAULT;
-use crate::command::for_proxy::{POLL_TIME, Status};
+use crate::command::proxy_protocol::for_proxy::{POLL_TIME, Status};
 use kvorum_cluster::Address;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -158,7 +158,11 @@ impl Follower {
             let is_home = account.followed.borrow().home == self.index;
             let clients = if is_home { account.clients.load(Ordering::Relaxed) } else { 0 };
             let question = connection.poll(&[answer.as_slice(), clients.to_string().as_bytes()]).await?;
-            answer = crate::command::for_proxy::answer(&account.shared.port, &account.name, &question);
+            answer = crate::command::proxy_protocol::for_proxy::answer(
+                &account.shared.port,
+                &account.name,
+                &question,
+            );
         }
         Ok(())
     }

@@ -2,8 +2,8 @@
 
 use super::Shared;
 use super::error::UpstreamError;
-use crate::status::ServerStatus;
-use crate::tls::{TlsSide, TlsStatus};
+use crate::port::server::tls::{TlsSide, TlsStatus};
+use crate::serve::status::ServerStatus;
 use futures::future::{BoxFuture, join_all};
 use kvorum_endpoint::ShardView;
 use kvorum_node::Metrics;

@@ -5,7 +5,7 @@
 
 use super::dial::{ReloadingDialer, ServerConnection};
 use super::error::UpstreamError;
-use crate::command::for_proxy::Status;
+use crate::command::proxy_protocol::for_proxy::Status;
 use crate::limits::allowance::Allowance;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -4,7 +4,7 @@ use super::Shared;
 use super::error::{Retries, UpstreamError};
 use super::subscriptions::Mirror;
 use crate::client::Client;
-use crate::command::for_proxy::{check_request, run_request};
+use crate::command::proxy_protocol::for_proxy::{check_request, run_request};
 use crate::executor::is_audited;
 use crate::port::routers::Routers;
 use crate::port::upstream::{ListenChange, RunContext, Upstream};

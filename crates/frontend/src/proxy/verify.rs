@@ -5,7 +5,7 @@
 
 use super::Shared;
 use super::error::{Retries, UpstreamError};
-use crate::command::for_proxy::Status;
+use crate::command::proxy_protocol::for_proxy::Status;
 use kvorum_config::Password;
 use std::sync::Arc;
 

@@ -5,13 +5,13 @@
 use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
 use crate::acl;
-use crate::addressing::Addressing;
-use crate::auth::Author;
 use crate::client::Client;
-use crate::connection::listener::Registration;
-use crate::connection::socket::Socket;
-use crate::connection::wire::Wire;
+use crate::client::auth::Author;
+use crate::connection::accept::listener::Registration;
+use crate::connection::transport::socket::Socket;
+use crate::connection::transport::wire::Wire;
 use crate::port::Port;
+use crate::route::addressing::Addressing;
 use crate::stats::{clock, count_error};
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ShardId};

@@ -4,7 +4,7 @@
 //! to listen on the same port as it does: the `listening_port` below.
 
 use super::scene::{Master, SentinelView};
-use crate::addressing::Addressing;
+use crate::route::addressing::Addressing;
 use kvorum_cluster::{Address, Server};
 use kvorum_node::Node;
 

@@ -2,7 +2,7 @@
 
 use super::connection::{self, SentinelState};
 use super::scene::Tunables;
-use crate::connection::listener::accept_until;
+use crate::connection::accept::listener::accept_until;
 use crate::port::Port;
 use kvorum_node::Node;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Reloads the TLS certificates and keys for clients and peers when their files change, and logs their expiry.
 
 use crate::port::ServerContext;
-use crate::tls::TlsSide;
+use crate::port::server::tls::TlsSide;
 use kvorum_config::TlsMode;
 use kvorum_tls::{CertificateState, CertificateStatus, PeerTls};
 use std::sync::Arc;

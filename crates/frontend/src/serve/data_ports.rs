@@ -8,12 +8,12 @@
 
 use super::ServeError;
 use crate::client::tracking::Tracking;
-use crate::connection::endpoint_listener::EndpointListener;
-use crate::connection::listener::{drain, listen, open_listener, sweep};
-use crate::connection::relay::LeaderRelay;
+use crate::connection::accept::endpoint_listener::EndpointListener;
+use crate::connection::accept::listener::{drain, listen, open_listener, sweep};
+use crate::connection::accept::relay::LeaderRelay;
 use crate::limits::allowance::Resources;
-use crate::memory::monitor::MemoryMonitor;
-use crate::memory::process;
+use crate::limits::memory::monitor::MemoryMonitor;
+use crate::limits::memory::process;
 use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::{OpenPorts, PortState};

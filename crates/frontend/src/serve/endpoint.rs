@@ -4,9 +4,9 @@
 
 use super::ServeError;
 use crate::client::tracking::Tracking;
-use crate::connection::endpoint_listener::{EndpointListener, open_unix};
-use crate::connection::listener::open_listener;
-use crate::connection::relay::LeaderRelay;
+use crate::connection::accept::endpoint_listener::{EndpointListener, open_unix};
+use crate::connection::accept::listener::open_listener;
+use crate::connection::accept::relay::LeaderRelay;
 use crate::link::NodeLinks;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::routers::ThreadRouters;

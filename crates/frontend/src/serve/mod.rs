@@ -6,25 +6,26 @@ pub(crate) mod endpoint;
 pub(crate) mod offer;
 mod presence;
 pub(crate) mod reload;
+pub(crate) mod status;
 
 use self::data_ports::{DataPorts, resources};
 use self::reload::LiveSettings;
 use crate::acl::Catalog;
-use crate::auth::login;
+use crate::client::auth::login;
 use crate::command;
-use crate::connection::listener::open_listener;
-use crate::connection::relay::{self, LeaderRelay};
+use crate::connection::accept::listener::open_listener;
+use crate::connection::accept::relay::{self, LeaderRelay};
 use crate::executor::forwarded::run_forwarded;
 use crate::link::NodeLinks;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::role::PortRole;
+use crate::port::server::shutdown::Control;
 use crate::port::state::{OpenPorts, PortState};
 use crate::port::{CommandSet, Port, ServerContext, outbox_limit};
 use crate::sentinel::{self, SentinelPort};
-use crate::shutdown::Control;
+use crate::serve::status::ServerStatus;
 use crate::stats::CommandIndex;
 use crate::stats::clock::process_start;
-use crate::status::ServerStatus;
 use futures::future::BoxFuture;
 use kvorum_config::PEER_PORT_OFFSET;
 use kvorum_node::Node;
@@ -39,7 +40,7 @@ use tracing::{info, warn};
 pub(crate) static COMMANDS: LazyLock<CommandSet> = LazyLock::new(|| CommandSet {
     acl: Catalog::new(command::table(), sentinel::table()),
     stats: CommandIndex::new(command::table()),
-    run_for_script: command::script_calls::serve,
+    run_for_script: command::scripting::script_calls::serve,
 });
 
 /// Why clients cannot be served.

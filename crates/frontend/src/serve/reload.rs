@@ -5,15 +5,15 @@
 use super::COMMANDS;
 use super::offer::offer;
 use crate::acl::file::AclFile;
-use crate::auth::{self, Users};
 use crate::client::Flag;
+use crate::client::auth::{self, Users};
 use crate::client::pubsub::Channels;
 use crate::limits::allowance::Allowance;
 use crate::port::all_ports::AllPorts;
+use crate::port::server::shutdown::Control;
+use crate::port::server::tls::{ClientTls, TlsStatus};
 use crate::port::{ClusterConfig, ServerContext};
-use crate::shutdown::Control;
 use crate::stats::rejected_select::RejectedSelects;
-use crate::tls::{ClientTls, TlsStatus};
 use kvorum_config::{Config, ConfigError, LogLevel, Reloaded, Settings};
 use kvorum_node::{MemoryPool, Node};
 use kvorum_tls::PeerTls;

@@ -15,7 +15,7 @@ pub(crate) mod rejected_select;
 pub(crate) mod slowlog;
 mod unknown;
 
-use crate::memory::rejections::{OomRejections, is_over_data_limit, without_abort};
+use crate::limits::memory::rejections::{OomRejections, is_over_data_limit, without_abort};
 use crate::stats::errors::ErrorCounts;
 use crate::stats::histogram::{Distribution, Histogram};
 use crate::stats::keyspace::KeyspaceCounts;

@@ -15,9 +15,9 @@ pub mod simulation;
 use crate::port::backend::admin::{RaftStatus, ReplicaAdmin, Saver};
 use crate::port::backend::{Backend, Failure};
 use crate::port::outcome::BatchOutcome;
+use crate::port::server::shutdown::Control;
 use crate::port::{Port, ServerContext};
 use crate::serve::reload::LiveSettings;
-use crate::shutdown::Control;
 use crate::stats::keyspace::KeyspaceStats;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -459,7 +459,7 @@ impl ReplicaAdmin for Scripted {
         std::future::ready(Ok(())).boxed()
     }
 
-    fn user_store(&self) -> crate::auth::change::UserStore {
+    fn user_store(&self) -> crate::client::auth::change::UserStore {
         Box::new(|_| std::future::ready(Ok(())).boxed())
     }
 }

@@ -19,7 +19,8 @@ const REPLICATION: &str = "crates/raft/ crates/node/ crates/cluster/ crates/prot
 const CLIENTS: &str = "crates/frontend/ crates/endpoint/ crates/resp/ crates/tls/";
 const SERVER: &str =
     "crates/server/ crates/config/ crates/platform/ crates/node/src/admin/ crates/node/src/node/";
-const MONITORING: &str = "crates/monitoring/ crates/node/src/health/ crates/frontend/src/stat \
+const MONITORING: &str = "crates/monitoring/ crates/node/src/health/ crates/frontend/src/stats/ \
+    crates/frontend/src/serve/status/ \
     crates/node/src/memory/ crates/node/src/local/capacity.rs crates/node/src/membership/divergence/ \
     crates/node/src/membership/log_watcher.rs";
 const BACKUP: &str = "crates/backup/ crates/node/src/admin/ crates/node/src/node/ crates/node/src/shard/copy.rs \
@@ -28,7 +29,7 @@ const PEERS: &str = "crates/raft/src/transport/ crates/node/src/peer/ crates/nod
     crates/node/src/membership/announce.rs";
 const IMPORT: &str = "crates/transfer/ crates/progress/ tests/transfer/";
 const MEMORY: &str = "crates/allocator/ crates/global-allocator/ crates/keyspace/ crates/value/ crates/cluster/ \
-    crates/node/ crates/config/src/memory/ crates/frontend/src/memory/";
+    crates/node/ crates/config/src/memory/ crates/frontend/src/limits/memory/";
 const SIMULATOR: &str = "jepsen/ tests/sim/ tests/corpus/ tools/bugs/";
 const PYTHON: &str = "tests/compat/redis_py tests/compat/waiting.py tests/compat/programs/";
 const RUNBOOKS: &str =

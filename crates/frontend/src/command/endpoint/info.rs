@@ -4,8 +4,8 @@
 //! at most [`REFRESH_TIME`], and uses the cached values of a server that is slower.
 
 use super::servers::{Broadcast, PortReplies, READ_TIMEOUT, status};
-use crate::command::info::{self, SIZE_UNITS, human};
-use crate::command::memory::ratio;
+use crate::command::diagnostics::info::{self, SIZE_UNITS, human};
+use crate::command::diagnostics::memory::ratio;
 use crate::command::{Answer, Call, DeferredReply, reply};
 use crate::stats::info_cache::{InfoCache, PortId};
 use futures::future::join_all;

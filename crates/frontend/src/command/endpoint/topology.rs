@@ -3,8 +3,8 @@
 //! The replies need no server, so a proxy gives them itself. They never change during a failover.
 
 use super::display_name;
-use crate::addressing::Addressing;
 use crate::command::{Answer, Call, DONE, cluster};
+use crate::route::addressing::Addressing;
 use kvorum_cluster::{Address, Mode, describe};
 use kvorum_config::EndpointTopology;
 use kvorum_keyspace::{Error, Outcome, SLOTS, Sink};

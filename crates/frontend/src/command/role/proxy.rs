@@ -7,7 +7,7 @@ use super::Role;
 use crate::acl::{DEFAULT, Hash};
 use crate::client::Client;
 use crate::client::pubsub::Kind;
-use crate::command::connection::HelloOptions;
+use crate::command::client::connection::HelloOptions;
 use crate::command::session::Session;
 use crate::command::{Answer, DeferredReply, is_upstream, pubsub, reply, service};
 use crate::port::Port;

@@ -5,7 +5,7 @@
 
 use super::{Replies, Session};
 use crate::acl::Login;
-use crate::auth::login;
+use crate::client::auth::login;
 use crate::client::pubsub::Kind;
 use crate::client::tracking::Wishes;
 use crate::client::{Client, Flag, Profile};

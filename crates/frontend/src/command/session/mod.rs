@@ -10,18 +10,18 @@ mod tests;
 use self::checkpoint::Checkpoint;
 use super::transaction::{WATCH_INSIDE, uses_data};
 use crate::acl::{self, Context, Denial, Denied, Reason};
-use crate::addressing::Addressing;
-use crate::auth::login;
 use crate::client::Client;
+use crate::client::auth::login;
 use crate::client::watches::Watches;
 use crate::command::role::Role;
-use crate::command::script_debug::{self, Debugging};
+use crate::command::scripting::script_debug::{self, Debugging};
 use crate::command::{self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers};
 use crate::executor::ReadTracker;
 use crate::port::pause::WriteFilter;
 use crate::port::upstream::RunContext;
 use crate::port::{Port, PortContext};
 use crate::route::LOADING;
+use crate::route::addressing::Addressing;
 use crate::stats::clock;
 use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::CROSS_SLOT;
@@ -74,7 +74,7 @@ pub(crate) struct Session {
     pub(crate) debugging: Debugging,
     /// Takes over the socket after [`Next::Close`].
     pub(crate) transfer: Option<Transfer>,
-    pub(super) proxy: super::for_proxy::ProxyConnection,
+    pub(super) proxy: super::proxy_protocol::for_proxy::ProxyConnection,
     pub(crate) client: Arc<Client>,
 }
 
@@ -261,7 +261,8 @@ impl Session {
         }
         let context = if self.multi.is_some() { Context::Queue } else { Context::Request };
         let unknown = |error| Action::Refuse { command: None, error };
-        let top = table.lookup(args[0]).ok_or_else(|| unknown(super::modules::unknown_command(args)))?;
+        let top =
+            table.lookup(args[0]).ok_or_else(|| unknown(super::admin::modules::unknown_command(args)))?;
         let command = top.resolve(args).or_else(|error| {
             // For Redis, DEBUG is one command. It is checked and queued whatever its first argument is.
             if context == Context::Queue && top.flags.has(Flags::PROTECTED) {

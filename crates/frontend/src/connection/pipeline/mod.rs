@@ -18,9 +18,9 @@
 #[cfg(test)]
 mod tests;
 
+use super::batch::interleaved::Interleaved;
 use super::batch::{BatchOptions, Observer, Open, Running, Work};
-use super::interleaved::Interleaved;
-use super::round::Round;
+use super::rounds::round::Round;
 use crate::command::DeferredReply;
 use crate::executor::CommandRuns;
 use crate::port::outcome::BatchOutcome;

@@ -1,7 +1,7 @@
 //! Completes the admission of a client that has connected to an endpoint before the cluster's users were known.
 
 use super::*;
-use crate::auth::login;
+use crate::client::auth::login;
 use kvorum_keyspace::Error;
 
 impl<R: Backend, S: Socket> Connection<R, S> {

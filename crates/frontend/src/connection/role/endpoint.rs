@@ -6,7 +6,7 @@
 use super::*;
 use crate::command::role::EndpointRole;
 use crate::command::{ProxyStep, lookup, needs_cluster, proxy_step};
-use crate::connection::hold::HOLD_INTERVAL;
+use crate::connection::request::hold::HOLD_INTERVAL;
 use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::{CROSS_SLOT, check_queued, crosses_slots};
 use kvorum_keyspace::Error;

@@ -1,7 +1,7 @@
 //! Connections to a server that does not know the cluster's users yet.
 
 use super::*;
-use crate::connection::listener::DENIED;
+use crate::connection::accept::listener::DENIED;
 use kvorum_cluster::StoredUsers;
 
 async fn restarted_endpoint() -> Server {

@@ -15,8 +15,8 @@ mod promotion;
 mod proxied;
 mod tracking;
 
-use crate::connection::listener::{check_admission, listen};
-use crate::connection::wire::GOODBYE_TIMEOUT;
+use crate::connection::accept::listener::{check_admission, listen};
+use crate::connection::transport::wire::GOODBYE_TIMEOUT;
 use crate::port::Port;
 use crate::port::state::PortState;
 use crate::testing::{Scripted, Step, port};
@@ -594,7 +594,7 @@ async fn connections_outlive_the_listening_socket() {
     client.expect("+PONG\r\n").await;
     server.shared.port.moves.close_listener.notify_one();
     server.shared.port.moves.listener_closed.notified().await;
-    let _stand_in = super::listener::open_listener(server.address).unwrap();
+    let _stand_in = super::accept::listener::open_listener(server.address).unwrap();
     client.send("PING\r\n").await;
     client.expect("+PONG\r\n").await;
 }

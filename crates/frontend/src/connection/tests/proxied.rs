@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::client::Client as Peer;
-use crate::connection::listener::DENIED;
+use crate::connection::accept::listener::DENIED;
 use crate::port::role::PortRole;
 use crate::port::upstream::{ListenChange, RunContext, Upstream};
 use bytes::Bytes;

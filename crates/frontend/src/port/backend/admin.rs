@@ -1,6 +1,6 @@
 //! The operations on a replica that are off the data path: INFO, CONFIG, SAVE, WAIT, FAILOVER and the like.
 
-use crate::auth::change::UserStore;
+use crate::client::auth::change::UserStore;
 use crate::stats::keyspace::KeyspaceStats;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, SettingValues};

@@ -2,7 +2,7 @@
 
 use super::admin::{RaftStatus, ReplicaAdmin, Saver};
 use super::{Backend, Failure, own};
-use crate::auth::change::{UserStore, store_of};
+use crate::client::auth::change::{UserStore, store_of};
 use crate::port::moves::await_owners;
 use crate::port::outcome::BatchOutcome;
 use crate::route;

@@ -6,7 +6,7 @@
 use super::admin::{RaftStatus, ReplicaAdmin, Saver};
 use super::node::{NodeBackend, next_view};
 use super::{Backend, Failure};
-use crate::auth::change::{UserStore, store_of};
+use crate::client::auth::change::{UserStore, store_of};
 use crate::port::outcome::BatchOutcome;
 use crate::port::state::PortState;
 use crate::stats::keyspace::KeyspaceStats;

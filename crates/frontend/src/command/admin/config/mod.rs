@@ -1,0 +1,134 @@
+//! CONFIG: the settings of the server.
+
+pub(in crate::command) mod parameters;
+
+use self::parameters::ClusterChanges;
+use crate::acl::UserMap;
+use crate::client::auth::Author;
+use crate::client::auth::change::{Scope, change, set_password};
+use crate::command::endpoint::error_of;
+use crate::command::endpoint::servers::{self, Broadcast, Ports};
+use crate::command::{Answer, Call, DONE, DeferredReply, Next, help, in_order, observing, reply, serve};
+use crate::stats::keyspace::KeyspaceCounts;
+use kvorum_cluster::NOTIFY_EVENTS;
+use kvorum_config::{EventClasses, RewriteScope};
+use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_resp::RespSink;
+use std::sync::Arc;
+
+pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Container)
+    .about("server", "2.0.0", "Reads and changes the configuration")
+    .subcommands(&[
+        serve("config|get", -3, &observing(get).on_server())
+            .flags("admin noscript loading stale inspects")
+            .usage("pattern:string [pattern:string ...]")
+            .about("server", "2.0.0", "Lists settings that match patterns"),
+        serve("config|set", -4, &in_order(set).in_parts(Ports::Endpoint, set_per_server, set_everywhere))
+            .secret(crate::command::secrets::of_config_set)
+            .flags("admin noscript loading stale")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .usage("parameter value [parameter value ...]")
+            .about("server", "2.0.0", "Changes settings"),
+        serve("config|resetstat", 2, &in_order(resetstat).on_servers(Ports::All, servers::change_all))
+            .flags("admin noscript loading stale")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .about("server", "2.0.0", "Resets the INFO statistics"),
+        serve("config|rewrite", 2, &in_order(rewrite).on_servers(Ports::Endpoint, servers::change_all))
+            .flags("admin noscript loading stale")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .about("server", "2.8.0", "Writes the settings to the configuration file"),
+        serve("config|help", 2, &in_order(help)).flags("loading stale").about(
+            "server",
+            "5.0.0",
+            "Describes the subcommands",
+        ),
+    ])];
+
+fn get(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    parameters::get(context, &args[2..], !session.replies_are_logged, out);
+    DONE
+}
+
+fn set(Call { session, command, args, context, out, .. }: Call<'_>) -> Answer {
+    let ClusterChanges { values, password } = parameters::set(context, &args[2..])?;
+    if let Some(node) = context.node {
+        node.set_data_memory(context.port.settings.server_memory.get().budget().data);
+    }
+    if values.is_empty() && password.is_none() {
+        out.ok();
+        return DONE;
+    }
+    let replica = context.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
+    let events = values.get(NOTIFY_EVENTS).map(|classes| EventClasses::of(classes.number()));
+    let changing = (!values.is_empty()).then(|| replica.admin().change_settings(values));
+    let server = Arc::clone(&context.port.server);
+    let store = replica.admin().user_store();
+    let author = Author::new(&session.client, command, args);
+    let changed = async move {
+        if let Some(changing) = changing {
+            changing.await.map_err(|why| Error::owned(format!("ERR CONFIG SET failed: {why}")))?;
+            // The next command may come before the ports have followed the topology.
+            events.into_iter().for_each(|events| server.settings.notify_keyspace_events.set(events));
+        }
+        if let Some(password) = password {
+            let edit = |users: &mut UserMap, now_ms| {
+                set_password(users, password.reveal(), now_ms);
+                Ok(())
+            };
+            change(&server.users, &store, Some(&author), Scope::Named(&[]), edit).await?;
+            server.settings.requirepass.set(password);
+        }
+        Ok(())
+    };
+    DeferredReply::of_change(async move {
+        let changed: Result<(), Error> = changed.await;
+        reply(move |out| match changed {
+            Ok(()) => out.ok(),
+            Err(error) => out.error(error.text()),
+        })
+    })
+    .answer()
+}
+
+/// CONFIG SET at an endpoint: first on this server and in the cluster, and then on the other servers.
+fn set_everywhere(call: Call<'_>) -> Answer {
+    let mut broadcast = Broadcast::new(&call);
+    // The other servers ignore these values, and one may be a password.
+    for pair in broadcast.args[2..].chunks_exact_mut(2).filter(|pair| !parameters::is_per_server(&pair[0])) {
+        pair[1].clear();
+    }
+    let mut own = RespSink::new(call.out.protocol());
+    let Next::Later(change) = set(Call { out: &mut own, ..call })? else {
+        return DeferredReply::remote(async { servers::status(broadcast.change_peers().await) }).answer();
+    };
+    let changing = async move {
+        change.reply.await(&mut own);
+        servers::status(match error_of(own.bytes()) {
+            Some(error) => Err(Error::owned(error)),
+            None => broadcast.change_peers().await,
+        })
+    };
+    DeferredReply::of_change(changing).answer()
+}
+
+fn set_per_server(call: Call<'_>) -> Answer {
+    let pairs = call.args[2..].chunks(2).filter(|pair| parameters::is_per_server(pair[0]));
+    let args: Vec<&[u8]> = call.args[..2].iter().chain(pairs.flatten()).copied().collect();
+    set(Call { args: &args, ..call })
+}
+
+fn resetstat(Call { context, out, .. }: Call<'_>) -> Answer {
+    let counts =
+        context.replica.map_or(KeyspaceCounts::default(), |replica| replica.admin().keyspace().counts);
+    context.port.stats.reset(counts);
+    context.port.limits.reset_counts();
+    context.port.costs.reset_slots();
+    out.ok();
+    DONE
+}
+
+fn rewrite(Call { context, out, .. }: Call<'_>) -> Answer {
+    parameters::rewrite(context, RewriteScope::Changed)?;
+    out.ok();
+    DONE
+}

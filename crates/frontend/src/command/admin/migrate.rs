@@ -1,0 +1,341 @@
+//! MIGRATE: sends keys to another server by RESTORE, and removes them here.
+//!
+//! Redis serves nobody meanwhile. Here other clients go on, so a key is removed only if it has not changed since it was read. A key that has
+//! changed is sent again. So no write is lost, and after any error a key is here, or there, or in both places.
+
+use crate::command::{Answer, Call, DeferredReply, in_order, integer, lookup, reply, serve};
+use crate::port::backend::{Failure, own};
+use crate::port::outcome::BatchOutcome;
+use crate::route::{self, Decision, Destination};
+use bytes::Bytes;
+use kvorum_cluster::ExpectedRole;
+use kvorum_keyspace::command::transaction::Transaction;
+use kvorum_keyspace::command::{Begin, Find, KeySpec, key};
+use kvorum_keyspace::{Args, Command, Error, Sink, Watched, fallback_payload};
+use kvorum_node::{Batch, Shard};
+use kvorum_resp::Protocol;
+use kvorum_resp::client::{Client, ClientLimits, Reply, ReplyHeader};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &in_order(migrate).on_standalone_leader())
+    .flags("write movablekeys callable")
+    .keys(&[
+        key(3, "RW access delete"),
+        KeySpec {
+            begin: Begin::Keyword { word: "KEYS", from: -2 },
+            find: Find::Range { last: -1, step: 1, limit: 0 },
+            access: "RW access delete incomplete",
+        },
+    ])
+    .keys_by(keys)
+    .categories("keyspace dangerous")
+    .tips("nondeterministic_output")
+    .secret(is_secret)
+    .usage("host port key destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]")
+    .about("generic", "2.6.0", "Moves keys to another server")];
+
+/// How often a key is sent that changes each time.
+const ATTEMPTS: usize = 5;
+
+/// Most bytes of the dumps that are held at a time, unless one key has more.
+const GROUP_BYTES: usize = 4 << 20;
+/// Most keys that are sent before their replies are read.
+const GROUP_KEYS: usize = 256;
+
+/// Maximum length of a reply from the target.
+const LINE_BYTES: usize = 4096;
+
+const NOT_CONNECTED: Error = Error::new("IOERR error or timeout connecting to the client");
+const NOT_WRITTEN: Error = Error::new("IOERR error or timeout writing to target instance");
+const NOT_READ: Error = Error::new("IOERR error or timeout reading to target instance");
+const CHANGING: Error =
+    Error::new("ERR a key changes all the time, and stays here; the target has an earlier value of it");
+
+/// The ends of the errors with which RESTORE rejects a format.
+const FORMAT_ERRORS: [&[u8]; 2] = [b"version or checksum are wrong", b"Bad data format"];
+
+/// The options before KEYS, each with its values, as ranges of the arguments. The last one may reach beyond them.
+fn options<'a>(args: Args<'a>) -> impl Iterator<Item = Range<usize>> + 'a {
+    let option = move |at: usize| match args.get(at)?.to_ascii_lowercase().as_slice() {
+        b"keys" => None,
+        b"auth" => Some(at..at + 2),
+        b"auth2" => Some(at..at + 3),
+        _ => Some(at..at + 1),
+    };
+    std::iter::successors(option(6), move |last| option(last.end))
+}
+
+/// The index of the word KEYS.
+fn keys_option(args: Args<'_>) -> Option<usize> {
+    Some(options(args).last().map_or(6, |last| last.end)).filter(|at| *at < args.len())
+}
+
+fn keys(args: Args<'_>) -> Range<usize> {
+    match keys_option(args) {
+        _ if args.len() < 4 => 0..0,
+        None => 3..4,
+        Some(at) if args[3].is_empty() => at + 1..args.len(),
+        Some(_) => 0..0,
+    }
+}
+
+fn is_secret(args: Args<'_>, index: usize) -> bool {
+    options(args).any(|option| option.start < index && index < option.end)
+}
+
+/// A parsed command.
+struct Migration {
+    shard: Shard,
+    db: u16,
+    host: String,
+    port: u16,
+    timeout: Duration,
+    /// AUTH and SELECT.
+    greeting: Vec<Vec<Bytes>>,
+    copies: bool,
+    replaces: bool,
+}
+
+fn migrate(Call { session, args, context, .. }: Call<'_>) -> Answer {
+    let (mut copies, mut replaces, mut login) = (false, false, None);
+    let owned = |args: &[&[u8]]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect::<Vec<_>>();
+    for option in options(args) {
+        match (args[option.start].to_ascii_lowercase().as_slice(), args.get(option.start + 1..option.end)) {
+            (b"copy", _) => copies = true,
+            (b"replace", _) => replaces = true,
+            (b"auth" | b"auth2", Some(credentials)) => {
+                login = Some(owned(&[&[b"AUTH".as_slice()], credentials].concat()))
+            }
+            _ => return Err(Error::SYNTAX),
+        }
+    }
+    if keys_option(args).is_some() && !args[3].is_empty() {
+        return Err(Error::new(
+            "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
+        ));
+    }
+    let (timeout_ms, _) = (integer(args[5])?, integer(args[4])?);
+    let keys: BTreeSet<Bytes> = owned(&args[keys(args)]).into_iter().collect();
+    let replica = context.replica.ok_or_else(|| Error::owned(route::NOT_SERVED.to_owned()))?;
+    let removal = [&[b"del".as_slice()], &args[self::keys(args)]].concat();
+    match route::decide(
+        &replica.view(),
+        replica.id(),
+        row("del"),
+        &removal,
+        ExpectedRole::Any,
+        session.addressing,
+    ) {
+        Decision::Run(Destination::Leader) => {}
+        Decision::Run(_) => return Err(Error::new(route::READ_ONLY)),
+        Decision::Hold => return Err(Error::new(route::CLUSTER_DOWN)),
+        Decision::Refused(text) => return Err(Error::owned(text)),
+    }
+    let migration = Migration {
+        shard: context.shard().ok_or(Error::new(route::CLUSTER_DOWN))?,
+        db: session.client.db(),
+        host: String::from_utf8_lossy(args[1]).into_owned(),
+        // Nothing listens on port 0.
+        port: integer(args[2]).ok().and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
+        timeout: Duration::from_millis(if timeout_ms > 0 { timeout_ms.unsigned_abs() } else { 1000 }),
+        greeting: login.into_iter().chain([owned(&[b"SELECT", args[4]])]).collect(),
+        copies,
+        replaces,
+    };
+    let outcome = async move {
+        // A transaction polls once, and then refuses the command.
+        tokio::task::yield_now().await;
+        let outcome = migration.run(keys.into_iter().collect()).await;
+        reply(move |out| match outcome {
+            Ok(true) => out.ok(),
+            Ok(false) => out.simple("NOKEY"),
+            Err(error) => out.error(error.text()),
+        })
+    };
+    DeferredReply::new(outcome).before_next().answer()
+}
+
+fn row(name: &str) -> &'static Command {
+    lookup(name.as_bytes()).expect("it is a command on data")
+}
+
+/// The replies to commands of this server.
+fn local_replies(outcome: Box<BatchOutcome>) -> Result<Vec<Reply>, Error> {
+    let mut bytes = Bytes::from(outcome.into_sink().take_counted().0);
+    let mut replies = Vec::new();
+    while let Some(reply) = Reply::decode_trusted(&mut bytes) {
+        if let Reply::Error(error) = reply {
+            return Err(Error::owned(error.to_string()));
+        }
+        replies.push(reply);
+    }
+    Ok(replies)
+}
+
+/// A key as it was read.
+struct Dumped {
+    watched: Watched,
+    /// Its dump and the milliseconds that it has left, 0 for no deadline; `None` when it is absent.
+    value: Option<(Bytes, i64)>,
+}
+
+impl Migration {
+    /// Returns whether any key exists.
+    async fn run(&self, mut keys: Vec<Bytes>) -> Result<bool, Error> {
+        let (mut target, mut refusal) = (None, None);
+        for attempt in 0..ATTEMPTS {
+            let (mut waiting, mut changed) = (keys.iter().peekable(), Vec::new());
+            while waiting.peek().is_some() {
+                let (mut group, mut bytes) = (Vec::new(), 0);
+                while let Some(key) = waiting.next_if(|_| bytes < GROUP_BYTES && group.len() < GROUP_KEYS) {
+                    let dumped = self.dump(key).await?;
+                    bytes += dumped.value.as_ref().map_or(0, |(dump, _)| dump.len());
+                    // A key that was sent and is gone now has to go there, too.
+                    group.extend((dumped.value.is_some() || attempt > 0).then_some(dumped));
+                }
+                if group.is_empty() {
+                    continue;
+                }
+                let target = match &mut target {
+                    Some(target) => target,
+                    none => none.insert(self.connect().await?),
+                };
+                let mut refusals =
+                    self.send(target, &mut group, self.replaces || attempt > 0).await?.into_iter();
+                group.retain(|_| {
+                    refusals.next().flatten().map(|error| _ = refusal.get_or_insert(error)).is_none()
+                });
+                if !self.copies {
+                    changed.extend(self.remove(group).await?);
+                }
+            }
+            keys = changed;
+        }
+        refusal.or((!keys.is_empty()).then_some(CHANGING)).map_or(Ok(target.is_some()), Err)
+    }
+
+    /// Returns the error of each key that the target has refused. Valkey 9 and feature level 2 get a second payload in their own format.
+    async fn send(
+        &self,
+        target: &mut Client,
+        group: &mut [Dumped],
+        replaces: bool,
+    ) -> Result<Vec<Option<Error>>, Error> {
+        let requests: Vec<_> = group.iter().map(|dumped| request(dumped, replaces)).collect();
+        let mut refusals = self.call(target, &requests).await?;
+        for (dumped, refusal) in group.iter_mut().zip(&mut refusals) {
+            let (Some((payload, _)), Some(error)) = (&mut dumped.value, &refusal) else { continue };
+            if !FORMAT_ERRORS.iter().any(|text| error.text().ends_with(text)) {
+                continue;
+            }
+            let refused = payload.clone();
+            let conversion = tokio::task::spawn_blocking(move || fallback_payload(&refused, rand::random()));
+            if let Ok(Some(fallback)) = conversion.await {
+                *payload = fallback.into();
+                *refusal = self.call(target, &[request(dumped, replaces)]).await?.pop().flatten();
+            }
+        }
+        Ok(refusals)
+    }
+
+    async fn dump(&self, key: &[u8]) -> Result<Dumped, Error> {
+        let (mut batch, mut out) = (Batch::new(), Box::new(BatchOutcome::new(Protocol::Resp2)));
+        for name in ["watch", "dump", "pttl"] {
+            batch.push(row(name), self.db, &[name.as_bytes(), key]);
+        }
+        let leaderless = || Error::new(route::CLUSTER_DOWN);
+        self.shard.read(&batch, &mut *out).await.map_err(|_| leaderless())?;
+        let watched = out.take_watched().pop();
+        let value = match &local_replies(out)?[..] {
+            [_, Reply::String(dump), Reply::Integer(-1)] => Some((dump.clone(), 0)),
+            [_, Reply::String(dump), Reply::Integer(left @ 0..)] => Some((dump.clone(), (*left).max(1))),
+            [_, _, _] => None,
+            _ => return Err(leaderless()),
+        };
+        Ok(Dumped { watched: watched.ok_or_else(leaderless)?, value })
+    }
+
+    /// Removes the keys that have not changed, and returns the others.
+    async fn remove(&self, mut group: Vec<Dumped>) -> Result<Vec<Bytes>, Error> {
+        group.retain(|dumped| dumped.value.is_some());
+        if group.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut batch = Batch::new();
+        for Dumped { watched, .. } in &group {
+            let mut transaction = Transaction::default();
+            transaction.watch(watched);
+            transaction.push(row("del"), self.db, &[b"del", &watched.key]);
+            let (command, args) = transaction.command();
+            batch.push(command, self.db, &args);
+        }
+        let outcome = self.shard.submit(batch, Box::new(BatchOutcome::new(Protocol::Resp2))).await;
+        let replies = local_replies(outcome.map(own).map_err(|error| match Failure::from(error) {
+            Failure::NotRun => Error::new(route::CLUSTER_DOWN),
+            Failure::Refused(text) => Error::owned(text.into_owned()),
+            // The target has the keys, so no error of this step is definite.
+            Failure::NotLeader(_) | Failure::Paused { .. } | Failure::Unknown => Error::new(route::UNKNOWN),
+        })?)?;
+        let changed = group.into_iter().zip(replies).filter(|(_, reply)| *reply == Reply::Null);
+        Ok(changed.map(|(dumped, _)| dumped.watched.key.into()).collect())
+    }
+
+    async fn connect(&self) -> Result<Client, Error> {
+        let dial = TcpStream::connect((self.host.as_str(), self.port));
+        let limits =
+            ClientLimits { reply_bytes: LINE_BYTES, line_bytes: LINE_BYTES, io_timeout: Some(self.timeout) };
+        let mut target =
+            Client::connect(dial, Some(self.timeout), limits).await.map_err(|_| NOT_CONNECTED)?;
+        self.call(&mut target, &self.greeting).await?.into_iter().flatten().next().map_or(Ok(target), Err)
+    }
+
+    /// Sends commands whose replies are one line each. Returns the error of each that the target has refused.
+    async fn call(&self, target: &mut Client, requests: &[Vec<Bytes>]) -> Result<Vec<Option<Error>>, Error> {
+        for request in requests {
+            target.queue(request);
+        }
+        target.flush().await.map_err(|_| NOT_WRITTEN)?;
+        let mut refusals = Vec::new();
+        for _ in requests {
+            refusals.push(match timeout(self.timeout, target.read_header()).await {
+                Ok(Ok(ReplyHeader::Simple | ReplyHeader::Integer(_))) => None,
+                Ok(Ok(ReplyHeader::Error(error))) => {
+                    Some(Error::quoting("ERR Target instance replied with error: ", error.as_bytes(), ""))
+                }
+                _ => return Err(NOT_READ),
+            });
+        }
+        Ok(refusals)
+    }
+}
+
+fn request(Dumped { watched, value }: &Dumped, replaces: bool) -> Vec<Bytes> {
+    let key = Bytes::copy_from_slice(&watched.key);
+    let Some((dump, left_ms)) = value else { return vec!["DEL".into(), key] };
+    ["RESTORE".into(), key, left_ms.to_string().into(), dump.clone()]
+        .into_iter()
+        .chain(replaces.then(|| "REPLACE".into()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_hidden_and_is_no_option() {
+        let found = |line: &str| {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            (keys(&args), (0..args.len()).filter(|index| is_secret(&args, *index)).collect::<Vec<_>>())
+        };
+        assert_eq!(found("MIGRATE h 1 k 0 9 COPY"), (3..4, vec![]));
+        assert_eq!(found("MIGRATE h 1 k 0 9 AUTH keys"), (3..4, vec![7]));
+        assert_eq!(found("MIGRATE h 1  0 9 AUTH2 u keys KEYS a keys auth b"), (10..14, vec![7, 8]));
+        assert_eq!(found("MIGRATE h 1 k 0 9 KEYS a").0, 0..0);
+        assert_eq!(found("MIGRATE h").0, 0..0);
+    }
+}

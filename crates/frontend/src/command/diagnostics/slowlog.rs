@@ -1,0 +1,135 @@
+//! SLOWLOG: the last slow commands of this port. An endpoint merges the logs of all ports and servers.
+
+use crate::command::endpoint::servers::{self, Broadcast, Ports};
+use crate::command::{Answer, Call, DONE, help, in_order, integer, serve};
+use crate::stats::slowlog::SlowLogEntry;
+use bytes::Bytes;
+use kvorum_keyspace::{Args, Command, Error, Run, Sink};
+use kvorum_resp::RespSink;
+use kvorum_resp::client::Reply;
+
+pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Container)
+    .flags("callable")
+    .about("server", "2.2.12", "Inspects the slow log")
+    .subcommands(&[
+        serve("slowlog|get", -2, &in_order(get).in_parts(Ports::All, get_with_times, merged))
+            .flags("admin loading stale inspects")
+            .tips("request_policy:all_nodes nondeterministic_output")
+            .usage("[count]")
+            .about("server", "2.2.12", "Lists recent slow commands"),
+        serve("slowlog|len", 2, &in_order(len).on_servers(Ports::All, total_len))
+            .flags("admin loading stale inspects")
+            .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
+            .about("server", "2.2.12", "Counts slow log entries"),
+        serve("slowlog|reset", 2, &in_order(reset).on_servers(Ports::All, servers::change_all))
+            .flags("admin loading stale")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .about("server", "2.2.12", "Clears the slow log"),
+        serve("slowlog|help", 2, &in_order(help)).flags("loading stale").about(
+            "server",
+            "6.2.0",
+            "Describes the subcommands",
+        ),
+    ])];
+
+/// Entries that SLOWLOG GET shows without a count.
+const SHOWN: usize = 10;
+
+fn len(Call { context, out, .. }: Call<'_>) -> Answer {
+    out.count(context.port.slowlog.len());
+    DONE
+}
+
+fn reset(Call { context, out, .. }: Call<'_>) -> Answer {
+    context.port.slowlog.reset();
+    out.ok();
+    DONE
+}
+
+fn parse_count(args: Args<'_>) -> Result<usize, Error> {
+    if args.len() > 3 {
+        return Err(Error::unknown_subcommand_or_arity("slowlog", args[1]));
+    }
+    const RANGE: Error = Error::new("ERR count should be greater than or equal to -1");
+    Ok(match args.get(2).map(|count| integer(count)) {
+        None => SHOWN,
+        Some(Ok(-1)) => usize::MAX,
+        Some(count) => usize::try_from(count.map_err(|_| RANGE)?).map_err(|_| RANGE)?,
+    })
+}
+
+fn get(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let entries = context.port.slowlog.newest(parse_count(args)?);
+    out.array(entries.len());
+    for entry in entries {
+        write_entry(entry.id, &entry, out);
+    }
+    DONE
+}
+
+fn write_entry(id: u64, entry: &SlowLogEntry, out: &mut RespSink) {
+    out.array(6);
+    out.int(id.cast_signed());
+    out.int(entry.at_s.cast_signed());
+    out.int(i64::try_from(entry.took.as_micros()).unwrap_or(i64::MAX));
+    out.array(entry.args.len());
+    entry.args.iter().for_each(|arg| out.bulk(arg));
+    out.bulk(entry.peer.to_string().as_bytes());
+    out.bulk(&entry.name);
+}
+
+/// A port's part of [`merged`]: its next ID, and its entries with their exact times in place of IDs.
+fn get_with_times(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let entries = context.port.slowlog.newest(parse_count(args)?);
+    out.array(2);
+    out.int(context.port.slowlog.added().cast_signed());
+    out.array(entries.len());
+    for entry in entries {
+        write_entry(entry.at_us, &entry, out);
+    }
+    DONE
+}
+
+fn decode(replies: Vec<Bytes>) -> impl Iterator<Item = Reply> {
+    replies.into_iter().filter_map(|mut reply| Reply::decode_trusted(&mut reply))
+}
+
+fn parse_entry(entry: &Reply) -> Option<SlowLogEntry> {
+    Some(SlowLogEntry {
+        id: 0,
+        at_us: entry.element(0).integer()?,
+        at_s: entry.element(1).integer()?,
+        took: std::time::Duration::from_micros(entry.element(2).integer()?),
+        args: entry.element(3).elements().iter().map(|arg| arg.bytes().to_vec()).collect(),
+        peer: entry.element(4).text().parse().ok()?,
+        name: entry.element(5).bytes().to_vec(),
+    })
+}
+
+/// Numbers the entries as one log would, because collectors find new ones by ID.
+fn merged(call: Call<'_>) -> Answer {
+    let count = parse_count(call.args)?.min(call.context.port.settings.slowlog_max_len());
+    Broadcast::new(&call).read(move |logs, out| {
+        let mut id: u64 = 0;
+        let mut entries = Vec::new();
+        for log in decode(logs) {
+            id = id.saturating_add(log.element(0).integer().unwrap_or(0));
+            entries.extend(log.element(1).elements().iter().filter_map(parse_entry));
+        }
+        entries.sort_by_key(|entry| std::cmp::Reverse(entry.at_us));
+        entries.truncate(count);
+        out.array(entries.len());
+        for entry in entries {
+            id = id.saturating_sub(1);
+            write_entry(id, &entry, out);
+        }
+    })
+}
+
+fn total_len(call: Call<'_>) -> Answer {
+    let max_len = call.context.port.settings.slowlog_max_len();
+    Broadcast::new(&call).read(move |lens, out| {
+        let total: usize = decode(lens).filter_map(|len| len.integer::<usize>()).sum();
+        out.count(total.min(max_len));
+    })
+}

@@ -1,0 +1,363 @@
+//! The commands with which a proxy follows a server and forwards server commands, and their encoding.
+//!
+//! - `KVORUM STATUS [digest [answer [clients]]]` replies with a digest, a [`Status`] in JSON, and a question about
+//!   the proxy's clients. Given the current digest it is a long poll, and an unchanged status is null. A
+//!   connection that passes an answer, which may be empty, receives questions. INFO counts `clients`.
+//! - `KVORUM RUN context protocol db client-id command...` replies with the encoded reply as a bulk string.
+//! - `KVORUM CHECK context command...` only checks the permissions, so that ACL LOG has the denial.
+//! - `KVORUM PUBLISHER token sequence` numbers the connection's next messages, starting at `sequence`.
+//!
+//! They need no ACL permission themselves, and grant none.
+
+use crate::acl::{Context, Hash};
+use crate::client::auth::Users;
+use crate::client::proxies::ProxyHandle;
+use crate::client::{Client, ids};
+use crate::command::session::{NO_AUTH, Session};
+use crate::command::{
+    Answer, Call, DONE, DeferredReply, Next, ProxyStep, in_order, integer, lookup, proxy_step, reply, role,
+    serve, transaction,
+};
+use crate::port::upstream::RunContext;
+use crate::port::{Port, PortContext};
+use crate::route::addressing::Addressing;
+use crate::stats::clock;
+use kvorum_cluster::{Mode, StoredUser};
+use kvorum_endpoint::ClusterView;
+use kvorum_keyspace::{Args, Command, Error, Sink};
+use kvorum_node::MessageId;
+use kvorum_node::Node;
+use kvorum_resp::{Protocol, RespSink};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// A long poll ends after this time, so that its reply is also a heartbeat.
+pub(crate) const POLL_TIME: Duration = Duration::from_millis(500);
+
+const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_slowlog";
+
+pub(in crate::command) const STATUS: Command = serve("kvorum|status", -2, &in_order(status))
+    .flags(FLAGS)
+    .usage("[digest [answer [clients]]]")
+    .about("connection", "7.4.0", "Reports the cluster's state to a proxy");
+pub(in crate::command) const RUN: Command = serve("kvorum|run", -7, &in_order(run))
+    .secret(|_, n| n > 6)
+    .flags(FLAGS)
+    .usage("context protocol db client command [arg [arg ...]]")
+    .about("connection", "7.4.0", "Runs a server command for a proxy's client");
+pub(in crate::command) const PUBLISHER: Command = serve("kvorum|publisher", 4, &in_order(publisher))
+    .flags(FLAGS)
+    .usage("token sequence")
+    .about("connection", "7.4.0", "Numbers the next messages of a proxy");
+pub(in crate::command) const CHECK: Command = serve("kvorum|check", -4, &in_order(check))
+    .secret(|_, n| n > 3)
+    .flags(FLAGS)
+    .usage("context command [arg [arg ...]]")
+    .about("connection", "7.4.0", "Checks the permissions of a proxy's client");
+pub(in crate::command) const REJECTED_SELECT: Command =
+    serve("kvorum|rejected-select", 3, &in_order(rejected_select)).flags(FLAGS).usage("client").about(
+        "connection",
+        "7.4.0",
+        "Reports a proxy's client whose SELECT was rejected",
+    );
+
+const NEEDS_SERVER: Error =
+    Error::new("ERR this command is not available through a proxy: connect to a server");
+const NO_CLUSTER: Error = Error::new("CLUSTERDOWN This server is starting or belongs to no cluster");
+
+/// What a server remembers about a connection from a proxy.
+#[derive(Debug, Default)]
+pub(in crate::command) struct ProxyConnection {
+    /// The questions for the proxy.
+    questions: Option<Arc<ProxyHandle>>,
+    /// It was checked against the limits for untrusted addresses.
+    has_passed_limits: bool,
+    next_message: Option<MessageId>,
+}
+
+impl ProxyConnection {
+    pub(in crate::command) fn take_message_id(&mut self) -> Option<MessageId> {
+        let id = self.next_message?;
+        self.next_message = Some(MessageId { sequence: id.sequence + 1, ..id });
+        Some(id)
+    }
+}
+
+/// What a server tells a proxy. Everything except `access` is public, like `/readyz`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) cluster_id: String,
+    pub(crate) server_id: String,
+    pub(crate) level: u16,
+    /// The version of the topology, which contains the users.
+    pub(crate) version: u64,
+    pub(crate) mode: Mode,
+    pub(crate) databases: u16,
+    pub(crate) needs_login: bool,
+    /// The server reaches no majority, or has left the cluster.
+    pub(crate) is_partitioned: bool,
+    /// A shard has had no leader for longer than an election takes.
+    pub(crate) lacks_leader: bool,
+    pub(crate) access: Option<Access>,
+}
+
+/// The part of a [`Status`] for authenticated connections.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Access {
+    pub(crate) view: ClusterView,
+    /// The connection's user, without password hashes.
+    pub(crate) user: StoredUser,
+}
+
+impl Status {
+    fn of(node: &Node, users: &Users, client: &Client, addressing: Addressing) -> Option<Status> {
+        // Users change before the view does, so the rules below are at least as new as its version.
+        let view = addressing.view(node.view().filter(|_| !users.are_unknown())?);
+        let topology = &view.topology;
+        let identity = node.server();
+        let is_member =
+            !node.is_removed() && identity.server_id.is_some_and(|id| topology.server(id).is_some());
+        let needs_login = users.needs_login();
+        let login = client.login();
+        let user = users.get(login.name()).filter(|_| login.proof.is_some() || !needs_login);
+        let mut serving = topology.shards.iter().filter(|shard| !shard.slots.is_empty());
+        Some(Status {
+            cluster_id: topology.cluster_id.clone(),
+            server_id: identity.server_hex,
+            level: topology.level,
+            version: topology.version,
+            mode: topology.mode,
+            databases: topology.databases,
+            needs_login,
+            is_partitioned: !is_member || 2 * view.outage.servers.len() >= topology.servers.len(),
+            lacks_leader: serving
+                .any(|shard| view.is_leaderless(shard.id) || view.leaders.last(shard.id).is_none()),
+            access: user.map(|user| Access { view: ClusterView::of(&view), user: user.without_hashes() }),
+        })
+    }
+
+    /// The digest and the JSON.
+    fn encode(&self) -> (Vec<u8>, Vec<u8>) {
+        let json = to_json(self);
+        (Hash::of(&json).text().into_bytes(), json)
+    }
+}
+
+/// Whether a request is KVORUM STATUS. CLIENT PAUSE must not hold it, or the server would appear to hang.
+pub(crate) fn is_status(args: Args<'_>) -> bool {
+    matches!(args, [b"KVORUM", b"STATUS", ..])
+}
+
+fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("these types have no maps")
+}
+
+fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    if args.len() > 5 {
+        return Err(Error::SYNTAX);
+    }
+    // Each connection of a proxy starts with this command. Its clients' logins must not fill the reserve.
+    if !std::mem::replace(&mut session.proxy.has_passed_limits, true)
+        && !session.client.is_internal.is_on()
+        && let Err(refusal) = context.port.check_untrusted(session.client.peer.ip(), clock::now())
+    {
+        context.port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
+        out.error(refusal.text().as_bytes());
+        return Ok(Next::Close);
+    }
+    let node = context.node.ok_or(NO_CLUSTER)?.clone();
+    let users = Arc::clone(&context.port.server.users);
+    let client = Arc::clone(&session.client);
+    let questions = args.get(3).map(|answer| take_answer(session, context.port, answer)).transpose()?;
+    if let Some(count) = args.get(4) {
+        let count = u32::try_from(integer(count)?).map_err(|_| Error::SYNTAX)?;
+        client.meters.proxied_clients.store(count as usize, Ordering::Relaxed);
+    }
+    session.role.mark_as_proxy(&client);
+    let addressing = Addressing::of(&context.port.settings, client.peer);
+    let mut views = node.views();
+    let (digest, json) = Status::of(&node, &users, &client, addressing).ok_or(NO_CLUSTER)?.encode();
+    if args.get(2) != Some(&digest.as_slice()) {
+        write_status(&digest, Some(&json), b"", out);
+        return DONE;
+    }
+    let poll = async move {
+        let question = tokio::select! {
+            Some(question) = async { Some(questions.as_ref()?.next_question().await) } => to_json(&question),
+            _ = tokio::time::timeout(POLL_TIME, views.changed()) => Vec::new(),
+        };
+        let changed = Status::of(&node, &users, &client, addressing)
+            .map(|status| status.encode())
+            .filter(|new| new.0 != digest);
+        reply(move |out| match changed {
+            Some((digest, json)) => write_status(&digest, Some(&json), &question, out),
+            None => write_status(&digest, None, &question, out),
+        })
+    };
+    DeferredReply { ends_with_client: true, is_idle: true, ..DeferredReply::new(poll).before_next() }.answer()
+}
+
+fn write_status(digest: &[u8], json: Option<&[u8]>, question: &[u8], out: &mut RespSink) {
+    out.array(3);
+    out.bulk(digest);
+    out.bulk_or_null(json);
+    out.bulk(question);
+}
+
+/// Registers the connection for questions, and passes on its answer to the last one.
+fn take_answer(session: &mut Session, port: &Port, answer: &[u8]) -> Result<Arc<ProxyHandle>, Error> {
+    check_attached(session, port)?;
+    let handle = session
+        .proxy
+        .questions
+        .get_or_insert_with(|| Arc::new(port.server.proxies.register(&session.client)));
+    if !answer.is_empty() {
+        handle.answer(serde_json::from_slice(answer).map_err(|_| Error::new("ERR malformed answer"))?);
+    }
+    Ok(Arc::clone(handle))
+}
+
+/// In a proxy: answers a server's question about the clients of one user. Empty if there is no question.
+pub(crate) fn answer(port: &Port, user: &[u8], question: &[u8]) -> Vec<u8> {
+    let Ok(question) = serde_json::from_slice(question) else { return Vec::new() };
+    to_json(&port.server.proxies.answer(&port.clients, user, &question))
+}
+
+fn check_attached(session: &Session, port: &Port) -> Result<(), Error> {
+    if session.lacks_password(port) { Err(NO_AUTH) } else { session.role.check_attached(&session.client) }
+}
+
+fn request(header: &str, args: Args<'_>) -> Vec<Vec<u8>> {
+    header.split(' ').map(str::as_bytes).chain(args.iter().copied()).map(<[u8]>::to_vec).collect()
+}
+
+pub(crate) fn check_request(context: RunContext, args: Args<'_>) -> Vec<Vec<u8>> {
+    request(&format!("KVORUM CHECK {}", context as u8), args)
+}
+
+pub(crate) fn run_request(client: &Client, context: RunContext, args: Args<'_>) -> Vec<Vec<u8>> {
+    let protocol = client.protocol().number();
+    request(&format!("KVORUM RUN {} {protocol} {} {}", context as u8, client.db(), client.id), args)
+}
+
+fn parse_context(number: &[u8]) -> Result<RunContext, Error> {
+    let number = integer(number)?;
+    let all = [RunContext::Request, RunContext::Transaction, RunContext::BesideData];
+    all.into_iter().find(|context| *context as i64 == number).ok_or(Error::SYNTAX)
+}
+
+fn check(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    check_attached(session, context.port)?;
+    let place =
+        if parse_context(args[2])? == RunContext::Request { Context::Request } else { Context::Queue };
+    let args = &args[3..];
+    let top = lookup(args[0]).ok_or(Error::SYNTAX)?;
+    top.resolve(args)?.check_arity(args)?;
+    session.permit(top, args, place, context.port)?;
+    out.ok();
+    DONE
+}
+
+fn rejected_select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    check_attached(session, context.port)?;
+    let proxy = format!("proxy={} ", session.client.peer.ip());
+    context.port.server.rejected_selects.record(&[proxy.as_bytes(), args[2]].concat());
+    out.ok();
+    DONE
+}
+
+fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    check_attached(session, context.port)?;
+    let place = parse_context(args[2])?;
+    let protocol = match args[3] {
+        b"2" => Protocol::Resp2,
+        b"3" => Protocol::Resp3,
+        _ => return Err(Error::SYNTAX),
+    };
+    let db =
+        u16::try_from(integer(args[4])?).ok().filter(|db| *db < context.databases()).ok_or(Error::SYNTAX)?;
+    if db != 0 {
+        let select = lookup(b"select").ok_or(Error::SYNTAX)?;
+        session.permit(select, &[b"select", args[4]], Context::Request, context.port)?;
+    }
+    let client = Arc::clone(&session.client);
+    client.acts_for.store(ids::of_proxy(integer(args[5])?.unsigned_abs()), Ordering::Relaxed);
+
+    let mut inner = out.draft(None);
+    inner.set_protocol(protocol);
+    let own = (client.db(), client.protocol());
+    client.select(db);
+    client.set_protocol(protocol);
+    let next = run_admitted(session, &args[6..], context, &mut inner);
+    client.select(own.0);
+    client.set_protocol(own.1);
+
+    let later = match next? {
+        Next::Later(later) if place == RunContext::Request => Some(later),
+        next => transaction::settle(Ok(next), place == RunContext::BesideData, &mut inner),
+    };
+    let Some(later) = later else {
+        write_wrapped(&inner, out);
+        return DONE;
+    };
+    let ends_with_client = later.ends_with_client;
+    let wrapped = async move {
+        let write = later.reply.await;
+        reply(move |out| {
+            write(&mut inner);
+            write_wrapped(&inner, out);
+        })
+    };
+    DeferredReply { ends_with_client, ..DeferredReply::new(wrapped).before_next() }.answer()
+}
+
+fn publisher(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    check_attached(session, context.port)?;
+    let sequence = u64::try_from(integer(args[3])?).map_err(|_| Error::SYNTAX)?;
+    // Subscribers see the ID. It is a hash, so that they cannot fence the publisher with it.
+    let digest = ring::digest::digest(&ring::digest::SHA256, args[2]);
+    let publisher = u64::from_be_bytes(std::array::from_fn(|index| digest.as_ref()[index]));
+    session.proxy.next_message = Some(MessageId { publisher, sequence, is_proxied: true });
+    out.ok();
+    DONE
+}
+
+fn run_admitted(
+    session: &mut Session,
+    args: Args<'_>,
+    context: PortContext<'_>,
+    out: &mut RespSink,
+) -> Answer {
+    match session.admit(crate::command::table(), args, context.port) {
+        Ok(command) if proxy_step(command) == Some(ProxyStep::Rejected) => Err(NEEDS_SERVER),
+        Ok(command) if role::proxy::is_forwarded(command) => {
+            crate::command::run(Call { session, command, args, context, out })
+        }
+        Err(crate::command::session::Action::Refuse { error, .. }) => Err(error),
+        _ => Err(Error::new("ERR KVORUM RUN does not accept this command")),
+    }
+}
+
+fn write_wrapped(inner: &RespSink, out: &mut RespSink) {
+    match inner.errors().next() {
+        _ if inner.is_cut() => out.error(b"OOM the reply exceeds the output buffer limit"),
+        Some((_, text)) if inner.bytes().starts_with(b"-") => out.error(text),
+        _ => out.bulk(inner.bytes()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The `interfaces` suite checks the other direction: that no field is gone.
+    #[test]
+    fn the_status_of_a_released_server_is_understood() {
+        let json = std::fs::read("../../tests/released/9df63f1-link/status.json").unwrap();
+        let status: Status = serde_json::from_slice(&json).unwrap();
+        assert_eq!(status.level, 3);
+        assert!(status.access.unwrap().view.shards[0].leader.is_some());
+    }
+}

@@ -1,0 +1,6 @@
+//! Accepts and admits clients, and starts the task of each connection.
+
+pub(crate) mod endpoint_listener;
+pub(crate) mod in_process;
+pub(crate) mod listener;
+pub(crate) mod relay;

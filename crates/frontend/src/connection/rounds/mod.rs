@@ -1,0 +1,347 @@
+//! Sends keyspace commands over links: all those of the endpoint, and those that a former leader forwards.
+//!
+//! [`Rounds`] routes, orders and recovers the commands. The connection fills it, and writes its replies
+//! straight to the output buffer. Leaders count the commands that they run, so a server counts only rejections
+//! and unknown outcomes here.
+
+pub(super) mod round;
+
+use super::request::transaction::has_extra_replies;
+use super::*;
+use kvorum_cluster::ShardId;
+use kvorum_config::EndpointOrder;
+use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds};
+use kvorum_endpoint::{Caller, Message, Router};
+use kvorum_keyspace::Watched;
+use kvorum_keyspace::command::transaction::Transaction;
+use kvorum_node::Publication;
+use round::{AwaitedReply, Between, ReplyOrder, Round, RoundState};
+
+/// With this many replies, their average size replaces the estimate, so that the next round can be full.
+const SAMPLE_REPLIES: usize = 16;
+
+/// How a connection reaches the leaders, and as whom.
+pub(super) struct Uplink {
+    router: Router,
+    caller: Arc<Caller>,
+    tracks: bool,
+    /// The last round, for its buffers.
+    spare: Option<Box<Round>>,
+    /// A command of the session has run, which may have changed any of these.
+    pub(super) is_stale: bool,
+}
+
+impl<R: Backend, S: Socket> Connection<R, S> {
+    /// The router of this client; `None` if the port has none for it.
+    pub(super) fn router(&mut self) -> Option<&Router> {
+        if self.uplink.as_ref().is_none_or(|uplink| uplink.is_stale) {
+            let before = self.uplink.take();
+            let context = context(&self.shared, &self.replica);
+            let router = context.router(&self.client)?;
+            let tracks = self.client.tracked.is_on() && context.invalidation_source(&self.client).is_some();
+            if tracks {
+                self.shared.port.tracking.change_router(&self.client, &router);
+            }
+            let same = before.filter(|before| {
+                before.tracks == tracks
+                    && before.caller.user == self.client.login().name()
+                    && before.caller.name == self.client.name()
+            });
+            if let Some(round) = self.pipeline.open_round_mut().filter(|_| same.is_none()) {
+                round.state = RoundState::Outdated;
+            }
+            let caller = same.map_or_else(|| self.session.batch_options().caller, |same| same.caller);
+            self.uplink = Some(Uplink { router, caller, tracks, spare: None, is_stale: false });
+        }
+        self.uplink.as_ref().map(|uplink| &uplink.router)
+    }
+
+    /// Whether the open round, if there is one, takes this command.
+    pub(super) fn round_takes(&mut self, command: &Command, options: BatchOptions) -> bool {
+        self.router().is_some()
+            && self.pipeline.open_round().is_some_and(|round| round.takes(command, options))
+    }
+
+    /// Adds a command to the open round, or to the next one.
+    pub(super) async fn add_to_round(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        options: BatchOptions,
+    ) {
+        if !self.round_takes(command, options) && !self.may_answer(true).await {
+            return self.defer_command(command, args, options);
+        }
+        self.before_forwarding(command, args);
+        let push = |commands: &mut Rounds| {
+            // A link cannot carry extra replies, so a former leader keeps them here, as an endpoint does.
+            if command.transaction
+                && has_extra_replies(args)
+                && let Some(transaction) = Transaction::from_command(args)
+            {
+                commands.push_transaction(&transaction, options.db, &[]);
+            } else {
+                commands.push(command, options.db, args);
+            }
+        };
+        if self.push_to_round(command, options, push) {
+            self.close_batch().await;
+        }
+    }
+
+    /// Adds a command with `push`. The pipeline must be empty, or end with an open round that takes it.
+    /// Returns whether the round is full.
+    pub(super) fn push_to_round(
+        &mut self,
+        command: &'static Command,
+        options: BatchOptions,
+        push: impl FnOnce(&mut Rounds),
+    ) -> bool {
+        if self.pipeline.round().is_none() {
+            self.begin_round(options);
+        }
+        let Some(round) = self.pipeline.open_round_mut() else {
+            self.refuse_request(Some(command), &kvorum_keyspace::Error::new(route::CLUSTER_DOWN));
+            return false;
+        };
+        push(&mut round.commands);
+        round.order.push_command(command, options.muted);
+        !round.commands.accepts(command) || round.commands.len() * self.reply_bytes >= UNSENT_BYTES
+    }
+
+    fn begin_round(&mut self, options: BatchOptions) {
+        self.router();
+        let spare = self.uplink.as_mut().and_then(|uplink| uplink.spare.take());
+        let Some(uplink) = &self.uplink else { return };
+        let batch = kvorum_endpoint::BatchOptions {
+            caller: Arc::clone(&uplink.caller),
+            protocol: options.protocol,
+            no_touch: options.no_touch,
+            tracking: uplink.tracks,
+            reply_limit: Some(self.reply_limit()),
+            slots: None,
+            checks_scripts: false,
+        };
+        let order = match self.shared.port.settings.endpoint_order.get() {
+            EndpointOrder::Signals => Order::Signals,
+            EndpointOrder::Strict => Order::Strict,
+            EndpointOrder::Slot => Order::Slot,
+        };
+        let round_options = RoundOptions { batch, order, keyless_shard: self.keyless_shard() };
+        if let Some(mut round) = spare {
+            round.commands.reopen(round_options);
+            round.options = options;
+            round.state = RoundState::Open;
+            round.arrived = self.arrived;
+            return self.pipeline.set_round(round);
+        }
+        let round = Box::new(Round {
+            commands: Rounds::new(uplink.router.clone(), round_options),
+            order: ReplyOrder::default(),
+            options,
+            state: RoundState::Open,
+            arrived: self.arrived,
+        });
+        self.pipeline.set_round(round);
+    }
+
+    /// Lets an observer, such as PUBLISH, wait inside the open round. Returns whether it does.
+    pub(super) fn observe_in_round(&mut self, command: &'static Command, args: Args<'_>) -> bool {
+        let Some(round) = self.pipeline.open_round_mut() else { return false };
+        // The later commands of the round run before it.
+        if round.order.is_full() || self.shared.port.settings.endpoint_order.get() == EndpointOrder::Strict {
+            return false;
+        }
+        round.order.push_observer(Observer::new(command, args, self.session.is_muted()));
+        self.last_command = command.name;
+        true
+    }
+
+    /// Starts or continues the round. Returns whether there is progress.
+    pub(super) fn poll_round(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(mut round) = self.pipeline.take_round() else { return false };
+        if !round.has_started() {
+            round.state = RoundState::Running;
+        } else if self.read_closed && round.state == RoundState::Running && round.commands.is_blocking() {
+            // Not simply dropped: it may have taken an element, and the client may still read.
+            round.commands.unblock(false);
+            round.state = RoundState::Cancelling;
+        }
+        let latency = self.own_latency(round.arrived);
+        let mut output = RoundOutput {
+            latency,
+            connection: self,
+            order: &mut round.order,
+            is_cancelling: round.state == RoundState::Cancelling,
+            replies: 0,
+            bytes: 0,
+        };
+        let is_answered = round.commands.poll(cx, &mut output).is_ready();
+        if is_answered {
+            output.write_between();
+        }
+        let has_awaited = output.write_awaited(cx);
+        let is_done = is_answered && output.order.awaited.is_empty();
+        let RoundOutput { replies, bytes, .. } = output;
+        if let Some(average) = bytes.checked_div(replies) {
+            self.has_new_replies = true;
+            self.has_leader();
+            if replies >= SAMPLE_REPLIES {
+                self.reply_bytes = average;
+            }
+            self.record_reply_bytes(average);
+            // Otherwise the tally has them.
+            if latency.is_none() {
+                self.client.meters.commands.fetch_add(replies as u64, Ordering::Relaxed);
+            }
+        }
+        if is_done {
+            self.end_round(round);
+        } else {
+            self.pipeline.set_round(round);
+        }
+        is_done || has_awaited || replies > 0 || self.out.is_cut()
+    }
+
+    fn end_round(&mut self, mut round: Box<Round>) {
+        self.after_forwarding();
+        // In a proxy, the router stands for a user, and AUTH may have replaced it during the round.
+        if let Some(uplink) = &mut self.uplink
+            && uplink.router.id() == round.commands.shards().id()
+            && round.commands.recycle()
+        {
+            round.order = ReplyOrder::default();
+            uplink.spare = Some(round);
+        }
+    }
+}
+
+/// Receives the results of one poll of a round.
+struct RoundOutput<'a, R, S> {
+    connection: &'a mut Connection<R, S>,
+    order: &'a mut ReplyOrder,
+    is_cancelling: bool,
+    /// Set in a proxy, whose statistics are not added to those of the leaders.
+    latency: Option<Duration>,
+    replies: usize,
+    bytes: usize,
+}
+
+impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
+    /// Writes the replies of the session that precede all unanswered commands.
+    fn write_between(&mut self) {
+        while let Some(next) = self.order.pop_ready() {
+            let mark = self.connection.out.mark();
+            match next {
+                Between::Replies(range) => self.connection.out.append_raw(self.order.replies(range)),
+                Between::Observer(observer) => {
+                    let muted = observer.muted;
+                    if let Some(reply) = self.connection.start_observer(observer) {
+                        let following = RespSink::draft(
+                            &self.connection.out,
+                            Some(self.connection.shared.port.server.allowance.meter()),
+                        );
+                        self.order.awaited.push_back(AwaitedReply { reply, muted, following });
+                    }
+                }
+            }
+            if let Some(last) = self.order.awaited.back_mut() {
+                last.following.append_raw(&self.connection.out.bytes()[mark..]);
+                self.connection.out.mute_since(mark);
+            }
+        }
+    }
+
+    /// Writes the awaited replies that have arrived, and those behind them. Returns whether there were any.
+    fn write_awaited(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut has_written = false;
+        while let Some(first) = self.order.awaited.front_mut()
+            && let Poll::Ready(reply) = first.reply.poll(cx)
+        {
+            if !first.muted {
+                reply(&mut self.connection.out);
+            }
+            RespSink::append_draft(&mut self.connection.out, &first.following);
+            self.order.awaited.pop_front();
+            has_written = true;
+        }
+        self.connection.has_new_replies |= has_written;
+        has_written
+    }
+
+    fn count(&mut self, command: &'static Command, encoded: &[u8], ran: bool) {
+        let connection = &mut *self.connection;
+        if let Some(latency) = self.latency.filter(|_| ran) {
+            connection.tally.call(command, 1, Duration::ZERO);
+            if !command.flags.has(Flags::BLOCKING) {
+                connection.tally.latency(command, 1, latency);
+            }
+        }
+        let Some(error) = encoded.strip_prefix(b"-").map(<[u8]>::trim_ascii_end) else { return };
+        let is_unknown = error.starts_with(b"UNKNOWN ");
+        if is_unknown {
+            connection.shared.port.stats.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
+        }
+        if !ran {
+            connection.record_rejection(command, error);
+            connection.close_if_leader_is_unreachable(error);
+        } else if is_unknown || self.latency.is_some() {
+            connection.tally.fail(command, error);
+        } else {
+            return;
+        }
+        connection.record_error(error);
+    }
+}
+
+impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
+    fn reply(&mut self, command: &'static Command, encoded: &[u8], ran: bool) {
+        if self.is_cancelling && matches!(encoded, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n") {
+            // Its timeout has not expired, so there is no true reply, and nothing behind it may run.
+            self.connection.finishing = true;
+            return;
+        }
+        if self.replies == 0 {
+            // A round begins with replies of the session if its first commands were withdrawn.
+            self.write_between();
+        }
+        self.replies += 1;
+        self.bytes += encoded.len();
+        self.count(command, encoded, ran);
+        let is_suppressed = self.connection.session.record_outcome(encoded);
+        if self.order.answer() && !is_suppressed {
+            match self.order.awaited.back_mut() {
+                Some(last) => last.following.append_raw(encoded),
+                None => self.connection.out.append_raw(encoded),
+            }
+        }
+        self.write_between();
+    }
+
+    fn watched(&mut self, shard: ShardId, watched: Watched) {
+        self.connection.session.watches.note_on(shard, watched);
+    }
+
+    fn publish(&mut self, Message { channel, message, sharded }: Message) {
+        self.connection.publish(Publication { channel, message, sharded, id: None });
+    }
+
+    fn wrote(&mut self, shard: ShardId) {
+        let written = &mut self.connection.session.written_shards;
+        if let Err(index) = written.binary_search(&shard) {
+            written.insert(index, shard);
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        // Replies that are queued behind the round cannot leave before it ends.
+        self.order.awaited.is_empty() && (!self.connection.has_unsent() || self.connection.may_take_replies())
+    }
+
+    fn overflow(&mut self) {
+        let connection = &mut *self.connection;
+        // Cuts the buffer, which disconnects the client.
+        connection.out.limit(0, || connection.shared.port.server.allowance.meter());
+        connection.out.admits(1);
+    }
+}

@@ -1,0 +1,6 @@
+//! Moves the bytes of a connection, and limits how many of them may wait.
+
+pub(super) mod arrivals;
+pub(super) mod flow;
+pub(crate) mod socket;
+pub(crate) mod wire;

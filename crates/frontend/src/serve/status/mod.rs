@@ -1,0 +1,197 @@
+//! What monitoring sees of the frontend: snapshots of its statistics, and its TLS and authentication.
+//!
+//! Contract: a snapshot copies counters that commands maintain anyway. Only
+//! [`ServerStatus::connect`] changes a port, by adding a client.
+
+pub(crate) mod port;
+
+use self::port::PortStatus;
+use crate::acl::{Hash, Reason, User, named};
+use crate::client::auth::login;
+use crate::connection::accept::in_process;
+use crate::limits::memory::report::MemoryReport;
+use crate::port::ServerContext;
+use crate::port::server::tls::{TlsStatus, negotiate};
+use crate::port::state::OpenPorts;
+use futures::future::BoxFuture;
+use kvorum_cluster::{SettingValues, ShardId};
+use kvorum_config::Settings;
+use kvorum_keyspace::Args;
+use kvorum_node::NodeConfig;
+use kvorum_tls::Stream;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::net::{TcpStream, UnixStream};
+
+/// A handle for observing the client ports of a server.
+#[derive(Clone)]
+pub struct ServerStatus {
+    server: Arc<ServerContext>,
+    open_ports: OpenPorts,
+}
+
+/// The state of a server that does not belong to one port.
+#[derive(Debug)]
+pub struct ServerSnapshot {
+    /// The last memory measurement.
+    pub memory: MemoryReport,
+    /// Failed logins and denied commands, by reason.
+    pub denials: Vec<(&'static str, u64)>,
+    /// Successful TLS handshakes.
+    pub tls_handshakes: u64,
+    /// Connections that were refused for a failed or missing handshake.
+    pub tls_refusals: u64,
+    /// The values that this server's configuration gives to cluster-wide settings.
+    pub cluster_values: SettingValues,
+    /// A prefix of the hash of the configured password, or empty. It distinguishes most passwords, but is too
+    /// short to confirm a guess.
+    pub password_mark: String,
+}
+
+impl ServerStatus {
+    pub(crate) fn new(server: Arc<ServerContext>, open_ports: OpenPorts) -> ServerStatus {
+        ServerStatus { server, open_ports }
+    }
+
+    /// The last client of this server's endpoint or proxies whose SELECT was rejected in the last ten minutes.
+    pub fn rejected_select(&self) -> Option<String> {
+        self.server.rejected_selects.recent()
+    }
+
+    /// The current settings.
+    pub fn settings(&self) -> &Settings {
+        &self.server.settings
+    }
+
+    /// Whether clients are connected that a graceful shutdown should wait for.
+    pub fn has_clients_to_drain(&self) -> bool {
+        self.server.control.waits_for(self.server.allowance.connections())
+    }
+
+    /// Copies the server-wide state.
+    pub fn snapshot(&self) -> ServerSnapshot {
+        let server = &self.server;
+        let config = server.cluster_config.borrow();
+        let password_mark = match config.password.reveal() {
+            [] => String::new(),
+            password => Hash::of(password).text()[..3].to_owned(),
+        };
+        ServerSnapshot {
+            memory: *server.all_ports.memory.lock(),
+            denials: Reason::WORDS.into_iter().zip(server.users.denials.counts()).collect(),
+            tls_handshakes: server.tls.handshakes.load(Ordering::Relaxed),
+            tls_refusals: server.tls.refusals.load(Ordering::Relaxed),
+            cluster_values: config.values.by_name().clone(),
+            password_mark,
+        }
+    }
+
+    /// The state of the certificates for clients and peers.
+    pub fn tls(&self, node: &NodeConfig) -> TlsStatus {
+        self.server.tls.status(node.peer_tls.as_deref())
+    }
+
+    /// A warning for each way in which other machines get in without a password or a secret.
+    pub fn exposures(&self, node: &NodeConfig) -> Vec<String> {
+        self.server.users.exposures(node)
+    }
+
+    /// The data ports by shard, except those that only redirect because their replica has left.
+    pub fn data_ports(&self) -> Vec<(ShardId, PortStatus)> {
+        let ports = self.open_ports.read();
+        let occupied = ports.iter().filter(|(_, state)| !state.is_vacant());
+        occupied.map(|(id, state)| (*id, PortStatus::of_data_port(state))).collect()
+    }
+
+    /// The Sentinel port, if it is open.
+    pub fn sentinel_port(&self) -> Option<PortStatus> {
+        self.server.all_ports.sentinel().map(PortStatus::of_sentinel_port)
+    }
+
+    /// The endpoint, if it has a listener or has had a client.
+    pub fn endpoint(&self) -> Option<PortStatus> {
+        let endpoint = self.server.all_ports.endpoint().filter(|endpoint| endpoint.port.is_in_use())?;
+        Some(PortStatus::of_data_port(&endpoint))
+    }
+
+    /// The counters of this process's links to shard leaders.
+    pub fn link_stats(&self) -> &kvorum_endpoint::LinkStats {
+        &self.server.links.stats
+    }
+
+    /// Every data port, the endpoint and the Sentinel port.
+    pub fn all_ports(&self) -> Vec<PortStatus> {
+        let ports = self.open_ports.read();
+        ports
+            .values()
+            .map(|state| PortStatus::of_data_port(state))
+            .chain(self.endpoint())
+            .chain(self.sentinel_port())
+            .collect()
+    }
+
+    /// Applies the `tls` setting to an accepted connection. Returns `None` if it is refused or closed. A
+    /// client that lacks required TLS receives `refusal`.
+    pub fn negotiate_tls(&self, tcp: TcpStream, refusal: &'static [u8]) -> BoxFuture<'_, Option<Stream>> {
+        Box::pin(negotiate(tcp, &self.server.tls, refusal))
+    }
+
+    /// The permissions of a user, if these credentials are valid.
+    pub fn authenticate(&self, name: &[u8], password: Option<&[u8]>) -> Option<Permissions> {
+        let users = &self.server.users;
+        let user = users.get(name).filter(|_| !users.are_unknown())?;
+        user.admits(password.map(Hash::of).as_ref()).then_some(Permissions(user))
+    }
+
+    /// Opens an unauthenticated RESP connection to the endpoint on behalf of `peer`, with CLIENT NO-TOUCH on.
+    ///
+    /// # Errors
+    /// When the endpoint would not admit `peer`, or the server is stopping.
+    pub fn connect(&self, peer: SocketAddr) -> io::Result<UnixStream> {
+        in_process::connect(&self.server, peer)
+    }
+
+    /// Whether `protected-mode` currently rejects remote clients.
+    pub fn is_protected(&self) -> bool {
+        self.server.all_ports.endpoint().is_none_or(|endpoint| endpoint.port.is_protected())
+    }
+
+    /// Whether this server listens on its `endpoint-port`.
+    pub fn has_endpoint_port(&self) -> bool {
+        self.server.all_ports.has_endpoint_port.is_on()
+    }
+
+    /// Records a failed HTTP login in ACL LOG. Returns how long to delay the response.
+    pub fn record_failed_login(&self, name: &[u8], from: SocketAddr) -> Duration {
+        login::fail(&self.server.users, (name, b"HTTP"), from.ip(), format!("addr={from}"))
+    }
+}
+
+/// The ACL permissions of an authenticated user.
+pub struct Permissions(Arc<User>);
+
+impl Permissions {
+    /// Whether the user may run this request on a data port.
+    pub fn may_run(&self, args: Args<'_>) -> bool {
+        let command = args.first().and_then(|name| self.0.catalog().lookup(name));
+        command.is_some_and(|top| self.0.check(named(top, args), args).is_ok())
+    }
+
+    /// Whether the user has `nopass`, so that a login proves nothing.
+    pub fn takes_any_password(&self) -> bool {
+        self.0.takes_any_password()
+    }
+
+    /// Whether one of the user's key patterns grants read access to this key.
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.0.may_read(key)
+    }
+
+    /// Whether the user may read every key.
+    pub fn reads_all_keys(&self) -> bool {
+        self.0.reads_all_keys()
+    }
+}
