@@ -13,7 +13,8 @@ pub(super) trait Audited {
 /// The peer port knows no users, so the address stands for one.
 pub(super) fn log_request(request: &Request<impl Audited>) {
     let from = request.remote_addr().map(tracing::field::display);
-    info!(from, request = request.get_ref().summary(), "administrative request");
+    // Log pipelines select audit records by this released name.
+    info!(target: "kvorum_node::admin::audit", from, request = request.get_ref().summary(), "administrative request");
 }
 
 fn flag(name: &str, is_set: bool) -> String {

@@ -1,4 +1,4 @@
-//! CLUSTER: shows the cluster as this server knows it, and moves [slots](slots). Other subcommands that change a cluster get an error
+//! CLUSTER: shows the cluster as this server knows it, and moves [slots]. Other subcommands that change a cluster get an error
 //! that names the command to use instead, because a Kvorum cluster manages its members itself.
 
 pub(super) mod failover;
