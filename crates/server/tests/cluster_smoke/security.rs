@@ -139,5 +139,6 @@ async fn audit_records_keep_their_released_log_target() -> Result<()> {
     cluster.connect(1, 0).await?.call(&["CONFIG", "RESETSTAT"]).await?;
     let log = cluster.log(1);
     assert!(log.contains(r#""target":"kvorum::command::audit""#), "{log}");
+    assert!(log.contains(r#""target":"kvorum_node::admin::audit""#), "{log}");
     Ok(())
 }
