@@ -126,6 +126,28 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_dies_early_has_a_restart_command() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::default()).await?;
+    // A restart forgets the reports. Polling the console or `status` would fetch them again, so this sleeps
+    // for less than the ten seconds until the first exchange.
+    cluster.kill(1)?;
+    cluster.spawn(1)?;
+    wait::until("server 1 is ready", async || {
+        let response = http::get(&cluster.http_addr(1), "/readyz").await?;
+        ensure!(response.status == 200, "{response:?}");
+        Ok(())
+    })
+    .await?;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    cluster.kill(3)?;
+
+    let shown = until(&cluster, 1, "server 3 is killed", |titles| titles == "Server 3 is down").await?;
+    let command = shown["problems"][0]["remedies"][0]["command"].as_str();
+    ensure!(command.is_some_and(|command| command.starts_with("kvorum server --config '")), "{shown}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn problems_are_named_and_dropped_when_they_are_over() -> Result<()> {
     let mut cluster = Cluster::start(Shape::default()).await?;
     until(&cluster, 1, "all is well", str::is_empty).await?;

@@ -131,6 +131,36 @@ impl Console {
         began
     }
 
+    /// Asks new peers how they are started. One that dies before the first exchange could no longer tell.
+    pub(super) async fn learn_start_commands(self: Arc<Console>) {
+        let request = ConsoleRequest {
+            from: self.me(),
+            samples_after_ms: u64::MAX,
+            notes_after: u64::MAX,
+            ..ConsoleRequest::default()
+        };
+        let mut servers = self.other_servers();
+        servers.retain(|id| self.is_new_peer(*id));
+        let answers = futures::future::join_all(servers.iter().map(|id| self.ask(*id, &request))).await;
+        for (id, answer) in servers.iter().zip(answers) {
+            if let Some(command) = answer.and_then(|answer| answer.report.start_command) {
+                self.others.lock().entry(id.0).or_default().start_command = Some(command);
+            }
+        }
+    }
+
+    /// Whether a server is running, and has neither answered nor ignored a request for its report.
+    fn is_new_peer(&self, id: ServerId) -> bool {
+        let is_known = self.others.lock().get(&id.0).is_some_and(|other| {
+            other.start_command.is_some() || other.report.is_some() || other.unanswered_since.is_some()
+        });
+        if is_known {
+            return false;
+        }
+        let heard = self.node.peers().get(&id).and_then(|peer| peer.heard);
+        heard.is_some_and(|heard| millis(heard) < overview::HEARD_MS)
+    }
+
     async fn ask(&self, server: ServerId, request: &ConsoleRequest) -> Option<ConsoleResponse> {
         let request = serde_json::to_string(request).expect("numbers and texts have a JSON form");
         let answer = self.node.ask_console(server, request, ANSWER_TIMEOUT).await;

@@ -21,7 +21,7 @@ const LOST_FOR: usize = 30;
 /// How often leaders are looked at without news. The ports are looked at in the same turns.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How often clients that leak connections, and voters that confirm nothing, are looked for.
+/// How often clients that leak connections, voters that confirm nothing, and new peers are looked for.
 const LEAKS_MS: u64 = 1_000;
 
 /// Figures of this server.
@@ -119,6 +119,7 @@ impl Console {
                 let leaks = leaks.map(|port| port.number()).collect();
                 self.own.lock().leaks = leaks;
                 self.own.lock().unconfirmed = confirmations.look(&self.node, now_ms);
+                tokio::spawn(Arc::clone(&self).learn_start_commands());
             }
             if now_ms / STEP_MS == step {
                 continue;
