@@ -2,6 +2,10 @@
 //!
 //! The only record of such a loss is the destination. The first write checks the oldest bucket against it, and each later one the
 //! buckets that it would recompute. A check decodes a few chunks. Retention removes the oldest samples, so a loss moves the horizon.
+//!
+//! A loss without a trace cannot be detected, because a series that never had those samples stores the same data. An example is the
+//! `avg` of a constant in the first bucket, after the retention was raised. After an upgrade, a loss is also missed if the retention
+//! was raised and the preceding bucket was backfilled.
 
 use super::aggregate::{Aggregator, Summary};
 use super::rule::Running;
