@@ -12,7 +12,6 @@ use kvorum_testkit::client::{cluster_slots, migrate_slots};
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Client, Cluster, Connection, Shape, Value};
 
-use super::snapshot::add_members;
 use crate::harness::Run;
 use crate::harness::figures::Rounds;
 use crate::harness::report::Table;
@@ -178,4 +177,19 @@ async fn beside(
     let took = began.elapsed();
     over.send_replace(true);
     Ok((took, clients.join_all().await.into_iter().max().unwrap_or_default()))
+}
+
+/// Makes a sorted set.
+async fn add_members(leader: &str, members: u64) -> Result<()> {
+    const AT_ONCE: u64 = 500;
+    let mut connection = Connection::open(leader).await?;
+    for first in (0..members).step_by(AT_ONCE as usize) {
+        let mut argv = vec!["ZADD".to_owned(), "ranking".to_owned()];
+        for member in first..members.min(first + AT_ONCE) {
+            argv.extend([(member * 7 % 1_000_003).to_string(), format!("member:{member}")]);
+        }
+        let reply = connection.call(&argv).await?;
+        ensure!(reply.error().is_none(), "ZADD: {reply}");
+    }
+    Ok(())
 }
