@@ -127,18 +127,14 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_dies_early_has_a_restart_command() -> Result<()> {
-    let mut cluster = Cluster::start(Shape::default()).await?;
-    // A restart forgets the reports. Polling the console or `status` would fetch them again, so this sleeps
-    // for less than the ten seconds until the first exchange.
+    let settings = vec![r#"log-level = "info,kvorum_monitoring::console=debug""#.to_owned()];
+    let mut cluster = Cluster::start(Shape { settings, ..Shape::default() }).await?;
+    // A restart forgets the reports. Polling the console or `status` would fetch them again, so this reads the log.
     cluster.kill(1)?;
+    let learned = |cluster: &Cluster| cluster.log(1).matches("learned how a peer is started").count();
+    let before = learned(&cluster);
     cluster.spawn(1)?;
-    wait::until("server 1 is ready", async || {
-        let response = http::get(&cluster.http_addr(1), "/readyz").await?;
-        ensure!(response.status == 200, "{response:?}");
-        Ok(())
-    })
-    .await?;
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    wait::until("server 1 has asked both peers", async || learned(&cluster) >= before + 2).await?;
     cluster.kill(3)?;
 
     let shown = until(&cluster, 1, "server 3 is killed", |titles| titles == "Server 3 is down").await?;

@@ -145,6 +145,7 @@ impl Console {
         for (id, answer) in servers.iter().zip(answers) {
             if let Some(command) = answer.and_then(|answer| answer.report.start_command) {
                 self.others.lock().entry(id.0).or_default().start_command = Some(command);
+                tracing::debug!(peer = id.0, "learned how a peer is started");
             }
         }
     }
