@@ -8,7 +8,7 @@ import redis
 from processes import Kvorum, Redis, World, wait
 
 KEYS = int(os.environ.get("KVORUM_KEYS", "20000"))
-IN_STEP = "The target is in sync"
+IN_STEP = "The target is in step"
 EQUAL = "source and target match"
 
 noise = random.Random(1).randbytes

@@ -76,7 +76,8 @@ impl CutoverRequests {
             // A key that was pressed earlier is no answer to this question.
             _ = self.requests.try_recv();
             say(format_args!(
-                "The target is in sync with the source. To cut over, stop the source's writers, then press Enter or run: kill -USR1 {}",
+                // Scripts wait for these released words before they stop the writers.
+                "The target is in step with the source. To cut over, stop the source's writers, then press Enter or run: kill -USR1 {}",
                 std::process::id()
             ));
         }
