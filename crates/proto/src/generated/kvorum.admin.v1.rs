@@ -539,7 +539,7 @@ pub mod forward_reply {
         /// The commands ran.
         #[prost(message, tag = "1")]
         Replies(super::ForwardedReplies),
-        /// A definite error: no command ran, because this replica does not lead.
+        /// A definite error: no command ran, because this replica does not lead. If false, it leads but is paused.
         #[prost(bool, tag = "2")]
         NotLeader(bool),
         /// An indefinite error: the commands may have run.
