@@ -8,9 +8,9 @@ use kvorum_frontend::Entrance;
 use kvorum_testkit::client::connection::{encode, words};
 use kvorum_testkit::cluster::proxy::Proxy;
 use kvorum_testkit::os::binary::program_at_level;
-use kvorum_testkit::{Cluster, Connection, wait};
+use kvorum_testkit::{Cluster, Connection, Shape, wait};
 
-use crate::support::{prepare, standalone};
+use crate::support::{prepare, sharded, standalone, start};
 
 /// Makes a test of each way. The match does not compile if the table lacks an entrance.
 macro_rules! entrances {
@@ -33,6 +33,35 @@ entrances! {
     ProxyLink => [proxy: Way::Proxy],
     LocalRead => [local_endpoint: Way::LeaderEndpoint],
     Forward => [former_leader_without_links: Way::FormerLeader],
+}
+
+#[tokio::test]
+async fn a_label_query_waits_for_a_paused_shard_and_counts_once() -> Result<()> {
+    let cluster = start(Shape { servers: 1, ..sharded() }).await?;
+    let mut client = Client::open(&cluster.addr(1, 0)).await?;
+    let mut other = Client::open(&cluster.addr(1, 1)).await?;
+    other.expect("CONFIG SET slowlog-log-slower-than 0", "OK").await?;
+    let before = Instant::now();
+    other.expect("CLIENT PAUSE 400 ALL", "OK").await?;
+    client.expect("TS.QUERYINDEX room=hall", "[]").await?;
+    ensure!(before.elapsed() >= Duration::from_millis(400), "the query was not held");
+    let slow = client.call("SLOWLOG GET -1").await? + &other.call("SLOWLOG GET -1").await?;
+    ensure!(slow.matches("room=hall").count() == 1, "{slow}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_later_login_in_a_transaction_does_not_take_the_blame() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "none")).await?;
+    let mut client = Client::open(&cluster.addr(1, 0)).await?;
+    for line in ["ACL SETUSER bob on >secret ~* +@all", "MULTI", "FLUSHALL", "AUTH bob secret"] {
+        client.call(line).await?;
+    }
+    client.expect("EXEC", "[OK, OK]").await?;
+    let log = cluster.log(1);
+    let records: Vec<_> = log.lines().filter(|line| line.contains("FLUSHALL")).collect();
+    ensure!(matches!(records[..], [only] if only.contains("user=default")), "{records:?}");
+    Ok(())
 }
 
 /// Where the client connects.
@@ -66,13 +95,15 @@ async fn check_duties(entrance: Entrance, way: Way) -> Result<()> {
     let first_leader = cluster.leader(0).await?;
     let [leader_endpoint, follower_endpoint, _] = cluster.leader_endpoints().await?;
     let mut proxy = None;
-    let mut client = Client::open(&match way {
+    let mut client = Connection::open(&match way {
         Way::Leader | Way::FormerLeader => first_leader.clone(),
         Way::LeaderEndpoint => leader_endpoint,
         Way::FollowerEndpoint => follower_endpoint,
         Way::Proxy => proxy.insert(Proxy::start(&cluster, &[]).await?).addr(),
     })
     .await?;
+    client.hello3().await?;
+    let mut client = Client::over(client).await?;
     client.expect("SET n 0", "OK").await?;
     if way == Way::FormerLeader {
         cluster.handover(0)?;
@@ -166,13 +197,12 @@ impl Scene {
     }
 
     async fn tracking(&mut self) -> Result<()> {
-        self.client.call("HELLO 3").await?;
         self.client.expect("CLIENT TRACKING ON", "OK").await?;
         self.client.expect("GET cached", "(nil)").await?;
         self.admin.expect("SET cached 1", "OK").await?;
         let message = self.client.receive().await?;
         ensure!(message == r#"["invalidate", ["cached"]]"#, "{message}");
-        self.client.expect("RESET", "RESET").await
+        self.client.expect("CLIENT TRACKING OFF", "OK").await
     }
 }
 
@@ -181,7 +211,10 @@ struct Client(Connection);
 
 impl Client {
     async fn open(address: &str) -> Result<Client> {
-        let mut connection = Connection::open(address).await?;
+        Client::over(Connection::open(address).await?).await
+    }
+
+    async fn over(mut connection: Connection) -> Result<Client> {
         connection.send_raw(b"*").await?;
         Ok(Client(connection))
     }
