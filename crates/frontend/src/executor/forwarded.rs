@@ -19,11 +19,6 @@ use kvorum_node::{Batch, ForwardError, ForwardedClient, ForwardedReplies, Node, 
 use kvorum_resp::Protocol;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// A paused batch goes back to its sender after this time. If the RPC timed out instead, the sender could not know
-/// whether the writes have run.
-const PAUSE_WAIT: Duration = Duration::from_millis(250);
 
 /// Lets the node run forwarded commands. `find_port` returns the data port of a replica.
 pub(crate) fn run_forwarded(
@@ -101,11 +96,8 @@ impl ForwardCaller {
                 Err(ForwardError::Refused("OOM the reply is larger than maxmemory-clients allows".to_owned()))
             }
             Ok(mut out) => Ok(out.take_forwarded()),
-            Err(Failure::Paused { batch, until }) => {
-                // It does not run when the pause ends, because its client may have left or lost its user by then.
-                let _ = tokio::time::timeout(PAUSE_WAIT, self.port().pause.changed(until)).await;
-                Err(ForwardError::Paused(batch))
-            }
+            // The sender waits. If the RPC timed out or this server died instead, the outcome would be unknown.
+            Err(Failure::Paused { batch, .. }) => Err(ForwardError::Paused(batch)),
             Err(Failure::NotLeader(batch)) => Err(ForwardError::NotLeader(batch)),
             Err(Failure::NotRun) => Err(ForwardError::Refused(route::CLUSTER_DOWN.to_owned())),
             Err(Failure::Unknown) => Err(ForwardError::Unknown),

@@ -77,7 +77,7 @@ pub(crate) trait BatchCaller {
         false
     }
 
-    /// Whether the batch is only a step of a command that another server accounts for.
+    /// Whether the batch is only a step of a command that has passed the pause of another port, and counts there.
     fn is_auxiliary(&self, _: &CommandRuns) -> bool {
         false
     }
@@ -110,7 +110,8 @@ pub(crate) async fn execute<S: Submission>(
     debug_assert!(batch.len() <= commands.len(), "each command of a batch is counted");
     let port = caller.port();
     let entrance = caller.entrance();
-    if !entrance.admits_on_arrival() {
+    let is_auxiliary = caller.is_auxiliary(commands);
+    if !entrance.admits_on_arrival() && !is_auxiliary {
         let filter = || WriteFilter::of_replica(submission.shard().cloned());
         if let Some(until) = port.pause.holds_batch(batch, filter) {
             return Err(Failure::Paused { batch: std::mem::take(batch), until });
@@ -123,7 +124,7 @@ pub(crate) async fn execute<S: Submission>(
         audit_batch(|| caller.client(), batch);
     }
     let mut out = submission.run(batch).await?;
-    if !out.is_blocked() && !caller.is_auxiliary(commands) {
+    if !out.is_blocked() && !is_auxiliary {
         account(caller, commands, &mut out, times);
     }
     Ok(out)

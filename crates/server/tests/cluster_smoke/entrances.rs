@@ -36,18 +36,16 @@ entrances! {
 }
 
 #[tokio::test]
-async fn a_label_query_waits_for_a_paused_shard_and_counts_once() -> Result<()> {
+async fn a_label_query_is_paused_and_recorded_only_where_it_arrives() -> Result<()> {
     let cluster = start(Shape { servers: 1, ..sharded() }).await?;
     let mut client = Client::open(&cluster.addr(1, 0)).await?;
     let mut other = Client::open(&cluster.addr(1, 1)).await?;
     other.expect("CONFIG SET slowlog-log-slower-than 0", "OK").await?;
-    let before = Instant::now();
-    other.expect("CLIENT PAUSE 400 ALL", "OK").await?;
     client.expect("TS.QUERYINDEX room=hall", "[]").await?;
-    ensure!(before.elapsed() >= Duration::from_millis(400), "the query was not held");
     let slow = client.call("SLOWLOG GET -1").await? + &other.call("SLOWLOG GET -1").await?;
     ensure!(slow.matches("room=hall").count() == 1, "{slow}");
-    Ok(())
+    other.expect("CLIENT PAUSE 600000 ALL", "OK").await?;
+    client.expect("TS.QUERYINDEX room=hall", "[]").await
 }
 
 #[tokio::test]
@@ -75,6 +73,7 @@ enum Way {
 }
 
 struct Scene {
+    entrance: Entrance,
     cluster: Cluster,
     /// The data port that the cluster's first leader has.
     first_leader: String,
@@ -112,13 +111,14 @@ async fn check_duties(entrance: Entrance, way: Way) -> Result<()> {
         client.expect("SET n 0", "OK").await?;
     }
     let admin = Client::open(&cluster.leader(0).await?).await?;
-    let mut scene = Scene { cluster, first_leader, client, admin };
+    let mut scene = Scene { entrance, cluster, first_leader, client, admin };
     // First, because a former leader that applies a flush late would send another invalidation.
     scene.tracking().await.context("tracking")?;
     scene.submission_and_accounting().await.context("submission and accounting")?;
     scene.pause().await.context("pause")?;
     scene.audit().await.context("audit")?;
-    scene.monitor(entrance).await.context("MONITOR")
+    scene.monitor().await.context("MONITOR")?;
+    scene.revocation().await.context("a revocation during a pause")
 }
 
 impl Scene {
@@ -158,6 +158,20 @@ impl Scene {
         Ok(())
     }
 
+    async fn revocation(&mut self) -> Result<()> {
+        self.admin.expect("CLIENT PAUSE 600000 WRITE", "OK").await?;
+        self.client.send("INCR n").await?;
+        ensure!(self.client.0.receive_within(Duration::from_millis(100)).await?.is_none());
+        self.admin.expect("ACL SETUSER default -incr", "OK").await?;
+        // A sender of `Forward` notices it at its next attempt. The others check when the pause ends.
+        if self.entrance != Entrance::Forward {
+            self.admin.expect("CLIENT UNPAUSE", "OK").await?;
+        }
+        let reply = self.client.receive().await?;
+        ensure!(reply.starts_with("(error) NOPERM"), "{reply}");
+        Ok(())
+    }
+
     async fn audit(&mut self) -> Result<()> {
         for (line, reply) in [("MULTI", "OK"), ("FLUSHALL", "QUEUED"), ("EXEC", "[OK]")] {
             self.client.expect(line, reply).await?;
@@ -173,9 +187,9 @@ impl Scene {
         .await
     }
 
-    async fn monitor(&mut self, entrance: Entrance) -> Result<()> {
+    async fn monitor(&mut self) -> Result<()> {
         let leader = self.cluster.leader(0).await?;
-        let places = match entrance {
+        let places = match self.entrance {
             Entrance::Forward => [(leader, 0), (self.first_leader.clone(), 1)],
             _ => [(leader, 1), (self.cluster.leader_port(1), 1)],
         };

@@ -135,9 +135,7 @@ impl Gathering {
                 Err(ForwardError::NotTaken(_)) => {
                     return Err(Error::new("ERR TSDB: a label query is limited to 2 MiB"));
                 }
-                // The leader has waited before it returned the query.
-                Err(ForwardError::Paused(_)) => continue,
-                Err(ForwardError::NotLeader(_) | ForwardError::Unknown) => {}
+                Err(ForwardError::NotLeader(_) | ForwardError::Paused(_) | ForwardError::Unknown) => {}
             }
             self.pause(|| {
                 Error::owned(format!(

@@ -372,16 +372,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     None => Ok(out),
                 },
             },
+            Err(Failure::Paused { batch, .. }) => Err(self.review_paused(batch)),
             failure => failure,
         };
         let waited = matches!(&running.work, Work::Later(later) if later.is_idle);
         let is_accounted = matches!(running.work, Work::Batch(_)) && outcome.is_ok();
         let Running { commands, between, options, arrived, since, .. } = running;
         let times = if waited { BatchTimes::now() } else { BatchTimes { arrived, started: since } };
-        if matches!(outcome, Err(Failure::Paused { .. })) {
-            // There is a leader, so a pause that outlasts the hold time must not end in CLUSTERDOWN.
-            self.held = Some(Hold::Leaderless(clock::now()));
-        }
         if options.destination == Destination::Forward {
             self.after_forwarding();
         }

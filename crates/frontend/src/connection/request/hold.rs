@@ -1,7 +1,9 @@
 //! Keeps requests that cannot run now, and routes them again later.
 
+use crate::acl;
 use crate::connection::*;
 use crate::port::pause::WriteFilter;
+use kvorum_keyspace::command::transaction::for_each_command;
 
 /// A held connection looks for the leader at least this often.
 pub(in crate::connection) const HOLD_INTERVAL: Duration = Duration::from_millis(25);
@@ -188,6 +190,29 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.retry = Some(Box::pin(async move {
             let _ = tokio::time::timeout(HOLD_INTERVAL, change).await;
         }));
+    }
+
+    /// Decides whether a batch that a paused leader has returned is routed again. A pause has no time limit, so
+    /// the batch would otherwise delay a shutdown, and outlive the permissions of its user.
+    pub(in crate::connection) fn review_paused(&mut self, batch: Batch) -> Failure {
+        if self.draining {
+            return Failure::NotRun;
+        }
+        let mut denial = None;
+        let mut check = |_: &Command, args: Args<'_>| {
+            if let Some(top) = crate::command::lookup(args[0]).filter(|_| denial.is_none()) {
+                denial = self.session.permit(top, args, acl::Context::Request, &self.shared.port).err();
+            }
+        };
+        for (command, _, args) in batch.commands() {
+            if command.transaction { for_each_command(&args, &mut check) } else { check(command, &args) }
+        }
+        if let Some(error) = denial {
+            return Failure::Refused(String::from_utf8_lossy(error.text()).into_owned().into());
+        }
+        // There is a leader, so a pause that outlasts the hold time must not end in CLUSTERDOWN.
+        self.held = Some(Hold::Leaderless(clock::now()));
+        Failure::NotLeader(batch)
     }
 
     /// Holds a request until the gate opens, and handles it again then.

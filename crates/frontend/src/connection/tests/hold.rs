@@ -246,6 +246,13 @@ async fn a_forwarded_write_waits_for_a_pause_that_outlasts_the_hold_time() {
     client.send("INCR n\r\n").await;
     client.expect(":2\r\n").await;
     assert_eq!(replica.expected(), 0);
+
+    // It does not delay a shutdown.
+    replica.expect([const { Step::Paused }; 20]);
+    client.send("INCR n\r\n").await;
+    eventually("the batch is forwarded", || replica.expected() < 20).await;
+    server.shared.draining.store(true, std::sync::atomic::Ordering::Release);
+    client.expect(&format!("-{}\r\n", crate::route::CLUSTER_DOWN)).await;
 }
 
 #[tokio::test(start_paused = true)]

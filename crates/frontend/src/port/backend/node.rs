@@ -20,6 +20,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
+/// A paused leader gets a forwarded batch again after this time. Many held clients would otherwise flood it.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The node's replica of a shard.
 #[derive(Clone)]
 pub(crate) struct NodeBackend {
@@ -110,8 +113,10 @@ impl Backend for NodeBackend {
                     Ok(out)
                 }
                 Err(ForwardError::NotLeader(batch)) => Err(Failure::NotLeader(batch)),
-                // The leader has waited already.
-                Err(ForwardError::Paused(batch)) => Err(Failure::Paused { batch, until: clock::now() }),
+                Err(ForwardError::Paused(batch)) => {
+                    tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+                    Err(Failure::Paused { batch, until: clock::now() })
+                }
                 Err(ForwardError::NotTaken(_)) => Err(Failure::Refused(route::NOT_FORWARDED.into())),
                 Err(ForwardError::Refused(text)) => Err(Failure::Refused(text.into())),
                 Err(ForwardError::Unknown) => Err(Failure::Unknown),
