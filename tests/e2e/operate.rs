@@ -234,6 +234,9 @@ async fn every_base_port_serves_and_a_removed_server_is_told() -> Result<()> {
     cluster.spawn(3)?;
     let removed = cluster.peer_addr(3);
     await_status(&mut cluster, &removed, 1, "was removed from its cluster").await?;
+    // The peer port answers before the HTTP port is open.
+    let listens = async |cluster: &mut Cluster| http::get(&cluster.http_addr(3), "/readyz").await.map(drop);
+    cluster.wait("the HTTP port listens", listens).await?;
     for path in ["/readyz", "/console/overview"] {
         let page = http::get(&cluster.http_addr(3), path).await?;
         ensure!(page.body.contains("was removed from its cluster"), "{page:?}");
