@@ -50,6 +50,7 @@ const CHANGES: &[(u16, &str)] = &[
         "Replicas and leaders are rebalanced automatically. Empty servers and unevenly placed leaders stay as they are.",
     ),
     (4, "The log archive works in immutable buckets."),
+    (4, "Scripts sent with EVAL follow their slots when resharding."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

@@ -97,6 +97,8 @@ pub enum Feature {
     ClockOffset,
     /// The log archive overwrites no object.
     NumberedCursors,
+    /// The target of a slot migration also installs the scripts that the source knows only from EVAL.
+    MigratedEvalScripts,
     /// The topology records the operator's choices of placement, and the rest is rebalanced automatically.
     AutomaticPlacement,
 }
@@ -147,6 +149,7 @@ impl Feature {
             | Feature::StrictJsonArity
             | Feature::ClockOffset
             | Feature::NumberedCursors
+            | Feature::MigratedEvalScripts
             | Feature::AutomaticPlacement => 4,
         }
     }

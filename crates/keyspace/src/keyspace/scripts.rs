@@ -370,6 +370,21 @@ impl Scripts {
         }
     }
 
+    /// Adds the scripts of another shard that came only with EVAL. Beyond the limit, which a snapshot must keep, both shards lose their
+    /// oldest ones. Their use counters are unrelated, so a script's age is its position in its own shard.
+    pub(crate) fn absorb_evaluated(&mut self, other: &Scripts) {
+        let mut merged = Vec::new();
+        for known in [&self.known, &other.known] {
+            for (age, (_, sha)) in known.evaluated.iter().rev().enumerate() {
+                merged.push((age, *sha, Arc::clone(&known.scripts[sha].source)));
+            }
+        }
+        merged.sort_by_key(|(age, sha, _)| (*age, *sha));
+        for (_, sha, source) in merged.iter().rev() {
+            self.add(sha, source, false);
+        }
+    }
+
     /// The numbers of scripts, libraries and functions.
     pub(crate) fn counts(&self) -> [usize; 3] {
         [self.known.scripts.len(), self.known.libraries.len(), self.known.functions.len()]

@@ -144,6 +144,9 @@ impl Staging {
         // A conflict is with a library that a client has loaded since the last piece, and that one wins.
         let _ = live.incoming.take().unwrap_or_default().install(&self.keyspace.scripts, &mut live.scripts);
         live.scripts.absorb_loaded(&self.keyspace.scripts);
+        if live.rules.level.supports(Feature::MigratedEvalScripts) {
+            live.scripts.absorb_evaluated(&self.keyspace.scripts);
+        }
         live.clear_slots(slots, "moved-in");
         live.checksum.take(&self.keyspace.checksum().to_le_bytes());
         live.databases.iter_mut().zip(self.keyspace.databases).for_each(|(own, staged)| own.absorb(staged));
