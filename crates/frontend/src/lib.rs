@@ -21,8 +21,10 @@
 //! | `stats` | counters, latency and the slow log |
 //! | `limits` | limits on connections, on their memory and on that of the process |
 //! | `route` | redirections, and the server addresses that a client sees |
+//! | `adaptations` | the table of behaviour for particular client libraries |
 
 mod acl;
+mod adaptations;
 mod client;
 mod command;
 mod connection;
@@ -68,7 +70,9 @@ pub use stats::histogram::Distribution;
 pub use stats::keyspace::{DatabaseStats, KeyspaceCounts, KeyspaceStats};
 pub use stats::slowlog::SlowLogEntry;
 
-// For the test that has to cover each of them.
+// For the tests that have to cover each of them.
+#[doc(hidden)]
+pub use adaptations::{ADAPTATIONS, Adaptation};
 #[doc(hidden)]
 pub use executor::Entrance;
 

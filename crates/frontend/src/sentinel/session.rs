@@ -239,7 +239,7 @@ impl Session {
                 crate::executor::audit(&self.client, command, args);
                 return self.sentinel(command, args, around, out);
             }
-            // There are no keys to track, but rueidis enables tracking on every connection and fails on an error.
+            // There are no keys to track, but see `adaptations::TRACKING_ON_SENTINEL`.
             "client|tracking" | "client|caching" => out.ok(),
             // This port has no commands that could be held or unblocked.
             "client|pause" | "client|unpause" | "client|unblock" => {

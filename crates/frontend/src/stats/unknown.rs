@@ -3,7 +3,8 @@
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Clients send this on every new connection to detect a feature, and expect it to fail.
+/// Clients send this on every new connection to detect a feature, and expect it to fail:
+/// see `adaptations::EXPECTED_PROBE`.
 const FEATURE_PROBE: &str = "CLIENT MAINT_NOTIFICATIONS";
 
 /// Further names are counted together as [`OTHER`].

@@ -2,6 +2,7 @@
 //!
 //! `redis-cli --cluster` moves a slot key by key. Here SETSLOT MIGRATING only hides the keys from GETKEYSINSLOT, so that it finds none to send, and
 //! SETSLOT NODE makes the whole move. No slot is ever open, so a tool that is interrupted leaves nothing to fix.
+//! See `adaptations::WHOLE_SLOT_MIGRATION`.
 
 use crate::command::{Answer, Call, DONE, DeferredReply, integer, reply};
 use crate::port::PortContext;

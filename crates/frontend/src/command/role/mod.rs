@@ -83,8 +83,8 @@ impl Role {
         }
     }
 
-    /// Whether a restricted user gets CROSSSLOT before its permissions are checked. Redisson probes with keys of
-    /// its own, and groups its keys by slot only after that error.
+    /// Whether a restricted user gets CROSSSLOT before its permissions are checked: see
+    /// `adaptations::SLOTS_BEFORE_PERMISSIONS`.
     #[inline]
     pub(super) fn rejects_slots_first(
         &self,

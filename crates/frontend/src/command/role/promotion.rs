@@ -3,6 +3,7 @@
 //! Some clients note the role of each node when they connect, and send no write to a node that they know as a follower. They look again when
 //! the connection closes, or after a minute. A connection that writes here needs no such sign, and is spared.
 
+use crate::adaptations::CLOSE_ON_PROMOTION;
 use crate::client::Client;
 use crate::port::PortContext;
 use kvorum_cluster::Mode;
@@ -77,18 +78,12 @@ impl Promotion {
         }
         let listens =
             client.monitors.is_on() || client.is_subscriber() && client.protocol() == Protocol::Resp2;
-        let is_harmed = context.mode() == Mode::Cluster && !may_cache_roles(&client.profile().lib_name);
+        let is_harmed =
+            context.mode() == Mode::Cluster && !CLOSE_ON_PROMOTION.applies_to(&client.profile().lib_name);
         let is_spared = listens || is_harmed || !context.port.settings.close_on_promotion.get();
         if is_spared {
             self.since = promotions;
         }
         !is_spared
     }
-}
-
-/// Whether a cluster client may refuse to write to a node that it knows as a follower. StackExchange.Redis
-/// does, and its older versions send no library name. Other libraries follow `MOVED` whatever the role was,
-/// and some of them fail a command when they find their connection closed.
-fn may_cache_roles(library: &[u8]) -> bool {
-    library.is_empty() || library.starts_with(b"SE.Redis") || library.starts_with(b"NRedisStack")
 }

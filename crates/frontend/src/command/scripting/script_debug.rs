@@ -1,7 +1,7 @@
 //! SCRIPT DEBUG, and the scripts that follow it on a connection.
 //!
 //! Contract: after YES or SYNC, no script of the connection runs on the real data until NO. This holds even if the
-//! mode was rejected, because `redis-cli` ignores that reply.
+//! mode was rejected: see `adaptations::REJECTED_DEBUG_MODE`.
 
 use crate::command::{Answer, Call, DONE, Next};
 use kvorum_keyspace::{Command, Error, Flags, Sink};

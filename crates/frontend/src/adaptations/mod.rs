@@ -1,0 +1,106 @@
+//! The table of adaptations: everything that Kvorum does because of a particular client library.
+//!
+//! `docs/reference/libraries.md` is generated from it. Code that implements a row names that row, and tests for a
+//! library only through [`Adaptation::applies_to`]. Behaviour that Redis has too is compatibility, and needs no row.
+
+#[cfg(test)]
+mod tests;
+
+/// A row of the table.
+#[derive(Debug)]
+pub struct Adaptation {
+    /// The libraries that need it.
+    pub libraries: &'static str,
+    /// What Kvorum does.
+    pub behaviour: &'static str,
+    /// What would go wrong without it.
+    pub reason: &'static str,
+    /// The setting that controls it.
+    pub setting: Option<&'static str>,
+    scope: Scope,
+}
+
+/// The connections that get an adaptation, by the `LIB-NAME` of CLIENT SETINFO.
+#[derive(Debug)]
+enum Scope {
+    All,
+    /// Those whose name has one of these prefixes. The empty one stands for a connection without a name.
+    Named(&'static [&'static str]),
+}
+
+impl Adaptation {
+    /// Whether a connection with this `LIB-NAME` gets the adaptation.
+    pub(crate) fn applies_to(&self, lib_name: &[u8]) -> bool {
+        let Scope::Named(prefixes) = self.scope else { return true };
+        prefixes.iter().any(|prefix| match prefix.as_bytes() {
+            [] => lib_name.is_empty(),
+            prefix => lib_name.starts_with(prefix),
+        })
+    }
+}
+
+/// Defines a constant for each row, and the list of them, so that no row can be missing from the manual.
+macro_rules! adaptations {
+    ($($name:ident { $($fields:tt)* })*) => {
+        $(pub(crate) const $name: Adaptation = Adaptation { $($fields)* };)*
+
+        /// All rows of the table.
+        pub const ADAPTATIONS: &[Adaptation] = &[$($name),*];
+    };
+}
+
+adaptations! {
+    CLOSE_ON_PROMOTION {
+        libraries: "StackExchange.Redis, NRedisStack",
+        behaviour: "When a replica becomes leader, its data port closes the connections that know it as a \
+                    follower. In standalone mode, this applies to all libraries.",
+        reason: "They cache each node's role, and send no write to a follower until they reconnect or a minute \
+                 has passed. Older versions send no library name. Other cluster clients follow `MOVED`, and \
+                 some fail a command when their connection is closed.",
+        setting: Some("close-on-promotion"),
+        scope: Scope::Named(&["SE.Redis", "NRedisStack", ""]),
+    }
+    SLOTS_BEFORE_PERMISSIONS {
+        libraries: "Redisson",
+        behaviour: "At an endpoint or proxy, a restricted user gets `CROSSSLOT` instead of `NOPERM` if both apply.",
+        reason: "It probes with two keys of its own, and groups its keys by slot only after `CROSSSLOT`.",
+        setting: None,
+        scope: Scope::All,
+    }
+    NO_ZONE_IN_SHARDS {
+        libraries: "go-redis",
+        behaviour: "CLUSTER SHARDS omits Valkey's field `availability-zone`.",
+        reason: "It rejects a reply with unknown fields.",
+        setting: None,
+        scope: Scope::All,
+    }
+    TRACKING_ON_SENTINEL {
+        libraries: "rueidis",
+        behaviour: "The Sentinel port accepts CLIENT TRACKING and CLIENT CACHING, which have no effect there.",
+        reason: "It enables tracking on every connection, and fails on an error.",
+        setting: None,
+        scope: Scope::All,
+    }
+    EXPECTED_PROBE {
+        libraries: "redis-py",
+        behaviour: "CLIENT MAINT_NOTIFICATIONS is rejected, but the console does not count that as an error.",
+        reason: "It sends the command on every new connection to detect a feature.",
+        setting: None,
+        scope: Scope::All,
+    }
+    WHOLE_SLOT_MIGRATION {
+        libraries: "redis-cli",
+        behaviour: "After CLUSTER SETSLOT MIGRATING, GETKEYSINSLOT returns no keys. SETSLOT NODE migrates the \
+                    whole slot.",
+        reason: "With `--cluster`, it would migrate the slot key by key, which Kvorum does not support.",
+        setting: None,
+        scope: Scope::All,
+    }
+    REJECTED_DEBUG_MODE {
+        libraries: "redis-cli",
+        behaviour: "SCRIPT DEBUG SYNC is rejected, and the connection's scripts fail until SCRIPT DEBUG NO.",
+        reason: "With `--ldb-sync-mode`, it ignores that error, and the script would change the real data.",
+        setting: None,
+        scope: Scope::All,
+    }
+}
