@@ -95,6 +95,8 @@ pub enum Feature {
     StrictJsonArity,
     /// The log holds an offset between a shard's clock and the wall clocks.
     ClockOffset,
+    /// Servers ask each other for their `tiebreaker-address`.
+    TieBreaker,
     /// The log archive overwrites no object.
     NumberedCursors,
     /// The target of a slot migration also installs the scripts that the source knows only from EVAL.
@@ -148,6 +150,7 @@ impl Feature {
             | Feature::MeteredJsonSearch
             | Feature::StrictJsonArity
             | Feature::ClockOffset
+            | Feature::TieBreaker
             | Feature::NumberedCursors
             | Feature::MigratedEvalScripts
             | Feature::AutomaticPlacement => 4,
