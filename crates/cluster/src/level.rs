@@ -50,6 +50,7 @@ const CHANGES: &[(u16, &str)] = &[
         "Replicas and leaders are rebalanced automatically. Empty servers and unevenly placed leaders stay as they are.",
     ),
     (4, "Endpoints with tiebreaker-address move their clients away before they stop."),
+    (4, "Pub/sub messages and keyspace notifications survive the failure of a server."),
     (4, "The log archive works in immutable buckets."),
     (4, "Scripts sent with EVAL follow their slots when resharding."),
 ];

@@ -97,6 +97,8 @@ pub enum Feature {
     ClockOffset,
     /// Servers ask each other for their `tiebreaker-address`.
     TieBreaker,
+    /// Servers and proxies resend pub/sub messages and keyspace notifications after a failure.
+    ResentMessages,
     /// The log archive overwrites no object.
     NumberedCursors,
     /// The target of a slot migration also installs the scripts that the source knows only from EVAL.
@@ -151,6 +153,7 @@ impl Feature {
             | Feature::StrictJsonArity
             | Feature::ClockOffset
             | Feature::TieBreaker
+            | Feature::ResentMessages
             | Feature::NumberedCursors
             | Feature::MigratedEvalScripts
             | Feature::AutomaticPlacement => 4,
