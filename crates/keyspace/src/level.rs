@@ -95,6 +95,8 @@ pub enum Feature {
     StrictJsonArity,
     /// The log holds an offset between a shard's clock and the wall clocks.
     ClockOffset,
+    /// The setting `adaptive-failover-hold`.
+    AdaptiveHold,
     /// Servers ask each other for their `tiebreaker-address`.
     TieBreaker,
     /// Servers and proxies resend pub/sub messages and keyspace notifications after a failure.
@@ -152,6 +154,7 @@ impl Feature {
             | Feature::MeteredJsonSearch
             | Feature::StrictJsonArity
             | Feature::ClockOffset
+            | Feature::AdaptiveHold
             | Feature::TieBreaker
             | Feature::ResentMessages
             | Feature::NumberedCursors
