@@ -1,6 +1,8 @@
-//! Commands that clients send to every master, during a slot migration: flushes and FUNCTION.
+//! Commands that clients send to every master, during a slot migration: flushes and FUNCTION. Also the scripts of EVAL.
 
 use super::*;
+use sha1::{Digest, Sha1};
+use std::ops::Range;
 
 impl Shard {
     /// Runs a command that needs a trial.
@@ -29,6 +31,27 @@ impl Shard {
 
     fn call(&mut self) -> String {
         self.run_lua(&["fcall", "f", "0"])
+    }
+
+    /// Sends a script for each number with EVAL.
+    fn evaluate(&mut self, numbers: Range<u32>) {
+        for number in numbers {
+            self.run_lua(&["eval", &format!("return {number}"), "0"]);
+        }
+    }
+
+    /// The numbers below 2,000 whose scripts the shard knows after a restart.
+    fn scripts_after_restart(&mut self) -> Vec<u32> {
+        self.reload_follower();
+        let is_known = |number: &u32| {
+            let mut replies = Rendered::default();
+            let sha = hex::encode(Sha1::digest(format!("return {number}")));
+            let args: [&[u8]; 3] = [b"script", b"exists", sha.as_bytes()];
+            let command = lookup(args[0]).unwrap().resolve(&args).unwrap();
+            self.follower.read_on(self.follower.terms(0), 0, command, &args, &mut replies).unwrap();
+            replies.0.concat().ends_with(":1")
+        };
+        (0..2000).filter(is_known).collect()
     }
 }
 
@@ -150,4 +173,36 @@ fn other_code_on_the_target_is_a_conflict_only_if_the_target_has_slots() {
     assert_eq!(*target.phase(), Phase::Refused(why.to_owned()));
     Attempt::open(2, &mut source, &mut empty).finish(&mut source, &mut empty);
     assert_eq!([target.call(), empty.call()], [":1", ":2"]);
+}
+
+#[test]
+fn scripts_of_eval_follow_their_slots_from_level_4() {
+    for (level, expected) in [(3, vec![2]), (4, vec![0, 1, 2])] {
+        let [mut source, mut target] = [0, 1].map(|number| Shard::at_level(number, level));
+        source.evaluate(0..1);
+        target.evaluate(2..3);
+        let mut attempt = Attempt::open(1, &mut source, &mut target);
+        attempt.catch_up(&mut source, &mut target);
+        source.evaluate(1..2);
+        assert_eq!(target.scripts_after_restart(), [2], "a cancelled migration would leave nothing behind");
+        attempt.finish(&mut source, &mut target);
+        assert_eq!(target.scripts_after_restart(), expected, "level {level}");
+    }
+}
+
+#[test]
+fn a_merge_keeps_the_newest_500_scripts_of_eval_and_all_loaded_ones() {
+    for (on_source, on_target, kept) in [
+        (1..501, 1000..1500, [251..501, 1250..1500]),
+        (1..3, 1000..1500, [1..3, 1002..1500]),
+        (1..401, 101..501, [1..401, 401..501]),
+    ] {
+        let (mut source, mut target) = pair();
+        target.run_lua(&["script", "load", "return 0"]);
+        source.evaluate(on_source);
+        target.evaluate(on_target);
+        Attempt::open(1, &mut source, &mut target).finish(&mut source, &mut target);
+        let expected: Vec<u32> = [0].into_iter().chain(kept.into_iter().flatten()).collect();
+        assert_eq!(target.scripts_after_restart(), expected);
+    }
 }
