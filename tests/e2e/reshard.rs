@@ -190,7 +190,8 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
     operate(&cluster, "move-slots --slots 3300 --to 1")?;
     ensure!(waiter.receive().await?.to_string().contains("MOVED 3300"));
     ensure!(subscriber.receive().await?.to_string().contains("sunsubscribe"));
-    ensure!(cache.receive().await?.to_string().contains("invalidate"));
+    ensure!(cache.receive().await?.to_string() == r#"["invalidate", ["{b}dies"]]"#);
+    ensure!(cache.receive().await?.to_string() == r#"["invalidate", (nil)]"#);
     ensure!(say(&mut cache, "GET {b}dies").await?.contains("MOVED 3300"));
     say(&mut cache, "MULTI").await?;
     ensure!(say(&mut cache, "SET {b}dies late").await?.contains("MOVED 3300"));

@@ -2,6 +2,7 @@
 //!
 //! This module is the fixture. Tests use [`Connection`], which never retries, reconnects or follows a redirect.
 
+mod caches;
 mod connections;
 mod events;
 mod failover;

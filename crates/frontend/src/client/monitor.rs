@@ -42,6 +42,12 @@ impl Outbox {
         fits
     }
 
+    /// Like [`push`](Self::push), for a message that the client can do without. It leaves memory for the others.
+    pub(crate) fn offer(&self, line: &[u8], most: usize) -> bool {
+        let is_scarce = self.0.lock().1.is_scarce();
+        !is_scarce && self.push(line, most)
+    }
+
     /// Takes all lines.
     pub(crate) fn take(&self) -> Vec<u8> {
         let (lines, charge) = &mut *self.0.lock();

@@ -216,6 +216,12 @@ impl Charge {
             <= spare.saturating_add(if bytes <= MODEST_BYTES { spare / 8 } else { 0 })
     }
 
+    /// Whether the buffer is large enough to count, and all buffers take over half of their limit.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.reserved.is_some()
+            && self.allowance.as_ref().is_some_and(|allowance| allowance.exceeds_quarters(2))
+    }
+
     /// The buffer has this size now. Returns whether it may.
     #[inline]
     pub(crate) fn set(&mut self, bytes: usize) -> bool {

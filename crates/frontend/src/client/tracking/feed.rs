@@ -5,8 +5,8 @@
 //! table. A change is in the feed before its write is answered. If the link does not keep up, the pending
 //! records are replaced by one that invalidates all keys.
 
-use super::wire::{Kind, Prefixes, RECORD_BYTES, Record, tag};
-use super::{ChangeCount, Table, Tracking, is_expiration};
+use super::wire::{BY_COMMAND, Kind, Prefixes, RECORD_BYTES, Record, tag};
+use super::{ChangeCount, Table, Tracking, is_expiration, is_migration};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Effect, Error};
 use parking_lot::{Mutex, MutexGuard};
@@ -183,10 +183,11 @@ impl Table {
             self.feeds.values().map(|interest| (interest, None)).collect();
         // Another event follows each `new`.
         for effect in effects.iter().filter(|effect| !effect.is_detail()) {
-            let kind = match effect {
-                _ if effect.is_of_database() => Kind::Flushed,
-                _ if is_expiration(effect) => Kind::Expired,
-                _ => Kind::Changed,
+            let (kind, key) = match effect {
+                _ if is_migration(effect) => (Kind::Flushed, Record::LOST.key),
+                _ if effect.is_of_database() => (Kind::Flushed, BY_COMMAND),
+                _ if is_expiration(effect) => (Kind::Expired, effect.key.as_slice()),
+                _ => (Kind::Changed, effect.key.as_slice()),
             };
             let (byte, bit) = position(&effect.key);
             for (interest, pending) in &mut feeds {
@@ -194,7 +195,7 @@ impl Table {
                 let was_read = filter.get(byte).is_some_and(|byte| byte & bit != 0);
                 if kind == Kind::Flushed || was_read || prefixes.matches(&effect.key) {
                     let pending = pending.get_or_insert_with(|| feed.pending.lock());
-                    feed.append(pending, kind, effect.author, &effect.key);
+                    feed.append(pending, kind, effect.author, key);
                 }
             }
         }

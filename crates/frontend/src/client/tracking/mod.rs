@@ -7,12 +7,14 @@
 //! The keys that a script reads are known only while it runs, possibly on a copy of the state. They are
 //! remembered then, and invalidated at once if they may have changed since the script was dispatched.
 //!
-//! When the replica behind the port gets another leader, all clients are told to forget everything: changes may have been missed.
+//! When the replica behind the port gets another leader, all clients are told to forget everything, also [key by key](names):
+//! changes may have been missed.
 //!
 //! An endpoint has no replica. Its table receives changes from the leaders' [feeds](feed), over the links that
 //! carry the reads.
 
 mod feed;
+mod names;
 mod redirect;
 mod source;
 #[cfg(test)]
@@ -442,7 +444,7 @@ impl Table {
                 self.broadcast(effects, source);
             }
             if let Some(flush) = flushes.next() {
-                self.forget(Some(flush), source);
+                self.forget(Some(flush).filter(|flush| !is_migration(flush)), source);
             }
         }
     }
@@ -495,8 +497,11 @@ impl Table {
         self.items -= readers.len();
     }
 
-    /// Invalidates all keys, because of a change of a whole database or because changes may have been missed.
+    /// Invalidates all keys, because a command has changed a whole database or because changes may have been missed.
     fn forget(&mut self, flush: Option<&Effect>, source: SourceId) {
+        if flush.is_none() {
+            self.name_keys(self.clients.values().filter(|client| SourceId::of(client) == source));
+        }
         let mut readers = std::mem::take(&mut self.readers);
         readers.retain(|_, readers| {
             readers.retain(|id| self.stays_reader(*id, source));
@@ -528,6 +533,11 @@ fn is_suppressed(effect: &Effect, client: &Client) -> bool {
 
 fn is_expiration(effect: &Effect) -> bool {
     matches!(effect.event, "expired" | "hexpired")
+}
+
+/// Whether slots have left the shard, which reports no further changes of their keys.
+fn is_migration(effect: &Effect) -> bool {
+    effect.event == "moved-out"
 }
 
 /// Sends the names of keys to forget; `None` for all keys.

@@ -1,7 +1,7 @@
 //! The target of CLIENT TRACKING REDIRECT, which may be connected to another server.
 //!
-//! Contract: invalidations for a remote target wait in a bounded queue, which one task sends. After an overflow
-//! or a failed request, the target is told to drop all keys.
+//! Contract: invalidations for a remote target wait in a bounded queue, which one task sends until they
+//! arrive. After an overflow, the target is told to drop all keys.
 
 use super::wire::{Kind, Record};
 use super::{invalidation, push};
@@ -66,15 +66,13 @@ impl Receiver {
         let place = Place::Remote(RemoteReceiver { queue: Arc::clone(&queue), wakeup });
         tokio::spawn(async move {
             while woken.recv().await.is_some() {
-                let mut keys = queue.take();
-                if keys.as_ref().is_some_and(Vec::is_empty) {
-                    continue;
+                for keys in queue.take() {
+                    while !deliver(keys.clone()).await && !woken.is_closed() {
+                        queue.is_broken.set(true);
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                    }
+                    queue.is_broken.set(false);
                 }
-                while !deliver(keys.take()).await && !woken.is_closed() {
-                    queue.is_broken.set(true);
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-                queue.is_broken.set(false);
             }
         });
         Receiver { id, place }
@@ -84,32 +82,55 @@ impl Receiver {
 impl RemoteReceiver {
     /// Queues keys, or `None` for all. Returns `false` while the target is gone or unreachable.
     pub(super) fn send(&self, keys: Option<&[&[u8]]>) -> bool {
-        let mut records = Vec::new();
-        for key in keys.unwrap_or_default() {
-            Record { kind: Kind::Changed, client: 0, key }.encode(&mut records);
-        }
-        if keys.is_none() || !self.queue.records.push(&records, QUEUE_BYTES) {
+        if !keys.is_some_and(|keys| self.queue.push(keys)) {
             self.queue.needs_flush.store(true, Ordering::Release);
         }
         // If the channel is full, the task will wake up anyway.
         let _ = self.wakeup.try_send(());
         !self.queue.is_broken.is_on()
     }
-}
 
-impl Queue {
-    fn take(&self) -> Option<Vec<Bytes>> {
-        let records = Bytes::from(self.records.take());
-        let needs_flush = self.needs_flush.swap(false, Ordering::AcqRel);
-        (!needs_flush)
-            .then(|| Record::decode_all(&records).map(|record| records.slice_ref(record.key)).collect())
+    /// Queues as many keys as fit. They leave with the next [`send`](Self::send).
+    pub(super) fn offer(&self, keys: &[&[u8]]) {
+        for key in keys {
+            if !self.queue.push(&[key]) {
+                return;
+            }
+        }
     }
 }
 
-/// Delivers the invalidations that a client of another server has redirected to `receiver`.
+impl Queue {
+    fn push(&self, keys: &[&[u8]]) -> bool {
+        let mut records = Vec::new();
+        for key in keys {
+            Record { kind: Kind::Changed, client: 0, key }.encode(&mut records);
+        }
+        self.records.push(&records, QUEUE_BYTES)
+    }
+
+    /// The requests that are due. The keys precede a flush, because some libraries ignore that.
+    fn take(&self) -> Vec<Option<Vec<Bytes>>> {
+        let needs_flush = self.needs_flush.swap(false, Ordering::AcqRel);
+        let records = Bytes::from(self.records.take());
+        let keys: Vec<_> = Record::decode_all(&records).map(|record| records.slice_ref(record.key)).collect();
+        let mut requests = Vec::new();
+        requests.extend((!keys.is_empty()).then_some(Some(keys)));
+        requests.extend(needs_flush.then_some(None));
+        requests
+    }
+}
+
+/// Delivers the invalidations that a client of another server has redirected to `receiver`. Each key gets its own
+/// message, because Redisson takes only the first one of a list.
 pub(crate) fn deliver_redirected(receiver: &Client, keys: Option<&[Bytes]>) {
-    let keys: Option<Vec<&[u8]>> = keys.map(|keys| keys.iter().map(Bytes::as_ref).collect());
-    if let Some(message) = invalidation(receiver, keys.as_deref(), true) {
-        push(receiver, &message);
+    let deliver = |keys: Option<&[&[u8]]>| {
+        if let Some(message) = invalidation(receiver, keys, true) {
+            push(receiver, &message);
+        }
+    };
+    let Some(keys) = keys else { return deliver(None) };
+    for key in keys {
+        deliver(Some(&[key.as_ref()]));
     }
 }

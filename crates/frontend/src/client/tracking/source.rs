@@ -4,7 +4,7 @@
 //! invalidation once and before the reply to its own write, and in a proxy only with its own user's
 //! permissions. A router is subscribed exactly while one of its clients uses tracking.
 
-use super::wire::{Kind, Prefixes, Record, tag};
+use super::wire::{BY_COMMAND, Kind, Prefixes, Record, tag};
 use super::{Cause, Table, Tracking, send};
 use crate::client::Client;
 use bytes::Bytes;
@@ -54,6 +54,7 @@ impl Tracking {
         let id = SourceId(router.id());
         let mut table = self.table.lock();
         if SourceId::of(client) != id && table.leave_source(client) {
+            table.name_keys(std::iter::once(client));
             send(client, None, Cause::Other);
         }
         client.tracked.source.store(id.0, Ordering::Relaxed);
@@ -117,7 +118,12 @@ impl PushListener for Listener {
             let event = match kind {
                 Kind::Changed => "changed",
                 Kind::Expired => "expired",
-                Kind::Flushed => "flushdb",
+                Kind::Flushed if key == BY_COMMAND => "flushdb",
+                Kind::Flushed => {
+                    table.apply(&std::mem::take(&mut effects), self.source);
+                    table.forget(None, self.source);
+                    continue;
+                }
                 Kind::Read | Kind::StaleRead => {
                     table.apply(&std::mem::take(&mut effects), self.source);
                     if let Some(client) = client {

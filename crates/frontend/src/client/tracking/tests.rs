@@ -3,7 +3,7 @@
 use super::wire::Prefixes;
 use super::*;
 use crate::client::Clients;
-use crate::limits::allowance::Allowance;
+use crate::limits::allowance::{Allowance, Shares};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::ShardId;
@@ -57,9 +57,7 @@ impl Reader {
 
 impl Tables {
     fn reader(&self, wishes: Wishes) -> Reader {
-        let address = "127.0.0.1:1".parse().unwrap();
-        let client = self.clients.enter(address, address, 3);
-        client.set_protocol(Protocol::Resp3);
+        let client = self.client();
         let feed = TrackingFeed::new();
         let prefixes = Prefixes::union([wishes.prefixes.to_vec()].into_iter());
         self.leader.subscribe_feed(&feed, &prefixes.encode()).unwrap();
@@ -91,6 +89,32 @@ impl Tables {
             messages.lines().filter(|line| !line.starts_with(['>', '$', '*']) && *line != "invalidate");
         keys.collect::<Vec<_>>().join(" ")
     }
+
+    /// A client of the leader's data port that has read these keys.
+    fn direct_reader(&self, wishes: Wishes, keys: &[&[u8]]) -> Arc<Client> {
+        let client = self.client();
+        self.leader.start(&client, wishes).unwrap();
+        for key in keys {
+            self.leader.runs(&client, lookup(b"get").unwrap(), &[b"GET", key], false, usize::MAX);
+        }
+        client.tracked.settled();
+        client
+    }
+
+    fn client(&self) -> Arc<Client> {
+        let address = "127.0.0.1:1".parse().unwrap();
+        let client = self.clients.enter(address, address, 3);
+        client.set_protocol(Protocol::Resp3);
+        client
+    }
+}
+
+const NULL: &[u8] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
+
+/// One invalidation for each of these one-letter keys, and the null.
+fn named(keys: &str) -> Vec<u8> {
+    let message = |key| format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\n{key}\r\n");
+    [keys.chars().map(message).collect::<String>().as_bytes(), NULL].concat()
 }
 
 fn broadcast(prefixes: &[&str]) -> Wishes {
@@ -166,6 +190,65 @@ fn whatever_may_lose_a_change_invalidates_all_keys() {
 }
 
 #[test]
+fn a_loss_names_each_key_but_a_flush_does_not() {
+    type Event = fn(&Tables, &Reader);
+    let events: [(Event, &str); 6] = [
+        (|tables, _| tables.leader.lost(), "a b _"),
+        (|tables, _| tables.change("moved-out", "", 0), "a b _"),
+        (|tables, reader| tables.endpoint.listener_of(&reader.client).lost(), "a b _"),
+        (|tables, reader| tables.endpoint.change_router(&reader.client, &router()), "a b _"),
+        (|tables, _| tables.change("flushdb", "", 0), "_"),
+        (|tables, _| tables.change("swapdb", "", 0), "_"),
+    ];
+    for (number, (event, expected)) in events.into_iter().enumerate() {
+        let tables = Tables::default();
+        let readers = [tables.reader(Wishes::default()), tables.reader(Wishes::default())];
+        tables.get(&readers[0], "a");
+        tables.get(&readers[0], "b");
+        tables.get(&readers[1], "foreign");
+        event(&tables, &readers[0]);
+        assert_eq!(tables.invalidated(&readers[0]), expected, "event {number}");
+    }
+}
+
+#[test]
+fn each_name_is_a_message_of_its_own_also_when_redirected() {
+    let tables = Tables::default();
+    let plain = tables.direct_reader(Wishes::default(), &[b"a", b"b"]);
+    let broadcasting = tables.direct_reader(broadcast(&[""]), &[b"a"]);
+    let receiver = tables.client();
+    let redirect = Some(Receiver::local(&receiver));
+    let redirecting = tables.direct_reader(Wishes { redirect, ..Wishes::default() }, &[b"b", b"c"]);
+    tables.change("moved-out", "", 0);
+    assert_eq!(plain.outbox.take(), named("ab"));
+    assert_eq!(broadcasting.outbox.take(), NULL);
+    assert_eq!(receiver.outbox.take(), named("bc"));
+    assert_eq!(redirecting.outbox.len(), 0);
+
+    deliver_redirected(&receiver, Some(&["a".into(), "b".into()]));
+    deliver_redirected(&receiver, None);
+    assert_eq!(receiver.outbox.take(), named("ab"), "from another server");
+}
+
+#[test]
+fn names_that_do_not_fit_leave_the_null_and_the_connection() {
+    const KEY_BYTES: usize = 256 << 10;
+    let keys: Vec<_> = (0..=OUTBOX_BYTES / KEY_BYTES).map(|number| vec![number as u8; KEY_BYTES]).collect();
+    let keys: Vec<_> = keys.iter().map(Vec::as_slice).collect();
+    for (client_bytes, expected_bytes) in [(u64::MAX, names::NAME_BYTES), (4 << 20, 2 << 20)] {
+        let tables = Tables::default();
+        let client = tables.direct_reader(Wishes::default(), &keys);
+        let allowance = Arc::new(Allowance::default());
+        allowance.set(Shares { connections: 1, client_bytes, spare_bytes: client_bytes, request_bytes: 0 });
+        client.outbox.limit(&allowance);
+        tables.leader.lost();
+        let messages = client.outbox.take();
+        assert!(messages.len().abs_diff(expected_bytes) < 2 * KEY_BYTES, "{}", messages.len());
+        assert!(messages.ends_with(NULL) && !client.is_killed());
+    }
+}
+
+#[test]
 fn subscriptions_are_validated_and_bounded() {
     let too_many = [vec![1], vec![0; 4 * (PREFIXES + 1)]].concat();
     for request in [&[][..], &[2], &[1, 0, 0, 0, 1], &too_many] {
@@ -178,21 +261,30 @@ fn subscriptions_are_validated_and_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_remote_receiver_drops_all_keys_after_a_failure_or_an_overflow() {
+async fn a_remote_receiver_gets_its_keys_after_a_failure_and_a_null_after_an_overflow() {
     let (sender, mut requests) = mpsc::unbounded_channel();
+    let attempts = AtomicUsize::new(0);
     let receiver = Receiver::remote(7, &Arc::default(), move |keys: Option<Vec<Bytes>>| {
-        let arrives = keys.as_ref().is_none_or(|keys| keys[0] != "lost");
+        let arrives = attempts.fetch_add(1, Ordering::Relaxed) > 0;
         sender.send(keys).unwrap();
         std::future::ready(arrives)
     });
-    let Place::Remote(remote) = receiver.place else { panic!("a local receiver") };
+    let Place::Remote(remote) = receiver.place.clone() else { panic!("a local receiver") };
     assert!(remote.send(Some(&[b"lost"])));
     assert_eq!(requests.recv().await, Some(Some(vec!["lost".into()])));
     assert!(!remote.send(Some(&[b"next"])), "the redirection is broken");
-    assert_eq!(requests.recv().await, Some(None));
+    assert_eq!(requests.recv().await, Some(Some(vec!["lost".into()])));
     assert_eq!(requests.recv().await, Some(Some(vec!["next".into()])));
     assert!(remote.send(Some(&[&vec![0; redirect::QUEUE_BYTES]])));
     assert_eq!(requests.recv().await, Some(None));
+
+    let tables = Tables::default();
+    let wishes = Wishes { redirect: Some(receiver), ..Wishes::default() };
+    let client = tables.direct_reader(wishes, &[b"a", b"b", &vec![b'c'; redirect::QUEUE_BYTES]]);
+    tables.leader.lost();
+    assert_eq!(requests.recv().await, Some(Some(vec!["a".into(), "b".into()])));
+    assert_eq!(requests.recv().await, Some(None));
+    tables.leader.stop(&client);
     drop(remote);
     assert_eq!(requests.recv().await, None, "the task ends");
 }

@@ -13,13 +13,16 @@ const MALFORMED: Error = Error::new("ERR malformed tracking subscription");
 /// The size of a record without its key.
 pub(super) const RECORD_BYTES: usize = 9;
 
+/// Tells a flush from a loss of changes. Version 0.3 neither sends nor reads it.
+pub(super) const BY_COMMAND: &[u8] = b"command";
+
 /// The numbers are part of the link protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Changed = 1,
     /// A change that NOLOOP does not hide.
     Expired = 2,
-    /// Any key may have changed.
+    /// Any key may have changed. The record's key is [`BY_COMMAND`] or empty.
     Flushed = 3,
     /// A script of the client has read the key.
     Read = 4,
