@@ -182,3 +182,21 @@ async fn internal_clients_get_snippets_with_the_peer_host() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snippets_have_the_settings_that_only_a_client_can_make() -> Result<()> {
+    let cluster = Cluster::start(Shape { leader_ports: true, ..Shape::standalone(1, "none") }).await?;
+    let page = &mut open(&cluster, "connect")?;
+    for (client, setting) in [
+        ("go-redis", r"ReadTimeout: 10000 [^]*MaxRetries: -1"),
+        ("ioredis", "autoResendUnfulfilledCommands: false"),
+        ("Jedis", r"socketTimeoutMillis\(10000\)"),
+        ("Lettuce", r"ofMillis\(10000\)[^]*replayFilter"),
+        ("Redisson", r"setLockWatchdogBatchSize\(1\)[^]*setTimeout\(10000\)"),
+        ("rueidis", "ForceSingleClient: true"),
+    ] {
+        shows(page, VISIBLE, client).await?;
+        shows(page, &snippet(client), setting).await?;
+    }
+    shows(page, VISIBLE, "TryNextAfter").await
+}

@@ -15,6 +15,7 @@
 
 export const PASSWORD_VARIABLE = "REDIS_PASSWORD"
 
+const JAVA_PASSWORD = `System.getenv("${PASSWORD_VARIABLE}")`
 const PLAIN = ["endpoint", "single"]
 const USUAL = [...PLAIN, "cluster", "sentinel"]
 
@@ -23,7 +24,11 @@ export const CLIENTS = [
   { name: "StackExchange.Redis", language: ".NET", kinds: [...USUAL, "replicas"], snippet: stackExchange, hint: stackExchangeHint },
   { name: "redis-py", language: "Python", kinds: USUAL, snippet: redisPy },
   { name: "Spring Data Redis", language: "Java, with Lettuce or Jedis", kinds: USUAL, snippet: spring },
+  { name: "Jedis", language: "Java", kinds: PLAIN, snippet: jedis },
+  { name: "Lettuce", language: "Java", kinds: PLAIN, snippet: lettuce, hint: () => "The filter keeps Lettuce from resending commands after a reconnect." },
+  { name: "Redisson", language: "Java", kinds: PLAIN, snippet: redisson, hint: () => "Without the batch size of 1, versions 3.44 to 4.3 lose their locks in cluster mode." },
   { name: "go-redis", language: "Go", kinds: USUAL, snippet: goRedis },
+  { name: "rueidis", language: "Go", kinds: PLAIN, snippet: rueidis, hint: () => "With rueidislock, set TryNextAfter to two seconds." },
   { name: "ioredis", language: "Node.js", kinds: USUAL, snippet: ioredis },
   { name: "redis-cli", language: "shell", kinds: [...PLAIN, "cluster"], snippet: redisCli },
   { name: "URL", language: "node-redis, redis-rs, redis-rb and others", kinds: PLAIN, snippet: url },
@@ -33,7 +38,7 @@ export const CLIENTS = [
 const authority = ({ host, port }) => host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`
 
 /**
- * A string literal of Python, Go and JavaScript.
+ * A string literal of Python, Java, Go and JavaScript.
  * @param {string} text
  */
 const quote = text => JSON.stringify(text)
@@ -94,10 +99,47 @@ function spring({ kind, addresses, master, user, auth, tls, timeoutMs }) {
 }
 
 /** @param {Target} target */
+function jedis({ addresses: [{ host, port }], user, auth, tls, timeoutMs }) {
+  const config = join("\n    .", "DefaultJedisClientConfig.builder()", user && `user(${quote(user)})`, auth && `password(${JAVA_PASSWORD})`,
+    tls && "ssl(true)", `socketTimeoutMillis(${timeoutMs})`, "build()")
+  return `JedisClientConfig config = ${config};\nJedisPool pool = new JedisPool(new HostAndPort(${quote(host)}, ${port}), config);`
+}
+
+/** @param {Target} target */
+function lettuce({ addresses: [{ host, port }], user, auth, tls, timeoutMs }) {
+  const login = user ? `withAuthentication(${quote(user)}, ${JAVA_PASSWORD})` : `withPassword(${JAVA_PASSWORD}.toCharArray())`
+  const uri = join("\n    .", `RedisURI.Builder.redis(${quote(host)}, ${port})`, auth && login, tls && "withSsl(true)",
+    `withTimeout(Duration.ofMillis(${timeoutMs}))`, "build()")
+  return join("\n", `RedisURI uri = ${uri};`, "RedisClient client = RedisClient.create(uri);",
+    "client.setOptions(ClientOptions.builder()\n    .replayFilter(command -> true)\n    .build());")
+}
+
+/** @param {Target} target */
+function redisson(target) {
+  const { user, auth, timeoutMs } = target
+  const server = join("\n    .", "config.useSingleServer()", `setAddress(${quote(url({ ...target, user: "" }))})`,
+    user && `setUsername(${quote(user)})`, auth && `setPassword(${JAVA_PASSWORD})`, `setTimeout(${timeoutMs})`)
+  return join("\n", "Config config = new Config();", "config.setLockWatchdogBatchSize(1);", `${server};`,
+    "RedissonClient client = Redisson.create(config);")
+}
+
+/** @param {Pick<Target, "user" | "auth">} target */
+function goLogin({ user, auth }) {
+  return [user && `Username: ${quote(user)}`, auth && `Password: os.Getenv("${PASSWORD_VARIABLE}")`]
+}
+
+/** @param {Target} target */
+function rueidis(target) {
+  const fields = join(",\n\t", `InitAddress: []string{${quote(authority(target.addresses[0]))}}`, ...goLogin(target),
+    target.tls && "TLSConfig: &tls.Config{}", "ForceSingleClient: true")
+  return `client, err := rueidis.NewClient(rueidis.ClientOption{\n\t${fields},\n})`
+}
+
+/** @param {Target} target */
 function goRedis({ kind, addresses, master, user, auth, tls, timeoutMs }) {
   const all = addresses.map(address => quote(authority(address)))
   const seeds = `Addrs: []string{${all.join(", ")}}`
-  const login = [user && `Username: ${quote(user)}`, auth && `Password: os.Getenv("${PASSWORD_VARIABLE}")`]
+  const login = goLogin({ user, auth })
   const variant = kind === "cluster" ? "Cluster" : kind === "sentinel" ? "Failover" : ""
   const discovery = kind === "sentinel"
     ? [`MasterName: ${quote(master)}`, ...[seeds, ...login].map(field => field && `Sentinel${field}`)]
