@@ -99,6 +99,9 @@ pub const IMPORT_MODE: &str = "import-mode";
 /// The changes of keys that subscribers are told of.
 pub const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 
+/// 1 if endpoints and proxies shorten the hold for libraries whose default timeout is shorter.
+pub const ADAPTIVE_HOLD: &str = "adaptive-failover-hold";
+
 /// Stored like a setting, but only `kvorum cluster correct-clock` changes it. Raising it by hand would move TTLs.
 pub const CLOCK_OFFSET: &str = "clock-offset-ms";
 const INTERNAL_SETTINGS: &[ClusterSetting] = &[ClusterSetting {
@@ -259,6 +262,18 @@ pub const SETTINGS: &[ClusterSetting] = &[
         range: 0..=0xffff,
         in_shards: false,
         level: Feature::ClusterNotifications.level(),
+    },
+    ClusterSetting {
+        name: ADAPTIVE_HOLD,
+        old_name: None,
+        about: "Endpoints and proxies without an explicit `failover-hold-ms` answer go-redis before its default \
+                timeout, after which it would resend the command. It is `no` in a cluster that was upgraded \
+                from 0.3 or earlier",
+        unit: Unit::Word(&["no", "yes"]),
+        default: 1,
+        range: 0..=1,
+        in_shards: false,
+        level: Feature::AdaptiveHold.level(),
     },
     of_data(
         HASH_ENTRIES,
@@ -524,6 +539,9 @@ impl ClusterSetting {
 
 /// The value of a setting among those that were changed. An unknown name has the value 0.
 fn value_of(changed: &SettingValues, name: &str, level: u16) -> i64 {
+    if name == ADAPTIVE_HOLD && !level.supports(Feature::AdaptiveHold) {
+        return 0;
+    }
     let former = || {
         LEVEL_1_DEFAULTS
             .iter()
@@ -532,6 +550,13 @@ fn value_of(changed: &SettingValues, name: &str, level: u16) -> i64 {
     };
     let default = || ClusterSetting::named(name).map(|setting| setting.default);
     changed.get(name).map(SettingValue::number).or_else(former).or_else(default).unwrap_or(0)
+}
+
+/// Stores the values that a cluster keeps when it moves to a level at which new clusters have other defaults.
+pub fn keep_former_defaults(changed: &mut SettingValues, from_level: u16, to_level: u16) {
+    if to_level.supports(Feature::AdaptiveHold) && !from_level.supports(Feature::AdaptiveHold) {
+        changed.entry(ADAPTIVE_HOLD.to_owned()).or_insert(0.into());
+    }
 }
 
 /// The value of [`CLOCK_OFFSET`] among these settings.

@@ -26,7 +26,7 @@ pub use sources::{Ambiguity, Source, unknown_variable};
 pub use units::{Bytes, parse_bytes};
 pub use values::{
     AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EndpointAnnounce, EndpointOrder,
-    EndpointTopology, EventClasses, FollowerReads, HTTP_PORT_OFFSET, HttpPort, InternalClients,
+    EndpointTopology, EventClasses, FailoverHold, FollowerReads, HTTP_PORT_OFFSET, HttpPort, InternalClients,
     KeyBrowserAccess, LeaderBalance, Live, LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET, Password,
     PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory, SlotMetrics, TlsMode, UserLine,
 };

@@ -4,6 +4,7 @@ use kvorum_cluster::SlotSet;
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, Slot, argv};
 use kvorum_resp::Protocol;
 use std::sync::Arc;
+use tokio::time::Instant;
 
 /// The maximum number of commands in a batch: one for each slot.
 pub const MAX_BATCH_COMMANDS: usize = 16_384;
@@ -42,6 +43,8 @@ pub struct BatchOptions {
     pub slots: Option<SlotSet>,
     /// The maximum size of all replies, in bytes.
     pub reply_limit: Option<usize>,
+    /// When the batch stops waiting for a leader, if that is before the hold time is over. Leaders never see it.
+    pub deadline: Option<Instant>,
 }
 
 /// Commands for one shard, packed in the format of the log.

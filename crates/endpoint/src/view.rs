@@ -1,6 +1,6 @@
 //! What an endpoint knows about its cluster. Proxies receive it as JSON, so it must contain no secrets.
 
-use kvorum_cluster::{Address, Mode, ServerId, Shard, ShardId, SlotSet, View};
+use kvorum_cluster::{ADAPTIVE_HOLD, Address, Mode, ServerId, Shard, ShardId, SlotSet, View};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -25,6 +25,9 @@ pub struct ClusterView {
     pub shards: Vec<ShardView>,
     /// The base port of each server.
     pub servers: Vec<Address>,
+    /// `adaptive-failover-hold`: whether the [deadlines](crate::BatchOptions::deadline) of batches apply.
+    #[serde(default)]
+    pub adaptive_hold: bool,
 }
 
 /// A shard in a [`ClusterView`].
@@ -73,6 +76,7 @@ impl ClusterView {
             databases: topology.databases,
             shards: shards.collect(),
             servers: servers.collect(),
+            adaptive_hold: topology.setting(ADAPTIVE_HOLD) == 1,
         }
     }
 

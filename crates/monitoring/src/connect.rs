@@ -65,7 +65,7 @@ pub(crate) fn json(node: &Node, status: &ServerStatus) -> String {
             sentinels: if is_standalone { sentinels(node, topology, None) } else { Vec::new() },
             internal,
             master_name: node.config().master_name.clone(),
-            failover_hold_ms: settings.failover_hold_ms.get(),
+            failover_hold_ms: settings.failover_hold_ms.get().ms(),
             tls: settings.tls.get() != TlsMode::Off,
             needs_certificate: settings.needs_client_certificates(),
             needs_password: status.authenticate(DEFAULT_USER, None).is_none(),

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, bail};
 use kvorum_testkit::fault::SIDECAR;
-use kvorum_testkit::{Fault, Nemesis, Proxy, Value, wait};
+use kvorum_testkit::{Fault, Nemesis, Proxy, Shape, Value, wait};
 
-use super::{call, sharded, standalone};
+use super::{call, sharded, standalone, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_connection_outlives_each_kind_of_failover() -> Result<()> {
@@ -62,4 +62,17 @@ async fn a_former_leader_that_cannot_reach_its_successor_disconnects_its_clients
         }
     }
     bail!("the client is still connected")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxies_learn_whether_the_cluster_has_the_adaptive_hold() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "none"), &[]).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    for is_on in [true, false] {
+        let status = call(&mut client, "KVORUM STATUS").await?;
+        let json = status.items().and_then(|items| items.get(1)?.text()).unwrap_or_default();
+        assert!(json.contains(&format!(r#""adaptive_hold":{is_on}"#)), "{status}");
+        assert_eq!(call(&mut client, "CONFIG SET adaptive-failover-hold no").await?, Value::ok());
+    }
+    Ok(())
 }

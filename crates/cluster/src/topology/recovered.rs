@@ -67,6 +67,8 @@ impl Topology {
         let mut shards: Vec<Shard> = shards.collect();
         super::ports::assign(&mut shards);
         let alone = self.durability == Durability::None;
+        let mut settings = self.settings.clone();
+        crate::keep_former_defaults(&mut settings, self.level, FEATURE_LEVEL);
         Topology::new(Layout {
             version: self.version + 1,
             cluster_id,
@@ -77,6 +79,7 @@ impl Topology {
             last_server: 0,
             freed_ports: BTreeMap::new(),
             level: FEATURE_LEVEL,
+            settings,
             choices: crate::PlacementChoices {
                 leader_zone: self.choices.leader_zone.clone(),
                 ..Default::default()

@@ -2,8 +2,9 @@
 
 use crate::support::{after, create, pack};
 use kvorum_cluster::{
-    Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header, MetaCommand, MetaError, MetaMachine,
-    MetaRefusal, Mode, MoveEnd, ServerId, ShardId, ShardMachine, Transfer, Unobserved, VERSION,
+    ADAPTIVE_HOLD, Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header, MetaCommand,
+    MetaError, MetaMachine, MetaRefusal, Mode, MoveEnd, ServerId, ShardId, ShardMachine, Transfer,
+    Unobserved, VERSION,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{argv, lookup};
@@ -52,6 +53,16 @@ fn the_level_of_the_topology_rises_when_all_servers_are_named_and_never_falls() 
     meta.apply(3, &raise(1, &[1, 2, 3])).unwrap();
     assert!(meta.snapshot().starts_with(br#"{"format":2,"level":2,"#));
     assert_eq!(MetaMachine::restore(&meta.snapshot()).unwrap().topology().unwrap().level, 2);
+}
+
+#[test]
+fn the_adaptive_hold_is_on_in_a_new_cluster_and_off_after_an_upgrade() {
+    assert_eq!(meta(4).topology().unwrap().setting(ADAPTIVE_HOLD), 1);
+    let raise = MetaCommand::RaiseLevel { level: 4, servers: [1, 2, 3].map(ServerId).into() };
+    let released = meta(3).topology().unwrap();
+    assert_eq!(released.setting(ADAPTIVE_HOLD), 0);
+    assert_eq!(after(&released, &raise).setting(ADAPTIVE_HOLD), 0);
+    assert_eq!(raise.applied_to(&meta(4).topology().unwrap()), Ok(None));
 }
 
 #[test]

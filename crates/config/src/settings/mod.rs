@@ -22,7 +22,7 @@ use crate::values::live::Changeable;
 use crate::values::spelling::{Form, Spelled};
 use crate::values::{
     AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EndpointAnnounce, EndpointOrder,
-    EndpointTopology, EventClasses, FollowerReads, HTTP_PORT_OFFSET, HttpPort, InternalClients,
+    EndpointTopology, EventClasses, FailoverHold, FollowerReads, HTTP_PORT_OFFSET, HttpPort, InternalClients,
     KeyBrowserAccess, LeaderBalance, Live, LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET, Password,
     PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory, SlotMetrics, TlsMode, Value,
 };
@@ -466,8 +466,9 @@ settings! {
         /// Idle seconds before TCP keepalive probes; 0 disables them [default: 300]
         tcp_keepalive: u64 = 300, 0..=I32_MAX;
         /// How long a command waits for a leader before it returns `CLUSTERDOWN`. A server that cannot reach
-        /// a majority waits at most `election-timeout-max-ms` [default: 5000]
-        failover_hold_ms: u64 = 5000, 0..=600_000;
+        /// a majority waits at most `election-timeout-max-ms`. Setting it overrides `adaptive-failover-hold`
+        /// [default: 5000]
+        failover_hold_ms: FailoverHold = FailoverHold::default(), 0..=600_000;
         /// Which pipelined commands on the endpoint wait for earlier commands on other shards: `signals`
         /// (those that can wake another client), `strict` (all) or `slot` (none) [default: signals]
         endpoint_order: EndpointOrder = EndpointOrder::Signals;
@@ -669,7 +670,7 @@ impl Settings {
     /// How long a client may be held.
     #[inline]
     pub fn failover_hold(&self) -> Duration {
-        Duration::from_millis(self.failover_hold_ms.get())
+        Duration::from_millis(self.failover_hold_ms.get().ms())
     }
 
     /// Commands that run for at least this long enter the slow log.

@@ -59,8 +59,10 @@ impl Settings {
         for row in ROWS.iter().filter(|row| row.field != "requirepass" || with_password) {
             let Some(live) = &row.live else { continue };
             let value = (live.in_file)(self);
-            let is_default =
-                scope == RewriteScope::Changed && (live.in_file)(&defaults).to_string() == value.to_string();
+            let is_explicit = row.field == "failover_hold_ms" && self.failover_hold_ms.get().is_explicit();
+            let is_default = scope == RewriteScope::Changed
+                && !is_explicit
+                && (live.in_file)(&defaults).to_string() == value.to_string();
             lines.push(Line { name: row.name(), value, is_default });
         }
         for (setting, value) in cluster_values {

@@ -584,3 +584,17 @@ fn the_chart_knows_every_setting() {
     }
     assert_eq!(std::fs::read_to_string(path).unwrap(), wanted, "run this test with UPDATE_DOCS=1");
 }
+
+#[test]
+fn a_failover_hold_that_equals_the_default_is_still_explicit() {
+    let file = tempfile::Builder::new().suffix(".toml").tempfile().unwrap();
+    let settings = crate::Settings::new(Config::default(), None);
+    let rewritten = || {
+        settings.rewrite(file.path(), crate::RewriteScope::Changed, false, &[]).unwrap();
+        in_file(&std::fs::read_to_string(file.path()).unwrap()).unwrap().failover_hold_ms
+    };
+    assert!(!rewritten().is_explicit());
+    let row = ROWS.iter().find(|row| row.field == "failover_hold_ms").unwrap();
+    row.change(b"5000", &settings).unwrap().unwrap()(&settings);
+    assert_eq!(rewritten(), 5000.into());
+}

@@ -2,6 +2,7 @@
 
 mod endpoint;
 mod event_classes;
+mod failover_hold;
 mod internal_clients;
 mod key_browser;
 pub(crate) mod live;
@@ -16,6 +17,7 @@ mod user_line;
 
 pub use endpoint::{EndpointAnnounce, EndpointOrder, EndpointTopology};
 pub use event_classes::EventClasses;
+pub use failover_hold::FailoverHold;
 pub use internal_clients::InternalClients;
 pub use key_browser::KeyBrowserAccess;
 pub use live::Live;

@@ -46,7 +46,7 @@ macro_rules! forms {
 
 forms! {
     Flag: bool, types::LeaderBalance;
-    Number: u16, u64, i64, types::HttpPort, types::SentinelPort;
+    Number: u16, u64, i64, types::HttpPort, types::SentinelPort, types::FailoverHold;
     Bytes: Bytes;
     Share: Quota;
     Memory: MemoryLimit, types::ServerMemory;

@@ -22,6 +22,9 @@ impl ShardLink {
         self.counter += 1;
         let ticket = self.counter;
         flight.ticket = ticket;
+        if let Some(deadline) = flight.batch.options.deadline {
+            self.check_deadlines_at = Some(self.check_deadlines_at.map_or(deadline, |at| at.min(deadline)));
+        }
         let lane = self.lanes.insert(flight);
         // In an open session, only a slot without an owner keeps a batch queued. That starts a hold.
         self.needs_dispatch |= !self.dispatch(lane, routes) && self.claim().is_some() && !self.seeks_owner();

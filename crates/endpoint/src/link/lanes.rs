@@ -133,11 +133,14 @@ impl Lanes {
         Some(flight)
     }
 
+    /// All batches with their lanes, in ascending order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Flight)> {
+        (0..).zip(&self.flights).filter_map(|(lane, flight)| Some((lane, flight.as_ref()?)))
+    }
+
     /// The tags of the matching batches that were sent, in ascending order of lanes.
     pub(super) fn sent(&self, matches: impl Fn(&Flight) -> bool) -> Vec<Tag> {
-        let tag = |(lane, flight): (u32, &Option<Flight>)| {
-            Some(Tag { lane, number: flight.as_ref().filter(|flight| matches(flight))?.number? })
-        };
-        (0..).zip(&self.flights).filter_map(tag).collect()
+        let matching = self.iter().filter(|(_, flight)| matches(flight));
+        matching.filter_map(|(lane, flight)| Some(Tag { lane, number: flight.number? })).collect()
     }
 }

@@ -6,6 +6,7 @@
 //! - Batches are sent only in an open session, and a write times out only outside one. So the `Open` that
 //!   fences it precedes every later batch.
 
+mod deadlines;
 mod dispatch;
 mod lanes;
 mod recovery;
@@ -63,6 +64,10 @@ pub(crate) struct ShardLink {
     outage: Hold,
     /// The wait for the new owner of slots that this shard has released.
     migration: Hold,
+    /// Not later than the next deadline of a batch.
+    check_deadlines_at: Option<Instant>,
+    /// The leader has reported that the current `Open` waits behind a script.
+    leader_is_busy: bool,
     /// The last attempt was refused, so the next one waits for demand.
     is_dormant: bool,
     retry_at: Option<Instant>,
@@ -145,6 +150,8 @@ impl ShardLink {
             counter: 0,
             outage: Hold::Inactive,
             migration: Hold::Inactive,
+            check_deadlines_at: None,
+            leader_is_busy: false,
             is_dormant: false,
             retry_at: None,
             backoff: MIN_BACKOFF,
@@ -255,6 +262,7 @@ impl ShardLink {
         } else if self.outage.expires(now, hold) {
             self.give_up(&Outcome::Unavailable);
         }
+        self.check_deadlines(now);
         // An idle session is replaced too: that keeps the routes current, and releases the old one.
         if self.retry_at.is_none() && (is_in_use || !self.is_dormant) {
             self.reconnect();
@@ -268,10 +276,8 @@ impl ShardLink {
         if self.expects_bytes(is_in_use) {
             self.ping_at.get_or_insert(now + PING_INTERVAL);
         }
-        [self.linger_until, self.retry_at, self.ping_at, self.outage.end(hold), self.migration.end(hold)]
-            .into_iter()
-            .flatten()
-            .min()
+        let timers = [self.linger_until, self.retry_at, self.ping_at, self.check_deadlines_at];
+        timers.into_iter().chain([self.outage.end(hold), self.migration.end(hold)]).flatten().min()
     }
 
     fn expects_bytes(&self, is_in_use: bool) -> bool {

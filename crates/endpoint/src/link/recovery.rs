@@ -23,6 +23,7 @@ impl ShardLink {
             }
             (Response::Busy(error), Session::Opening) => {
                 self.outage = Hold::Inactive;
+                self.leader_is_busy = true;
                 if let Some(error) = error {
                     self.finish_queue(&Outcome::Refused(error));
                 }
@@ -34,7 +35,8 @@ impl ShardLink {
                 Request::Forget(*key).encode(&mut self.out);
                 self.end_session();
             }
-            (Response::Closed(_) | Response::Pong, _) => {}
+            (Response::Closed(_), _) => {}
+            (Response::Pong, _) => self.leader_is_busy = false,
             (Response::Subscribed(number), _) => {
                 self.acknowledged = number;
                 if self.claim().is_some() && std::mem::take(&mut self.has_missed_pushes) {
@@ -123,6 +125,7 @@ impl ShardLink {
                 let unanswered = self.lanes.sent(|flight| flight.kind == Kind::Write);
                 Request::Open { previous: self.key, unanswered }.encode(&mut self.out);
                 self.session = Session::Opening;
+                self.leader_is_busy = false;
             }
             _ => {}
         }
@@ -156,7 +159,7 @@ impl ShardLink {
     }
 
     /// Begins to use the new session once every write of the previous one is settled.
-    fn complete_recovery(&mut self) {
+    pub(super) fn complete_recovery(&mut self) {
         let (Session::Recovering(key, slots), 0) = (&mut self.session, self.sent_writes) else { return };
         if let Some(previous) = self.key.replace(*key) {
             Request::Forget(previous).encode(&mut self.out);

@@ -189,6 +189,10 @@ impl<S: Shards> Rounds<S> {
                 Some(timeout) => Blocked::Until(Box::pin(tokio::time::sleep(timeout))),
                 None => Blocked::Forever,
             });
+            // Libraries extend their timeout for a command that asks to wait.
+            if blocking::timeout_index(command, args).is_some() {
+                self.queue.remove_deadline();
+            }
         }
         self.queue.push(command, db, args);
     }

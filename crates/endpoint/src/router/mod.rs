@@ -110,7 +110,7 @@ impl Router {
         self.submit(shard, batch, Kind::Call { db, retry })
     }
 
-    fn submit(&self, shard: ShardId, batch: ShardBatch, kind: Kind) -> PendingBatch {
+    fn submit(&self, shard: ShardId, mut batch: ShardBatch, kind: Kind) -> PendingBatch {
         let shared = &self.0.shared;
         let mut state = shared.current();
         let Some(routes) = state.routes.clone() else {
@@ -119,6 +119,7 @@ impl Router {
         if !routes.level.supports(Feature::Sessions) {
             return PendingBatch::ready(batch, Outcome::Refused(needs_upgrade(Feature::Sessions.level())));
         }
+        batch.options.deadline.take_if(|_| !state.applies_deadlines());
         let Some(entry) = state.start(shard, shared) else {
             return PendingBatch::ready(batch, Outcome::Reroute);
         };

@@ -103,6 +103,11 @@ impl State {
         !self.is_closed && self.view.as_ref().is_some_and(|view| view.shard(shard).is_some())
     }
 
+    /// Whether the cluster has enabled `adaptive-failover-hold`.
+    pub(super) fn applies_deadlines(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.adaptive_hold)
+    }
+
     pub(super) fn has_session(&self, shard: ShardId) -> bool {
         self.links.get(&shard).is_some_and(|entry| entry.link.claim().is_some())
     }

@@ -67,6 +67,31 @@ adaptations! {
         setting: None,
         scope: Scope::All,
     }
+    NAMED_INVALIDATIONS {
+        libraries: "Lettuce, Redisson",
+        behaviour: "When changes may have been missed, as in a failover, each tracked key is invalidated in a \
+                    message of its own, ahead of the null invalidation.",
+        reason: "Their client-side caches ignore the null, and Redisson takes only one key from a message.",
+        setting: None,
+        scope: Scope::All,
+    }
+    NO_PIPELINE_RETRY {
+        libraries: "go-redis",
+        behaviour: "At an endpoint or proxy, the first reply to a pipeline has `NORETRY` in front of `CLUSTERDOWN`, \
+                    `TRYAGAIN` or `LOADING`. So has the reply to a command of 1 KiB or more, which may begin one.",
+        reason: "After these errors it resends the whole pipeline, although the later writes may have run.",
+        setting: None,
+        scope: Scope::Named(&["go-redis"]),
+    }
+    SHORTER_HOLD {
+        libraries: "go-redis",
+        behaviour: "At an endpoint or proxy, a command waits for a leader until 2.5 s after its arrival, or 4 s from \
+                    version 9.24. Blocking commands keep the usual hold, and a healthy leader gets all the time \
+                    it needs.",
+        reason: "By default, it resends a command after 3 s, or 5 s in version 9.24, and both copies would run.",
+        setting: Some("adaptive-failover-hold"),
+        scope: Scope::Named(&["go-redis"]),
+    }
     NO_ZONE_IN_SHARDS {
         libraries: "go-redis",
         behaviour: "CLUSTER SHARDS omits Valkey's field `availability-zone`.",

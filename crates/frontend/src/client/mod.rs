@@ -443,6 +443,11 @@ impl Client {
         self.profile.lock().clone()
     }
 
+    /// Reads the profile without copying it.
+    pub(crate) fn with_profile<T>(&self, read: impl FnOnce(&Profile) -> T) -> T {
+        read(&self.profile.lock())
+    }
+
     /// Ends the connection at once.
     pub(crate) fn kill(&self) {
         self.killed.store(true, Ordering::Release);

@@ -22,6 +22,7 @@ pub(crate) mod accept;
 mod batch;
 mod pipeline;
 mod request;
+mod retries;
 mod role;
 mod rounds;
 pub(crate) mod takeover;
@@ -108,6 +109,8 @@ struct Connection<R, S> {
     out: BatchOutcome,
     /// Replies have moved from the pipeline to `out` since the client's messages were last taken.
     has_new_replies: bool,
+    /// The size of the read that began a request or pipeline, until its first reply is written.
+    first_read: Option<usize>,
     /// Bytes of requests that are not handled yet.
     unread: usize,
     arrivals: Arrivals,
@@ -171,6 +174,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             draining: false,
             out: BatchOutcome::default(),
             has_new_replies: false,
+            first_read: None,
             unread: 0,
             arrivals: Arrivals::default(),
             arrived: now,

@@ -476,7 +476,7 @@ fn port_of(server: Arc<ServerContext>) -> Port {
 fn server() -> Arc<ServerContext> {
     let config = Config {
         dir: "/data".into(),
-        failover_hold_ms: 3_000,
+        failover_hold_ms: 3_000.into(),
         election_timeout_max_ms: 600,
         ..Config::default()
     };

@@ -70,7 +70,7 @@ impl ClientPorts {
         dial: impl Fn(ServerId, ShardId) -> BoxFuture<'static, io::Result<DuplexStream>> + Send + Sync + 'static,
     ) {
         let Ports { node, server, .. } = &*self.0;
-        server.settings.failover_hold_ms.set(hold_ms);
+        server.settings.failover_hold_ms.set(hold_ms.into());
         let ports = Arc::downgrade(&self.0);
         let find_port = Box::new(move |shard| ports.upgrade()?.of_shard(shard));
         let dial = Box::new(move |server, shard| {

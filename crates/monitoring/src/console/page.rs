@@ -88,7 +88,7 @@ impl Console {
                 server.up && since.is_some_and(|since| since.elapsed() >= UNREACHABLE_AFTER);
         }
         let stopped = Console::stopped(notes);
-        let hold_ms = self.status.settings().failover_hold_ms.get();
+        let hold_ms = self.status.settings().failover_hold_ms.get().ms();
         let import = ImportState::of(&self.node, reports.values().map(|report| report.has_importer));
         let crowded = &problems::crowded_zones(&view.topology, self.node.meta_voters());
         let shares = shards

@@ -127,6 +127,11 @@ impl Queue {
         self.options = options;
     }
 
+    pub(super) fn remove_deadline(&mut self) {
+        self.options.batch.deadline = None;
+        self.commands.options.deadline = None;
+    }
+
     pub(super) fn reroute(&mut self, routes: Option<Arc<Routes>>) {
         self.routes = routes;
     }

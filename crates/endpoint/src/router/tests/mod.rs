@@ -95,13 +95,18 @@ fn view() -> ClusterView {
         databases: 1,
         shards: vec![shard(0, "0-99", 1), shard(1, "100-16383", 1)],
         servers: Vec::new(),
+        adaptive_hold: true,
     }
 }
 
 /// Sends a command for slot 0 to shard 0.
 fn send(router: &Router, line: &str) -> PendingBatch {
+    send_until(router, line, None)
+}
+
+fn send_until(router: &Router, line: &str, deadline: Option<Instant>) -> PendingBatch {
     let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-    let mut batch = ShardBatch::default();
+    let mut batch = ShardBatch::new(BatchOptions { deadline, ..BatchOptions::default() });
     batch.push(kvorum_keyspace::lookup(args[0]).unwrap().resolve(&args).unwrap(), 0, &args, Slot::new(0));
     router.send(ShardId(0), batch)
 }

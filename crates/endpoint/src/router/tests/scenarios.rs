@@ -120,6 +120,76 @@ async fn a_dead_shard_fails_fast_after_one_hold_and_recovers_by_itself() {
     assert_eq!(later.await.1, integer(1));
 }
 
+const SHORT_HOLD: Duration = Duration::from_secs(2);
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_ends_the_hold_of_its_own_batch_and_the_write_is_fenced() {
+    let mut fixture = Fixture::new();
+    let deadline = Instant::now() + SHORT_HOLD;
+    let [write, read] = ["INCR a", "GET a"].map(|line| send_until(&fixture.router, line, Some(deadline)));
+    let patient = send(&fixture.router, "INCR b");
+    let mut old = fixture.open("0-99").await;
+    let tags = [old.batch().await, old.batch().await, old.batch().await];
+    sleep(SHORT_HOLD / 2).await;
+    fixture.elect();
+    let unsent = send_until(&fixture.router, "INCR c", Some(deadline));
+    let mut new = fixture.accept().await;
+    new.expect(Request::Open { previous: Some(key(1)), unanswered: vec![tags[0], tags[2]] }).await;
+    assert_eq!(write.await.1, Outcome::Unknown);
+    assert_eq!([read.await.1, unsent.await.1], [Outcome::Unavailable, Outcome::Unavailable]);
+    assert_eq!(Instant::now(), deadline);
+
+    for tag in [tags[0], tags[2]] {
+        new.send(Response::Reply(tag, Status::NotRun)).await;
+    }
+    new.send(Response::Opened(key(2), "0-99".parse().unwrap())).await;
+    new.expect(Request::Forget(key(1))).await;
+    new.answer(integer(1)).await;
+    assert_eq!(patient.await.1, integer(1));
+    assert!(timeout(HOLD, new.receive()).await.is_err(), "a failed batch was sent");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_spares_a_script_on_a_healthy_leader_and_then_lapses() {
+    let mut fixture = Fixture::new();
+    let script = send_until(&fixture.router, "EVAL slow 0", Some(Instant::now() + SHORT_HOLD));
+    let mut old = fixture.open("0-99").await;
+    let tag = old.batch().await;
+    assert!(timeout(2 * SHORT_HOLD, old.receive()).await.is_err());
+    fixture.elect();
+    let mut new = fixture.accept().await;
+    sleep(PING_INTERVAL).await;
+    new.recover(&[(tag, Status::Done(integer(1)))]).await;
+    assert_eq!(script.await.1, integer(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_spares_a_batch_whose_session_waits_behind_a_script() {
+    let mut fixture = Fixture::new();
+    let deadline = Instant::now() + SHORT_HOLD;
+    let script = send_until(&fixture.router, "EVAL next 0", Some(deadline));
+    let mut leader = fixture.accept().await;
+    leader.next().await;
+    while Instant::now() <= deadline {
+        leader.send(Response::Busy(None)).await;
+        sleep(PING_INTERVAL).await;
+    }
+    leader.send(Response::Opened(key(1), "0-99".parse().unwrap())).await;
+    leader.answer(integer(1)).await;
+    assert_eq!(script.await.1, integer(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_ends_the_wait_for_the_owner_of_a_slot() {
+    let mut fixture = Fixture::new();
+    let deadline = Instant::now() + SHORT_HOLD;
+    let write = send_until(&fixture.router, "INCR a", Some(deadline));
+    let mut leader = fixture.open("1-99").await;
+    tokio::spawn(async move { leader.receive().await });
+    assert_eq!(write.await.1, Outcome::Unavailable);
+    assert_eq!(Instant::now(), deadline);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_released_slot_waits_for_its_new_owner() {
     for is_activated in [true, false] {

@@ -1,7 +1,7 @@
 //! Names the tracked keys of clients that may have missed changes, ahead of the null invalidation.
 //!
-//! Redis sends a null only for a flush, and closes the connection when it fails. So Lettuce and Redisson ignore the
-//! null, and Redisson takes only one key from a message.
+//! Redis sends a null only for a flush, and closes the connection when it fails. So some libraries ignore the
+//! null: see `adaptations::NAMED_INVALIDATIONS`.
 //!
 //! Contract: each key gets a message of its own. The names never disconnect a client: those that do not fit are left out.
 

@@ -173,7 +173,7 @@ impl LeaderRelay {
         is_tcp: bool,
         mut stopped: watch::Receiver<()>,
     ) -> Result<Way, &'static str> {
-        let hold = Duration::from_millis(self.server.settings.failover_hold_ms.get()).max(SILENCE);
+        let hold = self.server.settings.failover_hold().max(SILENCE);
         tokio::select! {
             way = self.find_way(addresses, is_tcp) => Ok(way),
             () = tokio::time::sleep(hold) => Err(CLUSTER_DOWN),

@@ -25,6 +25,7 @@ pub(super) struct Uplink {
     router: Router,
     caller: Arc<Caller>,
     tracks: bool,
+    library_hold: Option<Duration>,
     /// The last round, for its buffers.
     spare: Option<Box<Round>>,
     /// A command of the session has run, which may have changed any of these.
@@ -51,7 +52,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 round.state = RoundState::Outdated;
             }
             let caller = same.map_or_else(|| self.session.batch_options().caller, |same| same.caller);
-            self.uplink = Some(Uplink { router, caller, tracks, spare: None, is_stale: false });
+            let library_hold = self.library_hold();
+            self.uplink = Some(Uplink { router, caller, tracks, library_hold, spare: None, is_stale: false });
         }
         self.uplink.as_ref().map(|uplink| &uplink.router)
     }
@@ -113,12 +115,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.router();
         let spare = self.uplink.as_mut().and_then(|uplink| uplink.spare.take());
         let Some(uplink) = &self.uplink else { return };
+        let hold =
+            uplink.library_hold.filter(|_| !self.shared.port.settings.failover_hold_ms.get().is_explicit());
         let batch = kvorum_endpoint::BatchOptions {
             caller: Arc::clone(&uplink.caller),
             protocol: options.protocol,
             no_touch: options.no_touch,
             tracking: uplink.tracks,
             reply_limit: Some(self.reply_limit()),
+            deadline: hold.map(|hold| (self.arrived + hold).into()),
             slots: None,
             checks_scripts: false,
         };

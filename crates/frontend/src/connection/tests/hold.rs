@@ -59,7 +59,7 @@ async fn holding_ends_with_an_error() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
     let server = Server::start(Some(&replica)).await;
-    server.shared.port.settings.failover_hold_ms.set(150);
+    server.shared.port.settings.failover_hold_ms.set(150.into());
     let mut client = server.client().await;
     let start = Instant::now();
     client.send("SET bar 1\r\nGET bar\r\nPING\r\n").await;
@@ -77,7 +77,7 @@ async fn holding_ends_with_an_error() {
 async fn holding_ends_at_a_leader_without_a_majority_too() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
-    server.shared.port.settings.failover_hold_ms.set(150);
+    server.shared.port.settings.failover_hold_ms.set(150.into());
     let mut client = server.client().await;
     let mut began = Instant::now();
     for command in ["SET bar 1\r\n", "GET bar\r\n"] {
@@ -96,7 +96,7 @@ async fn holding_ends_at_a_leader_without_a_majority_too() {
 async fn a_server_that_is_cut_off_holds_no_client_for_longer_than_an_election() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
-    server.shared.port.settings.failover_hold_ms.set(60_000);
+    server.shared.port.settings.failover_hold_ms.set(60_000.into());
     replica.depose(0, 2);
     let mut client = server.client().await;
     replica.silence(&[3]);
@@ -114,7 +114,7 @@ async fn a_client_that_was_redirected_is_held_anew() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
     let server = Server::start(Some(&replica)).await;
-    server.shared.port.settings.failover_hold_ms.set(200);
+    server.shared.port.settings.failover_hold_ms.set(200.into());
     let mut client = server.client().await;
     client.send("SET bar 1\r\n").await;
     eventually("it is held", || server.held() == 1).await;
@@ -237,7 +237,7 @@ async fn followers_pass_scripts_on_to_their_leader() {
 async fn a_forwarded_write_waits_for_a_pause_that_outlasts_the_hold_time() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
-    server.shared.port.settings.failover_hold_ms.set(100);
+    server.shared.port.settings.failover_hold_ms.set(100.into());
     let mut client = server.client().await;
     client.send("INCR n\r\n").await;
     client.expect(":1\r\n").await;

@@ -13,6 +13,7 @@ mod memory;
 mod order;
 mod promotion;
 mod proxied;
+mod retries;
 mod tracking;
 
 use crate::connection::accept::listener::{check_admission, listen};

@@ -113,7 +113,7 @@ async fn invariant_order(seed: u64) {
     let mut random = Random::new(seed);
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
-    server.shared.port.settings.failover_hold_ms.set(60);
+    server.shared.port.settings.failover_hold_ms.set(60.into());
     for _ in 0..40 {
         replica.expect([match random.below(6) {
             0 | 1 => Step::NotLeader,

@@ -24,7 +24,9 @@ pub(in crate::connection) const CLIENTS_FULL: &str =
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Writes as many replies as the client takes, and returns whether there were any.
     pub(in crate::connection) fn poll_write(&mut self, cx: &mut Context<'_>) -> bool {
+        let unanswered = self.first_read.filter(|bytes| !self.adapt_first_reply(*bytes));
         let progress = !self.out.is_cut() && self.wire.poll_write(cx, &mut self.out, &self.shared.port.stats);
+        self.first_read = unanswered.filter(|_| !self.has_unsent());
         if progress {
             if self.out.capacity() > SCARCE_REPLY_BYTES
                 && self.out.bytes().is_empty()
@@ -68,12 +70,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         {
             return Ok(false);
         }
-        if self.session.watches.has_unsent_rejection()
-            && self.session.multi.is_none()
-            && self.decoder.pending_bytes() == 0
-            && self.pipeline.is_empty()
-            && !self.has_unsent()
-        {
+        let is_answered = self.decoder.pending_bytes() == 0 && self.pipeline.is_empty() && !self.has_unsent();
+        if is_answered && self.session.watches.has_unsent_rejection() && self.session.multi.is_none() {
             self.session.watches.confirm_rejection();
         }
         // Each read ends a batch, and only a few batches are in flight. So the reads of a bulk writer have to grow.
@@ -88,6 +86,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.unread = self.decoder.pending_bytes();
         self.refuse_large_request(cx)?;
         self.read_closed = read == 0;
+        if is_answered {
+            self.first_read = Some(read);
+        }
         if read > 0 {
             let socket = self.wire.socket();
             // Not `now`: the bytes may be younger, and a follower must not serve them with an older read index.

@@ -1,0 +1,130 @@
+//! Clients that retry by themselves, at an endpoint whose only shard has no leader.
+
+use super::*;
+use crate::limits::allowance::Allowance;
+use crate::port::backend::vacancy::PortBackend;
+use crate::port::routers::ThreadRouters;
+use futures::future::BoxFuture;
+use kvorum_cluster::{FEATURE_LEVEL, ShardId, SlotSet};
+use kvorum_endpoint::{
+    ClusterView, ConnectError, LeaderView, LinkStream, Message, Router, ShardView, Transport,
+};
+use kvorum_resp::BufferMeter;
+
+const GO_REDIS: &str = "go-redis(,go1.26.8)";
+const HOLD_MS: u128 = 5000;
+const NO_RETRY: &str = "-NORETRY CLUSTERDOWN The cluster is down\r\n";
+
+struct Leaderless;
+
+impl Transport for Leaderless {
+    fn connect(&self, _: ShardId, _: &LeaderView) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
+        unreachable!("there is no leader")
+    }
+
+    fn meter(&self) -> Box<dyn BufferMeter> {
+        Arc::new(Allowance::default()).meter()
+    }
+
+    fn hold_time(&self) -> Duration {
+        Duration::from_millis(HOLD_MS as u64)
+    }
+
+    fn publish(&self, _: Vec<Message>) {}
+}
+
+/// The server, and the owner of its routers.
+async fn endpoint(adaptive_hold: bool) -> (Server, Arc<PortState<PortBackend>>) {
+    let server = Server::on(Port::endpoint(0, 0, String::new(), port().server), None).await;
+    let view = ClusterView {
+        cluster_id: String::new(),
+        version: 1,
+        mode: Mode::Standalone,
+        level: FEATURE_LEVEL,
+        databases: 1,
+        shards: vec![ShardView { id: ShardId(0), slots: SlotSet::all(), term: 1, leader: None }],
+        servers: Vec::new(),
+        adaptive_hold,
+    };
+    let views = watch::Sender::new(Some(Arc::new(view)));
+    let create = move || Router::new(Arc::new(Leaderless), views.subscribe(), Arc::default());
+    let context = &server.shared.port.server;
+    let routers = Arc::new(PortState::new(Port::endpoint(0, 0, String::new(), Arc::clone(context)), None));
+    routers.set_routers(Arc::new(ThreadRouters::new(create)));
+    context.all_ports.set_endpoint(&routers);
+    server.shared.port.settings.failover_hold_ms.set(Default::default());
+    (server, routers)
+}
+
+async fn client_of(server: &Server, library: &str, version: &str) -> Client {
+    let mut client = server.client().await;
+    client.send(&format!("CLIENT SETINFO LIB-NAME {library}\r\nCLIENT SETINFO LIB-VER {version}\r\n")).await;
+    client.expect("+OK\r\n+OK\r\n").await;
+    client
+}
+
+/// The milliseconds until the replies have arrived.
+async fn held_ms(client: &mut Client, requests: &str, replies: &str) -> u128 {
+    let start = Instant::now();
+    client.send(requests).await;
+    client.expect(replies).await;
+    start.elapsed().as_millis()
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_go_redis_is_answered_before_its_default_timeout() {
+    for (library, version, request, hold_ms) in [
+        (GO_REDIS, "9.14.1", "INCR n", 2500),
+        (GO_REDIS, "9.7.3", "GET n", 2500),
+        (GO_REDIS, "unknown", "INCR n", 2500),
+        (GO_REDIS, "9.24.1", "INCR n", 4000),
+        (GO_REDIS, "10.0.0", "INCR n", 4000),
+        (GO_REDIS, "9.14.1", "XREADGROUP GROUP g c STREAMS s >", 2500),
+        (GO_REDIS, "9.14.1", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", HOLD_MS),
+        (GO_REDIS, "9.14.1", "BLPOP queue 30", HOLD_MS),
+        ("redis-py", "9.14.1", "INCR n", HOLD_MS),
+    ] {
+        let (server, _routers) = endpoint(true).await;
+        let mut client = client_of(&server, library, version).await;
+        let held = held_ms(&mut client, &format!("{request}\r\n"), DOWN).await;
+        assert_eq!(held, hold_ms, "{library} {version} {request}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_shorter_hold_needs_the_cluster_setting_and_yields_to_an_explicit_hold() {
+    let explicit = endpoint(true).await;
+    explicit.0.shared.port.settings.failover_hold_ms.set(5000.into());
+    for (server, _routers) in [explicit, endpoint(false).await] {
+        let mut client = client_of(&server, GO_REDIS, "9.14.1").await;
+        assert_eq!(held_ms(&mut client, "INCR n\r\n", DOWN).await, HOLD_MS);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_rounds_of_a_pipeline_share_the_hold() {
+    let (server, _routers) = endpoint(true).await;
+    let mut client = client_of(&server, GO_REDIS, "9.14.1").await;
+    let pipeline = "INCR a\r\nCLIENT NO-TOUCH ON\r\nINCR b\r\n";
+    assert_eq!(held_ms(&mut client, pipeline, &format!("{NO_RETRY}+OK\r\n{DOWN}")).await, 2500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_pipeline_of_go_redis_begins_with_an_error_that_is_not_retried() {
+    let (server, _routers) = endpoint(false).await;
+    let large = format!("SET a {}\r\n", "x".repeat(2000));
+    for (library, first) in [(GO_REDIS, NO_RETRY), ("redis-py", DOWN)] {
+        let mut client = client_of(&server, library, "9.24.1").await;
+        for (requests, replies) in [
+            ("GET a\r\nINCR b\r\n", format!("{first}{DOWN}")),
+            ("GET a\r\n", DOWN.to_owned()),
+            ("ECHO x\r\nINCR b\r\n", format!("$1\r\nx\r\n{DOWN}")),
+            ("GET a\r\nINCR", first.to_owned()),
+            (" b\r\n", DOWN.to_owned()),
+            (&large, first.to_owned()),
+        ] {
+            client.send(requests).await;
+            client.expect(&replies).await;
+        }
+    }
+}
