@@ -459,5 +459,7 @@ async fn a_backup_of_format_1_is_restored() -> Result<()> {
     ))?;
     start(&mut restored).await?;
     assert_filled(restored.client(), &written_now).await;
+    let hold = restored.connect(1, 0).await?.call(&["CONFIG", "GET", "adaptive-failover-hold"]).await?;
+    assert_eq!(hold.to_string(), r#"["adaptive-failover-hold", "no"]"#);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The active level in the two state machines, and data of later versions.
 
-use crate::support::{after, create, pack};
+use crate::support::{after, create, pack, recovered};
 use kvorum_cluster::{
     ADAPTIVE_HOLD, Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header, MetaCommand,
     MetaError, MetaMachine, MetaRefusal, Mode, MoveEnd, ServerId, ShardId, ShardMachine, Transfer,
@@ -62,6 +62,7 @@ fn the_adaptive_hold_is_on_in_a_new_cluster_and_off_after_an_upgrade() {
     let released = meta(3).topology().unwrap();
     assert_eq!(released.setting(ADAPTIVE_HOLD), 0);
     assert_eq!(after(&released, &raise).setting(ADAPTIVE_HOLD), 0);
+    assert_eq!(recovered(&released).unwrap().setting(ADAPTIVE_HOLD), 0);
     assert_eq!(raise.applied_to(&meta(4).topology().unwrap()), Ok(None));
 }
 

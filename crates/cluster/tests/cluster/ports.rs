@@ -1,26 +1,13 @@
 //! The client ports of replicas, in clusters with more shards than a server has ports.
 
-use crate::support::{after, growing, with_next_shard, without_shard};
+use crate::support::{after, growing, recovered, with_next_shard, without_shard};
 use kvorum_cluster::spread;
-use kvorum_cluster::{
-    MetaCommand, MetaRefusal, NewServer, ServerId, ServerState, ShardId, Successor, Topology, TopologyError,
-};
+use kvorum_cluster::{MetaCommand, MetaRefusal, ServerId, ServerState, ShardId, Topology, TopologyError};
 use kvorum_keyspace::{SLOTS, Slot};
 
 /// The port of a shard's first replica.
 fn port(topology: &Topology, shard: u16) -> u16 {
     topology.address(topology.shard(ShardId(shard)).unwrap().replicas[0].id).unwrap().1
-}
-
-fn recovered(topology: &Topology) -> Result<Topology, TopologyError> {
-    let server = NewServer::at(ServerId(0), topology.servers[&ServerId(1)].location());
-    topology.succeeded_by(Successor {
-        cluster_id: "new".to_owned(),
-        id_seed: 1,
-        server,
-        server_hex: "0".repeat(40),
-        at_ms: 0,
-    })
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use kvorum_cluster::{
     ApplyObserver, Configure, Create, Durability, EntryBuilder, FEATURE_LEVEL, Header, Leaders, MetaCommand,
-    MetaMachine, Mode, MoveEnd, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Topology,
-    Transfer, View,
+    MetaMachine, Mode, MoveEnd, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Successor,
+    Topology, TopologyError, Transfer, View,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Budget, Clients, Halt, Sink, Supervisor, Surroundings, argv, lookup};
@@ -302,4 +302,16 @@ impl Standalone {
         self.machine.snapshot().write(&mut bytes).unwrap();
         self.machine = ShardMachine::restore(&mut bytes.as_slice()).unwrap();
     }
+}
+
+/// The topology after a disaster recovery onto server 1.
+pub(crate) fn recovered(topology: &Topology) -> Result<Topology, TopologyError> {
+    let server = NewServer::at(ServerId(0), topology.servers[&ServerId(1)].location());
+    topology.succeeded_by(Successor {
+        cluster_id: "new".to_owned(),
+        id_seed: 1,
+        server,
+        server_hex: "0".repeat(40),
+        at_ms: 0,
+    })
 }

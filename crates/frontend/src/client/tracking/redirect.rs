@@ -122,7 +122,7 @@ impl Queue {
 }
 
 /// Delivers the invalidations that a client of another server has redirected to `receiver`. Each key gets its own
-/// message, because Redisson takes only the first one of a list.
+/// message: see `adaptations::NAMED_INVALIDATIONS`.
 pub(crate) fn deliver_redirected(receiver: &Client, keys: Option<&[Bytes]>) {
     let deliver = |keys: Option<&[&[u8]]>| {
         if let Some(message) = invalidation(receiver, keys, true) {

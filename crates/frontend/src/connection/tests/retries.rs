@@ -13,6 +13,7 @@ use kvorum_resp::BufferMeter;
 
 const GO_REDIS: &str = "go-redis(,go1.26.8)";
 const HOLD_MS: u128 = 5000;
+const PUSH: &str = ">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
 const NO_RETRY: &str = "-NORETRY CLUSTERDOWN The cluster is down\r\n";
 
 struct Leaderless;
@@ -122,6 +123,8 @@ async fn only_a_pipeline_of_go_redis_begins_with_an_error_that_is_not_retried() 
             ("GET a\r\nINCR", first.to_owned()),
             (" b\r\n", DOWN.to_owned()),
             (&large, first.to_owned()),
+            ("CLIENT REPLY SKIP\r\nHELLO 3\r\nECHO x\r\n", "$1\r\nx\r\n".to_owned()),
+            ("SUBSCRIBE c\r\nGET a\r\nINCR b\r\n", format!("{PUSH}{first}{DOWN}")),
         ] {
             client.send(requests).await;
             client.expect(&replies).await;
