@@ -99,7 +99,7 @@ pub const IMPORT_MODE: &str = "import-mode";
 /// The changes of keys that subscribers are told of.
 pub const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 
-/// 1 if endpoints and proxies shorten the hold for libraries whose default timeout is shorter.
+/// 1 if the frontend's `adaptations::SHORTER_HOLD` is on.
 pub const ADAPTIVE_HOLD: &str = "adaptive-failover-hold";
 
 /// Stored like a setting, but only `kvorum cluster correct-clock` changes it. Raising it by hand would move TTLs.
