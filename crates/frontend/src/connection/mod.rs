@@ -15,11 +15,13 @@
 //! - While an outcome is pending, read-ahead is limited. Each turn handles a limited number of requests, so
 //!   that a long pipeline does not starve other connections.
 //! - Commands received before the client disconnects still run, unless they are held for a leader or paused.
+//! - When the port closes, the connection ends between transactions, and after its last reply (`drain`).
 //!
 //! Command semantics, routing and the client's settings belong to the keyspace, the `role` and the session.
 
 pub(crate) mod accept;
 mod batch;
+mod drain;
 mod pipeline;
 mod request;
 mod retries;
@@ -34,6 +36,7 @@ mod tests;
 use self::accept::listener::{self, Registration};
 use self::batch::interleaved::Interleaved;
 use self::batch::{BatchOptions, Observer, Running, Work};
+use self::drain::Closing;
 use self::pipeline::{Deferred, Dispatched, Pipeline};
 use self::request::hold::Hold;
 use self::rounds::Uplink;
@@ -103,7 +106,9 @@ struct Connection<R, S> {
     read_closed: bool,
     /// No further request is handled, for example after QUIT or a protocol error.
     finishing: bool,
-    /// The port closes.
+    /// The port closes, and the connection looks for a moment to stop.
+    closing: Option<Closing>,
+    /// That moment has passed.
     draining: bool,
     /// Replies that are next in order for the client.
     out: BatchOutcome,
@@ -171,6 +176,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             wants_bytes: true,
             read_closed: false,
             finishing: false,
+            closing: None,
             draining: false,
             out: BatchOutcome::default(),
             has_new_replies: false,
@@ -264,6 +270,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 }
                 // The connection takes no more messages, and CLIENT TRACKING tells those who redirect theirs to it.
                 client.kill();
+                if self.draining {
+                    let closed = self.wire.close_without_reset(&mut self.out, &self.shared.port.stats);
+                    return Box::pin(closed).await.map(|()| None);
+                }
                 return self.wire.close(&mut self.out, &self.shared.port.stats).await.map(|()| None);
             }
             if turn_is_over || self.wire.drops_replies() {
@@ -285,12 +295,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             if let Some(how) = client.take_unblock() {
                 self.unblock(how);
             }
-            if self.shared.draining.load(Ordering::Acquire) || client.is_draining.is_on() {
-                self.draining = true;
-                self.read_closed = true;
-                // A held client gets an error before the connection closes.
-                self.retry = None;
-            }
+            self.notice_closing();
         }
     }
 
@@ -344,6 +349,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.finishing = true;
             progress = true;
         }
+        if self.closing.is_some() {
+            progress |= self.poll_closing(cx);
+        }
+        if self.draining {
+            // A client may take no reply until it has sent its whole pipeline.
+            _ = self.wire.poll_discard(cx);
+        }
         Ok(if progress { Poll::Ready(()) } else { Poll::Pending })
     }
 
@@ -370,6 +382,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         loop {
             self.unread = decoder.pending_bytes();
             if requests >= TURN_REQUESTS || self.wants_bytes || !self.may_handle_request() {
+                break;
+            }
+            if self.stops_between_requests() {
                 break;
             }
             self.arrived = self.arrivals.of(self.unread).max(self.room_since).unwrap_or(self.arrived);

@@ -5,6 +5,7 @@
 
 mod bulk;
 mod checkpoint;
+mod drain;
 mod early;
 mod flow;
 mod guards;

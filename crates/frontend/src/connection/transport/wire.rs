@@ -19,6 +19,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub(in crate::connection) const READ_BYTES: usize = 16 * 1024;
 /// How long a client may take to read its last replies before the connection closes.
 pub(in crate::connection) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a closing port waits for a silent client, if all replies that it ever got fit [`RECEIVE_BUFFER_BYTES`].
+/// An idle connection in a pool never notices the end, and would delay every shutdown by [`GOODBYE_TIMEOUT`].
+const SILENT_GOODBYE_TIMEOUT: Duration = Duration::from_millis(250);
+/// What a client's kernel takes even if the client does not read.
+const RECEIVE_BUFFER_BYTES: u64 = 64 * 1024;
 
 /// The socket of a client. Its caller owns the buffers, and passes the same ones to each call.
 pub(crate) struct Wire<S> {
@@ -28,11 +33,13 @@ pub(crate) struct Wire<S> {
     sent: usize,
     /// The client has closed the connection and takes no replies.
     write_closed: bool,
+    /// The client has sent bytes that were discarded.
+    has_discarded: bool,
 }
 
 impl<S: Socket> Wire<S> {
     pub(crate) fn new(socket: S, client: Arc<Client>) -> Wire<S> {
-        Wire { socket, client, sent: 0, write_closed: false }
+        Wire { socket, client, sent: 0, write_closed: false, has_discarded: false }
     }
 
     pub(in crate::connection) fn into_socket(self) -> S {
@@ -139,6 +146,44 @@ impl<S: Socket> Wire<S> {
     /// Writes the last replies and closes the sending half.
     pub(crate) async fn close(&mut self, out: &mut RespSink, stats: &PortStats) -> io::Result<()> {
         if self.flush(out, stats, GOODBYE_TIMEOUT).await? { self.socket.shutdown().await } else { Ok(()) }
+    }
+
+    /// Like [`Wire::close`], but then waits for the client to close. Input that is unread or arrives later makes the
+    /// kernel reset the connection, which drops the replies that are still on their way.
+    pub(in crate::connection) async fn close_without_reset(
+        &mut self,
+        out: &mut RespSink,
+        stats: &PortStats,
+    ) -> io::Result<()> {
+        let closed = async {
+            poll_fn(|cx| {
+                self.poll_write(cx, out, stats);
+                // A client may read nothing until it has sent its whole pipeline.
+                _ = self.poll_discard(cx);
+                if out.bytes().is_empty() { Poll::Ready(()) } else { Poll::Pending }
+            })
+            .await;
+            self.socket.shutdown().await?;
+            let may_lag = self.client.meters.written_bytes.load(Ordering::Relaxed) > RECEIVE_BUFFER_BYTES;
+            let patience = if may_lag { GOODBYE_TIMEOUT } else { SILENT_GOODBYE_TIMEOUT };
+            let left = patience.saturating_sub(self.client.idle(clock::now()));
+            _ = tokio::time::timeout(left, poll_fn(|cx| self.poll_discard(cx))).await;
+            if self.has_discarded {
+                poll_fn(|cx| self.poll_discard(cx)).await;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(GOODBYE_TIMEOUT, closed).await?
+    }
+
+    /// Discards the input that has arrived. Ready when the client has sent its last byte.
+    #[cold]
+    pub(in crate::connection) fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut bytes = [0; READ_BYTES];
+        while let Ok(1..) = ready!(pin!(self.socket.read(&mut bytes)).poll(cx)) {
+            self.has_discarded = true;
+        }
+        Poll::Ready(())
     }
 
     /// Closes the sending half, and lets the client finish a rejected request. Otherwise it would see a reset instead of the error.

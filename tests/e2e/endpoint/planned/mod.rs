@@ -1,4 +1,6 @@
-//! Cluster clients through graceful shutdowns and rolling restarts.
+//! Graceful shutdowns and rolling restarts. This file has the tests with cluster clients.
+
+mod draining;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
