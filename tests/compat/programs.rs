@@ -10,12 +10,13 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::repetitions;
 use kvorum_testkit::wait::{self, Fatal};
-use kvorum_testkit::{Cluster, Proxy, Shape};
+use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 use rustix::process::{Pid, Signal};
 
 /// Number of lines that are shown of a program that failed.
@@ -278,14 +279,57 @@ fn balancer_addr(cluster: &Cluster) -> String {
     format!("127.0.0.1:{}", cluster.base_port(1) + 910)
 }
 
+/// Starts HAProxy with the shipped configuration.
+fn haproxy(cluster: &Cluster) -> Result<Program> {
+    let mut haproxy = Command::new("/usr/sbin/haproxy");
+    haproxy.args(["-db", "-f"]).arg(workspace().join("deploy/haproxy/haproxy.cfg"));
+    haproxy.env("LISTEN", balancer_addr(cluster));
+    haproxy.envs(cluster.numbers().map(|number| (format!("SERVER_{number}"), cluster.leader_port(number))));
+    Program::start("HAProxy", haproxy)
+}
+
+/// Connects through the balancer to a particular server.
+async fn balanced_to(cluster: &Cluster, server: u16) -> Result<Connection> {
+    wait::until("the balancer chooses the server", async || {
+        let mut client = Connection::open(&balancer_addr(cluster)).await?;
+        let info = client.call(&["CLIENT", "INFO"]).await?.text().unwrap_or_default();
+        ensure!(info.contains(&format!("laddr={} ", cluster.leader_port(server))), "{info}");
+        Ok(client)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_url_behind_haproxy_leaves_a_hung_server_but_not_a_draining_one() -> Result<()> {
+    /// Long enough for several checks to fail, and half of what a transaction may take.
+    const PAUSE: Duration = Duration::from_millis(1500);
+    let mut cluster = start(Shape { leader_ports: true, ..Shape::standalone(3, "quorum-fsync") }).await?;
+    let _haproxy = haproxy(&cluster)?;
+    let server = cluster.follower_of(0).await?;
+    let mut client = balanced_to(&cluster, server).await?;
+    cluster.freeze(server)?;
+    ensure!(client.receive_within(wait::TIMEOUT).await.is_err(), "a client still waits for a hung server");
+    cluster.thaw(server)?;
+
+    let mut client = balanced_to(&cluster, server).await?;
+    for command in [&["SET", "n", "0"][..], &["MULTI"], &["INCR", "n"]] {
+        client.call(command).await?;
+    }
+    let endpoint = cluster.leader_port(server);
+    let finish = async {
+        wait::until("the listener closes", async || Connection::open(&endpoint).await.is_err()).await?;
+        tokio::time::sleep(PAUSE).await;
+        Ok(client.call(&["EXEC"]).await?)
+    };
+    let (_, reply) = tokio::try_join!(cluster.stop(server), finish)?;
+    ensure!(reply == Value::Array(vec![Value::Integer(1)]), "{reply}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_url_behind_haproxy_outlives_leaders() -> Result<()> {
     let mut cluster = start(Shape { leader_ports: true, ..Shape::standalone(3, "quorum-fsync") }).await?;
-    let mut haproxy = Command::new("/usr/sbin/haproxy");
-    haproxy.args(["-db", "-f"]).arg(workspace().join("deploy/haproxy/haproxy.cfg"));
-    haproxy.env("LISTEN", balancer_addr(&cluster));
-    haproxy.envs(cluster.numbers().map(|number| (format!("SERVER_{number}"), cluster.leader_port(number))));
-    let _haproxy = Program::start("HAProxy", haproxy)?;
+    let _haproxy = haproxy(&cluster)?;
     let (mut program, _workers) = plain_url(&cluster, &balancer_addr(&cluster), &[]).await?;
     cluster.kill(cluster.server_of(&cluster.leader(0).await?))?;
     program.survives("kill -9").await?;
