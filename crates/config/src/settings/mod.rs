@@ -281,6 +281,9 @@ settings! {
         /// Start without `endpoint-port` if that port is in use. Alias: `leader-port-optional`
         /// [default: false]
         endpoint_port_optional: bool = false;
+        /// `host:port` of this server's endpoint in StackExchange.Redis's connection strings. With it, those
+        /// clients switch to another endpoint before this one stops [default: ]
+        tiebreaker_address: EndpointAnnounce = EndpointAnnounce::default();
         /// Path of a Unix socket that works like `endpoint-port` [default: ]
         unixsocket: String = String::new();
         /// Permissions of `unixsocket`, as an octal string [default: 700]

@@ -1,4 +1,4 @@
-//! The values of `endpoint-order`, `endpoint-topology` and `endpoint-announce`.
+//! The values of `endpoint-order`, `endpoint-topology`, `endpoint-announce` and `tiebreaker-address`.
 
 use super::live::one_of;
 use super::tls::words;
@@ -53,7 +53,7 @@ impl EndpointTopology {
     }
 }
 
-/// The address in the endpoint's topology replies, if it is set.
+/// An address at which clients reach the endpoint, if it is set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EndpointAnnounce(pub Option<Address>);
 

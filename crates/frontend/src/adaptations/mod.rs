@@ -60,6 +60,17 @@ adaptations! {
         setting: Some("close-on-promotion"),
         scope: Scope::Named(&["SE.Redis", "NRedisStack", ""]),
     }
+    TIE_BREAKER {
+        libraries: "StackExchange.Redis",
+        behaviour: "While the key `__Booksleeve_TieBreak` does not exist, an endpoint answers its GET with the \
+                    address of one available endpoint. When that changes, and while it drains, it repeats a \
+                    message on `__Booksleeve_MasterChanged`. A RESP3 connection that has read the key gets the \
+                    message without a subscription.",
+        reason: "With a list of endpoints, it sends all commands to the one that this key names. So it can leave \
+                 a stopping endpoint before the connection closes, which would fail the pending commands.",
+        setting: Some("tiebreaker-address"),
+        scope: Scope::All,
+    }
     SLOTS_BEFORE_PERMISSIONS {
         libraries: "Redisson",
         behaviour: "At an endpoint or proxy, a restricted user gets `CROSSSLOT` instead of `NOPERM` if both apply.",

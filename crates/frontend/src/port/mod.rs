@@ -18,6 +18,7 @@ pub(crate) mod routers;
 mod saves;
 pub(crate) mod server;
 pub(crate) mod state;
+pub(crate) mod tie_breaker;
 pub(crate) mod upstream;
 
 pub(crate) use server::{ClusterConfig, CommandSet, ServerContext};

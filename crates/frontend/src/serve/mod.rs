@@ -21,7 +21,7 @@ use crate::port::backend::vacancy::PortBackend;
 use crate::port::role::PortRole;
 use crate::port::server::shutdown::Control;
 use crate::port::state::{OpenPorts, PortState};
-use crate::port::{CommandSet, Port, ServerContext, outbox_limit};
+use crate::port::{CommandSet, Port, ServerContext, outbox_limit, tie_breaker};
 use crate::sentinel::{self, SentinelPort};
 use crate::serve::status::ServerStatus;
 use crate::stats::CommandIndex;
@@ -114,6 +114,7 @@ impl Frontend {
         let open_ports = OpenPorts::default();
         endpoint::use_links(&endpoint, NodeLinks::start(node, &server, Arc::clone(&open_ports)));
         tasks.spawn(presence::start(node, &server));
+        tasks.spawn(tie_breaker::run(Arc::clone(&endpoint.port), node.clone()));
         Frontend {
             node: node.clone(),
             data_ports: DataPorts::new(node, &endpoint, &open_ports),

@@ -30,6 +30,7 @@ async fn answer(server: Arc<ServerContext>, request: Vec<Bytes>) -> Option<Vec<B
         PeerRequest::Invalidate { client, is_flush } => {
             encode(&presence::invalidate_local(&server, client, (!is_flush).then_some(&parts)), &[])
         }
+        PeerRequest::TieBreaker => encode(&server.tie_breaker.candidate(server.peers.me()), &[]),
         PeerRequest::Command(origin) => {
             let replies = servers::run_for_peer(&server, node, &origin, &parts).await?;
             let (ports, replies): (Vec<_>, Vec<_>) = replies.into_iter().unzip();

@@ -95,6 +95,7 @@ impl LiveSettings {
             client_ids: Arc::new(crate::client::ids::ClientIds::of_endpoint()),
             peers: Default::default(),
             proxies: Default::default(),
+            tie_breaker: Default::default(),
             info_cache: Default::default(),
             events: Default::default(),
             all_ports: AllPorts::default(),

@@ -1,6 +1,7 @@
 //! Graceful shutdowns and rolling restarts. This file has the tests with cluster clients.
 
 mod draining;
+mod tie_breaker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -7,6 +7,7 @@ use super::*;
 use crate::command::role::EndpointRole;
 use crate::command::{ProxyStep, lookup, needs_cluster, proxy_step};
 use crate::connection::request::hold::HOLD_INTERVAL;
+use crate::port::tie_breaker;
 use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::{CROSS_SLOT, check_queued, crosses_slots};
 use kvorum_keyspace::Error;
@@ -63,6 +64,35 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
             tokio::time::sleep(HOLD_INTERVAL).await;
         }
+    }
+
+    /// Whether a request reads the tie-breaker of an endpoint that has one. Almost all fail the first comparison.
+    #[inline]
+    pub(in crate::connection) fn reads_tie_breaker(&self, args: Args<'_>, db: u16) -> bool {
+        matches!(args, [verb, key] if *key == tie_breaker::KEY && verb.eq_ignore_ascii_case(b"GET"))
+            && db == 0
+            && matches!(self.session.role, Role::Endpoint(EndpointRole { via_base_port: false, .. }))
+            && self.shared.port.settings.start.tiebreaker_address.0.is_some()
+    }
+
+    /// The reply that replaces the shard's reply to such a request, unless a user has set the key.
+    #[cold]
+    pub(in crate::connection) fn tie_breaker_reply(
+        &self,
+        stored: &[u8],
+        arrived: Instant,
+    ) -> Option<Vec<u8>> {
+        let tie_breaker = &self.shared.port.server.tie_breaker;
+        if !matches!(stored, b"$-1\r\n" | b"_\r\n") {
+            if stored.starts_with(b"$") {
+                tie_breaker.forget(self.client.id);
+            }
+            return None;
+        }
+        // The view of this turn may be older than the election that the command has waited for.
+        let view = self.shared.node()?.view()?;
+        let address = tie_breaker.answer(self.client.id, arrived, &view)?.to_string();
+        Some(format!("${}\r\n{address}\r\n", address.len()).into_bytes())
     }
 
     /// The view, if this is a cluster client on a base port without a replica.

@@ -86,7 +86,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 commands.push(command, options.db, args);
             }
         };
-        if self.push_to_round(command, options, push) {
+        let is_full = self.push_to_round(command, options, push);
+        if self.reads_tie_breaker(args, options.db)
+            && let Some(round) = self.pipeline.open_round_mut()
+        {
+            round.order.mark_tie_breaker(self.arrived);
+        }
+        if is_full {
             self.close_batch().await;
         }
     }
@@ -310,6 +316,11 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
             // A round begins with replies of the session if its first commands were withdrawn.
             self.write_between();
         }
+        let replaced = self
+            .order
+            .take_tie_breaker()
+            .and_then(|arrived| self.connection.tie_breaker_reply(encoded, arrived));
+        let encoded = replaced.as_deref().unwrap_or(encoded);
         self.replies += 1;
         self.bytes += encoded.len();
         self.count(command, encoded, ran);

@@ -37,6 +37,8 @@ pub(in crate::connection) struct ReplyOrder {
     answered: usize,
     /// The numbers of the commands whose replies the client does not want.
     muted: VecDeque<usize>,
+    /// The numbers of the commands that read the [tie-breaker](crate::port::tie_breaker), and their arrivals.
+    tie_breakers: VecDeque<(usize, Instant)>,
     /// Each entry with the number of commands before it.
     between: VecDeque<(usize, Between)>,
     replies: Vec<u8>,
@@ -126,6 +128,16 @@ impl ReplyOrder {
     pub(in crate::connection) fn push_observer(&mut self, observer: Observer) {
         self.observer_bytes += observer.args.iter().map(Vec::len).sum::<usize>();
         self.between.push_back((self.pushed, Between::Observer(observer)));
+    }
+
+    /// Notes that the last command reads the tie-breaker.
+    pub(in crate::connection) fn mark_tie_breaker(&mut self, arrived: Instant) {
+        self.tie_breakers.push_back((self.pushed - 1, arrived));
+    }
+
+    /// When the next command to be answered arrived, if it has that mark. Removes the mark.
+    pub(in crate::connection) fn take_tie_breaker(&mut self) -> Option<Instant> {
+        Some(self.tie_breakers.pop_front_if(|(marked, _)| *marked == self.answered)?.1)
     }
 
     /// Records the reply to the next command. Returns whether the client wants it.

@@ -31,6 +31,8 @@ pub(crate) enum PeerRequest {
     Invalidate { client: u64, is_flush: bool },
     /// Followed by the arguments. The response lists ports, and is followed by their replies.
     Command(CommandOrigin),
+    /// From level 4. The response has the receiver as a candidate of the tie-breaker, if it is one.
+    TieBreaker,
 }
 
 /// The client of a command that runs on all servers. Its own server has authorized the command.

@@ -20,6 +20,7 @@ use crate::port::events::EndpointEvents;
 use crate::port::presence::EndpointPeers;
 use crate::port::server::shutdown::Control;
 use crate::port::server::tls::ClientTls;
+use crate::port::tie_breaker::TieBreaker;
 use crate::stats::CommandIndex;
 use crate::stats::info_cache::InfoCache;
 use crate::stats::rejected_select::RejectedSelects;
@@ -44,6 +45,7 @@ pub(crate) struct ServerContext {
     pub(crate) client_ids: Arc<ClientIds>,
     pub(crate) peers: EndpointPeers,
     pub(crate) proxies: Proxies,
+    pub(crate) tie_breaker: TieBreaker,
     pub(crate) info_cache: parking_lot::Mutex<InfoCache>,
     pub(crate) all_ports: AllPorts,
     /// The file descriptors and memory that all clients together may use.

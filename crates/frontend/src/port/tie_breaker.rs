@@ -1,0 +1,219 @@
+//! Steers clients with a list of endpoints to one that is not stopping: [`crate::adaptations::TIE_BREAKER`].
+//!
+//! Such a client reads [`KEY`] at every endpoint, and sends all commands to the address that most of them name. It
+//! reads again only after a message on [`CHANNEL`], and ignores a message that arrives while it does so. It also
+//! keeps to a named endpoint that has died.
+//!
+//! Contract:
+//! - Endpoints with the same view name the same server: the available one that has run longest. So a server that
+//!   returns moves no client, and clients are sent to a server to which they have long been connected.
+//! - A stopping endpoint repeats the message to all clients that have its answer. The others repeat it after the
+//!   choice has changed, until each client has got the new answer promptly.
+//! - A server without `tiebreaker-address` neither answers nor is named.
+
+use super::presence::PeerRequest;
+use super::{Port, outbox_limit};
+use crate::client::pubsub::Kind;
+use crate::stats::clock;
+use futures::future::join_all;
+use kvorum_cluster::{Address, Feature, FeatureLevel, ServerId, View};
+use kvorum_keyspace::Sink;
+use kvorum_node::Node;
+use kvorum_resp::{Protocol, RespSink};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+/// The key in database 0 whose value is the address.
+pub(crate) const KEY: &[u8] = b"__Booksleeve_TieBreak";
+/// The channel that makes clients read the key again.
+const CHANNEL: &[u8] = b"__Booksleeve_MasterChanged";
+
+/// How often the other servers are asked, and how often the message is repeated.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// A client that has waited longer for an answer, as through an election, may have decided without it.
+const PROMPT: Duration = Duration::from_millis(250);
+/// How long the message is repeated after a change. A client ignores it for up to its own connect timeout.
+const REMINDER_TIME: Duration = Duration::from_secs(30);
+
+/// An endpoint that clients can be sent to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Candidate {
+    /// Its wall clock when it became one. Skew changes only which candidate all servers prefer.
+    since: Duration,
+    address: Address,
+}
+
+/// What a server knows of the candidates, and what it has told its clients.
+#[derive(Debug, Default)]
+pub(crate) struct TieBreaker(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    candidates: BTreeMap<ServerId, Candidate>,
+    chosen: Option<ServerId>,
+    changed: Option<Instant>,
+    /// The last answer to each client, by its ID; `None` also if it came late.
+    answers: BTreeMap<u64, Option<ServerId>>,
+}
+
+impl State {
+    fn choose(&mut self, view: &View) {
+        let available = self.candidates.iter().filter(|(server, _)| is_available(view, **server));
+        let chosen = available.min_by_key(|(_, candidate)| candidate.since).map(|(server, _)| *server);
+        if std::mem::replace(&mut self.chosen, chosen) != chosen {
+            self.changed = Some(clock::now());
+        }
+    }
+}
+
+impl TieBreaker {
+    /// What a server has offered.
+    pub(crate) fn candidate(&self, server: ServerId) -> Option<Candidate> {
+        self.0.lock().candidates.get(&server).cloned()
+    }
+
+    /// The value for a client that has read [`KEY`] and found nothing. Its request `arrived` then.
+    pub(crate) fn answer(&self, client: u64, arrived: Instant, view: &View) -> Option<Address> {
+        let state = &mut *self.0.lock();
+        state.choose(view);
+        state.answers.insert(client, state.chosen.filter(|_| clock::since(arrived) <= PROMPT));
+        Some(state.candidates.get(&state.chosen?)?.address.clone())
+    }
+
+    /// The client has got the value that a user has stored.
+    pub(crate) fn forget(&self, client: u64) {
+        self.0.lock().answers.remove(&client);
+    }
+
+    /// The clients that should read the key again.
+    fn outdated(&self, view: &View, is_stopping: bool, is_connected: impl Fn(u64) -> bool) -> Vec<u64> {
+        let state = &mut *self.0.lock();
+        state.choose(view);
+        state.answers.retain(|client, _| is_connected(*client));
+        let is_recent = state.changed.is_some_and(|changed| clock::since(changed) <= REMINDER_TIME);
+        let outdated =
+            state.answers.iter().filter(|(_, answer)| is_stopping || is_recent && **answer != state.chosen);
+        outdated.map(|(client, _)| *client).collect()
+    }
+}
+
+fn is_available(view: &View, server: ServerId) -> bool {
+    view.topology.server(server).is_some() && !view.is_unavailable(server)
+}
+
+/// Keeps the candidates current and reminds the clients of `endpoint`, until the future is dropped.
+pub(crate) async fn run(endpoint: Arc<Port>, node: Node) {
+    let Some(address) = endpoint.settings.start.tiebreaker_address.0.clone() else { return };
+    let has_feature = |view: &View| view.topology.level.supports(Feature::TieBreaker);
+    let me = loop {
+        match node.server().server_id {
+            Some(me) if node.view().as_deref().is_some_and(has_feature) => break me,
+            _ => sleep(INTERVAL).await,
+        }
+    };
+    let own = || Candidate { since: clock::wall_time(), address: address.clone() };
+    let asking = async {
+        loop {
+            ask_peers(&endpoint, &node, me).await;
+            // Only now, so that a server that returns does not name itself first.
+            endpoint.server.tie_breaker.0.lock().candidates.entry(me).or_insert_with(own);
+            sleep(INTERVAL).await;
+        }
+    };
+    let reminding = async {
+        let mut views = node.views();
+        loop {
+            _ = timeout(INTERVAL, views.changed()).await;
+            if let Some(view) = node.view() {
+                remind(&endpoint, &view, view.outage.stopping.contains(&me));
+            }
+        }
+    };
+    tokio::join!(asking, reminding);
+}
+
+async fn ask_peers(endpoint: &Port, node: &Node, me: ServerId) {
+    let Some(view) = node.view() else { return };
+    let server = &endpoint.server;
+    let state = &server.tie_breaker.0;
+    // A server that returns must not inherit the seniority of its last run.
+    state.lock().candidates.retain(|id, _| *id == me || is_available(&view, *id));
+    let ask = async |peer: ServerId| {
+        let response = server.peers.request(peer, &PeerRequest::TieBreaker, &[], INTERVAL).await;
+        match response {
+            Ok((Some(candidate), _)) => _ = state.lock().candidates.insert(peer, candidate),
+            Ok((None, _)) => _ = state.lock().candidates.remove(&peer),
+            // The view decides whether a slow server is still available.
+            Err(_) => {}
+        }
+    };
+    let peers = view.topology.servers.keys().copied().filter(|id| *id != me && is_available(&view, *id));
+    join_all(peers.map(ask)).await;
+}
+
+/// Sends the message for the clients that should read the key again.
+fn remind(endpoint: &Port, view: &View, is_stopping: bool) {
+    let clients = &endpoint.clients;
+    let outdated = endpoint.server.tie_breaker.outdated(view, is_stopping, |id| clients.get(id).is_some());
+    // With RESP3 the library does not subscribe, but takes the message on the connection that has read the key.
+    let (mut receivers, others): (Vec<_>, Vec<_>) = outdated
+        .into_iter()
+        .filter_map(|id| clients.get(id))
+        .partition(|client| client.protocol() == Protocol::Resp3);
+    if !others.is_empty() {
+        // With RESP2 it subscribes on a second connection, and nothing tells which one that is.
+        let all = clients.all().into_iter();
+        receivers
+            .extend(all.filter(|it| !it.is_internal.is_on() && it.is_subscribed(Kind::Channel, CHANNEL)));
+    }
+    for client in receivers {
+        let mut message = RespSink::new(client.protocol());
+        message.push(3);
+        for part in [b"message", CHANNEL, b"*"] {
+            message.bulk(part);
+        }
+        client.send(message.bytes(), outbox_limit(&endpoint.settings));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::port::backend::Backend;
+    use crate::testing::Scripted;
+    use kvorum_cluster::Mode;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_is_reminded_until_it_gets_the_new_answer_promptly() {
+        let mut view = View::clone(&Scripted::leading(Mode::Standalone).view());
+        let tie_breaker = TieBreaker::default();
+        for (server, since) in [(1, 20), (2, 10)] {
+            let candidate =
+                Candidate { since: Duration::from_secs(since), address: Address::new("db", server) };
+            tie_breaker.0.lock().candidates.insert(ServerId(server.into()), candidate);
+        }
+        let outdated = |view: &View, is_stopping| tie_breaker.outdated(view, is_stopping, |_| true);
+        for client in [7, 8] {
+            assert_eq!(tie_breaker.answer(client, clock::now(), &view), Some(Address::new("db", 2)));
+        }
+        assert!(outdated(&view, false).is_empty());
+
+        view.outage.stopping.insert(ServerId(2));
+        assert_eq!(outdated(&view, false), [7, 8]);
+        let arrived = clock::now();
+        sleep(2 * PROMPT).await;
+        assert_eq!(tie_breaker.answer(7, arrived, &view), Some(Address::new("db", 1)));
+        assert_eq!(outdated(&view, false), [7, 8]);
+        tie_breaker.answer(7, clock::now(), &view);
+        assert_eq!(outdated(&view, false), [8]);
+
+        sleep(REMINDER_TIME).await;
+        assert!(outdated(&view, false).is_empty());
+        assert_eq!(outdated(&view, true), [7, 8]);
+        assert_eq!(tie_breaker.outdated(&view, true, |client| client == 8), [8]);
+    }
+}
