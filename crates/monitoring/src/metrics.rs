@@ -294,6 +294,8 @@ fn endpoint(status: &ServerStatus, out: &mut Exposition) {
     let stats = &port.snapshot();
     clients(str::to_owned, &[("shard", "endpoint")], &port, stats, out);
     commands("endpoint", stats, out);
+    let gaps = status.message_gaps() as f64;
+    out.counter("kvorum_message_gaps_total", "Times that subscribers may have missed messages.", &[], gaps);
     let links = status.link_stats();
     let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
     out.gauge("kvorum_endpoint_links", "Open links to shard leaders.", &[], value(&links.links));

@@ -92,9 +92,10 @@ pub use node::Node;
 pub use peer::archive::{ArchiveCall, ArchiveTransport};
 pub use peer::console::AnswersConsole;
 pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
+pub use peer::lane::RESEND_TIME;
 pub use peer::link::LinkGreeting;
 pub use peer::presence::PresenceTransport;
-pub use peer::publish::{EndpointEvent, EventSender, MessageId};
+pub use peer::publish::{EndpointEvent, EventSender, MessageId, Propagation};
 pub use peer::relay::ClientAddresses;
 pub use peer::wait::{ReplicaCount, WaitKind};
 pub use recovery::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
@@ -108,7 +109,7 @@ pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;
 pub use shard::publication::Publication;
 pub use shard::sessions::{BatchVerdict, RecoveredReplies, SessionError, ShardSession, SinkContents};
-pub use shard::state::ChangeListener;
+pub use shard::state::{ChangeListener, ChangePlace};
 pub use shard::{ReadError, Shard};
 
 /// Whether this is a test build, in which `KVORUM_BUG` can enable a seeded bug.

@@ -99,6 +99,12 @@ pub enum Bug {
     ServedWaiterUnmarked,
     /// S7: the blocked commands of a closed session are still served.
     ClosedSessionWaits,
+    /// A server does not resend messages after a failed request.
+    MessagesAreNotResent,
+    /// A server delivers a resent message or notification again.
+    ResentMessagesAreDeliveredAgain,
+    /// Followers do not hold the changes whose notifications the leader may not have delivered.
+    OnlyLeadersKeepMessages,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -120,7 +126,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 54] = [
+pub const BUGS: [(&str, Bug); 57] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -166,6 +172,9 @@ pub const BUGS: [(&str, Bug); 54] = [
     ("script-reply-not-logged", Bug::ScriptReplyNotLogged),
     ("served-waiter-unmarked", Bug::ServedWaiterUnmarked),
     ("closed-session-waits", Bug::ClosedSessionWaits),
+    ("messages-are-not-resent", Bug::MessagesAreNotResent),
+    ("resent-messages-are-delivered-again", Bug::ResentMessagesAreDeliveredAgain),
+    ("only-leaders-keep-messages", Bug::OnlyLeadersKeepMessages),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

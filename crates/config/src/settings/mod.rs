@@ -478,6 +478,8 @@ settings! {
         /// After a rejected SELECT, the endpoint rejects all data commands of that connection, and not only FLUSHDB,
         /// until a SELECT succeeds [default: false]
         endpoint_strict_select: bool = false;
+        /// Disconnects subscribers that may have missed messages. Recommended if they invalidate caches [default: false]
+        pubsub_disconnect_on_gap: bool = false;
         /// CLUSTER subcommands that the endpoint answers: `none`, `slots`, or `full` to add NODES and SHARDS.
         /// `auto` means `none` in standalone mode and `slots` in cluster mode [default: auto]
         endpoint_topology: EndpointTopology = EndpointTopology::Auto;

@@ -35,7 +35,7 @@ const OWN: [(&str, &str, &str); 13] = [
 ];
 
 /// Name prefixes of the server settings that apply to the proxy unchanged.
-const SHARED: [&str; 27] = [
+const SHARED: [&str; 28] = [
     "accept-rate",
     "client-output-buffer-limit",
     "client-query-buffer-limit",
@@ -50,6 +50,7 @@ const SHARED: [&str; 27] = [
     "maxclients",
     "maxmemory-clients",
     "proto-max-bulk-len",
+    "pubsub-disconnect-on-gap",
     "tcp-keepalive",
     "timeout",
     "tls-auth-clients",

@@ -15,6 +15,7 @@ use crate::client::ids::ClientIds;
 use crate::client::leak::Activity;
 use crate::client::monitor::Outbox;
 use crate::client::pubsub::Kind;
+use crate::client::pubsub::feed_counts::FeedKey;
 use crate::client::tracking::Tracked;
 use crate::stats::clock;
 use kvorum_config::OutputLimit;
@@ -22,8 +23,8 @@ use kvorum_resp::Protocol;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -56,6 +57,8 @@ pub(crate) struct Client {
     pub(crate) awaits_admission: Flag,
     /// It is a connection from a proxy.
     pub(crate) is_internal: Flag,
+    /// Set if it carries the subscriptions of a proxy's clients.
+    pub(crate) feed: OnceLock<FeedKey>,
     /// The ID of the proxy's client whose command it runs; 0 for none.
     pub(crate) acts_for: AtomicU64,
     /// Its next replies wait until the other servers know its subscriptions.
@@ -221,6 +224,7 @@ impl Clients {
             is_endpoint: self.is_endpoint,
             awaits_admission: Flag::default(),
             is_internal: Flag::default(),
+            feed: OnceLock::new(),
             acts_for: AtomicU64::new(0),
             has_unannounced: Flag::default(),
             fd,

@@ -2,7 +2,7 @@
 
 use super::session::Session;
 use super::{Answer, Call, DONE, ProxyStep, at_once, in_order, observing, serve};
-use crate::client::pubsub::Kind;
+use crate::client::pubsub::{Kind, check_room};
 use crate::port::PortContext;
 use crate::route;
 use crate::route::addressing::Addressing;
@@ -175,12 +175,7 @@ fn confirm(word: &str, name: Option<&[u8]>, kind: Kind, session: &Session, out: 
 
 fn enter(call: Call<'_>, kind: Kind) -> Answer {
     let Call { session, command, args, context, out } = call;
-    let more: usize = args[1..].iter().map(|name| crate::client::pubsub::subscription_bytes(name)).sum();
-    if session.client.subscription_bytes.load(std::sync::atomic::Ordering::Relaxed) + more
-        > crate::client::watches::NAMES_BYTES
-    {
-        return Err(Error::new("ERR the subscriptions of a connection are limited to 256 MiB"));
-    }
+    check_room(&session.client, args[1..].iter().copied())?;
     for name in &args[1..] {
         session.subscribe(kind, name, context.port);
         confirm(command.name, Some(name), kind, session, out);

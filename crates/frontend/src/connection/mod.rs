@@ -53,6 +53,7 @@ use crate::limits::turns::ReceiveTurn;
 use crate::port::backend::{Backend, Failure};
 use crate::port::outcome::BatchOutcome;
 use crate::port::state::PortState;
+use crate::port::upstream::ListenChange;
 use crate::port::{OpenPort, PortContext};
 use crate::route::{self, Decision, Destination};
 use crate::stats::slowlog::SlowCommand;
@@ -462,6 +463,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.client.has_unannounced.is_on() {
             self.client.has_unannounced.set(false);
             Box::pin(self.shared.port.server.channels.announcements.flushed()).await;
+            Box::pin(self.listen_upstream(ListenChange::Confirm)).await;
         }
     }
 

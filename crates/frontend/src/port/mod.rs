@@ -5,7 +5,8 @@
 pub(crate) mod all_ports;
 pub(crate) mod backend;
 pub(crate) mod client_memory;
-mod events;
+pub(crate) mod events;
+mod held_changes;
 pub(crate) mod last_led;
 pub(crate) mod links;
 pub(crate) mod moves;
@@ -26,6 +27,7 @@ pub(crate) use server::{ClusterConfig, CommandSet, ServerContext};
 use crate::acl::Denied;
 use crate::client::monitor::Monitors;
 use crate::client::pubsub::counts::CountScope;
+use crate::client::pubsub::feeds::feed_limit;
 use crate::client::tracking::Tracking;
 use crate::client::{Client, Clients};
 use crate::limits::admission::{Capacity, ConnectionLimits, Refusal, Rules};
@@ -42,7 +44,7 @@ use kvorum_cluster::{Feature, FeatureLevel, Mode, ShownRole};
 use kvorum_config::{OutputLimit, Settings};
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Effect, Flags, slot_of};
-use kvorum_node::{ChangeListener, Node, Publication, Shard};
+use kvorum_node::{ChangeListener, ChangePlace, Node, Publication, Shard};
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -99,6 +101,8 @@ pub(crate) struct Port {
     /// Counts up when the replica wins an election, and when it begins to serve.
     pub(crate) promotions: AtomicU64,
     pub(crate) moves: moves::PortMoves,
+    /// The Raft group of the replica behind it.
+    pub(crate) group: AtomicU64,
 }
 
 impl Port {
@@ -126,6 +130,7 @@ impl Port {
             saves: Arc::default(),
             promotions: AtomicU64::new(0),
             moves: moves::PortMoves::default(),
+            group: AtomicU64::new(0),
         }
     }
 
@@ -190,6 +195,9 @@ impl Port {
     /// The limit of `client-output-buffer-limit` for the class of this client.
     pub(crate) fn output_limit(&self, client: &Client) -> OutputLimit {
         let limits = &self.settings.client_output_buffer_limit;
+        if client.feed.get().is_some() {
+            return OutputLimit { hard_bytes: feed_limit(&self.settings) as u64, ..OutputLimit::default() };
+        }
         if client.is_subscriber() { limits.pubsub() } else { limits.normal() }
     }
 
@@ -236,14 +244,6 @@ impl Port {
     }
 }
 
-/// Bytes of messages that may wait for one subscriber.
-pub(crate) fn outbox_limit(settings: &Settings) -> usize {
-    match settings.client_output_buffer_limit.pubsub().hard_bytes {
-        0 => usize::MAX,
-        bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
-    }
-}
-
 impl ChangeListener for Port {
     fn is_there(&self) -> bool {
         !self.tracking.is_empty() || self.settings.notify_keyspace_events.get().0 != 0
@@ -254,10 +254,14 @@ impl ChangeListener for Port {
         self.announce(effects);
     }
 
-    fn notify_as_leader(&self, effects: &[Effect]) {
+    fn notify_cluster(&self, effects: &[Effect], place: ChangePlace) {
         if self.settings.notify_keyspace_events.get().0 != 0 {
-            self.announce_to_endpoints(effects);
+            self.announce_to_endpoints(effects, place);
         }
+    }
+
+    fn skipped_to(&self, index: u64) {
+        self.skip_changes(index);
     }
 
     fn lost(&self) {
@@ -305,13 +309,13 @@ pub(crate) struct PortContext<'a> {
 
 impl PortContext<'_> {
     /// Sends a message to all subscribers of the cluster. Returns how many of them count on this port.
-    pub(crate) fn publish(&self, mut publication: Publication) -> usize {
-        let channels = &self.port.server.channels;
-        publication.id.get_or_insert_with(|| channels.order.next_id());
-        if let Some(replica) = self.replica {
-            replica.publish(&publication);
-        }
-        channels.publish_from(self.port.count_scope(), &publication, outbox_limit(&self.port.settings))
+    pub(crate) fn publish(&self, publication: Publication) -> usize {
+        let port = self.port;
+        port.server.channels.publish_from(port.count_scope(), publication, &port.settings, |publication| {
+            if let Some(replica) = self.replica {
+                replica.publish(publication);
+            }
+        })
     }
 
     /// The node's handle of the replica, for commands that use its data in several steps.

@@ -1,7 +1,8 @@
 //! The clients of a port while slots move: redirects wait for the new owner, and subscribers of sharded channels are told to follow.
 
 use crate::client::pubsub::Kind;
-use crate::port::{Port, outbox_limit};
+use crate::client::pubsub::outbox_limit;
+use crate::port::Port;
 use crate::stats::clock;
 use kvorum_cluster::{ShardId, SlotSet, Topology};
 use kvorum_keyspace::{Sink, Slot, slot_of};

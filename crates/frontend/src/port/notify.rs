@@ -5,7 +5,7 @@
 
 use crate::port::Port;
 use bytes::Bytes;
-use kvorum_config::EventClasses;
+use kvorum_config::{EventClasses, Settings};
 use kvorum_keyspace::command::series;
 use kvorum_keyspace::{Effect, KeyMiss};
 use kvorum_node::Publication;
@@ -42,43 +42,43 @@ fn event(name: &'static str) -> Option<(u8, &'static str)> {
     Some((class, name))
 }
 
+fn wants(settings: &Settings, letter: u8) -> bool {
+    EventClasses::bit(letter).is_some_and(|bit| settings.notify_keyspace_events.get().0 & bit != 0)
+}
+
+/// The name of a change in Redis, if the setting asks for its class.
+fn announced_name(settings: &Settings, effect: &Effect) -> Option<&'static str> {
+    // RedisTimeSeries sends these two as generic events.
+    let as_generic = matches!(effect.event, "ts.incrby" | "ts.decrby") && wants(settings, b'g');
+    event(effect.event).filter(|(class, _)| as_generic || wants(settings, *class)).map(|(_, name)| name)
+}
+
+pub(super) fn is_announced(settings: &Settings, effect: &Effect) -> bool {
+    announced_name(settings, effect).is_some()
+}
+
+/// Passes on the messages that the setting asks for: number 0 on the key's channel, and 1 on the event's.
+pub(super) fn for_each_notification(settings: &Settings, effect: &Effect, send: impl Fn(u64, Publication)) {
+    let Some(name) = announced_name(settings, effect) else { return };
+    let key = Bytes::copy_from_slice(&effect.key);
+    let name = Bytes::from_static(name.as_bytes());
+    for (number, letter, kind, last, message) in
+        [(0, b'K', "space", &key, &name), (1, b'E', "event", &name, &key)]
+    {
+        if wants(settings, letter) {
+            let channel = [format!("__key{kind}@{}__:", effect.db).as_bytes(), last].concat().into();
+            send(number, Publication { channel, message: message.clone(), sharded: false, id: None });
+        }
+    }
+}
+
 impl Port {
     /// Sends messages about these changes to the subscribers of the port, if the setting asks for them.
     pub(super) fn announce(&self, effects: &[Effect]) {
-        self.for_each_notification(effects, &|publication| self.notify_subscribers(&publication));
-    }
-
-    /// Passes on the messages that the setting asks for.
-    pub(super) fn for_each_notification(&self, effects: &[Effect], send: &dyn Fn(Publication)) {
-        let classes = self.settings.notify_keyspace_events.get().0;
-        let wants = |letter| EventClasses::bit(letter).is_some_and(|bit| classes & bit != 0);
-        let id = || Some(self.server.channels.order.next_id());
         for effect in effects {
-            // RedisTimeSeries sends these two as generic events.
-            let as_generic = matches!(effect.event, "ts.incrby" | "ts.decrby") && wants(b'g');
-            let Some((_, name)) = event(effect.event).filter(|(class, _)| as_generic || wants(*class)) else {
-                continue;
-            };
-            let (key, name) = (Bytes::copy_from_slice(&effect.key), Bytes::from_static(name.as_bytes()));
-            let channel = |kind: &str, last: &[u8]| {
-                Bytes::from([format!("__key{kind}@{}__:", effect.db).as_bytes(), last].concat())
-            };
-            if wants(b'K') {
-                send(Publication {
-                    channel: channel("space", &key),
-                    message: name.clone(),
-                    sharded: false,
-                    id: id(),
-                });
-            }
-            if wants(b'E') {
-                send(Publication {
-                    channel: channel("event", &name),
-                    message: key,
-                    sharded: false,
-                    id: id(),
-                });
-            }
+            for_each_notification(&self.settings, effect, |_, publication| {
+                self.server.channels.deliver(&publication, &self.settings, Some(self.number));
+            });
         }
     }
 
@@ -92,15 +92,6 @@ impl Port {
     pub(crate) fn announce_miss(&self, KeyMiss { db, key, .. }: KeyMiss) {
         let effects = [Effect { db, event: "keymiss", key, author: 0 }];
         self.announce(&effects);
-        self.announce_to_endpoints(&effects);
-    }
-
-    /// Sends a notification to the subscribers of this port only.
-    pub(super) fn notify_subscribers(&self, publication: &Publication) {
-        self.server.channels.publish(
-            publication,
-            crate::port::outbox_limit(&self.settings),
-            Some(self.number),
-        );
+        self.announce_miss_to_endpoints(&effects[0]);
     }
 }

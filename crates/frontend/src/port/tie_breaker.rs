@@ -11,9 +11,9 @@
 //!   choice has changed, until each client has got the new answer promptly.
 //! - A server without `tiebreaker-address` neither answers nor is named.
 
+use super::Port;
 use super::presence::PeerRequest;
-use super::{Port, outbox_limit};
-use crate::client::pubsub::Kind;
+use crate::client::pubsub::{Kind, outbox_limit};
 use crate::stats::clock;
 use futures::future::join_all;
 use kvorum_cluster::{Address, Feature, FeatureLevel, ServerId, View};

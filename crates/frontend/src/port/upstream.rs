@@ -33,12 +33,18 @@ pub(crate) trait Upstream: Send + Sync {
 
     /// Queues a message behind the client's earlier ones. It is sent even if the future, which returns the
     /// number of receivers, is dropped.
-    fn publish(&self, client: &Client, message: Publication) -> BoxFuture<'static, Result<usize, Error>>;
+    fn publish(
+        &self,
+        client: &Client,
+        message: Publication,
+        origin: MessageOrigin,
+    ) -> BoxFuture<'static, Result<usize, Error>>;
 
     /// Whether the client should wait before it publishes more.
     fn publishing_lags(&self, client: &Client) -> bool;
 
-    /// Changes what a server pushes to the client. Earlier pushes are in the client's outbox afterwards.
+    /// Changes what a server pushes to the client. Earlier pushes are in the client's outbox afterwards. The reply
+    /// to a change of subscriptions has to wait for [`ListenChange::Confirm`].
     fn listen<'a>(&'a self, client: &'a Arc<Client>, change: ListenChange) -> BoxFuture<'a, Outcome>;
 
     /// Releases the upstream connections of a client that has disconnected.
@@ -61,6 +67,15 @@ pub(crate) enum RunContext {
     BesideData = 2,
 }
 
+/// What has published a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum MessageOrigin {
+    /// PUBLISH, which can still fail.
+    Command,
+    /// A script or transaction that has run.
+    Committed,
+}
+
 /// A change to the messages that a client receives.
 #[derive(Debug)]
 pub(crate) enum ListenChange {
@@ -70,6 +85,8 @@ pub(crate) enum ListenChange {
     Monitor,
     /// Changes nothing, and only waits for earlier pushes.
     Flush,
+    /// Changes nothing, and waits until the servers have the earlier changes.
+    Confirm,
     /// Ends the subscriptions, and the MONITOR, that the client's session does not have.
     Prune,
     /// Ends all subscriptions and MONITOR.

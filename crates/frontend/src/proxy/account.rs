@@ -6,9 +6,11 @@
 use super::Shared;
 use super::dial::{STEP_TIMEOUT, ServerConnection};
 use super::error::{Retries, UpstreamError};
+use super::feed::Feed;
 use super::follow::Followed;
 use super::publish::Publisher;
 use crate::acl::DEFAULT;
+use crate::port::upstream::MessageOrigin;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Address, ShardId};
 use kvorum_config::Password;
@@ -40,6 +42,7 @@ pub(super) struct Account {
     idle: Mutex<Vec<ServerConnection>>,
     router: Mutex<Option<Router>>,
     pub(super) publisher: Publisher,
+    pub(super) feed: Feed,
     /// The number of its clients at the last cleanup.
     pub(super) clients: AtomicUsize,
     /// Notified whenever a followed server answers.
@@ -57,6 +60,7 @@ impl Account {
             idle: Mutex::default(),
             router: Mutex::default(),
             publisher: Publisher::default(),
+            feed: Feed::default(),
             clients: AtomicUsize::new(0),
             heartbeat: Notify::new(),
             closed: CancellationToken::new(),
@@ -286,7 +290,9 @@ impl Transport for UserLinks {
 
     fn publish(&self, messages: Vec<Message>) {
         for Message { channel, message, sharded } in messages {
-            drop(self.0.publish(Publication { channel, message, sharded, id: None }));
+            drop(
+                self.0.publish(Publication { channel, message, sharded, id: None }, MessageOrigin::Committed),
+            );
         }
     }
 }

@@ -11,6 +11,7 @@ mod account;
 mod accounts;
 mod dial;
 mod error;
+mod feed;
 mod follow;
 mod health;
 mod publish;
@@ -28,8 +29,8 @@ use self::error::{RETRY_PAUSE, UpstreamError};
 use self::health::Counters;
 use self::servers::{Failures, Servers};
 use self::upstream::ClusterUpstream;
-use crate::client::Client;
 use crate::client::tracking::Tracking;
+use crate::client::{Client, Flag};
 use crate::command::proxy_protocol::for_proxy::Status;
 use crate::connection::accept::endpoint_listener::EndpointListener;
 use crate::connection::accept::listener;
@@ -44,7 +45,7 @@ use crate::serve::endpoint::open_listeners;
 use crate::serve::reload::LiveSettings;
 use crate::stats::{SAMPLE_INTERVAL, clock};
 use futures::future::BoxFuture;
-use kvorum_cluster::Mode;
+use kvorum_cluster::{Feature, FeatureLevel, Mode};
 use kvorum_config::{Config, ConfigError, Password, ProxyConfig, usable_memory_bytes};
 use kvorum_node::{MemoryPool, PoolLimits};
 use kvorum_tls::TlsError;
@@ -114,6 +115,7 @@ impl Proxy {
             verifiers: Mutex::default(),
             contact: Mutex::new(Err(Failures::default())),
             layout: OnceLock::new(),
+            resends: Flag::default(),
             counters: Counters::default(),
             stopping: CancellationToken::new(),
         });
@@ -167,6 +169,8 @@ struct Shared {
     contact: Mutex<Result<Status, Failures>>,
     /// The cluster's mode and number of databases.
     layout: OnceLock<(Mode, u16)>,
+    /// Whether a server has reported a feature level that has feeds and resends messages.
+    resends: Flag,
     counters: Counters,
     stopping: CancellationToken,
 }
@@ -191,6 +195,7 @@ impl Shared {
         status: &Status,
     ) -> Result<Arc<Account>, UpstreamError> {
         let access = status.access.as_ref().ok_or(UpstreamError::Stale)?;
+        self.record_level(status);
         // The account's tasks need the members.
         self.servers.record(&access.view);
         let account = self.accounts.open(self, name, password, &access.user, status.version);
@@ -198,8 +203,15 @@ impl Shared {
         Ok(account)
     }
 
+    fn record_level(&self, status: &Status) {
+        if status.level.supports(Feature::ResentMessages) {
+            self.resends.set(true);
+        }
+    }
+
     /// Applies the status of one of an account's connections.
     fn record(&self, account: &Account, status: &Status) {
+        self.record_level(status);
         if let Some(access) = &status.access {
             self.servers.record(&access.view);
             self.accounts.record(&account.name, &access.user, status.version);

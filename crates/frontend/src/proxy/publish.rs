@@ -1,28 +1,31 @@
 //! Sends the messages of one user to its home server, pipelined on one connection.
 //!
-//! Contract: messages leave in the order in which they were queued, and none is sent twice. A message whose
-//! reply is lost reports no receivers. They are numbered, so that servers drop those that a former home
-//! server delivers late.
+//! Contract: messages are numbered in the order in which they were queued, and servers drop the numbers that they
+//! already have. So a message is resent until a server has confirmed it, and from feature level 4 until that server
+//! has passed it on to the others. A message that is given up keeps its number, which shows the servers the gap.
 
 use super::account::Account;
 use super::dial::ServerConnection;
-use super::error::{Retries, UpstreamError};
+use super::error::{RETRY_PAUSE, UpstreamError};
+use crate::port::upstream::MessageOrigin;
+use crate::route::UNKNOWN;
 use kvorum_keyspace::Error;
-use kvorum_node::{Publication, Reservation};
+use kvorum_node::{Publication, RESEND_TIME, Reservation};
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Publishers wait while this many bytes are queued. It is also the size of one pipeline.
 const LAG_BYTES: usize = 1 << 20;
-/// Messages are rejected while this many bytes are queued.
+/// Messages are rejected while this many bytes are queued. As many may wait for the other servers.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The memory of a queued message apart from its channel and payload.
 const OVERHEAD_BYTES: usize = 256;
-/// After this much idle time the connection returns to the pool, which checks it before the next use.
+/// After this much idle time the connection returns to the pool, which checks it before the next use. It is also
+/// the interval of the questions about confirmed messages.
 const IDLE_TIME: Duration = Duration::from_millis(100);
 
 const QUEUE_FULL: Error = Error::new("OOM too many published messages are waiting in the proxy");
@@ -31,19 +34,39 @@ const QUEUE_FULL: Error = Error::new("OOM too many published messages are waitin
 pub(super) struct Publisher {
     /// Bounded by `queued_bytes`. Its task starts with the first message.
     queue: OnceLock<mpsc::UnboundedSender<Queued>>,
+    /// The bytes of the messages that no server has confirmed.
     queued_bytes: AtomicUsize,
+    /// Messages of scripts that did not fit since the last one that was queued.
+    dropped: AtomicU64,
 }
 
 struct Queued {
     message: Publication,
-    receivers: oneshot::Sender<Result<usize, Error>>,
+    origin: MessageOrigin,
+    /// `None` once the client has an error.
+    receivers: Option<oneshot::Sender<Result<usize, Error>>>,
+    /// Whether it was written to a connection.
+    is_sent: bool,
+    /// The sequence numbers to leave out before it.
+    skips: u64,
     memory: Reservation,
 }
 
-/// The arguments of KVORUM PUBLISHER.
-struct Numbering {
-    token: u128,
-    next: u64,
+impl Queued {
+    fn bytes(&self) -> usize {
+        self.memory.bytes() as usize
+    }
+
+    fn answer(&mut self, outcome: Result<usize, Error>) {
+        if let Some(receivers) = self.receivers.take() {
+            _ = receivers.send(outcome);
+        }
+    }
+
+    fn write(&self, connection: &mut ServerConnection) {
+        let command: &[u8] = if self.message.sharded { b"SPUBLISH" } else { b"PUBLISH" };
+        connection.resp.queue(&[command, &self.message.channel, &self.message.message]);
+    }
 }
 
 impl Publisher {
@@ -54,107 +77,258 @@ impl Publisher {
     pub(super) fn is_empty(&self) -> bool {
         self.queued_bytes.load(Ordering::Relaxed) == 0
     }
-
-    fn complete(&self, queued: Queued, outcome: Result<usize, Error>) {
-        self.queued_bytes.fetch_sub(queued.memory.bytes() as usize, Ordering::Relaxed);
-        _ = queued.receivers.send(outcome);
-    }
 }
 
 impl Account {
     /// Queues a message, and returns where its number of receivers arrives.
-    pub(super) fn publish(self: &Arc<Self>, message: Publication) -> oneshot::Receiver<Result<usize, Error>> {
-        let bytes = OVERHEAD_BYTES + message.channel.len() + message.message.len();
-        let mut memory = self.shared.port.server.allowance.reservation();
-        memory.set(bytes as u64);
+    pub(super) fn publish(
+        self: &Arc<Self>,
+        message: Publication,
+        origin: MessageOrigin,
+    ) -> oneshot::Receiver<Result<usize, Error>> {
+        let Publisher { queue, queued_bytes, dropped } = &self.publisher;
         let (receivers, outcome) = oneshot::channel();
-        let queued = Queued { message, receivers, memory };
-        if self.publisher.queued_bytes.fetch_add(bytes, Ordering::Relaxed) >= MAX_QUEUED_BYTES {
-            self.fail([queued], &Err(QUEUE_FULL));
+        if queued_bytes.load(Ordering::Relaxed) >= MAX_QUEUED_BYTES {
+            self.shared.counters.messages_lost.fetch_add(1, Ordering::Relaxed);
+            dropped.fetch_add(u64::from(origin == MessageOrigin::Committed), Ordering::Relaxed);
+            _ = receivers.send(Err(QUEUE_FULL));
             return outcome;
         }
-        let queue = self.publisher.queue.get_or_init(|| {
-            let (queue, messages) = mpsc::unbounded_channel();
-            self.spawn(Arc::clone(self).send_messages(messages));
+        let bytes = OVERHEAD_BYTES + message.channel.len() + message.message.len();
+        queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let mut memory = self.shared.port.server.allowance.reservation();
+        memory.set(bytes as u64);
+        let queue = queue.get_or_init(|| {
+            let (queue, arrivals) = mpsc::unbounded_channel();
+            self.spawn(PublishTask::new(self, arrivals).run());
             queue
         });
-        _ = queue.send(queued);
+        let skips = dropped.swap(0, Ordering::Relaxed);
+        _ = queue.send(Queued { message, origin, receivers: Some(receivers), is_sent: false, skips, memory });
         outcome
     }
+}
 
-    async fn send_messages(self: Arc<Self>, mut messages: mpsc::UnboundedReceiver<Queued>) {
-        let mut pending = VecDeque::new();
-        let mut numbering = Numbering { token: rand::random(), next: 0 };
-        while let Some(first) = messages.recv().await {
-            pending.push_back(first);
-            let mut connection = match self.await_connection(&Retries::within(self.shared.hold_time())).await
-            {
-                Ok(connection) => connection,
-                Err(error) => {
-                    let later = std::iter::from_fn(|| messages.try_recv().ok());
-                    self.fail(pending.drain(..).chain(later), &Err(error.into()));
-                    continue;
-                }
-            };
-            let address = connection.address.clone();
-            let sending = self.send_until_idle(&mut connection, &mut messages, &mut pending, &mut numbering);
-            match self.while_home_is(&address, sending).await {
-                Ok(()) => self.put_back(connection),
-                Err(_) => self.fail(pending.drain(..), &Ok(0)),
+struct PublishTask {
+    account: Arc<Account>,
+    arrivals: mpsc::UnboundedReceiver<Queued>,
+    token: u128,
+    /// The sequence number of the first unconfirmed message, before its skips.
+    next: u64,
+    unconfirmed: VecDeque<Queued>,
+    /// The messages that only the confirming server may have, with their sequence numbers.
+    confirmed: VecDeque<(u64, Queued)>,
+    confirmed_bytes: usize,
+    /// When the first attempt failed since a server last answered.
+    failing_since: Option<Instant>,
+}
+
+impl PublishTask {
+    fn new(account: &Arc<Account>, arrivals: mpsc::UnboundedReceiver<Queued>) -> PublishTask {
+        PublishTask {
+            account: Arc::clone(account),
+            arrivals,
+            token: rand::random(),
+            next: 0,
+            unconfirmed: VecDeque::new(),
+            confirmed: VecDeque::new(),
+            confirmed_bytes: 0,
+            failing_since: None,
+        }
+    }
+
+    async fn run(mut self) {
+        loop {
+            if self.is_idle() {
+                self.failing_since = None;
+                let Some(first) = self.arrivals.recv().await else { return };
+                self.unconfirmed.push_back(first);
+            }
+            if let Err(error) = self.connect().await {
+                self.give_up_if_due(error);
+                sleep(RETRY_PAUSE).await;
             }
         }
     }
 
-    async fn send_until_idle(
-        &self,
-        connection: &mut ServerConnection,
-        messages: &mut mpsc::UnboundedReceiver<Queued>,
-        pending: &mut VecDeque<Queued>,
-        numbering: &mut Numbering,
-    ) -> Result<(), UpstreamError> {
-        connection.resp.queue(&[
-            "KVORUM",
-            "PUBLISHER",
-            &numbering.token.to_string(),
-            &numbering.next.to_string(),
-        ]);
-        let mut awaits_numbering = true;
-        while !pending.is_empty() {
+    fn is_idle(&self) -> bool {
+        self.unconfirmed.is_empty() && self.confirmed.is_empty()
+    }
+
+    /// Sends on one connection until there is nothing left to send or to wait for.
+    async fn connect(&mut self) -> Result<(), UpstreamError> {
+        let account = Arc::clone(&self.account);
+        let mut connection = account.take_connection().await?;
+        let address = connection.address.clone();
+        let sending = async {
+            self.resend_confirmed(&mut connection).await?;
+            self.send_until_idle(&mut connection).await
+        };
+        account.while_home_is(&address, sending).await?;
+        account.put_back(connection);
+        Ok(())
+    }
+
+    fn number_from(&self, sequence: u64, connection: &mut ServerConnection) {
+        connection.resp.queue(&["KVORUM", "PUBLISHER", &self.token.to_string(), &sequence.to_string()]);
+    }
+
+    async fn resend_confirmed(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+        let mut messages = self.confirmed.iter().peekable();
+        while messages.peek().is_some() {
+            let mut replies = 0;
             let mut bytes = 0;
-            while bytes < LAG_BYTES
-                && let Ok(next) = messages.try_recv()
-            {
-                bytes += next.memory.bytes() as usize;
-                pending.push_back(next);
-            }
-            for Queued { message, .. } in &*pending {
-                let command: &[u8] = if message.sharded { b"SPUBLISH" } else { b"PUBLISH" };
-                connection.resp.queue(&[command, &message.channel, &message.message]);
-                numbering.next += 1;
-            }
-            if std::mem::take(&mut awaits_numbering) {
-                connection.resp.read_reply().await?;
-            }
-            while !pending.is_empty() {
-                let outcome = connection.next_reply().await?.map(|reply| reply.integer().unwrap_or(0));
-                if let Some(queued) = pending.pop_front() {
-                    self.publisher.complete(queued, outcome);
+            let mut expected = None;
+            while let Some((sequence, queued)) = messages.next_if(|_| bytes < LAG_BYTES) {
+                if expected.replace(sequence + 1) != Some(*sequence) {
+                    self.number_from(*sequence, connection);
+                    replies += 1;
                 }
+                queued.write(connection);
+                replies += 1;
+                bytes += queued.bytes();
             }
-            tokio::select! {
-                biased;
-                // No reply is due, so the server has closed the connection.
-                _ = connection.next_reply() => return Err(UpstreamError::NoServer),
-                next = timeout(IDLE_TIME, messages.recv()) => pending.extend(next.ok().flatten()),
+            for _ in 0..replies {
+                _ = connection.next_reply().await?;
             }
         }
         Ok(())
     }
 
-    fn fail(&self, messages: impl IntoIterator<Item = Queued>, outcome: &Result<usize, Error>) {
-        for queued in messages {
-            self.shared.counters.messages_lost.fetch_add(1, Ordering::Relaxed);
-            self.publisher.complete(queued, outcome.clone());
+    async fn send_until_idle(&mut self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+        let mut is_numbered = false;
+        let mut asked = Instant::now();
+        let mut awaited = None;
+        while !self.is_idle() {
+            let mut bytes: usize = self.unconfirmed.iter().map(Queued::bytes).sum();
+            while bytes < LAG_BYTES
+                && let Ok(next) = self.arrivals.try_recv()
+            {
+                bytes += next.bytes();
+                self.unconfirmed.push_back(next);
+            }
+            while !self.unconfirmed.is_empty() {
+                self.send_pipeline(connection, std::mem::replace(&mut is_numbered, true)).await?;
+            }
+            if !self.confirmed.is_empty() && asked.elapsed() >= IDLE_TIME {
+                self.release_propagated(connection, &mut awaited).await?;
+                asked = Instant::now();
+            }
+            self.failing_since = None;
+            tokio::select! {
+                biased;
+                // No reply is due, so the server has closed the connection.
+                _ = connection.next_reply() => return Err(UpstreamError::NoServer),
+                next = timeout(IDLE_TIME, self.arrivals.recv()) => self.unconfirmed.extend(next.ok().flatten()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the unconfirmed messages up to the next skip, and takes their replies.
+    async fn send_pipeline(
+        &mut self,
+        connection: &mut ServerConnection,
+        is_numbered: bool,
+    ) -> Result<(), UpstreamError> {
+        let skips = self.unconfirmed.front_mut().map_or(0, |first| std::mem::take(&mut first.skips));
+        self.next += skips;
+        let renumbers = !is_numbered || skips > 0;
+        if renumbers {
+            self.number_from(self.next, connection);
+        }
+        let mut count = 0;
+        for queued in self.unconfirmed.iter_mut().take_while(|queued| queued.skips == 0) {
+            queued.is_sent = true;
+            queued.write(connection);
+            count += 1;
+        }
+        if renumbers {
+            connection.resp.read_reply().await?;
+        }
+        let retains = self.account.shared.resends.is_on();
+        for _ in 0..count {
+            let outcome = connection.next_reply().await?.map(|reply| reply.integer().unwrap_or(0));
+            let Some(mut queued) = self.unconfirmed.pop_front() else { break };
+            self.account.publisher.queued_bytes.fetch_sub(queued.bytes(), Ordering::Relaxed);
+            // The server numbers only the messages that it accepts.
+            let is_accepted = outcome.is_ok();
+            queued.answer(outcome);
+            if is_accepted && retains {
+                self.confirmed_bytes += queued.bytes();
+                self.confirmed.push_back((self.next, queued));
+            }
+            self.next += u64::from(is_accepted);
+        }
+        let shared = Arc::clone(&self.account.shared);
+        let allowance = &shared.port.server.allowance;
+        self.release_while(|bytes, _| bytes > MAX_QUEUED_BYTES || allowance.exceeds_quarters(2));
+        Ok(())
+    }
+
+    /// Asks how far the other servers are. `awaited` has the server's number for an earlier question, and the
+    /// sequence number that was next at that time.
+    async fn release_propagated(
+        &mut self,
+        connection: &mut ServerConnection,
+        awaited: &mut Option<(u64, u64)>,
+    ) -> Result<(), UpstreamError> {
+        connection.resp.queue(&["KVORUM", "PROPAGATION"]);
+        let reply = connection.resp.read_reply().await?;
+        let [queued, acknowledged] = [0, 1].map(|index| reply.element(index).integer().unwrap_or(0u64));
+        for question in [awaited.take(), Some((queued, self.next))].into_iter().flatten() {
+            match question {
+                (number, end) if number <= acknowledged => self.release_while(|_, sequence| sequence < end),
+                _ => _ = awaited.get_or_insert(question),
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets the oldest confirmed messages while `is_due` accepts their total size and the first sequence number.
+    fn release_while(&mut self, is_due: impl Fn(usize, u64) -> bool) {
+        while let Some((_, queued)) =
+            self.confirmed.pop_front_if(|(first, _)| is_due(self.confirmed_bytes, *first))
+        {
+            self.confirmed_bytes -= queued.bytes();
+        }
+        if self.confirmed.is_empty() {
+            self.confirmed.shrink_to(64);
+        }
+    }
+
+    /// Answers the waiting clients after the hold time. Messages that have taken effect, or may have, are kept
+    /// for [`RESEND_TIME`].
+    fn give_up_if_due(&mut self, error: UpstreamError) {
+        let failing = self.failing_since.get_or_insert_with(Instant::now).elapsed();
+        let hold = self.account.shared.hold_time();
+        if failing < hold {
+            return;
+        }
+        let keeps = failing < hold.max(RESEND_TIME);
+        if !keeps {
+            self.release_while(|_, _| true);
+            self.failing_since = None;
+        }
+        let error = Error::from(error);
+        let later = std::iter::from_fn(|| self.arrivals.try_recv().ok());
+        let mut skips = 0;
+        for mut queued in std::mem::take(&mut self.unconfirmed).into_iter().chain(later) {
+            queued.answer(Err(if queued.is_sent { Error::new(UNKNOWN) } else { error.clone() }));
+            let is_due = queued.is_sent || queued.origin == MessageOrigin::Committed;
+            skips += std::mem::take(&mut queued.skips);
+            if is_due && keeps {
+                queued.skips = std::mem::take(&mut skips);
+                self.unconfirmed.push_back(queued);
+                continue;
+            }
+            skips += u64::from(is_due);
+            self.account.publisher.queued_bytes.fetch_sub(queued.bytes(), Ordering::Relaxed);
+            self.account.shared.counters.messages_lost.fetch_add(1, Ordering::Relaxed);
+        }
+        match self.unconfirmed.is_empty() {
+            true => self.next += skips,
+            false => _ = self.account.publisher.dropped.fetch_add(skips, Ordering::Relaxed),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Mirrors a client's subscriptions, or its MONITOR, on a connection to its home server.
+//! Mirrors a client's MONITOR on a connection to its home server. Below feature level 4, its subscriptions also need
+//! such a connection instead of a [feed](super::feed).
 //!
 //! Contract: only messages reach the client. Confirmations come from the client's own session, so restoring
 //! the subscriptions on another server is invisible. Messages can be lost in between, but are never duplicated
@@ -10,9 +11,9 @@ use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, Retries, UpstreamError};
 use crate::client::Client;
 use crate::client::monitor::OUTBOX_BYTES;
-use crate::client::pubsub::Kind;
+use crate::client::pubsub::gaps::Gap;
 use crate::client::pubsub::order::Delivered;
-use crate::port::outbox_limit;
+use crate::client::pubsub::{Kind, outbox_limit};
 use crate::port::upstream::ListenChange;
 use kvorum_keyspace::{Outcome, Sink};
 use kvorum_resp::RespSink;
@@ -23,10 +24,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
-
-/// The commands for each [`Kind`].
-const SUBSCRIBE: [&str; 3] = ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"];
-const UNSUBSCRIBE: [&str; 3] = ["UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"];
 
 type Request = (ListenChange, oneshot::Sender<Outcome>);
 
@@ -62,7 +59,7 @@ struct MirrorTask {
     /// The subscriptions of each [`Kind`].
     names: [BTreeSet<Vec<u8>>; 3],
     is_monitor: bool,
-    feed: Option<Feed>,
+    feed: Option<Mirrored>,
     delivered: Arc<Mutex<Delivered>>,
 }
 
@@ -107,22 +104,28 @@ impl MirrorTask {
     }
 
     /// Connects, and restores the subscriptions. Disconnects a client that may no longer have them.
-    async fn connect(&mut self) -> Result<Feed, UpstreamError> {
+    async fn connect(&mut self) -> Result<Mirrored, UpstreamError> {
         let account = self.shared.account_of(&self.client)?;
         let connection = account.take_connection().await?;
         account.keep_spare();
         self.delivered.lock().reconnect();
         let delivered = Arc::clone(&self.delivered);
-        let mut feed = Feed { account, connection, delivered, client: Arc::clone(&self.client) };
+        let mut feed = Mirrored { account, connection, delivered, client: Arc::clone(&self.client) };
         let mut outcome = if self.is_monitor { feed.call("MONITOR", &[]).await? } else { Ok(()) };
-        for (command, names) in SUBSCRIBE.into_iter().zip(&self.names) {
+        for (kind, names) in Kind::ALL.into_iter().zip(&self.names) {
             if !names.is_empty() {
-                outcome = outcome.and(feed.call(command, &Vec::from_iter(names.iter().cloned())).await?);
+                outcome =
+                    outcome.and(feed.call(kind.commands()[0], &Vec::from_iter(names.iter().cloned())).await?);
             }
         }
         if outcome.is_err() {
             self.client.kill();
             return Err(UpstreamError::Revoked);
+        }
+        if self.is_listening() && !self.is_monitor {
+            let port = &self.shared.port;
+            let disconnects = port.settings.pubsub_disconnect_on_gap.get();
+            port.server.channels.gaps.record(Gap::Unshared, disconnects, [&self.client]);
         }
         self.shared.counters.resubscriptions.fetch_add(self.is_listening().into(), Ordering::Relaxed);
         Ok(feed)
@@ -133,7 +136,7 @@ impl MirrorTask {
         self.feed.take_if(|feed| feed.account.name != self.client.login().name());
         match change {
             ListenChange::Subscribe(kind, names) => {
-                self.call_with_retries(SUBSCRIBE[kind as usize], &names).await?;
+                self.call_with_retries(kind.commands()[0], &names).await?;
                 self.names[kind as usize].extend(names);
             }
             ListenChange::Monitor if self.is_monitor => {}
@@ -143,6 +146,7 @@ impl MirrorTask {
             }
             ListenChange::Unsubscribe(kind, names) => self.unsubscribe(kind, names).await,
             ListenChange::Flush => self.call_if_connected("PING", &[]).await,
+            ListenChange::Confirm => {}
             ListenChange::Prune if self.is_monitor && self.client.monitors.is_on() => {}
             ListenChange::Prune | ListenChange::Reset if self.is_monitor => {
                 self.is_monitor = false;
@@ -172,7 +176,7 @@ impl MirrorTask {
             false => names.retain(|name| subscribed.remove(name)),
         }
         if !names.is_empty() {
-            self.call_if_connected(UNSUBSCRIBE[kind as usize], &names).await;
+            self.call_if_connected(kind.commands()[1], &names).await;
         }
     }
 
@@ -207,14 +211,14 @@ impl MirrorTask {
 }
 
 /// A connection whose messages go to one client.
-struct Feed {
+struct Mirrored {
     account: Arc<Account>,
     connection: ServerConnection,
     delivered: Arc<Mutex<Delivered>>,
     client: Arc<Client>,
 }
 
-impl Feed {
+impl Mirrored {
     /// Runs a command that has one reply per name, or a single error.
     async fn call(&mut self, command: &str, names: &[Vec<u8>]) -> Result<Outcome, UpstreamError> {
         let args: Vec<&[u8]> =
@@ -225,7 +229,7 @@ impl Feed {
 
     /// Reads this many replies, or up to the first error, and delivers the messages between them.
     async fn replies(&mut self, mut count: usize) -> Result<Outcome, UpstreamError> {
-        let Feed { account, connection, delivered, client } = self;
+        let Mirrored { account, connection, delivered, client } = self;
         let address = connection.address.clone();
         let reading = async {
             while count > 0 {

@@ -1,13 +1,16 @@
 //! Connects the sessions of the proxy's port to the accounts of their users.
 
 use super::Shared;
+use super::account::Account;
 use super::error::{Retries, UpstreamError};
+use super::feed::FlushTimeout;
 use super::subscriptions::Mirror;
 use crate::client::Client;
+use crate::client::pubsub::check_room;
 use crate::command::proxy_protocol::for_proxy::{check_request, run_request};
 use crate::executor::is_audited;
 use crate::port::routers::Routers;
-use crate::port::upstream::{ListenChange, RunContext, Upstream};
+use crate::port::upstream::{ListenChange, MessageOrigin, RunContext, Upstream};
 use crate::route::UNKNOWN;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
@@ -26,6 +29,8 @@ pub(super) struct ClusterUpstream {
     /// By client ID. A RESP2 connection cannot both subscribe and monitor, so a client may have two mirrors.
     subscribers: Mutex<BTreeMap<u64, Mirror>>,
     monitors: Mutex<BTreeMap<u64, Mirror>>,
+    /// By client ID: the accounts whose feeds it has joined. A subscription stays with the user that began it.
+    feeds: Mutex<BTreeMap<u64, Vec<Arc<Account>>>>,
 }
 
 impl ClusterUpstream {
@@ -34,6 +39,7 @@ impl ClusterUpstream {
             shared: Arc::clone(shared),
             subscribers: Mutex::default(),
             monitors: Mutex::default(),
+            feeds: Mutex::default(),
         }
     }
 
@@ -42,6 +48,82 @@ impl ClusterUpstream {
             .into_iter()
             .filter_map(|all| all.lock().remove(&client.id))
             .collect()
+    }
+
+    /// Applies a change to the mirrors that it concerns.
+    async fn change_mirrors(&self, client: &Arc<Client>, change: ListenChange) -> Outcome {
+        let mirrors = match change {
+            ListenChange::Reset => {
+                for mirror in self.remove_mirrors(client) {
+                    mirror.apply(ListenChange::Reset).await?;
+                }
+                return Ok(());
+            }
+            ListenChange::Prune => {
+                let mirrors =
+                    [&self.subscribers, &self.monitors].map(|all| all.lock().get(&client.id).cloned());
+                for mirror in mirrors.into_iter().flatten() {
+                    mirror.apply(ListenChange::Prune).await?;
+                }
+                return Ok(());
+            }
+            ListenChange::Confirm => return Ok(()),
+            ListenChange::Monitor => &self.monitors,
+            _ => &self.subscribers,
+        };
+        let mirror =
+            mirrors.lock().entry(client.id).or_insert_with(|| Mirror::start(&self.shared, client)).clone();
+        mirror.apply(change).await
+    }
+
+    /// Applies a change of subscriptions to the client's feeds.
+    async fn change_feeds(&self, client: &Arc<Client>, change: &mut ListenChange) -> Outcome {
+        // Messages in transit belong to the subscriptions before a change. A pipeline of changes waits only once.
+        let follows_change = client.has_unannounced.is_on();
+        if let ListenChange::Subscribe(kind, names) = change {
+            check_room(client, names.iter().map(Vec::as_slice))?;
+            let account = self.shared.account_of(client)?;
+            if !follows_change {
+                account.flush_feed(FlushTimeout::Own).await?;
+            }
+            names.retain(|name| !client.is_subscribed(*kind, name));
+            account.feed.subscribe(client, *kind, std::mem::take(names));
+            let mut feeds = self.feeds.lock();
+            let joined = feeds.entry(client.id).or_default();
+            joined.retain(|other| !Arc::ptr_eq(other, &account) && other.feed.has_member(client));
+            joined.push(account);
+            return Ok(());
+        }
+        let accounts = self.feeds.lock().get(&client.id).cloned().unwrap_or_default();
+        for account in &accounts {
+            let feed = &account.feed;
+            // Without a server, the counts follow later.
+            let flush = async || _ = account.flush_feed(FlushTimeout::Shared).await;
+            match change {
+                ListenChange::Unsubscribe(kind, names) => {
+                    if !follows_change && feed.has_member(client) {
+                        flush().await;
+                    }
+                    let all = names.is_empty().then(|| feed.names_of(client)).unwrap_or_default();
+                    let named = names.iter().map(|name| (*kind, Bytes::copy_from_slice(name)));
+                    feed.unsubscribe(client, all.into_iter().filter(|name| name.0 == *kind).chain(named));
+                }
+                ListenChange::Prune | ListenChange::Reset => {
+                    let mut ended = feed.names_of(client);
+                    if matches!(change, ListenChange::Prune) {
+                        ended.retain(|(kind, name)| !client.is_subscribed(*kind, name));
+                    }
+                    if !ended.is_empty() {
+                        flush().await;
+                        feed.unsubscribe(client, ended);
+                        flush().await;
+                    }
+                }
+                ListenChange::Flush | ListenChange::Confirm => flush().await,
+                _ => {}
+            }
+        }
+        Ok(())
     }
 }
 
@@ -106,46 +188,41 @@ impl Upstream for ClusterUpstream {
         })
     }
 
-    fn publish(&self, client: &Client, message: Publication) -> BoxFuture<'static, Result<usize, Error>> {
-        let queued = self.shared.account_of(client).map(|account| account.publish(message));
-        Box::pin(async { queued?.await.unwrap_or(Ok(0)) })
+    fn publish(
+        &self,
+        client: &Client,
+        message: Publication,
+        origin: MessageOrigin,
+    ) -> BoxFuture<'static, Result<usize, Error>> {
+        let queued = self.shared.account_of(client).map(|account| account.publish(message, origin));
+        Box::pin(async { queued?.await.unwrap_or(Err(Error::new(UNKNOWN))) })
     }
 
     fn publishing_lags(&self, client: &Client) -> bool {
         self.shared.account_of(client).is_ok_and(|account| account.publisher.lags())
     }
 
-    fn listen<'a>(&'a self, client: &'a Arc<Client>, change: ListenChange) -> BoxFuture<'a, Outcome> {
+    fn listen<'a>(&'a self, client: &'a Arc<Client>, mut change: ListenChange) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
-            let mirrors = match change {
-                ListenChange::Reset => {
-                    for mirror in self.remove_mirrors(client) {
-                        mirror.apply(ListenChange::Reset).await?;
-                    }
-                    return Ok(());
-                }
-                ListenChange::Prune => {
-                    let mirrors =
-                        [&self.subscribers, &self.monitors].map(|all| all.lock().get(&client.id).cloned());
-                    for mirror in mirrors.into_iter().flatten() {
-                        mirror.apply(ListenChange::Prune).await?;
-                    }
-                    return Ok(());
-                }
-                ListenChange::Monitor => &self.monitors,
-                _ => &self.subscribers,
-            };
-            let mirror = mirrors
-                .lock()
-                .entry(client.id)
-                .or_insert_with(|| Mirror::start(&self.shared, client))
-                .clone();
-            mirror.apply(change).await
+            let has_feeds = self.shared.resends.is_on() && !self.subscribers.lock().contains_key(&client.id);
+            let concerns_monitor =
+                matches!(change, ListenChange::Monitor | ListenChange::Prune | ListenChange::Reset);
+            if has_feeds {
+                self.change_feeds(client, &mut change).await?;
+            }
+            if concerns_monitor || !has_feeds {
+                self.change_mirrors(client, change).await?;
+            }
+            Ok(())
         })
     }
 
     fn leave(&self, client: &Client) {
         self.remove_mirrors(client);
+        let accounts = self.feeds.lock().remove(&client.id);
+        for account in accounts.unwrap_or_default() {
+            account.feed.leave(client);
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use crate::port::backend::vacancy::PortBackend;
 use crate::port::role::PortRole;
 use crate::port::server::shutdown::Control;
 use crate::port::state::{OpenPorts, PortState};
-use crate::port::{CommandSet, Port, ServerContext, outbox_limit, tie_breaker};
+use crate::port::{CommandSet, Port, ServerContext, tie_breaker};
 use crate::sentinel::{self, SentinelPort};
 use crate::serve::status::ServerStatus;
 use crate::stats::CommandIndex;
@@ -154,13 +154,9 @@ impl Frontend {
         };
         self.endpoint_listener = Some((stop, endpoint::listen(&self.endpoint, relay, stopped)?));
 
-        self.server.exchange_events(&self.node);
+        self.tasks.spawn_on(self.server.exchange_messages(&self.node), self.node.runtime());
         let server = Arc::clone(&self.server);
         run_forwarded(&self.node, move |shard| Some(server.all_ports.of(shard.replica())?));
-        let server = Arc::clone(&self.server);
-        self.node.on_publication(move |publication| {
-            server.channels.publish(&publication, outbox_limit(&server.settings), None)
-        });
         Ok(())
     }
 
@@ -190,6 +186,7 @@ impl Frontend {
                 let _ = task.await;
             }
             self.data_ports.close().await;
+            crate::port::events::flush_messages(&self.node).await;
         })
     }
 

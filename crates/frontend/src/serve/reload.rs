@@ -10,6 +10,7 @@ use crate::client::auth::{self, Users};
 use crate::client::pubsub::Channels;
 use crate::limits::allowance::Allowance;
 use crate::port::all_ports::AllPorts;
+use crate::port::events::EndpointEvents;
 use crate::port::server::shutdown::Control;
 use crate::port::server::tls::{ClientTls, TlsStatus};
 use crate::port::{ClusterConfig, ServerContext};
@@ -90,14 +91,14 @@ impl LiveSettings {
             users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),
             tls: Arc::clone(&self.tls),
             cluster_config: self.cluster_config.subscribe(),
-            channels: Channels::default(),
+            channels: Channels::new(&pool),
             links: Default::default(),
             client_ids: Arc::new(crate::client::ids::ClientIds::of_endpoint()),
             peers: Default::default(),
             proxies: Default::default(),
             tie_breaker: Default::default(),
             info_cache: Default::default(),
-            events: Default::default(),
+            events: EndpointEvents::new(&pool),
             all_ports: AllPorts::default(),
             allowance: Arc::new(Allowance::new(pool)),
             control,

@@ -473,7 +473,7 @@ fn port_of(server: Arc<ServerContext>) -> Port {
     Port::new(7000, 7098, "f".repeat(40), server)
 }
 
-fn server() -> Arc<ServerContext> {
+pub(crate) fn server() -> Arc<ServerContext> {
     let config = Config {
         dir: "/data".into(),
         failover_hold_ms: 3_000.into(),

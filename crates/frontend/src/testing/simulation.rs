@@ -43,7 +43,7 @@ impl ClientPorts {
         // The slow log depends on the machine's clock, so it would make runs differ.
         server.settings.slowlog_log_slower_than.set(-1);
         let context = Arc::clone(&server);
-        node.on_publication(move |publication| context.channels.publish(&publication, usize::MAX, None));
+        node.on_publication(move |publication| context.channels.publish(&publication, &context.settings));
         let ports =
             Arc::new(Ports { node: node.clone(), server, open: Mutex::default(), endpoint: OnceLock::new() });
         let weak = Arc::downgrade(&ports);

@@ -22,7 +22,7 @@ use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 use crate::peer::link::LinkGreeting;
 use crate::peer::presence::PresenceTransport;
-use crate::peer::publish::{EndpointEvent, EventSender};
+use crate::peer::publish::{EndpointEvent, EventSender, Propagation};
 use crate::peer::relay::ClientAddresses;
 use crate::peer::wait::{ReplicaCount, WaitKind};
 use crate::shard::Shard;
@@ -134,8 +134,7 @@ impl Node {
     }
 
     /// Sets the receiver of messages from other servers. Only the first call has an effect.
-    /// A message for which it returns false counts as lost.
-    pub fn on_publication(&self, subscribers: impl Fn(Publication) -> bool + Send + Sync + 'static) {
+    pub fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
         self.0.publisher.on_publication(subscribers)
     }
 
@@ -152,6 +151,11 @@ impl Node {
     /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
     pub fn publishing_lags(&self) -> bool {
         self.0.publisher.publishing_lags()
+    }
+
+    /// How far the other servers have received this one's messages and events.
+    pub fn propagation(&self) -> Propagation {
+        self.0.publisher.propagation()
     }
 
     /// Number of messages that may not have reached another server, once for each server.

@@ -49,6 +49,20 @@ impl PresenceTransport {
         self.peers.heard_within(server, DOWN_AFTER) && !self.host.has_disconnected(server.0)
     }
 
+    /// Whether the subscribers of another server count. While this one hears no majority, it may be the partitioned
+    /// one, so it keeps their counts until its proxies have had time to leave it.
+    pub fn may_be_alive(&self, server: ServerId) -> bool {
+        let is_isolated = |view: Arc<View>| {
+            let servers = &view.topology.servers;
+            let is_heard =
+                |id: &&ServerId| self.is_alive(**id) && self.peers.heard_within(**id, DOWN_AFTER / 4);
+            let heard = servers.keys().filter(is_heard).count();
+            2 * (heard + 1) <= servers.len()
+        };
+        self.is_alive(server)
+            || self.peers.heard_within(server, 3 * DOWN_AFTER) && self.view().is_some_and(is_isolated)
+    }
+
     /// Sends a request, at most once.
     ///
     /// # Errors

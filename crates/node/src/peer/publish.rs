@@ -1,25 +1,29 @@
 //! Pub/sub between servers: a message that a client published on this server goes to the subscribers of all others.
 //!
-//! Contract: each other server has a lane of its own, a queue that one task sends in order. So messages of a publisher arrive in the order in which it
-//! published them, each at most once. While a server answers, no message for it is dropped: publishers wait when its lane is long. When it does not
-//! answer, its lane fills up, and further messages for it are lost, because pub/sub keeps nothing. Every loss is counted.
+//! Contract: each other server has a [`Lane`] that one task sends in order, so messages arrive in the order in which
+//! they were published, and none twice. While a server answers, publishers wait when its lane is long. When it does
+//! not, its messages are resent until the lane is full or they expire. Below feature level 4 they are sent once.
+//! Every loss is counted.
 
+use super::lane::{Lane, Waiting, size};
 use crate::control::ControlError;
 use crate::data_dir::running::Running;
 use crate::local::LocalServer;
+use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::memory::pool::{MemoryUse, Reservation};
 use crate::peer::liveness::Peers;
 use crate::shard::publication::Publication;
 use bytes::Bytes;
-use kvorum_cluster::ServerId;
+use kvorum_cluster::{Feature, FeatureLevel, ServerId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 pub use rpc::MessageId;
@@ -31,14 +35,11 @@ const QUEUE_PART: u64 = 32;
 /// Publishers wait while more than this, or half of the limit above, waits for a server that answers.
 const LAG_BYTES: usize = 8 << 20;
 
-/// Memory of a message beside its texts.
-const MESSAGE_BYTES: usize = 128;
-
-/// Messages travel together up to this size.
-const TOGETHER_BYTES: usize = 1 << 20;
-
-/// A server that takes longer misses the messages. It gets as long again for each [`QUEUE_BYTES`].
+/// The timeout of a request. It gets as long again for each [`QUEUE_BYTES`].
 const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause before a request is resent.
+const RESEND_PAUSE: Duration = Duration::from_millis(50);
 
 /// Something that happened on one server, for the listeners at an endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,6 +48,43 @@ pub enum EndpointEvent {
     Notification(Publication),
     /// Lines for MONITOR.
     Commands(Bytes),
+    /// Every server that is up has the notifications of a shard up to this one.
+    Mark(MessageId),
+    /// The receiver has missed messages that nobody can resend.
+    Gap,
+}
+
+impl From<EndpointEvent> for rpc::Publication {
+    fn from(event: EndpointEvent) -> rpc::Publication {
+        let empty = rpc::Publication { is_event: true, ..Default::default() };
+        match event {
+            EndpointEvent::Notification(message) => rpc::Publication { is_event: true, ..message.into() },
+            EndpointEvent::Commands(message) => rpc::Publication { message, ..empty },
+            EndpointEvent::Mark(id) => rpc::Publication { id: Some(id), is_mark: true, ..empty },
+            EndpointEvent::Gap => rpc::Publication { is_gap: true, ..empty },
+        }
+    }
+}
+
+impl From<rpc::Publication> for EndpointEvent {
+    fn from(event: rpc::Publication) -> EndpointEvent {
+        match event.id {
+            _ if event.is_gap => EndpointEvent::Gap,
+            Some(id) if event.is_mark => EndpointEvent::Mark(id),
+            _ if event.channel.is_empty() => EndpointEvent::Commands(event.message),
+            _ => EndpointEvent::Notification(event.into()),
+        }
+    }
+}
+
+/// How far the other servers have received this one's messages and events, which are numbered from 1.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Propagation {
+    /// The last number.
+    pub queued: u64,
+    /// Up to this number, none depends on this server any more. Servers that are down count only while they are
+    /// at least half, because this server may then be the partitioned one.
+    pub acknowledged: u64,
 }
 
 /// Sends events to other servers, in order with published messages. It does not keep the node alive.
@@ -54,23 +92,12 @@ pub enum EndpointEvent {
 pub struct EventSender(Weak<Publisher>);
 
 impl EventSender {
-    /// Queues an event. It is dropped and counted if the lane is full, because its source cannot wait. Must be
-    /// called within a runtime.
-    pub fn send(&self, to: ServerId, event: EndpointEvent) {
-        let Some(publisher) = self.0.upgrade() else { return };
-        let mut event = match event {
-            EndpointEvent::Notification(publication) => publication.into(),
-            EndpointEvent::Commands(message) => rpc::Publication { message, ..Default::default() },
-        };
-        event.is_event = true;
-        let mut queues = publisher.queues.lock();
-        let queue = queues.entry(to).or_insert_with(|| publisher.open_queue(to));
-        if queue.bytes() + size(&event) > publisher.queue_limit() {
-            publisher.lost.fetch_add(1, Ordering::Relaxed);
-            return;
+    /// Queues an event for the other servers that `wants` selects. It is dropped and counted if a lane is full,
+    /// because its source cannot wait. Must be called within a runtime.
+    pub fn send(&self, event: EndpointEvent, wants: impl Fn(ServerId) -> bool) {
+        if let Some(publisher) = self.0.upgrade() {
+            publisher.queue(event.into(), &wants);
         }
-        queue.push(event);
-        publisher.record_lag(&queues);
     }
 }
 
@@ -80,18 +107,38 @@ pub(crate) struct Publisher {
     running: Arc<Running>,
     views: Arc<Views>,
     peers: Arc<Peers>,
-    queues: Mutex<BTreeMap<ServerId, PeerQueue>>,
-    memory: Mutex<Reservation>,
+    started: Instant,
+    outgoing: Mutex<Outgoing>,
     /// Number of requests to other servers so far.
     sent: AtomicU64,
     /// Number of messages that may not have reached a server, once for each server.
     lost: AtomicU64,
     /// Whether the lane of a server that answers is long.
     lags: AtomicBool,
-    subscribers: OnceLock<Box<dyn Fn(Publication) -> bool + Send + Sync>>,
+    subscribers: OnceLock<Box<dyn Fn(Publication) + Send + Sync>>,
     listeners: OnceLock<Box<dyn Fn(EndpointEvent) + Send + Sync>>,
     /// The latest request of each other server: the number of its start, and the number of the request.
     heard: Mutex<BTreeMap<u64, (u64, u64)>>,
+}
+
+struct Outgoing {
+    lanes: BTreeMap<ServerId, Lane>,
+    last_ticket: u64,
+    memory: Reservation,
+}
+
+impl Outgoing {
+    fn failing_bytes(&self) -> usize {
+        self.lanes.values().filter(|lane| lane.is_failing).map(|lane| lane.bytes).sum()
+    }
+}
+
+/// What the task of a lane does next.
+enum Step {
+    Send(u64, Vec<rpc::Publication>),
+    AwaitMessage,
+    AwaitServer,
+    End,
 }
 
 impl Publisher {
@@ -101,13 +148,14 @@ impl Publisher {
         views: Arc<Views>,
         peers: Arc<Peers>,
     ) -> Publisher {
+        let memory = local.memory_pool().reservation(MemoryUse::Clients);
         Publisher {
-            memory: Mutex::new(local.memory_pool().reservation(MemoryUse::Clients)),
             local,
             running,
             views,
             peers,
-            queues: Mutex::default(),
+            started: Instant::now(),
+            outgoing: Mutex::new(Outgoing { lanes: BTreeMap::new(), last_ticket: 0, memory }),
             sent: AtomicU64::default(),
             lost: AtomicU64::default(),
             lags: AtomicBool::default(),
@@ -118,7 +166,7 @@ impl Publisher {
     }
 
     /// Sets the receiver of messages from other servers. Only the first call has an effect.
-    pub(crate) fn on_publication(&self, subscribers: impl Fn(Publication) -> bool + Send + Sync + 'static) {
+    pub(crate) fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
         let _ = self.subscribers.set(Box::new(subscribers));
     }
 
@@ -133,22 +181,7 @@ impl Publisher {
 
     /// Sends a message to all other servers of the cluster. Must be called within a runtime.
     pub(crate) fn publish(self: &Arc<Self>, publication: &Publication) {
-        let Some(view) = self.views.current() else { return };
-        let own = self.local.identity().server_id;
-        let mut queues = self.queues.lock();
-        queues.retain(|id, _| view.topology.server(*id).is_some());
-        let publication = rpc::Publication::from(publication.clone());
-        let is_full = failing_bytes(&queues) + size(&publication) > self.queue_limit();
-        for server in view.topology.servers.values().filter(|server| Some(server.id) != own) {
-            let queue = queues.entry(server.id).or_insert_with(|| self.open_queue(server.id));
-            let PeerQueueState { bytes, is_failing } = &*queue.state;
-            if is_failing.load(Ordering::Relaxed) && is_full && bytes.load(Ordering::Relaxed) > 0 {
-                self.lost.fetch_add(1, Ordering::Relaxed);
-                continue;
-            }
-            queue.push(publication.clone());
-        }
-        self.record_lag(&queues);
+        self.queue(publication.clone().into(), &|_| true);
     }
 
     /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
@@ -161,71 +194,131 @@ impl Publisher {
         self.lost.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn propagation(&self) -> Propagation {
+        let view = self.views.current();
+        let servers = || view.iter().flat_map(|view| view.topology.servers.keys().copied());
+        let own = self.local.identity().server_id;
+        let is_down = |id: &ServerId| Some(*id) != own && !self.peers.heard_within(*id, DOWN_AFTER);
+        let mut down: Vec<ServerId> = servers().filter(is_down).collect();
+        if 2 * down.len() >= servers().count() {
+            down.clear();
+        }
+        let outgoing = self.outgoing.lock();
+        let awaited = outgoing.lanes.iter().filter(|(id, _)| !down.contains(id));
+        let first = awaited.filter_map(|(_, lane)| lane.first_ticket()).min();
+        let queued = outgoing.last_ticket;
+        Propagation { queued, acknowledged: first.map_or(queued, |ticket| ticket - 1) }
+    }
+
+    fn queue(self: &Arc<Self>, publication: rpc::Publication, wants: &dyn Fn(ServerId) -> bool) {
+        let Some(view) = self.views.current() else { return };
+        let own = self.local.identity().server_id;
+        let mut outgoing = self.outgoing.lock();
+        outgoing.lanes.retain(|id, _| view.topology.server(*id).is_some());
+        outgoing.last_ticket += 1;
+        let room = self.queue_limit().saturating_sub(size(&publication));
+        let failing_bytes = outgoing.failing_bytes();
+        let message = Waiting { publication, ticket: outgoing.last_ticket, since: Instant::now() };
+        for &to in view.topology.servers.keys().filter(|id| Some(**id) != own && wants(**id)) {
+            let lane = outgoing.lanes.entry(to).or_insert_with(|| self.open_lane(to));
+            let is_full = match lane.is_failing {
+                true => failing_bytes > room,
+                false => message.publication.is_event && lane.bytes > room,
+            };
+            if !is_full || lane.bytes == 0 {
+                lane.push(message.clone());
+                continue;
+            }
+            self.lost.fetch_add(message.is_message().into(), Ordering::Relaxed);
+            if resends(&view.topology) {
+                lane.skip(&message);
+            }
+        }
+        self.record_lag(&mut outgoing);
+    }
+
     fn queue_limit(&self) -> usize {
         (self.local.memory_pool().data_limit() / QUEUE_PART).min(QUEUE_BYTES as u64) as usize
     }
 
-    fn record_lag(&self, queues: &BTreeMap<ServerId, PeerQueue>) {
+    fn record_lag(&self, outgoing: &mut Outgoing) {
         // The lanes of servers that answer share their messages.
-        let longest =
-            queues.values().filter(|queue| !queue.is_failing()).map(PeerQueue::bytes).max().unwrap_or(0);
+        let answering = outgoing.lanes.values().filter(|lane| !lane.is_failing);
+        let longest = answering.map(|lane| lane.bytes).max().unwrap_or(0);
         self.lags.store(longest > LAG_BYTES.min(self.queue_limit() / 2), Ordering::Relaxed);
-        self.memory.lock().set((longest + failing_bytes(queues)) as u64);
+        let bytes = longest + outgoing.failing_bytes();
+        outgoing.memory.set(bytes as u64);
     }
 
-    fn open_queue(self: &Arc<Self>, to: ServerId) -> PeerQueue {
-        let (queue, mut messages) = mpsc::unbounded_channel::<rpc::Publication>();
-        let state = Arc::new(PeerQueueState::default());
-        let (own, publisher) = (Arc::clone(&state), Arc::downgrade(self));
+    fn open_lane(self: &Arc<Self>, to: ServerId) -> Lane {
+        let lane = Lane::default();
+        let changed = Arc::clone(&lane.changed);
+        let weak = Arc::downgrade(self);
         tokio::spawn(async move {
-            let mut held = None;
-            loop {
-                let mut together = Vec::new();
-                let mut bytes = 0;
-                let Some(first) = (match held.take() {
-                    Some(held) => Some(held),
-                    None => messages.recv().await,
-                }) else {
-                    break;
-                };
-                let mut next = Some(first);
-                while let Some(publication) = next {
-                    bytes += size(&publication);
-                    if !together.is_empty() && bytes > TOGETHER_BYTES {
-                        held = Some(publication);
-                        break;
+            while let Some(publisher) = weak.upgrade() {
+                match publisher.next_step(to, &changed) {
+                    Step::Send(number, publications) => {
+                        let sent = publisher.send(to, number, publications).await;
+                        if publisher.settle(to, &sent) {
+                            continue;
+                        }
                     }
-                    together.push(publication);
-                    next = messages.try_recv().ok();
-                }
-                let (count, bytes) = (together.len(), together.iter().map(size).sum());
-                let Some(publisher) = publisher.upgrade() else { break };
-                let sent = publisher.send_publications(to, together, bytes).await;
-                if let Err(error) = &sent {
-                    publisher.lost.fetch_add(count as u64, Ordering::Relaxed);
-                    if !own.is_failing.load(Ordering::Relaxed) {
-                        warn!(
-                            server = to.0,
-                            %error, "Pub/Sub messages for a peer are lost until it is reachable again"
-                        );
+                    Step::AwaitMessage => {
+                        drop(publisher);
+                        changed.notified().await;
+                        continue;
                     }
+                    Step::AwaitServer => {}
+                    Step::End => return,
                 }
-                own.is_failing.store(sent.is_err(), Ordering::Relaxed);
-                own.bytes.fetch_sub(bytes, Ordering::Relaxed);
-                publisher.record_lag(&publisher.queues.lock());
+                drop(publisher);
+                sleep(RESEND_PAUSE).await;
             }
         });
-        PeerQueue { queue, state }
+        lane
     }
 
-    async fn send_publications(
+    /// `changed` identifies the lane, which a later one may have replaced.
+    fn next_step(&self, to: ServerId, changed: &Arc<Notify>) -> Step {
+        let topology = self.views.current().map(|view| Arc::clone(&view.topology));
+        let is_heard = self.peers.heard_within(to, DOWN_AFTER);
+        let mut outgoing = self.outgoing.lock();
+        let Some(topology) = topology.filter(|topology| topology.server(to).is_some()) else {
+            outgoing.lanes.remove(&to);
+            self.record_lag(&mut outgoing);
+            return Step::End;
+        };
+        let Some(lane) = outgoing.lanes.get_mut(&to).filter(|lane| Arc::ptr_eq(&lane.changed, changed))
+        else {
+            return Step::End;
+        };
+        let awaits_server = lane.is_failing && resends(&topology);
+        if awaits_server {
+            self.lost.fetch_add(lane.expire() as u64, Ordering::Relaxed);
+        }
+        let step = if lane.is_empty() {
+            Step::AwaitMessage
+        } else if awaits_server && !is_heard {
+            Step::AwaitServer
+        } else {
+            let (number, messages) = lane.request(|| self.sent.fetch_add(1, Ordering::Relaxed) + 1);
+            Step::Send(number, messages)
+        };
+        if awaits_server {
+            self.record_lag(&mut outgoing);
+        }
+        step
+    }
+
+    async fn send(
         &self,
         to: ServerId,
+        number: u64,
         publications: Vec<rpc::Publication>,
-        bytes: usize,
     ) -> Result<(), ControlError> {
         let Some(view) = self.views.current() else { return Ok(()) };
         let Some(server) = view.topology.server(to) else { return Ok(()) };
+        let bytes: usize = publications.iter().map(size).sum();
         let mut encoded = self.local.memory_pool().reservation(MemoryUse::Clients);
         encoded.set(bytes as u64);
         let request = rpc::PublishRequest {
@@ -233,77 +326,71 @@ impl Publisher {
             publications,
             from: self.local.identity().server_id.map_or(0, |id| id.0),
             life: self.running.greeting().life,
-            number: self.sent.fetch_add(1, Ordering::Relaxed) + 1,
+            number,
         };
         let timeout = TIMEOUT * (1 + bytes / QUEUE_BYTES) as u32;
         self.peers.rpc().call(to, &server.peer_addr(), request, timeout).await?;
         Ok(())
     }
 
-    /// Passes messages of another server to the subscribers here. After a time-out the other server sends the next ones on a new connection, and
-    /// the network may still deliver the first ones after them. Then these are lost, because messages arrive in order.
-    pub(crate) fn answer_publish(&self, request: rpc::PublishRequest) -> rpc::PublishReply {
-        if let Some(subscribers) = self.subscribers.get()
-            && self.local.identity().cluster_id.as_deref() == Some(&*request.cluster_id)
-        {
-            // Locked until the subscribers have the messages, so that a later request cannot pass this one.
-            let mut heard = self.heard.lock();
-            let (latest, this) = (heard.entry(request.from).or_default(), (request.life, request.number));
-            if this <= *latest {
-                return rpc::PublishReply {};
+    /// Records the outcome of a request. Returns false if it has to be resent.
+    fn settle(&self, to: ServerId, sent: &Result<(), ControlError>) -> bool {
+        let is_settled = sent.is_ok() || !self.views.current().is_some_and(|view| resends(&view.topology));
+        #[cfg(feature = "bugs")]
+        let is_settled = is_settled || kvorum_bugs::has(kvorum_bugs::Bug::MessagesAreNotResent);
+        let mut outgoing = self.outgoing.lock();
+        let Some(lane) = outgoing.lanes.get_mut(&to) else { return true };
+        let count = if is_settled { lane.finish_request() } else { 0 };
+        if let Err(error) = sent {
+            self.lost.fetch_add(count as u64, Ordering::Relaxed);
+            if !lane.is_failing {
+                warn!(server = to.0, %error, resends = !is_settled, "cannot send Pub/Sub messages to a peer");
             }
-            *latest = this;
-            for publication in request.publications {
-                match self.listeners.get() {
-                    _ if !publication.is_event => {
-                        let is_lost = !subscribers(publication.into());
-                        self.lost.fetch_add(is_lost.into(), Ordering::Relaxed);
-                    }
-                    Some(listeners) if publication.channel.is_empty() => {
-                        listeners(EndpointEvent::Commands(publication.message))
-                    }
-                    Some(listeners) => listeners(EndpointEvent::Notification(publication.into())),
-                    None => {}
-                }
+        }
+        lane.is_failing = sent.is_err();
+        self.record_lag(&mut outgoing);
+        is_settled
+    }
+
+    /// Passes messages of another server to the subscribers here.
+    pub(crate) fn answer_publish(&self, request: rpc::PublishRequest) -> rpc::PublishReply {
+        let Some(subscribers) = self.subscribers.get() else { return rpc::PublishReply {} };
+        if self.local.identity().cluster_id.as_deref() != Some(&*request.cluster_id) {
+            return rpc::PublishReply {};
+        }
+        #[cfg(feature = "bugs")]
+        let request = self.without_duplicate_filters(request);
+        // Locked until the subscribers have the messages, so that a later request cannot pass this one.
+        let mut heard = self.heard.lock();
+        let latest = heard.entry(request.from).or_default();
+        if (request.life, request.number) <= *latest {
+            return rpc::PublishReply {};
+        }
+        *latest = (request.life, request.number);
+        // Older messages were meant for the subscribers of an earlier run of this server.
+        let uptime_ms = self.started.elapsed().as_millis();
+        for publication in request.publications.into_iter().filter(|it| u128::from(it.age_ms) <= uptime_ms) {
+            match self.listeners.get() {
+                _ if !publication.is_event => subscribers(publication.into()),
+                Some(listeners) => listeners(publication.into()),
+                None => {}
             }
         }
         rpc::PublishReply {}
     }
-}
 
-struct PeerQueue {
-    queue: mpsc::UnboundedSender<rpc::Publication>,
-    state: Arc<PeerQueueState>,
-}
-
-#[derive(Default)]
-struct PeerQueueState {
-    /// Memory of the messages that wait.
-    bytes: AtomicUsize,
-    /// The server did not answer the last request.
-    is_failing: AtomicBool,
-}
-
-impl PeerQueue {
-    fn push(&self, publication: rpc::Publication) {
-        self.state.bytes.fetch_add(size(&publication), Ordering::Relaxed);
-        // Fails only when the node has stopped.
-        let _ = self.queue.send(publication);
-    }
-
-    fn bytes(&self) -> usize {
-        self.state.bytes.load(Ordering::Relaxed)
-    }
-
-    fn is_failing(&self) -> bool {
-        self.state.is_failing.load(Ordering::Relaxed)
+    #[cfg(feature = "bugs")]
+    fn without_duplicate_filters(&self, mut request: rpc::PublishRequest) -> rpc::PublishRequest {
+        if kvorum_bugs::has(kvorum_bugs::Bug::ResentMessagesAreDeliveredAgain) {
+            self.heard.lock().clear();
+            for id in request.publications.iter_mut().filter_map(|it| it.id.as_mut()) {
+                id.is_ordered = false;
+            }
+        }
+        request
     }
 }
 
-fn failing_bytes(queues: &BTreeMap<ServerId, PeerQueue>) -> usize {
-    queues.values().filter(|queue| queue.is_failing()).map(PeerQueue::bytes).sum()
-}
-
-fn size(publication: &rpc::Publication) -> usize {
-    MESSAGE_BYTES + publication.channel.len() + publication.message.len()
+fn resends(topology: &Topology) -> bool {
+    topology.level.supports(Feature::ResentMessages)
 }

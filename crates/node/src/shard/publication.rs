@@ -18,7 +18,7 @@ pub struct Publication {
 
 impl From<Publication> for rpc::Publication {
     fn from(Publication { channel, message, sharded, id }: Publication) -> rpc::Publication {
-        rpc::Publication { channel, message, sharded, id, is_event: false }
+        rpc::Publication { channel, message, sharded, id, ..Default::default() }
     }
 }
 

@@ -4,6 +4,7 @@
 //! overflow, it sends all counts again.
 
 use super::Kind;
+use super::feed_counts::FeedTopic;
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
 use kvorum_node::Reservation;
@@ -35,6 +36,8 @@ struct State {
 struct Backlog {
     /// `None` for all names.
     names: Option<BTreeSet<(Kind, Bytes)>>,
+    /// Only while there are `names`.
+    feeds: BTreeSet<FeedTopic>,
     memory: Reservation,
     /// The last version that confirmations wait for, and the last one that the peer has.
     awaited: u64,
@@ -59,6 +62,8 @@ pub(crate) struct Unannounced {
     pub(crate) has_monitors: bool,
     /// `None` for all names.
     pub(crate) names: Option<BTreeSet<(Kind, Bytes)>>,
+    /// `None` for all feeds.
+    pub(crate) feeds: Option<BTreeSet<FeedTopic>>,
 }
 
 impl Announcements {
@@ -66,6 +71,7 @@ impl Announcements {
         let signals = Arc::default();
         let backlog = Backlog {
             names: None,
+            feeds: BTreeSet::new(),
             memory,
             awaited: 0,
             acknowledged: 0,
@@ -101,15 +107,30 @@ impl Announcements {
 
     /// Records a change. One on a data port is urgent only for peers whose endpoint is in use.
     pub(super) fn record(&self, name: Option<(Kind, &Bytes)>, is_on_endpoint: bool) {
+        self.add(is_on_endpoint, |backlog| {
+            let (kind, name) = name?;
+            backlog.names.as_mut()?.insert((kind, name.clone())).then_some(name.len())
+        });
+    }
+
+    /// Records a change of a feed that this server hosts.
+    pub(super) fn record_feed(&self, topic: FeedTopic) {
+        let bytes = topic.1.as_ref().map_or(0, |(_, name)| name.len());
+        self.add(true, |backlog| {
+            (backlog.names.is_some() && backlog.feeds.insert(topic.clone())).then_some(bytes)
+        });
+    }
+
+    /// `insert` returns the length of the name, if it was not in the backlog yet.
+    fn add(&self, is_on_endpoint: bool, insert: impl Fn(&mut Backlog) -> Option<usize>) {
         let State { version, peers, .. } = &mut *self.state.lock();
         *version += 1;
         for backlog in peers.values_mut() {
-            if let Some(((kind, name), names)) = name.zip(backlog.names.as_mut())
-                && names.insert((kind, name.clone()))
-            {
-                let bytes = backlog.memory.bytes() + ENTRY_BYTES + name.len() as u64;
+            if let Some(len) = insert(backlog) {
+                let bytes = backlog.memory.bytes() + ENTRY_BYTES + len as u64;
                 if bytes > BACKLOG_BYTES {
                     backlog.names = None;
+                    backlog.feeds.clear();
                 }
                 backlog.memory.set(if backlog.names.is_some() { bytes } else { 0 });
             }
@@ -127,7 +148,8 @@ impl Announcements {
         let backlog = peers.get_mut(&peer)?;
         backlog.memory.set(0);
         let names = backlog.names.replace(BTreeSet::new());
-        Some(Unannounced { version: *version, has_monitors: *has_monitors, names })
+        let feeds = Some(std::mem::take(&mut backlog.feeds)).filter(|_| names.is_some());
+        Some(Unannounced { version: *version, has_monitors: *has_monitors, names, feeds })
     }
 
     pub(crate) fn acknowledge(&self, peer: ServerId, version: u64, is_in_use: bool) {

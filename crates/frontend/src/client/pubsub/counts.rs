@@ -7,7 +7,8 @@
 //! Cluster clients add up the replies of all nodes. So in cluster mode a data port counts its own subscribers, and
 //! the server's first node also counts those of the endpoint and of ports without a replica.
 
-use super::{Channels, Kind, Subscribers};
+use super::feed_counts::{FeedChange, FeedKey, FeedTopic, Host, Total};
+use super::{Channels, Kind, Subscribers, matching};
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
 use kvorum_keyspace::glob;
@@ -18,13 +19,17 @@ use std::sync::atomic::Ordering;
 use tracing::warn;
 
 /// Longer names count only on their own server.
-const NAME_BYTES: usize = 64 << 10;
-/// The limit for the counts of one peer. Further names are not counted.
+pub(super) const NAME_BYTES: usize = 64 << 10;
+/// The limit for the counts of one peer, and for those of all feeds. Further names are not counted.
 const PEER_BYTES: u64 = 256 << 20;
 /// Memory of a peer's name, beside its bytes.
-const ENTRY_BYTES: u64 = 96;
+pub(super) const ENTRY_BYTES: u64 = 96;
 /// Up to this number of names, INFO removes duplicates.
 const EXACT_NAMES: usize = 10_000;
+
+pub(super) fn counts_limit(pool: &MemoryPool) -> u64 {
+    PEER_BYTES.min(pool.limit(MemoryUse::Clients) / 4)
+}
 
 /// The port that reports a count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,6 +55,9 @@ pub(crate) struct CountUpdate {
     pub(crate) is_reset: bool,
     pub(crate) has_monitors: bool,
     pub(crate) counts: Vec<(Kind, SubscriberCount)>,
+    /// The changes of the feeds that the sender hosts. Their names follow those of `counts`.
+    #[serde(default)]
+    pub(crate) feeds: Vec<(FeedKey, FeedChange)>,
 }
 
 /// The facts about the cluster that determine which subscribers count.
@@ -90,13 +98,12 @@ impl RemoteCounts {
         self.peers.values().any(|peer| peer.has_monitors)
     }
 
-    fn is_alive(&self, peer: ServerId) -> bool {
+    pub(super) fn is_alive(&self, peer: ServerId) -> bool {
         self.membership.as_ref().is_some_and(|it| (it.is_alive)(peer))
     }
 
-    fn live_peers(&self, filter: impl Fn(&PeerCounts) -> bool) -> Vec<ServerId> {
-        let peers = self.peers.iter().filter(|(id, peer)| filter(peer) && self.is_alive(**id));
-        peers.map(|(id, _)| *id).collect()
+    fn select(&self, filter: impl Fn(ServerId, &PeerCounts) -> bool) -> Vec<ServerId> {
+        self.peers.iter().filter(|(id, peer)| filter(**id, peer)).map(|(id, _)| *id).collect()
     }
 
     /// The peers that count, each with the function that selects its subscribers.
@@ -126,7 +133,7 @@ impl Channels {
     }
 
     /// The function that selects the local subscribers.
-    pub(super) fn counted(&self, scope: CountScope) -> impl Fn(&Subscribers) -> usize {
+    fn counted(&self, scope: CountScope) -> impl Fn(&Subscribers) -> usize {
         let nodes = self.node_ports.read().clone();
         let all = if scope == CountScope::Endpoint { self.remote.read().leads() } else { nodes.is_empty() };
         move |subscribers| match scope {
@@ -139,27 +146,46 @@ impl Channels {
         }
     }
 
-    /// The reply to PUBLISH.
-    pub(crate) fn receivers(&self, channel: &[u8], sharded: bool, scope: CountScope) -> usize {
-        let counted = self.counted(scope);
-        let local: usize = matching(&self.tables.read(), channel, sharded).map(counted).sum();
-        local + self.remote_receivers(channel, sharded, scope)
+    /// The function that selects the subscribers of proxies. They count like those of their host's endpoint.
+    fn counted_at_proxies(&self, scope: CountScope) -> impl Fn(&Total) -> usize {
+        let all = self.spans_servers(scope == CountScope::Endpoint);
+        let is_first =
+            self.node_ports.read().first().is_none_or(|first| scope == CountScope::DataPort(*first));
+        move |total| match all {
+            true => total.subscribers,
+            false if is_first => total.hosted.iter().map(|(_, count)| *count as usize).sum(),
+            false => 0,
+        }
     }
 
-    /// The part of [`receivers`](Self::receivers) on other servers.
-    pub(crate) fn remote_receivers(&self, channel: &[u8], sharded: bool, scope: CountScope) -> usize {
+    /// The reply to PUBLISH.
+    pub(crate) fn receivers(&self, channel: &[u8], sharded: bool, scope: CountScope) -> usize {
+        fn sum<T>(
+            tables: &[BTreeMap<Bytes, T>; 3],
+            (channel, sharded): (&[u8], bool),
+            counted: impl Fn(&T) -> usize,
+        ) -> usize {
+            matching(tables, channel, sharded).map(|(_, entry)| counted(entry)).sum()
+        }
+        let target = (channel, sharded);
+        let counted = self.counted(scope);
+        let at_proxies = self.counted_at_proxies(scope);
+        let local = sum(&self.tables.read(), target, counted);
+        let proxied = sum(&self.feeds.read().totals, target, at_proxies);
         let remote = self.remote.read();
-        let peers = remote.counted(scope);
-        peers.flat_map(|(peer, counted)| matching(&peer.tables, channel, sharded).map(counted)).sum()
+        local + proxied + remote.counted(scope).map(|(peer, it)| sum(&peer.tables, target, it)).sum::<usize>()
     }
 
     /// Number of subscribers of a name.
     pub(crate) fn subscribers(&self, kind: Kind, name: &[u8], scope: CountScope) -> usize {
         let counted = self.counted(scope);
         let local = self.tables.read()[kind as usize].get(name).map_or(0, counted);
+        let at_proxies = self.counted_at_proxies(scope);
+        let proxied = self.feeds.read().totals[kind as usize].get(name).map_or(0, at_proxies);
         let remote = self.remote.read();
         let peers = remote.counted(scope);
         local
+            + proxied
             + peers
                 .filter_map(|(peer, counted)| peer.tables[kind as usize].get(name).map(counted))
                 .sum::<usize>()
@@ -176,6 +202,11 @@ impl Channels {
             .iter()
             .filter_map(|(name, it)| select(name, counted(it)))
             .collect();
+        let at_proxies = self.counted_at_proxies(scope);
+        let feeds = self.feeds.read();
+        names
+            .extend(feeds.totals[kind as usize].iter().filter_map(|(name, it)| select(name, at_proxies(it))));
+        drop(feeds);
         let remote = self.remote.read();
         for (peer, counted) in remote.counted(scope) {
             names
@@ -188,6 +219,7 @@ impl Channels {
     pub(crate) fn estimate_names(&self, kind: Kind, scope: CountScope) -> usize {
         let remote: usize =
             self.remote.read().counted(scope).map(|(peer, _)| peer.tables[kind as usize].len()).sum();
+        let remote = remote + self.feeds.read().totals[kind as usize].len();
         let total = remote + self.count(kind);
         if total > EXACT_NAMES {
             return total;
@@ -199,20 +231,29 @@ impl Channels {
         self.names(kind, None, scope).len()
     }
 
-    /// The other servers whose endpoint has a subscriber for this channel.
-    pub(crate) fn remote_listeners(&self, channel: &[u8]) -> Vec<ServerId> {
-        let listens = |peer: &PeerCounts| matching(&peer.tables, channel, false).any(|it| it.endpoint > 0);
-        self.remote.read().live_peers(listens)
+    /// The other servers that need the notifications of a channel. `None` for all, because a proxy listens, and may
+    /// move to any of them.
+    pub(crate) fn remote_listeners(&self, channel: &[u8]) -> Option<Vec<ServerId>> {
+        if matching(&self.feeds.read().totals, channel, false).next().is_some() {
+            return None;
+        }
+        let remote = self.remote.read();
+        Some(remote.select(|id, peer| {
+            matching(&peer.tables, channel, false).any(|(_, it)| it.endpoint > 0)
+                && (self.resends.is_on() || remote.is_alive(id))
+        }))
     }
 
-    /// Whether any other server has announced a subscription.
+    /// Whether any other server has announced a subscription, or a proxy has one.
     pub(crate) fn has_remote_subscribers(&self) -> bool {
-        self.remote.read().peers.values().flat_map(|peer| &peer.tables).any(|table| !table.is_empty())
+        let has_feeds = !self.feeds.read().is_empty();
+        has_feeds || self.remote.read().peers.values().flat_map(|peer| &peer.tables).any(|it| !it.is_empty())
     }
 
     /// The other servers whose endpoint has a MONITOR client.
     pub(crate) fn monitoring_servers(&self) -> Vec<ServerId> {
-        self.remote.read().live_peers(|peer| peer.has_monitors)
+        let remote = self.remote.read();
+        remote.select(|id, peer| peer.has_monitors && remote.is_alive(id))
     }
 
     /// Follows a new view, and forgets the servers that have left.
@@ -221,6 +262,7 @@ impl Channels {
         let mut remote = self.remote.write();
         // A new server may announce itself before this one's topology contains it.
         remote.peers.retain(|id, _| is_member(*id) || (membership.is_alive)(*id));
+        self.feeds.write().close_hosted_by(|host| !remote.peers.contains_key(&host));
         remote.membership = Some(membership);
         self.has_remote_monitors.set(remote.has_monitors());
     }
@@ -253,6 +295,14 @@ impl Channels {
         counts
     }
 
+    /// The changes to announce for these topics, or for all feeds that this server hosts.
+    pub(crate) fn feed_changes(
+        &self,
+        topics: Option<BTreeSet<FeedTopic>>,
+    ) -> Vec<(Bytes, (FeedKey, FeedChange))> {
+        self.feeds.read().changes(topics)
+    }
+
     /// Applies a peer's update, unless a later one has overtaken it.
     pub(crate) fn update_counts(&self, update: CountUpdate, names: &[Bytes], pool: &MemoryPool) {
         let mut remote = self.remote.write();
@@ -271,11 +321,17 @@ impl Channels {
         }
         peer.sequence = update.sequence;
         peer.has_monitors = update.has_monitors;
+        let mut feeds = self.feeds.write();
         if update.is_reset {
+            feeds.close_hosted_by(|host| host == update.from);
             peer.tables = Default::default();
             peer.memory.set(0);
         }
-        let limit = PEER_BYTES.min(pool.limit(MemoryUse::Clients) / 4);
+        for ((key, change), name) in update.feeds.into_iter().zip(names.iter().skip(update.counts.len())) {
+            feeds.apply(Host::Peer(update.from), key, change, name);
+        }
+        drop(feeds);
+        let limit = counts_limit(pool);
         for ((kind, count), name) in update.counts.into_iter().zip(names) {
             if !peer.set(kind, name, count, limit) && !std::mem::replace(&mut peer.has_overflowed, true) {
                 warn!(
@@ -311,16 +367,4 @@ impl PeerCounts {
         }
         true
     }
-}
-
-/// The entries that a message to this channel reaches.
-fn matching<'a, T>(
-    tables: &'a [BTreeMap<Bytes, T>; 3],
-    channel: &'a [u8],
-    sharded: bool,
-) -> impl Iterator<Item = &'a T> {
-    let kind = if sharded { Kind::Sharded } else { Kind::Channel };
-    let patterns = tables[Kind::Pattern as usize].iter().take_while(move |_| !sharded);
-    let by_pattern = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, false));
-    tables[kind as usize].get(channel).into_iter().chain(by_pattern.map(|(_, entry)| entry))
 }

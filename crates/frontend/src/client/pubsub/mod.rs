@@ -6,19 +6,27 @@
 
 pub(crate) mod announcements;
 pub(crate) mod counts;
+pub(crate) mod feed_counts;
+pub(crate) mod feeds;
+pub(crate) mod gaps;
+pub(crate) mod journal;
 pub(crate) mod order;
 #[cfg(test)]
 mod tests;
 
 use self::announcements::Announcements;
-use self::counts::{CountScope, RemoteCounts};
-use self::order::MessageOrder;
+use self::counts::{CountScope, RemoteCounts, counts_limit};
+use self::feed_counts::FeedCounts;
+use self::gaps::{Gap, Gaps};
+use self::journal::{Arrival, Journal, buffer_limit};
+use crate::client::watches::NAMES_BYTES;
 use crate::client::{Client, Flag};
 use bytes::Bytes;
-use kvorum_keyspace::{Sink, glob};
-use kvorum_node::{MessageId, Publication};
+use kvorum_config::Settings;
+use kvorum_keyspace::{Error, Outcome, Sink, glob};
+use kvorum_node::{MemoryPool, MemoryUse, MessageId, Publication};
 use kvorum_resp::{Protocol, RespSink};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,16 +45,30 @@ pub(crate) enum Kind {
 
 impl Kind {
     pub(crate) const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Sharded];
+
+    /// The commands that begin and end such a subscription.
+    pub(crate) fn commands(self) -> [&'static str; 2] {
+        match self {
+            Kind::Channel => ["SUBSCRIBE", "UNSUBSCRIBE"],
+            Kind::Pattern => ["PSUBSCRIBE", "PUNSUBSCRIBE"],
+            Kind::Sharded => ["SSUBSCRIBE", "SUNSUBSCRIBE"],
+        }
+    }
 }
 
 /// The channels of a server.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Channels {
+    /// Locked first, and during a whole delivery, so that no message passes another.
+    journal: Mutex<Journal>,
+    feeds: RwLock<FeedCounts>,
     tables: RwLock<[BTreeMap<Bytes, Subscribers>; 3]>,
     remote: RwLock<RemoteCounts>,
     node_ports: RwLock<Arc<[u16]>>,
     pub(crate) announcements: Announcements,
-    pub(crate) order: MessageOrder,
+    pub(crate) gaps: Gaps,
+    /// Whether the cluster's feature level lets servers resend messages.
+    pub(crate) resends: Flag,
     /// Whether the subscribers of data ports are announced, as they are in standalone mode.
     shares_data_ports: AtomicBool,
     /// Whether another server has announced monitors. Every command checks it.
@@ -87,11 +109,52 @@ pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
     2 * name.len() + 256
 }
 
+/// Checks that a client may have these subscriptions, too.
+pub(crate) fn check_room<'a>(client: &Client, names: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
+    let more: usize = names.into_iter().map(subscription_bytes).sum();
+    if client.subscription_bytes.load(Ordering::Relaxed) + more > NAMES_BYTES {
+        return Err(Error::new("ERR the subscriptions of a connection are limited to 256 MiB"));
+    }
+    Ok(())
+}
+
+/// Bytes of messages that may wait for one subscriber.
+pub(crate) fn outbox_limit(settings: &Settings) -> usize {
+    match settings.client_output_buffer_limit.pubsub().hard_bytes {
+        0 => usize::MAX,
+        bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+    }
+}
+
 fn place(client: &Arc<Client>) -> usize {
     Arc::as_ptr(client) as usize
 }
 
 impl Channels {
+    pub(crate) fn new(pool: &MemoryPool) -> Channels {
+        Channels {
+            journal: Mutex::new(Journal::new(pool)),
+            feeds: RwLock::new(FeedCounts::new(pool.reservation(MemoryUse::Clients), counts_limit(pool))),
+            tables: RwLock::default(),
+            remote: RwLock::default(),
+            node_ports: RwLock::default(),
+            announcements: Announcements::default(),
+            gaps: Gaps::default(),
+            resends: Flag::default(),
+            shares_data_ports: AtomicBool::default(),
+            has_remote_monitors: Flag::default(),
+        }
+    }
+
+    /// Expires retained messages and absent feeds, and follows the memory limit. Called once per [`journal::TICK`].
+    pub(crate) fn tick(&self, pool: &MemoryPool) {
+        self.journal.lock().tick(buffer_limit(pool));
+        let remote = self.remote.read();
+        let mut feeds = self.feeds.write();
+        feeds.limit = counts_limit(pool);
+        feeds.tick(|peer| remote.is_alive(peer));
+    }
+
     /// Subscribes a client.
     pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if client.subscribed(kind, |names| names.insert(name.to_vec())) {
@@ -135,6 +198,9 @@ impl Channels {
 
     /// Ends all subscriptions of a client.
     pub(crate) fn leave(&self, client: &Arc<Client>) {
+        if let Some(key) = client.feed.get() {
+            self.close_feed(*key, client);
+        }
         for kind in Kind::ALL {
             if client.subscriptions(kind) > 0 {
                 let names = client.subscribed(kind, |names| names.clone());
@@ -143,50 +209,92 @@ impl Channels {
         }
     }
 
-    /// Sends a message to the subscribers here. `most` is how many bytes may wait for each. With `port`, only the clients of
-    /// that port get it. Returns false if a newer message has overtaken it.
-    pub(crate) fn publish(&self, publication: &Publication, most: usize, port: Option<u16>) -> bool {
-        self.order
-            .unless_overtaken(publication.id, || self.deliver(publication, most, port, &|_| 0))
-            .is_some()
+    /// Sends a message of another server to the subscribers here.
+    pub(crate) fn publish(&self, publication: &Publication, settings: &Settings) {
+        self.accept(&mut self.journal.lock(), publication, settings, None);
     }
 
-    /// Sends a client's message to the subscribers here. Returns the reply to its PUBLISH.
-    pub(crate) fn publish_from(&self, scope: CountScope, publication: &Publication, most: usize) -> usize {
-        let Publication { channel, sharded, id, .. } = publication;
-        let counted = self.counted(scope);
-        match self.order.unless_overtaken(*id, || self.deliver(publication, most, None, &counted)) {
-            Some(local) => local + self.remote_receivers(channel, *sharded, scope),
-            None => self.receivers(channel, *sharded, scope),
-        }
-    }
-
-    fn deliver(
+    /// Sends a client's message to the subscribers here, and through `forward` to the other servers. Returns the
+    /// reply to its PUBLISH.
+    pub(crate) fn publish_from(
         &self,
-        publication: &Publication,
-        most: usize,
-        port: Option<u16>,
-        counted: &dyn Fn(&Subscribers) -> usize,
+        scope: CountScope,
+        mut publication: Publication,
+        settings: &Settings,
+        forward: impl FnOnce(&Publication),
     ) -> usize {
-        let tables = self.tables.read();
-        let kind = if publication.sharded { Kind::Sharded } else { Kind::Channel };
-        let mut receivers = 0;
-        if let Some(clients) = tables[kind as usize].get(&publication.channel[..]) {
-            let name: &[u8] = if publication.sharded { b"smessage" } else { b"message" };
-            send(clients, &[name, &publication.channel, &publication.message], publication.id, most, port);
-            receivers += counted(clients);
-        }
-        if !publication.sharded {
-            let patterns = tables[Kind::Pattern as usize].iter();
-            for (pattern, clients) in
-                patterns.filter(|(pattern, _)| glob::matches(pattern, &publication.channel, false))
-            {
-                let parts = [b"pmessage", &pattern[..], &publication.channel, &publication.message];
-                send(clients, &parts, publication.id, most, port);
-                receivers += counted(clients);
-            }
-        }
+        let mut journal = self.journal.lock();
+        publication.id.get_or_insert_with(|| journal.next_id());
+        // A message that a proxy resends may be a duplicate here, and still be missing elsewhere.
+        forward(&publication);
+        // Counted first, because a subscriber may leave as soon as it has the message.
+        let receivers = self.receivers(&publication.channel, publication.sharded, scope);
+        self.accept(&mut journal, &publication, settings, None);
         receivers
+    }
+
+    /// Sends a notification to the subscribers of the endpoint, which has this port number.
+    pub(crate) fn notify_endpoint(&self, publication: &Publication, settings: &Settings, port: u16) {
+        self.accept(&mut self.journal.lock(), publication, settings, Some(port));
+    }
+
+    /// Records that no notification of a shard up to this ID is still to come.
+    pub(crate) fn advance(&self, id: MessageId) {
+        self.journal.lock().record(id);
+    }
+
+    /// Delivers a message unless it is a duplicate. Only notifications have a `port`, and their numbers have holes.
+    fn accept(
+        &self,
+        journal: &mut Journal,
+        publication: &Publication,
+        settings: &Settings,
+        port: Option<u16>,
+    ) {
+        let id = publication.id.filter(|id| id.is_ordered);
+        match id.map(|id| (id, journal.record(id))) {
+            Some((_, Arrival::Duplicate)) => return,
+            Some((id, Arrival::Jump)) if port.is_none() => {
+                journal.drop_up_to(MessageId { sequence: id.sequence - 1, ..id });
+                self.report_gap(Gap::Skipped, settings);
+            }
+            _ => {}
+        }
+        self.deliver(publication, settings, port);
+        let frame = self.deliver_to_feeds(publication, settings);
+        if let Some(id) = id {
+            journal.retain(id, frame);
+        }
+    }
+
+    /// Sends a message to the subscribers that are connected here. With `port`, only to those of that port.
+    pub(crate) fn deliver(&self, publication: &Publication, settings: &Settings, port: Option<u16>) {
+        let tables = self.tables.read();
+        for (pattern, subscribers) in matching(&tables, &publication.channel, publication.sharded) {
+            let clients =
+                subscribers.clients.values().filter(|client| port.is_none_or(|port| client.port == port));
+            send(clients, pattern, publication, outbox_limit(settings));
+        }
+    }
+
+    /// Records that messages of unknown publishers will not arrive.
+    pub(crate) fn record_gap(&self, cause: Gap, settings: &Settings) {
+        let mut journal = self.journal.lock();
+        journal.interrupt();
+        self.report_gap(cause, settings);
+    }
+
+    fn report_gap(&self, cause: Gap, settings: &Settings) {
+        let feeds: Vec<Arc<Client>> = self.feeds.read().receivers().cloned().collect();
+        for feed in &feeds {
+            feeds::send_gap(feed, settings);
+        }
+        let tables = self.tables.read();
+        let mut subscribers =
+            tables.iter().flat_map(BTreeMap::values).flat_map(|it| it.clients.values()).peekable();
+        if subscribers.peek().is_some() || !feeds.is_empty() {
+            self.gaps.record(cause, settings.pubsub_disconnect_on_gap.get(), subscribers);
+        }
     }
 
     /// Number of names with subscribers on this server.
@@ -195,10 +303,33 @@ impl Channels {
     }
 }
 
+/// The entries that a message to this channel reaches, each with its pattern if it has one.
+pub(crate) fn matching<'a, T>(
+    tables: &'a [BTreeMap<Bytes, T>; 3],
+    channel: &'a [u8],
+    sharded: bool,
+) -> impl Iterator<Item = (Option<&'a Bytes>, &'a T)> {
+    let kind = if sharded { Kind::Sharded } else { Kind::Channel };
+    let patterns = tables[Kind::Pattern as usize].iter().take_while(move |_| !sharded);
+    let by_pattern = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, false));
+    let by_name = tables[kind as usize].get(channel).map(|entry| (None, entry));
+    by_name.into_iter().chain(by_pattern.map(|(pattern, entry)| (Some(pattern), entry)))
+}
+
 /// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full. Proxies also get its ID.
-fn send(subscribers: &Subscribers, parts: &[&[u8]], id: Option<MessageId>, most: usize, port: Option<u16>) {
-    let mut encoded: [[Option<Vec<u8>>; 2]; 2] = Default::default();
-    for client in subscribers.clients.values().filter(|client| port.is_none_or(|port| client.port == port)) {
+pub(crate) fn send<'a>(
+    clients: impl Iterator<Item = &'a Arc<Client>>,
+    pattern: Option<&Bytes>,
+    publication: &Publication,
+    most: usize,
+) {
+    let Publication { channel, message, sharded, id } = publication;
+    let parts: &[&[u8]] = match pattern {
+        Some(pattern) => &[b"pmessage", pattern, channel, message],
+        None => &[if *sharded { b"smessage" } else { b"message" }, channel, message],
+    };
+    let mut encoded: [[Option<RespSink>; 2]; 2] = Default::default();
+    for client in clients {
         let protocol = client.protocol();
         let id = id.filter(|_| client.is_internal.is_on());
         let id_parts = usize::from(id.is_some());
@@ -207,10 +338,10 @@ fn send(subscribers: &Subscribers, parts: &[&[u8]], id: Option<MessageId>, most:
             out.push(parts.len() + id_parts);
             parts.iter().for_each(|part| out.bulk(part));
             if let Some(id) = id {
-                out.bulk(&order::encode(id));
+                out.bulk(&order::encode(id.publisher, id.sequence));
             }
-            out.bytes().to_vec()
+            out
         });
-        client.send(message, most);
+        client.send(message.bytes(), most);
     }
 }

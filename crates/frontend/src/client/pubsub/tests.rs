@@ -2,6 +2,7 @@
 
 use super::counts::CountScope::{DataPort, Endpoint};
 use super::counts::{CountUpdate, Membership};
+use super::feed_counts::FeedKey;
 use super::*;
 use crate::client::Clients;
 use futures::FutureExt;
@@ -17,7 +18,7 @@ fn follow(channels: &Channels, me: ServerId, leader: Option<ServerId>, is_alive:
 
 fn servers(leader: Option<ServerId>) -> [Channels; 2] {
     [(ONE, TWO), (TWO, ONE)].map(|(me, peer)| {
-        let channels = Channels::default();
+        let channels = Channels::new(&MemoryPool::default());
         follow(&channels, me, leader, true);
         channels.announcements.add_peer(peer, MemoryPool::default().reservation(MemoryUse::Clients));
         channels
@@ -35,9 +36,11 @@ fn subscriber(channels: &Channels, kind: Kind, name: &str, is_endpoint: bool) ->
 fn announce([one, two]: &[Channels; 2], sequence: (u64, u64), pool: &MemoryPool) {
     let backlog = one.announcements.take(TWO).unwrap();
     let is_reset = backlog.names.is_none();
-    let (names, counts): (Vec<_>, _) = one.local_counts(backlog.names).into_iter().unzip();
+    let (mut names, counts): (Vec<_>, _) = one.local_counts(backlog.names).into_iter().unzip();
+    let (feed_names, feeds): (Vec<_>, _) = one.feed_changes(backlog.feeds).into_iter().unzip();
+    names.extend(feed_names);
     two.update_counts(
-        CountUpdate { from: ONE, sequence, is_reset, has_monitors: false, counts },
+        CountUpdate { from: ONE, sequence, is_reset, has_monitors: false, counts, feeds },
         &names,
         pool,
     );
@@ -59,7 +62,8 @@ fn only_the_standalone_leaders_data_port_counts_with_the_endpoints() {
         assert_eq!(two.receivers(b"news", true, Endpoint), 0);
         assert_eq!(two.estimate_names(Kind::Channel, Endpoint), 1);
         follow(two, TWO, leader, false);
-        assert_eq!(two.remote_receivers(b"news", false, Endpoint), 0, "server 1 is down");
+        let local = if leader == Some(TWO) { 3 } else { 1 };
+        assert_eq!(two.receivers(b"news", false, Endpoint), local, "server 1 is down");
     }
 }
 
@@ -105,7 +109,7 @@ fn a_peers_counts_are_bounded_and_in_the_memory_budget() {
 
 #[test]
 fn each_subscriber_counts_at_exactly_one_node() {
-    let channels = Channels::default();
+    let channels = Channels::new(&MemoryPool::default());
     let address = "127.0.0.1:9".parse().unwrap();
     let clients =
         [1, 2, 2, 3].map(|port| Clients::of_port(port, Arc::default(), false).enter(address, address, 3));
@@ -120,4 +124,83 @@ fn each_subscriber_counts_at_exactly_one_node() {
     channels.set_node_ports(vec![2, 3]);
     subscriber(&channels, Kind::Channel, "news", true);
     assert_eq!([2, 3].map(count), [4, 0], "the first node includes the removed one and the endpoint");
+}
+
+/// Connects feed 7 to a server, with these counts.
+fn host_feed(channels: &Channels, epoch: u64, counts: &[(&str, u32)]) -> Arc<Client> {
+    let address = "127.0.0.1:9".parse().unwrap();
+    let client = Clients::of_port(0, Arc::default(), true).enter(address, address, 3);
+    channels.open_feed(FeedKey { id: 7, epoch }, &client).unwrap();
+    for (name, count) in counts {
+        channels.count_for_feed(&client, Kind::Channel, name.as_bytes(), *count).unwrap();
+    }
+    client
+}
+
+#[test]
+fn a_feed_counts_once_while_it_moves_and_not_long_after_it_has_closed() {
+    let both @ [one, two] = &servers(None);
+    let pool = &MemoryPool::default();
+    let settings = &crate::testing::server().settings;
+    let counts = || [b"kept", b"left"].map(|name| two.subscribers(Kind::Channel, name, Endpoint));
+    let old = host_feed(one, 1, &[("kept", 20), ("left", 1)]);
+    one.start_feed(&old, None, settings);
+    announce(both, (1, 1), pool);
+    assert_eq!(counts(), [20, 1]);
+    assert_eq!(two.subscribers(Kind::Channel, b"kept", DataPort(0)), 0, "only its host's node counts it");
+
+    follow(two, TWO, None, false);
+    two.tick(pool);
+    assert_eq!(counts(), [20, 1], "its host is down");
+    let new = host_feed(two, 2, &[("kept", 20)]);
+    assert_eq!(counts(), [20, 1]);
+    two.start_feed(&new, None, settings);
+    assert_eq!(counts(), [20, 0]);
+    assert_eq!(two.subscribers(Kind::Channel, b"kept", DataPort(0)), 20);
+
+    follow(two, TWO, None, true);
+    one.leave(&old);
+    announce(both, (1, 2), pool);
+    (0..100).for_each(|_| two.tick(pool));
+    assert_eq!(counts(), [20, 0], "the former host is ignored");
+    two.leave(&new);
+    two.tick(pool);
+    assert_eq!(counts(), [20, 0]);
+    (0..8).for_each(|_| two.tick(pool));
+    assert_eq!(counts(), [0, 0]);
+}
+
+#[test]
+fn a_feed_resumes_at_its_cursor_or_learns_of_a_gap() {
+    let settings = &crate::testing::server().settings;
+    for (seconds, expected) in [(0, "message missed"), (20, "gap")] {
+        let both @ [one, two] = &servers(None);
+        let pool = &MemoryPool::default();
+        let old = host_feed(one, 1, &[("news", 1)]);
+        one.start_feed(&old, None, settings);
+        announce(both, (1, 1), pool);
+        let mut cursor = order::Cursor::default();
+        for (channel, message) in [("news", "seen"), ("news", "missed"), ("other", "unwanted")] {
+            let publication =
+                Publication { channel: channel.into(), message: message.into(), sharded: false, id: None };
+            one.publish_from(Endpoint, publication, settings, |publication| {
+                two.publish(publication, settings)
+            });
+            if message == "seen" {
+                cursor.advance(&one.flush_feed(&old, &mut 0).1);
+            }
+        }
+        (0..4 * seconds).for_each(|_| two.tick(pool));
+        let new = host_feed(two, 2, &[("news", 1)]);
+        assert_eq!(
+            two.flush_feed(&new, &mut 0),
+            (vec![], vec![]),
+            "the cursor must not move before the replay"
+        );
+        two.start_feed(&new, Some((cursor, true)), settings);
+        let mut frames = Bytes::from(new.outbox.take());
+        let frame = kvorum_resp::client::Reply::decode_trusted(&mut frames).unwrap();
+        assert_eq!(format!("{} {}", frame.element(0).text(), frame.element(2).text()).trim_end(), expected);
+        assert_eq!((frames.len(), two.gaps.count()), (0, u64::from(expected == "gap")));
+    }
 }

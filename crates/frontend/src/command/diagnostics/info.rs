@@ -511,6 +511,7 @@ fn stats(facts: &Facts<'_>) -> String {
             ("clients_refused", &refused),
             ("failover_holds", &get(&stats.holds)),
             ("pubsub_messages_lost", &facts.raft_status.lost_publications),
+            ("kvorum_message_gaps", &facts.context.port.server.channels.gaps.count()),
         ],
     )
 }

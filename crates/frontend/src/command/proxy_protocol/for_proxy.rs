@@ -9,6 +9,7 @@
 //!
 //! They need no ACL permission themselves, and grant none.
 
+use super::feed::FeedConnection;
 use crate::acl::{Context, Hash};
 use crate::client::auth::Users;
 use crate::client::proxies::ProxyHandle;
@@ -36,7 +37,7 @@ use std::time::Duration;
 /// A long poll ends after this time, so that its reply is also a heartbeat.
 pub(crate) const POLL_TIME: Duration = Duration::from_millis(500);
 
-const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_slowlog";
+pub(super) const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_slowlog";
 
 pub(in crate::command) const STATUS: Command = serve("kvorum|status", -2, &in_order(status))
     .flags(FLAGS)
@@ -65,7 +66,8 @@ pub(in crate::command) const REJECTED_SELECT: Command =
 
 const NEEDS_SERVER: Error =
     Error::new("ERR this command is not available through a proxy: connect to a server");
-const NO_CLUSTER: Error = Error::new("CLUSTERDOWN This server is starting or belongs to no cluster");
+pub(super) const NO_CLUSTER: Error =
+    Error::new("CLUSTERDOWN This server is starting or belongs to no cluster");
 
 /// What a server remembers about a connection from a proxy.
 #[derive(Debug, Default)]
@@ -75,6 +77,7 @@ pub(in crate::command) struct ProxyConnection {
     /// It was checked against the limits for untrusted addresses.
     has_passed_limits: bool,
     next_message: Option<MessageId>,
+    pub(super) feed: FeedConnection,
 }
 
 impl ProxyConnection {
@@ -225,7 +228,7 @@ pub(crate) fn answer(port: &Port, user: &[u8], question: &[u8]) -> Vec<u8> {
     to_json(&port.server.proxies.answer(&port.clients, user, &question))
 }
 
-fn check_attached(session: &Session, port: &Port) -> Result<(), Error> {
+pub(super) fn check_attached(session: &Session, port: &Port) -> Result<(), Error> {
     if session.lacks_password(port) { Err(NO_AUTH) } else { session.role.check_attached(&session.client) }
 }
 
@@ -316,12 +319,15 @@ fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
 fn publisher(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     check_attached(session, context.port)?;
     let sequence = u64::try_from(integer(args[3])?).map_err(|_| Error::SYNTAX)?;
-    // Subscribers see the ID. It is a hash, so that they cannot fence the publisher with it.
-    let digest = ring::digest::digest(&ring::digest::SHA256, args[2]);
-    let publisher = u64::from_be_bytes(std::array::from_fn(|index| digest.as_ref()[index]));
-    session.proxy.next_message = Some(MessageId { publisher, sequence, is_proxied: true });
+    session.proxy.next_message = Some(MessageId { publisher: hashed(args[2]), sequence, is_ordered: true });
     out.ok();
     DONE
+}
+
+/// The ID for a proxy's secret token. Others who see the ID cannot use it in the proxy's place.
+pub(super) fn hashed(token: &[u8]) -> u64 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, token);
+    u64::from_be_bytes(std::array::from_fn(|index| digest.as_ref()[index]))
 }
 
 fn run_admitted(

@@ -11,7 +11,7 @@ use crate::command::client::connection::HelloOptions;
 use crate::command::session::Session;
 use crate::command::{Answer, DeferredReply, is_upstream, pubsub, reply, service};
 use crate::port::Port;
-use crate::port::upstream::{ListenChange, RunContext, Upstream};
+use crate::port::upstream::{ListenChange, MessageOrigin, RunContext, Upstream};
 use futures::future::BoxFuture;
 use kvorum_keyspace::{ArgVec, Args, Command, Error, Flags, Outcome, Sink};
 use std::sync::Arc;
@@ -89,7 +89,8 @@ pub(super) fn run(
 ) -> Answer {
     if command.flags.has(Flags::PUBLISHES) {
         proxy.has_published = true;
-        let receivers = proxy.upstream.publish(client, pubsub::publication(command, args));
+        let receivers =
+            proxy.upstream.publish(client, pubsub::publication(command, args), MessageOrigin::Command);
         let counted = async move {
             let receivers = receivers.await;
             reply(move |out| match receivers {
@@ -156,7 +157,9 @@ impl Session {
             .collect();
         let Role::Proxy(proxy) = &mut self.role else { return Ok(()) };
         proxy.verified = Vec::new();
-        for change in changes {
+        // The transaction may publish to its own subscriptions.
+        let confirmation = (self.multi.is_some() && !changes.is_empty()).then_some(ListenChange::Confirm);
+        for change in changes.into_iter().chain(confirmation) {
             proxy.upstream.listen(&self.client, change).await?;
         }
         for (user, password) in logins {

@@ -12,7 +12,7 @@ mod proxy;
 use super::*;
 use crate::command::role::Role;
 use crate::executor::MonitorAudience;
-use crate::port::upstream::RunContext;
+use crate::port::upstream::{MessageOrigin, RunContext};
 use kvorum_cluster::{Feature, FeatureLevel, ShardId};
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_node::{Node, Publication};
@@ -50,7 +50,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         match self.session.role {
             Role::DataPort(_) => false,
             Role::Endpoint(_) => self.lacks_cluster_for(args),
-            Role::Proxy(_) => self.is_denied(args),
+            Role::Proxy(_) => self.follows_subscriptions(args) || self.is_denied(args),
         }
     }
 
@@ -62,7 +62,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         };
         let context =
             if self.session.multi.is_some() { RunContext::Transaction } else { RunContext::Request };
-        upstream.recheck(&self.client, args, context).await;
+        if self.follows_subscriptions(args) {
+            self.await_announcements().await;
+        }
+        if self.is_denied(args) {
+            upstream.recheck(&self.client, args, context).await;
+        }
         true
     }
 
@@ -153,7 +158,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.publishes = true;
         if let Role::Proxy(proxy) = &mut self.session.role {
             proxy.has_published = true;
-            proxy.last_message = Some(proxy.upstream.publish(&self.client, publication));
+            proxy.last_message =
+                Some(proxy.upstream.publish(&self.client, publication, MessageOrigin::Committed));
         } else {
             context(&self.shared, &self.replica).publish(publication);
         }

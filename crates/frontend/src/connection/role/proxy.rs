@@ -22,6 +22,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && !self.session.lacks_password(&self.shared.port)
     }
 
+    /// Whether a request has to wait for unconfirmed subscriptions. Consecutive changes are confirmed together.
+    #[inline]
+    pub(super) fn follows_subscriptions(&self, args: Args<'_>) -> bool {
+        self.client.has_unannounced.is_on()
+            && !crate::command::lookup(args[0]).is_some_and(|command| command.flags.has(Flags::SUBSCRIPTION))
+    }
+
     /// When a server command runs in a proxy. Consecutive messages share a queue, so they need not wait for
     /// each other's replies.
     pub(super) fn timing_in_proxy(&self, command: &Command, timing: Timing) -> Timing {

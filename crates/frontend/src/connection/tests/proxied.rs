@@ -4,7 +4,7 @@ use super::*;
 use crate::client::Client as Peer;
 use crate::connection::accept::listener::DENIED;
 use crate::port::role::PortRole;
-use crate::port::upstream::{ListenChange, RunContext, Upstream};
+use crate::port::upstream::{ListenChange, MessageOrigin, RunContext, Upstream};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::StoredUsers;
@@ -40,7 +40,12 @@ impl Upstream for Discovered {
         Box::pin(pending())
     }
 
-    fn publish(&self, _: &Peer, _: Publication) -> BoxFuture<'static, Result<usize, Error>> {
+    fn publish(
+        &self,
+        _: &Peer,
+        _: Publication,
+        _: MessageOrigin,
+    ) -> BoxFuture<'static, Result<usize, Error>> {
         Box::pin(pending())
     }
 

@@ -18,6 +18,7 @@ use kvorum_node::{
     Batch, ChangeListener, LeaderTransferError, Node, Publication, ReadError, Shard, SnapshotStats,
 };
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Replica IDs start at 1.
@@ -59,6 +60,7 @@ impl PortState<PortBackend> {
         if self.replica().is_some_and(|replica| replica.id() == shard.replica()) {
             return false;
         }
+        self.port.group.store(shard.group_id(), Ordering::Relaxed);
         shard.set_change_listener(Arc::clone(&self.port) as Arc<dyn ChangeListener>);
         self.set_replica(PortBackend::new(node, Some(shard.clone())));
         true

@@ -6,6 +6,7 @@ use super::{PeerError, PeerRequest};
 use crate::client::pubsub::announcements::{BacklogSignals, Unannounced};
 use crate::client::pubsub::counts::{CountUpdate, Membership};
 use crate::port::ServerContext;
+use bytes::Bytes;
 use kvorum_cluster::{Feature, FeatureLevel, Mode, ServerId};
 use kvorum_node::{MemoryUse, Node};
 use std::collections::BTreeMap;
@@ -38,12 +39,13 @@ pub(crate) async fn share_subscriptions(server: Arc<ServerContext>, node: Node) 
             continue;
         }
         server.peers.join(me, &Arc::downgrade(node.presence()));
+        server.channels.resends.set(topology.level.supports(Feature::ResentMessages));
         let peers = server.peers.clone();
         let only_shard = topology.shards.first().filter(|_| topology.mode == Mode::Standalone);
         let membership = Membership {
             me,
             leader: only_shard.map(|shard| view.master(shard).server),
-            is_alive: Box::new(move |peer| peers.is_alive(peer)),
+            is_alive: Box::new(move |peer| peers.transport().is_some_and(|it| it.may_be_alive(peer))),
         };
         server.channels.set_membership(membership, |peer| topology.server(peer).is_some());
         senders.retain(|peer, _| topology.server(*peer).is_some());
@@ -92,6 +94,7 @@ impl Sender {
         }
         let mut is_reset = backlog.names.is_none();
         let mut unsent = self.server.channels.local_counts(backlog.names).into_iter();
+        let mut unsent_feeds = self.server.channels.feed_changes(backlog.feeds).into_iter();
         loop {
             self.sequence.1 += 1;
             let mut update = CountUpdate {
@@ -100,22 +103,34 @@ impl Sender {
                 is_reset: std::mem::take(&mut is_reset),
                 has_monitors: backlog.has_monitors,
                 counts: Vec::new(),
+                feeds: Vec::new(),
             };
             let mut names = Vec::new();
             let mut bytes = 0;
-            while bytes < UPDATE_BYTES
-                && let Some((name, count)) = unsent.next()
-            {
-                bytes += name.len() + COUNT_BYTES;
-                names.push(name);
-                update.counts.push(count);
-            }
+            take_rows(&mut unsent, &mut update.counts, &mut names, &mut bytes);
+            take_rows(&mut unsent_feeds, &mut update.feeds, &mut names, &mut bytes);
             let request = PeerRequest::Subscriptions(update);
             let (is_in_use, _) = peers.request(self.peer, &request, &names, TIMEOUT).await?;
-            if unsent.as_slice().is_empty() {
+            if unsent.as_slice().is_empty() && unsent_feeds.as_slice().is_empty() {
                 return Ok(is_in_use);
             }
         }
+    }
+}
+
+/// Moves rows and their names into an update until it has [`UPDATE_BYTES`].
+fn take_rows<T>(
+    unsent: &mut impl Iterator<Item = (Bytes, T)>,
+    rows: &mut Vec<T>,
+    names: &mut Vec<Bytes>,
+    bytes: &mut usize,
+) {
+    while *bytes < UPDATE_BYTES
+        && let Some((name, row)) = unsent.next()
+    {
+        *bytes += name.len() + COUNT_BYTES;
+        names.push(name);
+        rows.push(row);
     }
 }
 

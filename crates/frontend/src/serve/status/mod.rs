@@ -122,6 +122,11 @@ impl ServerStatus {
         &self.server.links.stats
     }
 
+    /// How often subscribers of this process may have missed messages.
+    pub fn message_gaps(&self) -> u64 {
+        self.server.channels.gaps.count()
+    }
+
     /// Every data port, the endpoint and the Sentinel port.
     pub fn all_ports(&self) -> Vec<PortStatus> {
         let ports = self.open_ports.read();

@@ -259,10 +259,7 @@ async fn messages_that_were_held_up_do_not_arrive_after_later_ones() {
     let node = town.node(1);
     let heard: Arc<Mutex<Vec<Bytes>>> = Arc::default();
     let subscriber = Arc::clone(&heard);
-    node.on_publication(move |publication| {
-        subscriber.lock().push(publication.message);
-        true
-    });
+    node.on_publication(move |publication| subscriber.lock().push(publication.message));
     let cluster_id = node.view().unwrap().topology.cluster_id.clone();
     // The number of the sender's start, and of its request.
     for (life, number) in [(1, 1), (1, 3), (1, 2), (1, 3), (2, 1), (1, 4), (2, 1), (2, 2)] {
@@ -278,6 +275,11 @@ async fn messages_that_were_held_up_do_not_arrive_after_later_ones() {
         });
     }
     assert_eq!(*heard.lock(), ["1.1", "1.3", "2.1", "2.2"]);
+
+    let publications = vec![rpc::Publication { age_ms: u32::MAX, ..Default::default() }];
+    let request = rpc::PublishRequest { cluster_id, publications, from: 2, life: 2, number: 3 };
+    node.0.publisher.answer_publish(request);
+    assert_eq!(heard.lock().len(), 4, "a message from before this server's start is not for its subscribers");
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //! entry was made of.
 
 use super::observers::{Replies, Unanswered, Verdict};
-use super::{ChangeListener, ShardState};
+use super::{ChangeListener, ChangePlace, ShardState};
 use crate::memory::large_writes::WriteTicket;
 use crate::shard::blocked::Wakeups;
 use crate::shard::memory::Size;
@@ -180,7 +180,8 @@ impl ShardState {
         {
             let senders = submissions.as_deref_mut().filter(|_| verdict == Verdict::Equal);
             let is_leader = pending.is_some() || entry.term == self.led_term.load(Ordering::Acquire);
-            notify(&**change_listener, &effects, is_leader, senders.unwrap_or_default());
+            let place = ChangePlace { index: entry.index, first: 0, is_leader };
+            notify(&**change_listener, &effects, place, senders.unwrap_or_default());
         }
         match (verdict, pending) {
             (Verdict::Skipped, Some(pending)) => pending.skip(submissions),
@@ -247,7 +248,7 @@ impl ShardState {
 fn notify(
     listener: &dyn ChangeListener,
     effects: &[Effect],
-    is_leader: bool,
+    place: ChangePlace,
     submissions: &mut [Submission],
 ) {
     let mut told = 0;
@@ -255,9 +256,12 @@ fn notify(
         let end = end.clamp(told, effects.len());
         if end > told {
             listener.notify(&effects[told..end]);
-            if is_leader {
-                listener.notify_as_leader(&effects[told..end]);
+            #[cfg(feature = "bugs")]
+            if !place.is_leader && kvorum_bugs::has(kvorum_bugs::Bug::OnlyLeadersKeepMessages) {
+                told = end;
+                return;
             }
+            listener.notify_cluster(&effects[told..end], ChangePlace { first: told, ..place });
         }
         told = end;
     };

@@ -28,6 +28,9 @@ impl ShardState {
         self.notify_of_loss();
         let restored = loading.finish(Purpose::Load).map_err(|error| self.refuse(error))?;
         let after = After::of(&restored);
+        if let Some((listener, index)) = self.change_listener.get().zip(restored.applied()) {
+            listener.skipped_to(index);
+        }
         self.copies.after_entry(&restored);
         let mut machine = self.machine.write();
         if let Some(reason) = self.wrong() {

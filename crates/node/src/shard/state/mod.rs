@@ -40,6 +40,17 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+/// Where changes stand in a shard's log. Only `is_leader` differs between replicas.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangePlace {
+    /// The index of their entry.
+    pub index: u64,
+    /// The number of earlier changes in that entry.
+    pub first: usize,
+    /// Whether this replica has proposed the entry.
+    pub is_leader: bool,
+}
+
 /// Those who want to know of changes of data.
 pub trait ChangeListener: Send + Sync {
     /// Whether anybody wants to know.
@@ -48,8 +59,11 @@ pub trait ChangeListener: Send + Sync {
     /// These changes are visible now.
     fn notify(&self, effects: &[Effect]);
 
-    /// Follows [`notify`](Self::notify) on the replica that proposed the changes, and on no other.
-    fn notify_as_leader(&self, _effects: &[Effect]) {}
+    /// Follows [`notify`](Self::notify), for those who listen on other servers.
+    fn notify_cluster(&self, _effects: &[Effect], _place: ChangePlace) {}
+
+    /// A snapshot has replaced the data, so the changes up to this entry are not told.
+    fn skipped_to(&self, _index: u64) {}
 
     /// This leader has lost its lease, another leader begins, or the data come from another server. Changes may have been missed.
     fn lost(&self);

@@ -1,0 +1,142 @@
+//! Hosts the [feeds](super::feed_counts) of proxies: their counts, their messages, and the replay after a move.
+//!
+//! Contract: a feed gets each message once, however many of its names match, as a frame of four strings: `message`
+//! or `smessage`, the channel, the text and the ID. The frame `gap` says that messages are missing.
+
+use super::feed_counts::{FeedChange, FeedCounts, FeedKey, Host};
+use super::gaps::Gap;
+use super::journal::BUFFER_BYTES;
+use super::order::{self, Cursor};
+use super::{Channels, Kind, matching, outbox_limit, subscription_bytes};
+use crate::client::Client;
+use bytes::Bytes;
+use kvorum_config::Settings;
+use kvorum_keyspace::Sink;
+use kvorum_node::Publication;
+use kvorum_resp::client::Reply;
+use kvorum_resp::{Protocol, RespSink};
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Bytes that may wait for a feed. A limit for single subscribers must not end the subscriptions of all, or
+/// prevent their replay.
+pub(crate) fn feed_limit(settings: &Settings) -> usize {
+    outbox_limit(settings).max(2 * BUFFER_BYTES as usize)
+}
+
+impl Channels {
+    /// Makes a connection that of a feed. Returns whether the cluster has listened for the feed until now, or
+    /// `None` if a later connection has it or the memory is used up.
+    pub(crate) fn open_feed(&self, key: FeedKey, client: &Arc<Client>) -> Option<bool> {
+        let mut feeds = self.feeds.write();
+        let was_counted = feeds.is_counted(key.id);
+        let is_open = client.feed.get().is_none()
+            && feeds.apply(Host::Here(Arc::clone(client)), key, FeedChange::Begin, b"");
+        is_open.then(|| client.feed.get_or_init(|| key)).map(|_| was_counted)
+    }
+
+    /// Sets the number of a feed's subscribers for a name. Returns the former one, or `None` if it does not fit.
+    pub(crate) fn count_for_feed(
+        &self,
+        client: &Arc<Client>,
+        kind: Kind,
+        name: &[u8],
+        count: u32,
+    ) -> Option<u32> {
+        let key = *client.feed.get()?;
+        let entry = (kind, Bytes::copy_from_slice(name));
+        let mut feeds = self.feeds.write();
+        let before = feeds.count(key.id, &entry);
+        feeds
+            .apply(Host::Here(Arc::clone(client)), key, FeedChange::Count(kind, count), name)
+            .then_some(())?;
+        drop(feeds);
+        // A change of the user's permissions is checked against these names.
+        if count > 0 && client.subscribed(kind, |names| names.insert(name.to_vec())) {
+            client.subscription_bytes.fetch_add(subscription_bytes(name), Ordering::Relaxed);
+        } else if count == 0 && client.subscribed(kind, |names| names.remove(name)) {
+            client.subscription_bytes.fetch_sub(subscription_bytes(name), Ordering::Relaxed);
+        }
+        self.announcements.record_feed((key, Some(entry)));
+        Some(before)
+    }
+
+    /// Begins to deliver to a feed. With a cursor, it first gets the messages behind that, or a gap.
+    pub(crate) fn start_feed(
+        &self,
+        client: &Arc<Client>,
+        resumption: Option<(Cursor, bool)>,
+        settings: &Settings,
+    ) {
+        let Some(key) = client.feed.get().copied() else { return };
+        let journal = self.journal.lock();
+        self.feeds.write().apply(Host::Here(Arc::clone(client)), key, FeedChange::Complete, b"");
+        self.announcements.record_feed((key, None));
+        let Some((cursor, was_counted)) = resumption else { return };
+        let feeds = self.feeds.read();
+        let is_wanted = |frame: &&Bytes| {
+            let Some(frame) = Reply::decode_trusted(&mut Bytes::clone(frame)) else { return false };
+            let receivers =
+                receivers(&feeds, frame.element(1).bytes(), frame.element(0).bytes() == b"smessage");
+            receivers.iter().any(|receiver| Arc::ptr_eq(receiver, client))
+        };
+        let limit = feed_limit(settings);
+        let is_replayed =
+            journal.after(&cursor).filter(is_wanted).all(|frame| client.outbox.push(frame, limit));
+        if !(is_replayed && was_counted && journal.reaches_back_to(&cursor)) {
+            self.gaps.record(Gap::NotRetained, false, []);
+            send_gap(client, settings);
+        }
+    }
+
+    /// Empties the outbox of a feed, and returns its frames and the IDs that sources have reached since `version`.
+    /// No message with such an ID follows these frames.
+    pub(crate) fn flush_feed(&self, client: &Client, version: &mut u64) -> (Vec<u8>, Vec<u8>) {
+        let journal = self.journal.lock();
+        // Before the start, and after an overflow, the feed does not get all of its messages.
+        let is_complete = !client.is_killed() && self.feeds.read().is_started(client);
+        (client.outbox.take(), if is_complete { journal.progress(version) } else { Vec::new() })
+    }
+
+    pub(super) fn close_feed(&self, key: FeedKey, client: &Arc<Client>) {
+        self.feeds.write().apply(Host::Here(Arc::clone(client)), key, FeedChange::Closed, b"");
+        self.announcements.record_feed((key, None));
+    }
+
+    /// Sends a message to the feeds that want it. Returns its frame if a feed may ask for it later.
+    pub(super) fn deliver_to_feeds(&self, publication: &Publication, settings: &Settings) -> Option<Bytes> {
+        let feeds = self.feeds.read();
+        if feeds.is_empty() {
+            return None;
+        }
+        let Publication { channel, message, sharded, id } = publication;
+        let mut frame = RespSink::with_capacity(Protocol::Resp2, channel.len() + message.len() + 64);
+        frame.array(4);
+        frame.bulk(if *sharded { b"smessage" } else { b"message" });
+        frame.bulk(channel);
+        frame.bulk(message);
+        match id.filter(|id| id.is_ordered) {
+            Some(id) => frame.bulk(&order::encode(id.publisher, id.sequence)),
+            None => frame.bulk(b""),
+        }
+        for client in receivers(&feeds, channel, *sharded).into_iter().filter(|client| !client.is_killed()) {
+            client.send(frame.bytes(), feed_limit(settings));
+        }
+        Some(Bytes::copy_from_slice(frame.bytes()))
+    }
+}
+
+/// Tells a proxy that messages are missing, and whether this server would disconnect its subscribers.
+pub(super) fn send_gap(client: &Client, settings: &Settings) {
+    let disconnects = u8::from(settings.pubsub_disconnect_on_gap.get());
+    client.send(format!("*2\r\n$3\r\ngap\r\n:{disconnects}\r\n").as_bytes(), usize::MAX);
+}
+
+fn receivers<'a>(feeds: &'a FeedCounts, channel: &'a [u8], sharded: bool) -> SmallVec<[&'a Arc<Client>; 8]> {
+    let hosted = matching(&feeds.totals, channel, sharded).flat_map(|(_, total)| &total.hosted);
+    let mut clients: SmallVec<[&Arc<Client>; 8]> = hosted.map(|(client, _)| client).collect();
+    clients.sort_unstable_by_key(|client| client.id);
+    clients.dedup_by_key(|client| client.id);
+    clients
+}

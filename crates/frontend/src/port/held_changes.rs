@@ -1,0 +1,129 @@
+//! The changes whose notifications a follower would have to send if it became the leader.
+//!
+//! Contract: a change stays until a leader's mark covers it. Its *position* is the same on every replica, so the
+//! receivers drop what the former leader has already sent.
+
+use crate::client::pubsub::journal::buffer_limit;
+use kvorum_cluster::ServerId;
+use kvorum_keyspace::Effect;
+use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The low bits of a position count the notifications of an entry. A change has two.
+const ENTRY_BITS: u32 = 24;
+/// Memory of a change beside its key.
+const CHANGE_BYTES: u64 = 128;
+
+/// The position of a change in a shard's log; `None` beyond the first 8 million of its entry.
+pub(super) fn position(index: u64, change: usize) -> Option<u64> {
+    (change < 1 << (ENTRY_BITS - 1)).then_some(index << ENTRY_BITS | (change as u64) << 1)
+}
+
+/// The position that covers a whole entry.
+pub(super) fn end_of_entry(index: u64) -> u64 {
+    index << ENTRY_BITS | ((1 << ENTRY_BITS) - 1)
+}
+
+/// The changes of all replicas on a server, by Raft group.
+#[derive(Debug)]
+pub(super) struct HeldChanges {
+    shards: BTreeMap<u64, Held>,
+    memory: Reservation,
+    limit: u64,
+}
+
+/// The changes of one replica.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    pub(super) changes: VecDeque<(u64, Effect)>,
+    /// The position of the last change that is neither here nor covered by a mark.
+    pub(super) missing: Option<u64>,
+    /// The servers that were down at the last mark, which therefore does not speak for them.
+    pub(super) down: Vec<ServerId>,
+    mark: u64,
+}
+
+fn bytes(effect: &Effect) -> u64 {
+    CHANGE_BYTES + effect.key.len() as u64
+}
+
+impl HeldChanges {
+    pub(super) fn new(pool: &MemoryPool) -> HeldChanges {
+        let memory = pool.reservation(MemoryUse::Clients);
+        HeldChanges { shards: BTreeMap::new(), memory, limit: buffer_limit(pool) }
+    }
+
+    /// Holds a change. Beyond the limit, the oldest ones of its shard are dropped.
+    pub(super) fn push(&mut self, group: u64, position: u64, effect: &Effect) {
+        let held = self.shards.entry(group).or_default();
+        if position <= held.mark {
+            return;
+        }
+        let mut used = self.memory.bytes() + bytes(effect);
+        held.changes.push_back((position, effect.clone()));
+        while let Some((position, dropped)) = held.changes.pop_front_if(|_| used > self.limit) {
+            used -= bytes(&dropped);
+            held.missing = held.missing.max(Some(position));
+        }
+        self.memory.set(used);
+    }
+
+    /// Records that the changes up to a position cannot be held.
+    pub(super) fn skip(&mut self, group: u64, position: u64) {
+        let held = self.shards.entry(group).or_default();
+        held.missing = held.missing.max(Some(position)).filter(|missing| *missing > held.mark);
+    }
+
+    /// Releases the changes that a leader's mark covers.
+    pub(super) fn mark(&mut self, group: u64, position: u64, down: Vec<ServerId>) {
+        let held = self.shards.entry(group).or_default();
+        held.mark = held.mark.max(position);
+        held.missing = held.missing.filter(|missing| *missing > position);
+        held.down = down;
+        let covered = held.changes.partition_point(|(held, _)| *held <= position);
+        let freed: u64 = held.changes.drain(..covered).map(|(_, effect)| bytes(&effect)).sum();
+        held.changes.shrink_to(2 * held.changes.len());
+        self.memory.set(self.memory.bytes() - freed);
+    }
+
+    /// Takes the changes of a replica that leads now.
+    pub(super) fn take(&mut self, group: u64) -> Option<Held> {
+        let held = self.shards.remove(&group)?;
+        let freed: u64 = held.changes.iter().map(|(_, effect)| bytes(effect)).sum();
+        self.memory.set(self.memory.bytes() - freed);
+        Some(held)
+    }
+
+    /// Follows the memory limit, and keeps only the changes of these groups.
+    pub(super) fn tick(&mut self, pool: &MemoryPool, groups: &[u64]) {
+        self.limit = buffer_limit(pool);
+        let gone: Vec<u64> = self.shards.keys().copied().filter(|group| !groups.contains(group)).collect();
+        for group in gone {
+            self.take(group);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_node::PoolLimits;
+
+    #[test]
+    fn changes_are_bounded_and_only_a_mark_excuses_the_dropped_ones() {
+        let pool = MemoryPool::new(PoolLimits { shared: 8 * 3 * CHANGE_BYTES, ..PoolLimits::NONE });
+        let effect = Effect { db: 0, event: "expired", key: Vec::new(), author: 0 };
+        for (mark, kept, is_missing) in [(1, 3, true), (2, 3, false), (4, 1, false)] {
+            let mut held = HeldChanges::new(&pool);
+            for index in 1..=5 {
+                held.push(7, position(index, 0).unwrap(), &effect);
+            }
+            held.mark(7, end_of_entry(mark), Vec::new());
+            held.push(7, position(mark, 1).unwrap(), &effect);
+            assert_eq!(pool.used(MemoryUse::Clients), kept as u64 * CHANGE_BYTES);
+            let taken = held.take(7).unwrap();
+            assert_eq!((taken.changes.len(), taken.missing.is_some()), (kept, is_missing));
+            assert_eq!(pool.used(MemoryUse::Clients), 0);
+        }
+    }
+}

@@ -1,0 +1,341 @@
+//! Carries the subscriptions of all clients of one user on one connection to its home server.
+//!
+//! Contract: the server learns only how many clients each name has, and sends each message once. Handing it to the
+//! clients never waits, so a slow one delays no other. After a lost connection, the feed resumes at its cursor on
+//! any server, which replays what was missed or reports a gap.
+
+use super::account::Account;
+use super::dial::ServerConnection;
+use super::error::{RETRY_PAUSE, UpstreamError};
+use crate::client::Client;
+use crate::client::pubsub::gaps::Gap;
+use crate::client::pubsub::journal::TICK;
+use crate::client::pubsub::order::Cursor;
+use crate::client::pubsub::{Kind, matching, outbox_limit, send};
+use bytes::Bytes;
+use kvorum_node::Publication;
+use kvorum_resp::client::Reply;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+
+/// The connection closes after this time without a subscriber.
+const IDLE_TIME: Duration = Duration::from_secs(5);
+/// A request ends after this many bytes, counting [`COUNT_BYTES`] for each name.
+const REQUEST_BYTES: usize = 256 << 10;
+const COUNT_BYTES: usize = 32;
+
+type Name = (Kind, Bytes);
+
+#[derive(Default)]
+pub(super) struct Feed {
+    state: Mutex<State>,
+    changed: Notify,
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The clients of each name, by their IDs.
+    tables: [BTreeMap<Bytes, BTreeMap<u64, Arc<Client>>>; 3],
+    /// The names of each client.
+    members: BTreeMap<u64, (Arc<Client>, BTreeSet<Name>)>,
+    /// The names whose count the server lacks.
+    unsent: BTreeSet<Name>,
+    /// The number of the last flush that was requested.
+    flushes: u64,
+    is_running: bool,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The number of the last flush that a server has answered.
+    flushes: u64,
+    /// Since when there is no connection, and the last reason.
+    failure: Option<(Instant, UpstreamError)>,
+}
+
+/// When a flush gives up while no server answers.
+#[derive(Clone, Copy)]
+pub(super) enum FlushTimeout {
+    /// After the hold time.
+    Own,
+    /// Once the feed has been disconnected for that long, so that a health check does not wait again and again.
+    Shared,
+}
+
+impl Feed {
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.lock().members.is_empty()
+    }
+
+    pub(super) fn has_member(&self, client: &Client) -> bool {
+        self.state.lock().members.contains_key(&client.id)
+    }
+
+    /// Begins to hand messages to a client. A flush confirms it.
+    pub(super) fn subscribe(&self, client: &Arc<Client>, kind: Kind, names: Vec<Vec<u8>>) {
+        let State { tables, members, unsent, .. } = &mut *self.state.lock();
+        for name in names.into_iter().map(Bytes::from) {
+            let (_, own) = members.entry(client.id).or_insert_with(|| (Arc::clone(client), BTreeSet::new()));
+            tables[kind as usize].entry(name.clone()).or_default().insert(client.id, Arc::clone(client));
+            own.insert((kind, name.clone()));
+            unsent.insert((kind, name));
+        }
+    }
+
+    /// Ends these subscriptions of a client.
+    pub(super) fn unsubscribe(&self, client: &Client, names: impl IntoIterator<Item = Name>) {
+        let State { tables, members, unsent, .. } = &mut *self.state.lock();
+        let Some((_, own)) = members.get_mut(&client.id) else { return };
+        for (kind, name) in names.into_iter().filter(|name| own.remove(name)) {
+            let table = &mut tables[kind as usize];
+            if table
+                .get_mut(&name)
+                .is_some_and(|clients| clients.remove(&client.id).is_some() && clients.is_empty())
+            {
+                table.remove(&name);
+            }
+            unsent.insert((kind, name));
+        }
+        if own.is_empty() {
+            members.remove(&client.id);
+        }
+    }
+
+    pub(super) fn names_of(&self, client: &Client) -> BTreeSet<Name> {
+        self.state.lock().members.get(&client.id).map(|(_, names)| names.clone()).unwrap_or_default()
+    }
+
+    /// Ends all subscriptions of a client, without waiting for the server.
+    pub(super) fn leave(&self, client: &Client) {
+        self.unsubscribe(client, self.names_of(client));
+        self.changed.notify_one();
+    }
+
+    fn members(&self) -> Vec<Arc<Client>> {
+        self.state.lock().members.values().map(|(client, _)| Arc::clone(client)).collect()
+    }
+
+    /// Takes the next counts to send, and the number of the last flush if no more follow.
+    fn take_counts(&self) -> (Vec<(Name, usize)>, Option<u64>) {
+        let mut state = self.state.lock();
+        let mut counts = Vec::new();
+        let mut bytes = 0;
+        while bytes < REQUEST_BYTES
+            && let Some((kind, name)) = state.unsent.pop_first()
+        {
+            bytes += name.len() + COUNT_BYTES;
+            let count = state.tables[kind as usize].get(&name).map_or(0, BTreeMap::len);
+            counts.push(((kind, name), count));
+        }
+        (counts, state.unsent.is_empty().then_some(state.flushes))
+    }
+
+    fn fail(&self, error: UpstreamError) {
+        self.progress.send_modify(|progress| {
+            let since = progress.failure.take().map_or_else(Instant::now, |(since, _)| since);
+            progress.failure = Some((since, error));
+        });
+    }
+}
+
+impl Account {
+    /// Waits until all servers have the counts, and the clients have the messages that the home server had.
+    pub(super) async fn flush_feed(self: &Arc<Self>, timeout: FlushTimeout) -> Result<(), UpstreamError> {
+        let feed = &self.feed;
+        let number = {
+            let mut state = feed.state.lock();
+            state.flushes += 1;
+            if !std::mem::replace(&mut state.is_running, true) {
+                feed.progress.send_modify(|progress| progress.failure = None);
+                tokio::spawn(FeedTask::new(self).run());
+            }
+            state.flushes
+        };
+        feed.changed.notify_one();
+        let began = Instant::now();
+        let has_expired = |(since, error): &(Instant, UpstreamError)| {
+            let start = if matches!(timeout, FlushTimeout::Own) { began } else { *since };
+            error.is_permanent() || start.elapsed() >= self.shared.hold_time()
+        };
+        let mut updates = feed.progress.subscribe();
+        let is_over = |it: &Progress| it.flushes >= number || it.failure.as_ref().is_some_and(has_expired);
+        let progress = updates.wait_for(is_over).await.map_err(|_| UpstreamError::NoServer)?;
+        match &progress.failure {
+            Some((_, error)) if progress.flushes < number => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Owns the connection of a feed.
+struct FeedTask {
+    account: Arc<Account>,
+    token: u128,
+    epoch: u64,
+    cursor: Cursor,
+    /// A server has delivered to this feed, so the next one has to continue at the cursor.
+    has_started: bool,
+    last_used: Instant,
+}
+
+impl FeedTask {
+    fn new(account: &Arc<Account>) -> FeedTask {
+        FeedTask {
+            account: Arc::clone(account),
+            token: rand::random(),
+            epoch: 0,
+            cursor: Cursor::default(),
+            has_started: false,
+            last_used: Instant::now(),
+        }
+    }
+
+    async fn run(mut self) {
+        let account = Arc::clone(&self.account);
+        loop {
+            let outcome = account.closed.run_until_cancelled(Box::pin(self.connect())).await;
+            let Err(error) = outcome.unwrap_or(Err(UpstreamError::Revoked)) else { return };
+            if error.is_permanent() {
+                let mut state = account.feed.state.lock();
+                state.members.values().for_each(|(client, _)| client.dismiss());
+                state.is_running = false;
+                return account.feed.fail(error);
+            }
+            account.feed.fail(error);
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Serves the feed on one connection. Returns `Ok` once nobody needs it.
+    async fn connect(&mut self) -> Result<(), UpstreamError> {
+        let account = Arc::clone(&self.account);
+        let mut connection = account.take_connection().await?;
+        account.keep_spare();
+        let address = connection.address.clone();
+        let serving = async {
+            self.start(&mut connection).await?;
+            self.serve(&mut connection).await
+        };
+        account.while_home_is(&address, serving).await
+    }
+
+    async fn start(&mut self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+        self.epoch += 1;
+        connection.resp.queue(&["KVORUM", "FEED", "OPEN", &self.token.to_string(), &self.epoch.to_string()]);
+        connection.resp.read_reply().await?;
+        let members = {
+            let mut state = self.account.feed.state.lock();
+            state.unsent = state.members.values().flat_map(|(_, names)| names.iter().cloned()).collect();
+            state.members.len()
+        };
+        self.send_counts(connection).await?;
+        let resumes = self.has_started && members > 0;
+        let encoded = resumes.then(|| self.cursor.encode());
+        let args = [&b"KVORUM"[..], b"FEED", b"START"].into_iter().chain(encoded.as_deref());
+        self.call(connection, &args.collect::<Vec<_>>()).await?;
+        self.has_started = true;
+        let restored = if resumes { members as u64 } else { 0 };
+        self.account.shared.counters.resubscriptions.fetch_add(restored, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn serve(&mut self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+        let account = Arc::clone(&self.account);
+        let feed = &account.feed;
+        loop {
+            let flushes = self.send_counts(connection).await?;
+            feed.progress.send_replace(Progress { flushes, failure: None });
+            if self.stops(flushes) {
+                return Ok(());
+            }
+            // The cursor must also follow the messages that nobody here wants, or a replay would seem incomplete.
+            let mut next_request = std::pin::pin!(sleep(TICK));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = feed.changed.notified() => break,
+                    () = &mut next_request => break,
+                    frame = connection.resp.read_reply() => self.receive(&frame?).await,
+                }
+            }
+        }
+    }
+
+    /// Whether the task ends, because the feed has been unused for long enough.
+    fn stops(&mut self, flushes: u64) -> bool {
+        let mut state = self.account.feed.state.lock();
+        if !state.members.is_empty() || !state.unsent.is_empty() || state.flushes > flushes {
+            self.last_used = Instant::now();
+        }
+        state.is_running = self.last_used.elapsed() < IDLE_TIME;
+        !state.is_running
+    }
+
+    /// Sends all unsent counts, in at least one request. Returns the number of the last flush that this answers.
+    async fn send_counts(&mut self, connection: &mut ServerConnection) -> Result<u64, UpstreamError> {
+        loop {
+            let (counts, flushes) = self.account.feed.take_counts();
+            let mut args = ["KVORUM", "FEED", "COUNT"].map(Bytes::from).to_vec();
+            for ((kind, name), count) in &counts {
+                args.extend([(*kind as u8).to_string().into(), count.to_string().into(), name.clone()]);
+            }
+            let reply = self.call(connection, &args).await?;
+            let rejected =
+                reply.element(2).elements().iter().filter_map(|it| counts.get(it.integer::<usize>()?));
+            for ((kind, name), _) in rejected {
+                let state = self.account.feed.state.lock();
+                let clients = state.tables[*kind as usize].get(name).into_iter().flat_map(BTreeMap::values);
+                clients.for_each(|client| client.kill());
+            }
+            if let Some(flushes) = flushes {
+                return Ok(flushes);
+            }
+        }
+    }
+
+    /// Sends a request, and delivers the messages before its reply.
+    async fn call(
+        &mut self,
+        connection: &mut ServerConnection,
+        args: &[impl AsRef<[u8]>],
+    ) -> Result<Reply, UpstreamError> {
+        connection.resp.queue(args);
+        loop {
+            let frame = connection.resp.read_reply().await?;
+            if frame.element(0).bytes() == b"cursor" {
+                self.cursor.advance(frame.element(1).bytes());
+                return Ok(frame);
+            }
+            self.receive(&frame).await;
+        }
+    }
+
+    async fn receive(&mut self, frame: &Reply) {
+        let Account { feed, shared, .. } = &*self.account;
+        let settings = &shared.port.settings;
+        match frame.elements() {
+            [kind, Reply::String(channel), Reply::String(message), id] if self.cursor.admit(id.bytes()) => {
+                let sharded = kind.bytes() == b"smessage";
+                let publication =
+                    Publication { channel: channel.clone(), message: message.clone(), sharded, id: None };
+                let state = feed.state.lock();
+                for (pattern, clients) in matching(&state.tables, channel, sharded) {
+                    send(clients.values(), pattern, &publication, outbox_limit(settings));
+                }
+            }
+            [_, disconnects] => {
+                let disconnects = disconnects.integer() == Some(1) || settings.pubsub_disconnect_on_gap.get();
+                shared.port.server.channels.gaps.record(Gap::Reported, disconnects, &feed.members());
+            }
+            _ => {}
+        }
+        // Lets the clients' connections empty their outboxes during a burst.
+        tokio::task::coop::consume_budget().await;
+    }
+}
