@@ -3,6 +3,7 @@
 //! One standalone cluster serves all paths in alternating rounds. A ratio is the median of the rounds' ratios.
 
 mod overheads;
+mod proxied;
 
 use std::path::{Path, PathBuf};
 
@@ -51,7 +52,7 @@ pub(crate) struct Args {
     rounds: u32,
     #[command(flatten)]
     length: RoundLength,
-    /// Also compare the data port with that of this earlier binary
+    /// Also compare the data port and the proxy with those of this earlier binary
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
     #[command(flatten)]
@@ -65,7 +66,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let mut exceeded = compare_paths(args, &program).await?;
     if let Some(baseline) = &args.baseline {
         exceeded.extend(compare_binaries(args, baseline, &program).await?);
+        proxied::compare(args, baseline, &program).await?;
     }
+    proxied::count_connections(&start(&program, standalone()).await?).await?;
     println!("{}", overheads::session_log_bytes(&start(&program, standalone()).await?).await?);
     println!("{}", overheads::round_latency(&start(&program, Shape::default()).await?, args).await?);
     ensure!(exceeded.is_empty(), "too much CPU time:\n{}", exceeded.join("\n"));
@@ -82,7 +85,7 @@ async fn compare_paths(args: &Args, program: &Path) -> Result<Vec<String>> {
         Subject::ours("remote leader", &cluster)?.through(&cluster.leader_port(FOLLOWER), None)?,
         Subject::ours("proxy", &cluster)?.through(&proxy.addr(), Some(proxy.pid()))?,
     ];
-    let cpu_us = measure(args, &subjects, Schedule::OneByOne).await?;
+    let cpu_us = measure(args, &CASES, &subjects, Schedule::OneByOne).await?;
     check_leader(&cluster).await?;
     let mut exceeded = Vec::new();
     for (row, case) in CASES.iter().enumerate() {
@@ -102,7 +105,7 @@ async fn compare_binaries(args: &Args, baseline: &Path, program: &Path) -> Resul
     let after = start(program, standalone()).await?;
     let subjects = [loaded("baseline", &before).await?, loaded("data port", &after).await?];
     // The speed of a shared machine varies by far more than the limit, so both run at the same time.
-    let cpu_us = measure(args, &subjects, Schedule::InPairs).await?;
+    let cpu_us = measure(args, &CASES, &subjects, Schedule::InPairs).await?;
     check_leader(&before).await?;
     check_leader(&after).await?;
     let ratios: Vec<f64> = (0..CASES.len()).map(|row| cpu_us.ratio(row, 1, DIRECT)).collect();
@@ -119,12 +122,12 @@ enum Schedule {
 }
 
 /// Prints the CPU time per request without and with the load generator, and returns the latter.
-async fn measure(args: &Args, subjects: &[Subject], schedule: Schedule) -> Result<Rounds> {
-    let mut servers_us = Rounds::new(CASES.len(), subjects.len());
+async fn measure(args: &Args, cases: &[Case], subjects: &[Subject], schedule: Schedule) -> Result<Rounds> {
+    let mut servers_us = Rounds::new(cases.len(), subjects.len());
     let mut all_us = servers_us.clone();
     let mut order: Vec<_> = subjects.iter().enumerate().collect();
     for round in 1..=args.rounds {
-        for (row, case) in CASES.iter().enumerate() {
+        for (row, case) in cases.iter().enumerate() {
             let template = Template::parse(case.request);
             for group in order.chunks(schedule as usize) {
                 let run = async |index: usize| {
@@ -142,15 +145,15 @@ async fn measure(args: &Args, subjects: &[Subject], schedule: Schedule) -> Resul
         order.reverse();
         eprintln!("round {round} of {}", args.rounds);
     }
-    println!("{}", table("CPU time of all processes", subjects, &all_us));
-    println!("{}", table("Without the load generator", subjects, &servers_us));
+    println!("{}", table("CPU time of all processes", cases, subjects, &all_us));
+    println!("{}", table("Without the load generator", cases, subjects, &servers_us));
     Ok(all_us)
 }
 
-fn table(title: &str, subjects: &[Subject], cpu_us: &Rounds) -> Table {
+fn table(title: &str, cases: &[Case], subjects: &[Subject], cpu_us: &Rounds) -> Table {
     let mut table =
         Table::new([title].into_iter().chain(subjects.iter().map(|subject| subject.name.as_str())));
-    for (row, case) in CASES.iter().enumerate() {
+    for (row, case) in cases.iter().enumerate() {
         let direct = format!("{} µs", cpu_us.spread(row, DIRECT).shown(digits));
         let ratios = (1..subjects.len()).map(|column| format!("{}×", cpu_us.ratios(row, column, DIRECT)));
         table.row([case.name.to_owned(), direct].into_iter().chain(ratios));
