@@ -125,6 +125,9 @@ struct Variant {
     /// Run clients of the endpoint instead, with faults that are aimed at their sessions
     #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle"])]
     endpoint: bool,
+    /// Run publishers and subscribers at the endpoints instead, while one server at a time fails
+    #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint"])]
+    messages: bool,
 }
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
@@ -143,6 +146,8 @@ fn main() -> Result<ExitCode> {
                 lifecycle::run(seed, trace)
             } else if variant.endpoint {
                 endpoint::run(seed, trace)
+            } else if variant.messages {
+                endpoint::messages::run(seed, trace)
             } else {
                 run::run(seed, trace, variant.moves, variant.long_promises || seed.is_multiple_of(3))
             };
@@ -221,6 +226,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     command.args(variant.long_promises.then_some("--long-promises"));
     command.args(variant.lifecycle.then_some("--lifecycle"));
     command.args(variant.endpoint.then_some("--endpoint"));
+    command.args(variant.messages.then_some("--messages"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

@@ -117,7 +117,14 @@ pub(crate) fn assemble(
     let judge = Arc::new(Checker::new(durability));
     // Longer than a restart, and much shorter than a long absence.
     let replace_after = Duration::from_secs(if restless == Restless::Away { 2 } else { 0 });
-    let settings = Settings { replace_after, read_mode, long_promises, chunk_bytes: 32 };
+    let settings = Settings {
+        replace_after,
+        read_mode,
+        long_promises,
+        chunk_bytes: 32,
+        hold_ms: 20_000,
+        notifications: None,
+    };
     let network = LocalNetwork::new();
     for machine in 1..=machines {
         network.name(&format!("{}:7098", host(machine)), machine);

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -52,6 +52,10 @@ pub(crate) struct Settings {
     /// Promises last a whole lease, as at level 1.
     pub(crate) long_promises: bool,
     pub(crate) chunk_bytes: usize,
+    /// `failover-hold-ms` of the endpoint.
+    pub(crate) hold_ms: u64,
+    /// `notify-keyspace-events`, if the endpoints exchange subscriptions and notifications.
+    pub(crate) notifications: Option<&'static str>,
 }
 
 /// A stale read may miss writes that were acknowledged within this time before it.
@@ -65,6 +69,7 @@ pub(crate) struct Process {
     pub(crate) ports: ClientPorts,
     /// The machine's disk, as this process sees it.
     pub(crate) disk: MemoryDisk,
+    is_killed: Arc<AtomicBool>,
 }
 
 /// The running nodes, by server.
@@ -92,6 +97,8 @@ impl Directory {
 /// Sends requests to other nodes through the simulated network.
 struct SimPeerRpc {
     from: u64,
+    /// Tasks that were spawned outside the environment outlive their process, and must send nothing more.
+    is_killed: Arc<AtomicBool>,
     network: LocalNetwork,
     directory: Directory,
 }
@@ -104,6 +111,9 @@ impl PeerRpc for SimPeerRpc {
         call: PeerCall,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), ControlError>> {
+        if self.is_killed.load(Ordering::Relaxed) {
+            return std::future::pending().boxed();
+        }
         let (from, network, directory) = (self.from, self.network.clone(), self.directory.clone());
         let to = addr.split(':').next().and_then(machine_at).unwrap_or(to.0);
         let exchange = async move {
@@ -135,11 +145,13 @@ impl Machine {
         self.starts += 1;
         let clock: Arc<dyn Clock> = self.clock.clone();
         let environment = Environment::simulated(clock, seed ^ (self.id << 32) ^ (self.starts << 40));
+        let is_killed = Arc::default();
         let platform = Platform {
             disk: Arc::new(self.disk.clone()),
             transport: Arc::new(network.transport(self.id)),
             peer_rpc: Arc::new(SimPeerRpc {
                 from: self.id,
+                is_killed: Arc::clone(&is_killed),
                 network: network.clone(),
                 directory: directory.clone(),
             }),
@@ -160,9 +172,12 @@ impl Machine {
             Err(error) => return Err(format!("starting: {error}")),
         };
         let ports = ClientPorts::new(&node);
-        let process = Process { node, environment, ports, disk: self.disk.clone() };
+        let process = Process { node, environment, ports, disk: self.disk.clone(), is_killed };
         if let Some(wires) = &self.wires {
-            wires.open_endpoint(self.id, &process);
+            wires.open_endpoint(self.id, &process, self.settings.hold_ms);
+        }
+        if let Some(classes) = self.settings.notifications {
+            process.environment.spawn(process.ports.clone().exchange_notifications(classes));
         }
         directory.enter(self.id, process.clone());
         self.process = Some(process);
@@ -174,6 +189,7 @@ impl Machine {
     pub(crate) fn kill(&mut self, network: &LocalNetwork, directory: &Directory) {
         if let Some(process) = self.process.take() {
             process.environment.kill();
+            process.is_killed.store(true, Ordering::Relaxed);
         }
         directory.leave(self.id);
         network.disconnect(self.id);

@@ -75,6 +75,14 @@ fn endpoints_run_every_write_once_and_hide_faults() {
     assert_passes(&simulator(&["check", "--endpoint", "--first", &first_seed(), "--seeds", seeds]));
 }
 
+/// Every seed injects all single faults. Six seeds combine both cluster sizes with and without random faults.
+#[test]
+fn subscribers_get_every_message_once_and_in_order() {
+    assert_passes(&simulator(&["gate", "--messages", "--seed", "1"]));
+    let seeds = repetitions(by_stage("3", "6"), "200");
+    assert_passes(&simulator(&["check", "--messages", "--first", &first_seed(), "--seeds", seeds]));
+}
+
 #[test]
 fn stepped_clocks_discard_nothing_silently() {
     assert_passes(&simulator(&["clocks", "--first", &first_seed(), "--seeds", by_stage("4", "20")]));

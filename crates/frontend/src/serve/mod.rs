@@ -4,7 +4,7 @@ pub(crate) mod certificates;
 mod data_ports;
 pub(crate) mod endpoint;
 pub(crate) mod offer;
-mod presence;
+pub(crate) mod presence;
 pub(crate) mod reload;
 pub(crate) mod status;
 

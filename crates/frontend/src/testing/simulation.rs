@@ -7,12 +7,13 @@ use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::PortState;
 use crate::port::{OpenPort, ServerContext};
-use crate::serve::endpoint;
+use crate::serve::{endpoint, presence};
 use crate::stats::clock;
 use crate::testing::{Scripted, port_of, server};
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
+use kvorum_config::EventClasses;
 use kvorum_endpoint::LinkStream;
 use kvorum_node::Node;
 use parking_lot::Mutex;
@@ -78,6 +79,36 @@ impl ClientPorts {
         });
         let port = self.0.endpoint.get_or_init(|| endpoint::open_port(node, server));
         endpoint::use_links(port, NodeLinks::with_dialer(node, server, find_port, dial));
+    }
+
+    /// Exchanges subscriptions and notifications with the other servers' endpoints, until the future is dropped.
+    ///
+    /// # Panics
+    /// When `classes` is no value of `notify-keyspace-events`.
+    pub fn exchange_notifications(self, classes: &str) -> BoxFuture<'static, ()> {
+        let Ports { node, server, .. } = &*self.0;
+        server.settings.notify_keyspace_events.set(classes.parse::<EventClasses>().expect("valid classes"));
+        let tasks = join(presence::start(node, server), server.exchange_messages(node));
+        join(tasks, self.open_data_ports()).map(drop).boxed()
+    }
+
+    /// A replica reports its changes only to an open port, so that cannot wait for its first client.
+    async fn open_data_ports(self) {
+        let mut shards = self.0.node.shards();
+        let mut views = self.0.node.views();
+        loop {
+            for shard in self.0.node.shards_here() {
+                self.0.of_shard(shard.id());
+            }
+            let changed = tokio::select! {
+                biased;
+                changed = shards.changed() => changed,
+                changed = views.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
     }
 
     /// Serves a client of the endpoint until it disconnects.

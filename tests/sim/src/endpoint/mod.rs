@@ -6,6 +6,7 @@
 
 mod faults;
 mod history;
+pub(crate) mod messages;
 mod wires;
 mod workload;
 
@@ -28,12 +29,22 @@ const RANDOM_FAULTS: Duration = Duration::from_secs(6);
 
 /// Runs one seed on its own runtime.
 pub(crate) fn run(seed: u64, keep_trace: bool) -> Report {
+    run_on(seed, keep_trace, SERVERS, simulate)
+}
+
+/// Assembles the machines of a cluster with two shards. `simulate` starts them, and returns a summary or a violation.
+fn run_on(
+    seed: u64,
+    keep_trace: bool,
+    servers: u64,
+    simulate: impl AsyncFnOnce(&mut Nemesis, &Shape, u64, Random) -> Result<String, String>,
+) -> Report {
     runtime().block_on(async {
         let trace = Trace::new(Instant::now(), keep_trace);
         let mut random = Random::new(seed);
         let longest = Duration::from_micros(500 + random.below(2000));
         let shape = Shape {
-            servers: SERVERS,
+            servers,
             shards: 2,
             durability: Durability::QuorumFsync,
             restless: Restless::Not,
@@ -41,7 +52,7 @@ pub(crate) fn run(seed: u64, keep_trace: bool) -> Report {
             long_promises: false,
             weather: NetworkFaults { shortest: longest / 10, longest, ..NetworkFaults::default() },
         };
-        let (mut nemesis, _) = assemble(seed, &shape, SERVERS, &trace, &mut random);
+        let (mut nemesis, _) = assemble(seed, &shape, servers, &trace, &mut random);
         let outcome = simulate(&mut nemesis, &shape, seed, random).await;
         let summary = format!("{}, faults {:?}", outcome.as_deref().unwrap_or("unfinished"), nemesis.faults);
         let violation = nemesis.judge.violation().or(outcome.err());
@@ -55,15 +66,11 @@ async fn simulate(
     seed: u64,
     mut random: Random,
 ) -> Result<String, String> {
-    let wires = Wires::new(nemesis);
-    for machine in nemesis.machines.values_mut() {
-        machine.wires = Some(wires.clone());
-        // With the smaller size, transactions and scripts are replicated in chunks.
-        machine.settings.chunk_bytes = if seed.is_multiple_of(3) { 48 } else { 4096 };
+    // Except at home, the hold time is short enough to expire.
+    for machine in nemesis.machines.values_mut().filter(|machine| machine.id != HOME) {
+        machine.settings.hold_ms = 300;
     }
-    nemesis.make_peace().await;
-    found(nemesis, shape, 3, &mut random).await?;
-    sleep(Duration::from_secs(2)).await;
+    let wires = start_cluster(nemesis, shape, seed, &mut random).await?;
     let workload = Workload::start(nemesis, &mut random);
     faults::strike_all(nemesis, &wires, &workload, &mut random).await?;
     workload.allow_errors();
@@ -79,4 +86,23 @@ async fn simulate(
             Err("liveness after healing: the final state cannot be read".to_owned())
         }
     }
+}
+
+/// Starts the servers with their endpoints, and makes them a cluster.
+async fn start_cluster(
+    nemesis: &mut Nemesis,
+    shape: &Shape,
+    seed: u64,
+    random: &mut Random,
+) -> Result<Wires, String> {
+    let wires = Wires::new(nemesis);
+    for machine in nemesis.machines.values_mut() {
+        machine.wires = Some(wires.clone());
+        // With the smaller size, transactions and scripts are replicated in chunks.
+        machine.settings.chunk_bytes = if seed.is_multiple_of(3) { 48 } else { 4096 };
+    }
+    nemesis.make_peace().await;
+    found(nemesis, shape, 3, random).await?;
+    sleep(Duration::from_secs(2)).await;
+    Ok(wires)
 }

@@ -1,6 +1,5 @@
 //! The links between servers: ordered byte streams over the simulated network, with faults of their own.
 
-use super::HOME;
 use crate::nemesis::Nemesis;
 use crate::server::{Directory, Process, machine_at};
 use futures::FutureExt;
@@ -49,11 +48,11 @@ impl Wires {
         self.faults.send_modify(change);
     }
 
-    /// Gives a process its endpoint. Except at home, the hold time is short enough to expire.
-    pub(crate) fn open_endpoint(&self, machine: u64, process: &Process) {
+    /// Gives a process its endpoint.
+    pub(crate) fn open_endpoint(&self, machine: u64, process: &Process, hold_ms: u64) {
         let Process { node, environment, .. } = process.clone();
         let wires = self.clone();
-        process.ports.open_endpoint(if machine == HOME { 20_000 } else { 300 }, move |server, shard| {
+        process.ports.open_endpoint(hold_ms, move |server, shard| {
             let dial = wires.clone().dial((machine, environment.clone()), machine_of(&node, server), shard);
             environment
                 .spawn(dial)

@@ -99,7 +99,7 @@ impl Workload {
         lines.extend(["MULTI", "LRANGE {queue} 0 -1"].map(str::to_owned));
         lines.extend(pops().map(|id| format!("LRANGE {{queue}}{id} 0 -1")));
         lines.push("EXEC".to_owned());
-        let replies = exchange(&mut self.connect(machine)?, &lines).await.ok()?;
+        let replies = exchange(&mut connect(&self.directory, machine)?, &lines).await.ok()?;
         let log = |reply: &Value| match reply {
             Value::Bulk(ids) => ids.chunks(ID_BYTES).map(parse_id).collect(),
             _ => None,
@@ -112,13 +112,14 @@ impl Workload {
             popped: pops().zip(lists).collect(),
         })
     }
+}
 
-    fn connect(&self, machine: u64) -> Option<Connection> {
-        let process = self.directory.get(machine)?;
-        let (client, server) = tokio::io::duplex(PIPE_BYTES);
-        process.environment.spawn(process.ports.clone().serve_endpoint(server));
-        Some(Connection::over(client))
-    }
+/// Connects to the endpoint of a machine; `None` while its server is down.
+pub(super) fn connect(directory: &Directory, machine: u64) -> Option<Connection> {
+    let process = directory.get(machine)?;
+    let (client, server) = tokio::io::duplex(PIPE_BYTES);
+    process.environment.spawn(process.ports.clone().serve_endpoint(server));
+    Some(Connection::over(client))
 }
 
 struct Client {
@@ -184,8 +185,10 @@ impl Client {
     /// Sends a pipeline, and returns the ending of its last operation; `None` while the server is down.
     async fn run(&mut self, actions: &[Action]) -> Option<Ending> {
         let machine = self.machine;
-        let (number, mut connection) =
-            self.connection.take().or_else(|| Some((self.random.next(), self.workload.connect(machine)?)))?;
+        let (number, mut connection) = self
+            .connection
+            .take()
+            .or_else(|| Some((self.random.next(), connect(&self.workload.directory, machine)?)))?;
         let mut lines = Vec::new();
         let mut last_lines = Vec::new();
         for &action in actions {
@@ -236,7 +239,7 @@ impl Client {
     }
 }
 
-async fn exchange(connection: &mut Connection, lines: &[String]) -> Result<Vec<Value>, ErrorKind> {
+pub(super) async fn exchange(connection: &mut Connection, lines: &[String]) -> Result<Vec<Value>, ErrorKind> {
     let requests: Vec<_> = lines.iter().map(|line| words(line)).collect();
     connection.pipeline_within(TIMEOUT, &requests).await.map_err(|error| error.kind())
 }
