@@ -13,7 +13,7 @@ use super::{call, sharded, start};
 pub(super) const STABLE_LEADERS: &str = "election-timeout-max-ms = 3000";
 
 /// All strings of a reply or message, separated by spaces. A null is `_`.
-fn flatten(value: &Value) -> String {
+pub(super) fn flatten(value: &Value) -> String {
     match value {
         Value::Array(items) => items.iter().map(flatten).collect::<Vec<_>>().join(" "),
         Value::Null => "_".to_owned(),

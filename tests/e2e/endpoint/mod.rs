@@ -15,6 +15,7 @@ mod planned;
 mod proxy;
 mod rejections;
 mod rounds;
+mod state;
 
 use anyhow::{Context, Result};
 use kvorum_testkit::client::connection::words;

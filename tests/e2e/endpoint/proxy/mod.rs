@@ -14,7 +14,7 @@ use kvorum_testkit::{Cluster, Connection, Proxy};
 use super::call;
 
 /// Holds commands through any stall of the machine.
-const HOLD: &str = "--failover-hold-ms=30000";
+pub(super) const HOLD: &str = "--failover-hold-ms=30000";
 
 /// Runs lines of the form `COMMAND => part of the reply`.
 async fn expect(connection: &mut Connection, script: &str) -> Result<()> {
@@ -54,7 +54,7 @@ async fn await_http(proxy: &Proxy, path: &str, status: u16, text: &str) -> Resul
 }
 
 /// The server that runs this client's administrative commands and carries its messages.
-async fn home_server(cluster: &Cluster, client: &mut Connection) -> Result<u16> {
+pub(super) async fn home_server(cluster: &Cluster, client: &mut Connection) -> Result<u16> {
     let reply = call(client, "CONFIG GET base-port").await?.to_string();
     cluster.numbers().find(|number| reply.contains(&cluster.base_port(*number).to_string())).context(reply)
 }
