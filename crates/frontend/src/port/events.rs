@@ -113,7 +113,9 @@ impl ServerContext {
 
     fn send_notifications(&self, effect: &Effect, id: Option<MessageId>) {
         for_each_notification(&self.settings, effect, |number, publication| {
-            let id = id.map(|id| MessageId { sequence: id.sequence + number, ..id });
+            // Unless a new leader resends them, the late notifications of the former one are no duplicates.
+            let is_ordered = self.channels.resends.is_on();
+            let id = id.map(|id| MessageId { sequence: id.sequence + number, is_ordered, ..id });
             self.send_event(&EndpointEvent::Notification(Publication { id, ..publication }));
         });
     }

@@ -3,7 +3,8 @@
 //! A *feed* carries the subscriptions of one user of one proxy. One server *hosts* its connection, and announces
 //! its counts to the others. When the proxy moves to another host, it raises the feed's *epoch*. The new host's
 //! counts then overwrite the old ones name by name, so a subscriber never counts twice or not at all. For the same
-//! reason, a feed still counts for a moment after its connection or its host has gone.
+//! reason, a feed still counts for a moment after its connection or its host has gone. A silent host may only be
+//! partitioned from this server, so messages are kept for its feeds even when they have stopped counting.
 
 use super::Kind;
 use super::counts::{ENTRY_BYTES, NAME_BYTES};
@@ -46,9 +47,7 @@ pub(crate) type FeedTopic = (FeedKey, Option<(Kind, Bytes)>);
 #[derive(Debug)]
 pub(super) struct FeedCounts {
     feeds: BTreeMap<u64, Feed>,
-    /// The sums over the feeds that count.
     pub(super) totals: [BTreeMap<Bytes, Total>; 3],
-    counted: usize,
     memory: Reservation,
     pub(super) limit: u64,
 }
@@ -56,7 +55,9 @@ pub(super) struct FeedCounts {
 /// The subscribers of one name at all proxies.
 #[derive(Debug, Default)]
 pub(super) struct Total {
+    /// Only those of the feeds that count.
     pub(super) subscribers: usize,
+    feeds: usize,
     /// The feeds that this server delivers to, and their part of the subscribers.
     pub(super) hosted: SmallVec<[(Arc<Client>, u32); 1]>,
 }
@@ -89,21 +90,21 @@ impl Feed {
 
     /// Adds a count of this feed to the totals, or subtracts it.
     fn tally(&self, totals: &mut [BTreeMap<Bytes, Total>; 3], name: &(Kind, Bytes), count: u32, adds: bool) {
-        if !self.is_counted {
-            return;
-        }
+        let subscribers = if self.is_counted { count as usize } else { 0 };
         let table = &mut totals[name.0 as usize];
         let total = table.entry(name.1.clone()).or_default();
         if adds {
-            total.subscribers += count as usize;
+            total.feeds += 1;
+            total.subscribers += subscribers;
             total.hosted.extend(self.receiver().map(|client| (Arc::clone(client), count)));
             return;
         }
-        total.subscribers -= count as usize;
+        total.feeds -= 1;
+        total.subscribers -= subscribers;
         if let Some(own) = self.receiver() {
             total.hosted.retain(|(client, _)| !Arc::ptr_eq(client, own));
         }
-        if total.subscribers == 0 {
+        if total.feeds == 0 {
             table.remove(&name.1);
         }
     }
@@ -115,16 +116,15 @@ fn name_bytes(name: &[u8]) -> u64 {
 
 impl FeedCounts {
     pub(super) fn new(memory: Reservation, limit: u64) -> FeedCounts {
-        FeedCounts { feeds: BTreeMap::new(), totals: Default::default(), counted: 0, memory, limit }
+        FeedCounts { feeds: BTreeMap::new(), totals: Default::default(), memory, limit }
     }
 
-    /// Whether no feed counts, so that none can resume.
     pub(super) fn is_empty(&self) -> bool {
-        self.counted == 0
+        self.feeds.is_empty()
     }
 
-    pub(super) fn is_counted(&self, id: u64) -> bool {
-        self.feeds.get(&id).is_some_and(|feed| feed.is_counted)
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.feeds.contains_key(&id)
     }
 
     /// Whether this server delivers to the connection.
@@ -207,9 +207,7 @@ impl FeedCounts {
         for (name, count) in &feed.names {
             feed.tally(&mut self.totals, name, *count, false);
         }
-        self.counted -= usize::from(feed.is_counted);
         change(feed);
-        self.counted += usize::from(feed.is_counted);
         for (name, count) in &feed.names {
             feed.tally(&mut self.totals, name, *count, true);
         }
@@ -240,6 +238,9 @@ impl FeedCounts {
             self.update(id, |feed| feed.is_counted = !feed.is_counted);
         }
         for (_, feed) in self.feeds.extract_if(.., |_, feed| feed.host.is_none() && !feed.is_counted) {
+            for (name, count) in &feed.names {
+                feed.tally(&mut self.totals, name, *count, false);
+            }
             let names: u64 = feed.names.keys().map(|(_, name)| name_bytes(name)).sum();
             self.memory.set(self.memory.bytes() - FEED_BYTES - names);
         }

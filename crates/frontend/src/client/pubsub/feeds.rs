@@ -30,10 +30,10 @@ impl Channels {
     /// `None` if a later connection has it or the memory is used up.
     pub(crate) fn open_feed(&self, key: FeedKey, client: &Arc<Client>) -> Option<bool> {
         let mut feeds = self.feeds.write();
-        let was_counted = feeds.is_counted(key.id);
+        let was_known = feeds.contains(key.id);
         let is_open = client.feed.get().is_none()
             && feeds.apply(Host::Here(Arc::clone(client)), key, FeedChange::Begin, b"");
-        is_open.then(|| client.feed.get_or_init(|| key)).map(|_| was_counted)
+        is_open.then(|| client.feed.get_or_init(|| key)).map(|_| was_known)
     }
 
     /// Sets the number of a feed's subscribers for a name. Returns the former one, or `None` if it does not fit.
@@ -73,7 +73,7 @@ impl Channels {
         let journal = self.journal.lock();
         self.feeds.write().apply(Host::Here(Arc::clone(client)), key, FeedChange::Complete, b"");
         self.announcements.record_feed((key, None));
-        let Some((cursor, was_counted)) = resumption else { return };
+        let Some((cursor, was_known)) = resumption else { return };
         let feeds = self.feeds.read();
         let is_wanted = |frame: &&Bytes| {
             let Some(frame) = Reply::decode_trusted(&mut Bytes::clone(frame)) else { return false };
@@ -84,7 +84,7 @@ impl Channels {
         let limit = feed_limit(settings);
         let is_replayed =
             journal.after(&cursor).filter(is_wanted).all(|frame| client.outbox.push(frame, limit));
-        if !(is_replayed && was_counted && journal.reaches_back_to(&cursor)) {
+        if !(is_replayed && was_known && journal.reaches_back_to(&cursor)) {
             self.gaps.record(Gap::NotRetained, false, []);
             send_gap(client, settings);
         }

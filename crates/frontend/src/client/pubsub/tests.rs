@@ -152,6 +152,8 @@ fn a_feed_counts_once_while_it_moves_and_not_long_after_it_has_closed() {
     follow(two, TWO, None, false);
     two.tick(pool);
     assert_eq!(counts(), [20, 1], "its host is down");
+    (0..20).for_each(|_| two.tick(pool));
+    assert_eq!((counts(), two.remote_listeners(b"kept")), ([0, 0], None), "it still gets notifications");
     let new = host_feed(two, 2, &[("kept", 20)]);
     assert_eq!(counts(), [20, 1]);
     two.start_feed(&new, None, settings);

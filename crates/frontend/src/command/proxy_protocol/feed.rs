@@ -27,7 +27,7 @@ pub(in crate::command) const FEED: Command = serve("kvorum|feed", -3, &in_order(
     .secret(|_, n| n > 2)
     .flags(FLAGS)
     .flags("for_subscribers")
-    .usage("OPEN token epoch | COUNT [kind count name ...] | START [cursor]")
+    .usage("step [arg [arg ...]]")
     .about("connection", "7.4.0", "Carries the subscriptions of a proxy's clients");
 pub(in crate::command) const PROPAGATION: Command = serve("kvorum|propagation", 2, &in_order(propagation))
     .flags(FLAGS)
@@ -40,7 +40,7 @@ const NOT_OPENED: Error =
 #[derive(Debug, Default)]
 pub(super) struct FeedConnection {
     /// The cluster has listened for the feed without interruption.
-    was_counted: bool,
+    was_known: bool,
     /// The version of the journal in the last reply.
     version: u64,
 }
@@ -59,7 +59,7 @@ fn feed(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             let id =
                 hashed(&[hashed(session.client.login().name()).to_be_bytes().as_slice(), token].concat());
             let opened = channels.open_feed(FeedKey { id, epoch: number(epoch)? }, &session.client);
-            session.proxy.feed.was_counted = opened.ok_or(NOT_OPENED)?;
+            session.proxy.feed.was_known = opened.ok_or(NOT_OPENED)?;
             out.ok();
             return DONE;
         }
@@ -69,7 +69,7 @@ fn feed(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             let resumption = encoded.first().map(|encoded| {
                 let mut cursor = Cursor::default();
                 cursor.advance(encoded);
-                (cursor, session.proxy.feed.was_counted)
+                (cursor, session.proxy.feed.was_known)
             });
             channels.start_feed(&session.client, resumption, &port.settings);
         }
