@@ -84,7 +84,7 @@ impl ServerContext {
             let mut next = (applied, propagation.queued);
             match before.remove(&group) {
                 Some((sequence, number)) if number <= propagation.acknowledged => {
-                    self.send_event(&EndpointEvent::Mark(notification_id(group, sequence)));
+                    self.send_event(&EndpointEvent::Mark(notification_id(group, sequence), propagation.down));
                 }
                 Some(unacknowledged) => next = unacknowledged,
                 None => {}
@@ -132,14 +132,14 @@ impl ServerContext {
 
     fn send_event(&self, event: &EndpointEvent) {
         // A leader holds nothing that its own mark could release.
-        if !matches!(event, EndpointEvent::Mark(_)) {
+        if !matches!(event, EndpointEvent::Mark(..)) {
             self.deliver_event(event);
         }
         let Some(sender) = self.events.sender.get() else { return };
         let listeners = match event {
             EndpointEvent::Notification(publication) => self.channels.remote_listeners(&publication.channel),
             EndpointEvent::Commands(_) => Some(self.channels.monitoring_servers()),
-            EndpointEvent::Mark(_) | EndpointEvent::Gap => None,
+            EndpointEvent::Mark(..) | EndpointEvent::Gap => None,
         };
         if listeners.as_ref().is_none_or(|listeners| !listeners.is_empty()) {
             sender.send(event.clone(), |server| listeners.as_ref().is_none_or(|it| it.contains(&server)));
@@ -153,10 +153,9 @@ impl ServerContext {
                 self.channels.notify_endpoint(publication, &self.settings, endpoint.port.number);
             }
             (EndpointEvent::Commands(lines), Some(endpoint)) => endpoint.port.notify_own_monitors(lines),
-            (EndpointEvent::Mark(id), _) => {
+            (EndpointEvent::Mark(id, down), _) => {
                 self.channels.advance(*id);
-                let down = self.peers.down();
-                self.events.held.lock().mark(id.publisher, id.sequence, down);
+                self.events.held.lock().mark(id.publisher, id.sequence, down.clone());
             }
             (EndpointEvent::Gap, _) => self.channels.record_gap(Gap::NotResent, &self.settings),
             (_, None) => {}

@@ -20,7 +20,7 @@ use kvorum_keyspace::{Args, Command, Error, Outcome};
 use kvorum_node::Publication;
 use kvorum_resp::client::Reply;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -104,7 +104,7 @@ impl ClusterUpstream {
                     if !follows_change && feed.has_member(client) {
                         flush().await;
                     }
-                    let all = names.is_empty().then(|| feed.names_of(client)).unwrap_or_default();
+                    let all = if names.is_empty() { feed.names_of(client) } else { BTreeSet::new() };
                     let named = names.iter().map(|name| (*kind, Bytes::copy_from_slice(name)));
                     feed.unsubscribe(client, all.into_iter().filter(|name| name.0 == *kind).chain(named));
                 }

@@ -48,8 +48,8 @@ pub enum EndpointEvent {
     Notification(Publication),
     /// Lines for MONITOR.
     Commands(Bytes),
-    /// Every server that is up has the notifications of a shard up to this one.
-    Mark(MessageId),
+    /// All servers but these have the notifications of a shard up to this one.
+    Mark(MessageId, Vec<ServerId>),
     /// The receiver has missed messages that nobody can resend.
     Gap,
 }
@@ -60,7 +60,10 @@ impl From<EndpointEvent> for rpc::Publication {
         match event {
             EndpointEvent::Notification(message) => rpc::Publication { is_event: true, ..message.into() },
             EndpointEvent::Commands(message) => rpc::Publication { message, ..empty },
-            EndpointEvent::Mark(id) => rpc::Publication { id: Some(id), is_mark: true, ..empty },
+            EndpointEvent::Mark(id, down) => {
+                let message = down.iter().flat_map(|server| server.0.to_be_bytes()).collect();
+                rpc::Publication { id: Some(id), message, is_mark: true, ..empty }
+            }
             EndpointEvent::Gap => rpc::Publication { is_gap: true, ..empty },
         }
     }
@@ -70,7 +73,10 @@ impl From<rpc::Publication> for EndpointEvent {
     fn from(event: rpc::Publication) -> EndpointEvent {
         match event.id {
             _ if event.is_gap => EndpointEvent::Gap,
-            Some(id) if event.is_mark => EndpointEvent::Mark(id),
+            Some(id) if event.is_mark => {
+                let down = event.message.as_chunks().0.iter().map(|id| ServerId(u64::from_be_bytes(*id)));
+                EndpointEvent::Mark(id, down.collect())
+            }
             _ if event.channel.is_empty() => EndpointEvent::Commands(event.message),
             _ => EndpointEvent::Notification(event.into()),
         }
@@ -78,13 +84,14 @@ impl From<rpc::Publication> for EndpointEvent {
 }
 
 /// How far the other servers have received this one's messages and events, which are numbered from 1.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Propagation {
     /// The last number.
     pub queued: u64,
-    /// Up to this number, none depends on this server any more. Servers that are down count only while they are
-    /// at least half, because this server may then be the partitioned one.
+    /// The other servers have all up to this number, except those that are `down`.
     pub acknowledged: u64,
+    /// Empty if at least half of the servers seem down, because this one may be partitioned.
+    pub down: Vec<ServerId>,
 }
 
 /// Sends events to other servers, in order with published messages. It does not keep the node alive.
@@ -207,7 +214,7 @@ impl Publisher {
         let awaited = outgoing.lanes.iter().filter(|(id, _)| !down.contains(id));
         let first = awaited.filter_map(|(_, lane)| lane.first_ticket()).min();
         let queued = outgoing.last_ticket;
-        Propagation { queued, acknowledged: first.map_or(queued, |ticket| ticket - 1) }
+        Propagation { queued, acknowledged: first.map_or(queued, |ticket| ticket - 1), down }
     }
 
     fn queue(self: &Arc<Self>, publication: rpc::Publication, wants: &dyn Fn(ServerId) -> bool) {

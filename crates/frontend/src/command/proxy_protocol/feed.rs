@@ -128,7 +128,7 @@ fn count(session: &Session, counts: Args<'_>, port: &Port) -> Result<Vec<usize>,
 
 fn propagation(Call { session, context, out, .. }: Call<'_>) -> Answer {
     check_attached(session, context.port)?;
-    let Propagation { queued, acknowledged } = context.node.ok_or(NO_CLUSTER)?.propagation();
+    let Propagation { queued, acknowledged, .. } = context.node.ok_or(NO_CLUSTER)?.propagation();
     out.array(2);
     out.int(queued.cast_signed());
     out.int(acknowledged.cast_signed());

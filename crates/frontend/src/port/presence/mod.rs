@@ -86,13 +86,6 @@ impl EndpointPeers {
         servers.filter(|id| *id != self.me() && self.is_alive(*id)).collect()
     }
 
-    /// The other servers that are not up.
-    pub(crate) fn down(&self) -> Vec<ServerId> {
-        let view = self.transport().and_then(|transport| transport.view());
-        let servers = view.iter().flat_map(|view| view.topology.servers.keys().copied());
-        servers.filter(|id| *id != self.me() && !self.is_alive(*id)).collect()
-    }
-
     /// Sends a request, and returns the header and the parts of the response.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
