@@ -22,7 +22,7 @@ const PACKET_BYTES: usize = 1024;
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// How long after its arrival a command may wait for a leader, if the client's library limits that.
     pub(super) fn library_hold(&self) -> Option<Duration> {
-        self.shared.port.role.is_endpoint().then(|| self.client.with_profile(hold_of)).flatten()
+        self.with_endpoint_profile(hold_of).flatten()
     }
 
     /// Adapts the first reply to a request or pipeline that began with a read of `read_bytes`. No part of the
@@ -41,8 +41,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && reply_len(replies) == Some(replies.len());
         if !is_only_request
             && RETRIED.iter().any(|code| replies.starts_with(code))
-            && self.shared.port.role.is_endpoint()
-            && self.client.with_profile(|profile| NO_PIPELINE_RETRY.applies_to(&profile.lib_name))
+            && self.with_endpoint_profile(|profile| NO_PIPELINE_RETRY.applies_to(&profile.lib_name))
+                == Some(true)
         {
             let start = self.out.mark() - replies.len();
             let adapted = [NO_RETRY, &replies[1..]].concat();

@@ -10,6 +10,7 @@ mod endpoint;
 mod proxy;
 
 use super::*;
+use crate::client::Profile;
 use crate::command::role::Role;
 use crate::executor::MonitorAudience;
 use crate::port::upstream::{MessageOrigin, RunContext};
@@ -151,6 +152,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// them, and INFO adds up the servers.
     pub(super) fn own_latency(&self, arrived: Instant) -> Option<Duration> {
         matches!(self.session.role, Role::Proxy(_)).then(|| clock::since(arrived))
+    }
+
+    /// Looks at the client's library, for an adaptation that only endpoints and proxies make.
+    pub(super) fn with_endpoint_profile<T>(&self, look: impl FnOnce(&Profile) -> T) -> Option<T> {
+        self.shared.port.role.is_endpoint().then(|| self.client.with_profile(look))
     }
 
     /// Sends a message of a script or transaction that has run.

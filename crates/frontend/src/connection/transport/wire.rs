@@ -165,8 +165,8 @@ impl<S: Socket> Wire<S> {
             .await;
             self.socket.shutdown().await?;
             let may_lag = self.client.meters.written_bytes.load(Ordering::Relaxed) > RECEIVE_BUFFER_BYTES;
-            let patience = if may_lag { GOODBYE_TIMEOUT } else { SILENT_GOODBYE_TIMEOUT };
-            let left = patience.saturating_sub(self.client.idle(clock::now()));
+            let timeout = if may_lag { GOODBYE_TIMEOUT } else { SILENT_GOODBYE_TIMEOUT };
+            let left = timeout.saturating_sub(self.client.idle(clock::now()));
             _ = tokio::time::timeout(left, poll_fn(|cx| self.poll_discard(cx))).await;
             if self.has_discarded {
                 poll_fn(|cx| self.poll_discard(cx)).await;
