@@ -15,7 +15,7 @@ use crate::client::ids::ClientIds;
 use crate::client::leak::Activity;
 use crate::client::monitor::Outbox;
 use crate::client::pubsub::Kind;
-use crate::client::pubsub::feed_counts::FeedKey;
+use crate::client::pubsub::feeds::FeedSlot;
 use crate::client::tracking::Tracked;
 use crate::stats::clock;
 use kvorum_config::OutputLimit;
@@ -23,8 +23,8 @@ use kvorum_resp::Protocol;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -58,7 +58,7 @@ pub(crate) struct Client {
     /// It is a connection from a proxy.
     pub(crate) is_internal: Flag,
     /// Set if it carries the subscriptions of a proxy's clients.
-    pub(crate) feed: OnceLock<FeedKey>,
+    pub(crate) feed: FeedSlot,
     /// The ID of the proxy's client whose command it runs; 0 for none.
     pub(crate) acts_for: AtomicU64,
     /// Its next replies wait until the other servers know its subscriptions.
@@ -224,7 +224,7 @@ impl Clients {
             is_endpoint: self.is_endpoint,
             awaits_admission: Flag::default(),
             is_internal: Flag::default(),
-            feed: OnceLock::new(),
+            feed: FeedSlot::default(),
             acts_for: AtomicU64::new(0),
             has_unannounced: Flag::default(),
             fd,
@@ -332,9 +332,14 @@ impl Client {
         if self.outbox.push(message, most) {
             self.notify();
         } else {
-            self.is_flooded.set(true);
-            self.kill();
+            self.flood();
         }
+    }
+
+    /// Disconnects a client for which a message does not fit.
+    pub(crate) fn flood(&self) {
+        self.is_flooded.set(true);
+        self.kill();
     }
 
     /// The selected database.

@@ -177,9 +177,13 @@ impl Account {
         }
     }
 
+    pub(super) fn has_spare(&self) -> bool {
+        !self.idle.lock().is_empty()
+    }
+
     /// Opens a spare connection in the background, which stays usable if the password is changed later.
     pub(super) fn keep_spare(self: &Arc<Self>) {
-        if !self.idle.lock().is_empty() {
+        if self.has_spare() {
             return;
         }
         let account = Arc::clone(self);

@@ -23,8 +23,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-/// The connection closes after this time without a subscriber.
+/// The feed ends after this time without a subscriber, or sooner if other commands may need its connection.
 const IDLE_TIME: Duration = Duration::from_secs(5);
+const IDLE_TIME_WITHOUT_SPARE: Duration = Duration::from_millis(500);
 /// A request ends after this many bytes, counting [`COUNT_BYTES`] for each name.
 const REQUEST_BYTES: usize = 256 << 10;
 const COUNT_BYTES: usize = 32;
@@ -136,6 +137,15 @@ impl Feed {
         (counts, state.unsent.is_empty().then_some(state.flushes))
     }
 
+    /// Disconnects the subscribers of these names.
+    fn disconnect<'a>(&self, counts: impl Iterator<Item = &'a (Name, usize)>) {
+        let state = self.state.lock();
+        let subscribers = counts.filter_map(|((kind, name), _)| state.tables[*kind as usize].get(name));
+        for client in subscribers.flat_map(BTreeMap::values) {
+            client.kill();
+        }
+    }
+
     fn fail(&self, error: UpstreamError) {
         self.progress.send_modify(|progress| {
             let since = progress.failure.take().map_or_else(Instant::now, |(since, _)| since);
@@ -222,7 +232,12 @@ impl FeedTask {
             self.start(&mut connection).await?;
             self.serve(&mut connection).await
         };
-        account.while_home_is(&address, serving).await
+        account.while_home_is(&address, serving).await?;
+        // After a change of its password, the user can open no other. The next task may be running by now.
+        if connection.step(&[b"KVORUM", b"FEED", b"CLOSE"]).await.is_ok_and(|reply| reply.bytes() == b"OK") {
+            account.put_back(connection);
+        }
+        Ok(())
     }
 
     async fn start(&mut self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
@@ -269,11 +284,12 @@ impl FeedTask {
 
     /// Whether the task ends, because the feed has been unused for long enough.
     fn stops(&mut self, flushes: u64) -> bool {
+        let idle_time = if self.account.has_spare() { IDLE_TIME } else { IDLE_TIME_WITHOUT_SPARE };
         let mut state = self.account.feed.state.lock();
         if !state.members.is_empty() || !state.unsent.is_empty() || state.flushes > flushes {
             self.last_used = Instant::now();
         }
-        state.is_running = self.last_used.elapsed() < IDLE_TIME;
+        state.is_running = self.last_used.elapsed() < idle_time;
         !state.is_running
     }
 
@@ -285,14 +301,19 @@ impl FeedTask {
             for ((kind, name), count) in &counts {
                 args.extend([(*kind as u8).to_string().into(), count.to_string().into(), name.clone()]);
             }
-            let reply = self.call(connection, &args).await?;
-            let rejected =
-                reply.element(2).elements().iter().filter_map(|it| counts.get(it.integer::<usize>()?));
-            for ((kind, name), _) in rejected {
-                let state = self.account.feed.state.lock();
-                let clients = state.tables[*kind as usize].get(name).into_iter().flat_map(BTreeMap::values);
-                clients.for_each(|client| client.kill());
+            let reply = self.call(connection, &args).await;
+            match &reply {
+                Ok(reply) => {
+                    let positions = reply.element(2).elements().iter().filter_map(Reply::integer::<usize>);
+                    self.account.feed.disconnect(positions.filter_map(|position| counts.get(position)));
+                }
+                // A name above the server's request limits would end every connection of the feed.
+                Err(_) => self
+                    .account
+                    .feed
+                    .disconnect(counts.iter().filter(|(name, _)| name.1.len() > REQUEST_BYTES)),
             }
+            reply?;
             if let Some(flushes) = flushes {
                 return Ok(flushes);
             }
@@ -320,12 +341,15 @@ impl FeedTask {
         let Account { feed, shared, .. } = &*self.account;
         let settings = &shared.port.settings;
         match frame.elements() {
-            [kind, Reply::String(channel), Reply::String(message), id] if self.cursor.admit(id.bytes()) => {
+            [kind, Reply::String(channel), text, id] if self.cursor.admit(id.bytes()) => {
                 let sharded = kind.bytes() == b"smessage";
-                let publication =
-                    Publication { channel: channel.clone(), message: message.clone(), sharded, id: None };
                 let state = feed.state.lock();
                 for (pattern, clients) in matching(&state.tables, channel, sharded) {
+                    let Reply::String(message) = text.clone() else {
+                        clients.values().for_each(|client| client.flood());
+                        continue;
+                    };
+                    let publication = Publication { channel: channel.clone(), message, sharded, id: None };
                     send(clients.values(), pattern, &publication, outbox_limit(settings));
                 }
             }

@@ -230,7 +230,7 @@ impl Publisher {
             let lane = outgoing.lanes.entry(to).or_insert_with(|| self.open_lane(to));
             let is_full = match lane.is_failing {
                 true => failing_bytes > room,
-                false => message.publication.is_event && lane.bytes > room,
+                false => message.publication.is_event && lane.bytes > room && lane.bytes > self.burst_limit(),
             };
             if !is_full || lane.bytes == 0 {
                 lane.push(message.clone());
@@ -246,6 +246,11 @@ impl Publisher {
 
     fn queue_limit(&self) -> usize {
         (self.local.memory_pool().data_limit() / QUEUE_PART).min(QUEUE_BYTES as u64) as usize
+    }
+
+    /// The limit for events while their server answers. One entry can cause a burst of them, and cannot wait.
+    fn burst_limit(&self) -> usize {
+        (self.local.memory_pool().limit(MemoryUse::Clients) / 4).min(QUEUE_BYTES as u64) as usize
     }
 
     fn record_lag(&self, outgoing: &mut Outgoing) {

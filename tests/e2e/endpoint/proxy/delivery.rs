@@ -8,7 +8,7 @@ use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Proxy, Shape, Value};
 
 use super::super::{call, standalone, start};
-use super::{HOLD, await_http, expect, expect_closed, home_server, next};
+use super::{HOLD, await_http, expect, expect_closed, home_server, log_in, next};
 
 const NOTIFY: &str = "notify-keyspace-events = 'Ex'";
 const EXPIRED: &str = "__keyevent@0__:expired";
@@ -204,8 +204,39 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     while endpoint.call(&["PUBLISH", "bulk", &text]).await? == Value::Integer(2) {
         assert_eq!(receive(&mut fast, 1).await?, [text.as_str()]);
     }
+    assert_eq!(receive(&mut fast, 1).await?, [text.as_str()]);
     while slow.receive_within(TIMEOUT).await.is_ok_and(|message| message.is_some()) {}
-    expect_closed(&mut slow).await
+    expect_closed(&mut slow).await?;
+
+    // A message that is too large for any subscriber costs only those of its channel.
+    let mut bystander = subscribe(proxy.connect().await?, "news").await?;
+    endpoint.call_within(TIMEOUT, &["PUBLISH", "bulk", &"x".repeat(65 << 20)]).await?;
+    expect_closed(&mut fast).await?;
+    // So does a name that is too long for the server.
+    expect(&mut endpoint, "CONFIG SET proto-max-bulk-len 1mb => OK").await?;
+    let mut greedy = proxy.connect().await?;
+    greedy.send(&["SUBSCRIBE", &"x".repeat(2 << 20)]).await?;
+    expect_closed(&mut greedy).await?;
+    expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
+    assert_eq!(receive(&mut bystander, 1).await?, ["again"]);
+    await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 0").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_without_a_valid_password_gets_the_connection_of_its_subscriptions_back() -> Result<()> {
+    let cluster = standalone(&[]).await?;
+    let mut admin = cluster.connect_endpoint(1).await?;
+    expect(&mut admin, "ACL SETUSER app on >old ~* &* +@all => OK").await?;
+    let proxy = Proxy::start(&cluster, &[HOLD]).await?;
+    let mut client = log_in(&proxy, "app old").await?;
+    expect(&mut client, "PUBSUB NUMPAT => 0\nACL SETUSER app >new <old => OK").await?;
+    for _ in 0..3 {
+        let script = "SUBSCRIBE news => (integer) 1
+                      UNSUBSCRIBE => (integer) 0
+                      PUBSUB NUMSUB news => (integer) 0";
+        expect(&mut client, script).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -76,6 +76,7 @@ struct Feed {
     /// Between `Begin` and `Complete`: the names that were not counted again.
     outdated: Option<BTreeSet<(Kind, Bytes)>>,
     names: BTreeMap<(Kind, Bytes), u32>,
+    age_ticks: u64,
     absent_ticks: u32,
     is_counted: bool,
 }
@@ -127,6 +128,11 @@ impl FeedCounts {
         self.feeds.contains_key(&id)
     }
 
+    /// For how many ticks this server has known a feed.
+    pub(super) fn age(&self, id: u64) -> u64 {
+        self.feeds.get(&id).map_or(0, |feed| feed.age_ticks)
+    }
+
     /// Whether this server delivers to the connection.
     pub(super) fn is_started(&self, client: &Client) -> bool {
         let feed = client.feed.get().and_then(|key| self.feeds.get(&key.id));
@@ -142,8 +148,15 @@ impl FeedCounts {
     pub(super) fn apply(&mut self, host: Host, key: FeedKey, change: FeedChange, name: &[u8]) -> bool {
         if change == FeedChange::Begin && !self.feeds.contains_key(&key.id) && self.reserve(FEED_BYTES) {
             let names = BTreeMap::new();
-            let feed =
-                Feed { epoch: 0, host: None, outdated: None, names, absent_ticks: 0, is_counted: false };
+            let feed = Feed {
+                epoch: 0,
+                host: None,
+                outdated: None,
+                names,
+                age_ticks: 0,
+                absent_ticks: 0,
+                is_counted: false,
+            };
             self.feeds.insert(key.id, feed);
         }
         let Some(feed) = self.feeds.get_mut(&key.id) else { return false };
@@ -229,6 +242,7 @@ impl FeedCounts {
                 Some(Host::Peer(peer)) => (!is_alive(peer), HOST_DOWN_TICKS),
                 Some(Host::Here(_)) => (false, 0),
             };
+            feed.age_ticks += 1;
             feed.absent_ticks = if is_absent { feed.absent_ticks.saturating_add(1) } else { 0 };
             if feed.is_counted != (feed.absent_ticks <= allowed) {
                 toggled.push(*id);

@@ -1,28 +1,52 @@
 //! Hosts the [feeds](super::feed_counts) of proxies: their counts, their messages, and the replay after a move.
 //!
 //! Contract: a feed gets each message once, however many of its names match, as a frame of four strings: `message`
-//! or `smessage`, the channel, the text and the ID. The frame `gap` says that messages are missing.
+//! or `smessage`, the channel, the text and the ID. The text is null if no subscriber could take it. The frame `gap` says that messages are missing.
 
 use super::feed_counts::{FeedChange, FeedCounts, FeedKey, Host};
 use super::gaps::Gap;
 use super::journal::BUFFER_BYTES;
 use super::order::{self, Cursor};
 use super::{Channels, Kind, matching, outbox_limit, subscription_bytes};
-use crate::client::Client;
+use crate::client::{Client, Flag};
 use bytes::Bytes;
 use kvorum_config::Settings;
 use kvorum_keyspace::Sink;
 use kvorum_node::Publication;
 use kvorum_resp::client::Reply;
 use kvorum_resp::{Protocol, RespSink};
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+/// The feed that a connection carries. Every turn of a connection asks for it.
+#[derive(Debug, Default)]
+pub(crate) struct FeedSlot {
+    is_set: Flag,
+    key: Mutex<Option<FeedKey>>,
+}
+
+impl FeedSlot {
+    pub(crate) fn get(&self) -> Option<FeedKey> {
+        self.is_set.is_on().then(|| *self.key.lock())?
+    }
+
+    fn set(&self, key: Option<FeedKey>) {
+        *self.key.lock() = key;
+        self.is_set.set(key.is_some());
+    }
+}
+
+/// The largest message that a feed carries.
+fn message_limit(settings: &Settings) -> usize {
+    outbox_limit(settings).max(BUFFER_BYTES as usize)
+}
+
 /// Bytes that may wait for a feed. A limit for single subscribers must not end the subscriptions of all, or
 /// prevent their replay.
 pub(crate) fn feed_limit(settings: &Settings) -> usize {
-    outbox_limit(settings).max(2 * BUFFER_BYTES as usize)
+    message_limit(settings).saturating_add(BUFFER_BYTES as usize)
 }
 
 impl Channels {
@@ -33,7 +57,7 @@ impl Channels {
         let was_known = feeds.contains(key.id);
         let is_open = client.feed.get().is_none()
             && feeds.apply(Host::Here(Arc::clone(client)), key, FeedChange::Begin, b"");
-        is_open.then(|| client.feed.get_or_init(|| key)).map(|_| was_known)
+        is_open.then(|| client.feed.set(Some(key))).map(|()| was_known)
     }
 
     /// Sets the number of a feed's subscribers for a name. Returns the former one, or `None` if it does not fit.
@@ -44,7 +68,7 @@ impl Channels {
         name: &[u8],
         count: u32,
     ) -> Option<u32> {
-        let key = *client.feed.get()?;
+        let key = client.feed.get()?;
         let entry = (kind, Bytes::copy_from_slice(name));
         let mut feeds = self.feeds.write();
         let before = feeds.count(key.id, &entry);
@@ -69,7 +93,7 @@ impl Channels {
         resumption: Option<(Cursor, bool)>,
         settings: &Settings,
     ) {
-        let Some(key) = client.feed.get().copied() else { return };
+        let Some(key) = client.feed.get() else { return };
         let journal = self.journal.lock();
         self.feeds.write().apply(Host::Here(Arc::clone(client)), key, FeedChange::Complete, b"");
         self.announcements.record_feed((key, None));
@@ -82,9 +106,10 @@ impl Channels {
             receivers.iter().any(|receiver| Arc::ptr_eq(receiver, client))
         };
         let limit = feed_limit(settings);
+        let age = feeds.age(key.id);
         let is_replayed =
-            journal.after(&cursor).filter(is_wanted).all(|frame| client.outbox.push(frame, limit));
-        if !(is_replayed && was_known && journal.reaches_back_to(&cursor)) {
+            journal.after(&cursor, age).filter(is_wanted).all(|frame| client.outbox.push(frame, limit));
+        if !(is_replayed && was_known && journal.reaches_back_to(&cursor, age)) {
             self.gaps.record(Gap::NotRetained, false, []);
             send_gap(client, settings);
         }
@@ -101,6 +126,7 @@ impl Channels {
 
     pub(super) fn close_feed(&self, key: FeedKey, client: &Arc<Client>) {
         self.feeds.write().apply(Host::Here(Arc::clone(client)), key, FeedChange::Closed, b"");
+        client.feed.set(None);
         self.announcements.record_feed((key, None));
     }
 
@@ -111,11 +137,13 @@ impl Channels {
             return None;
         }
         let Publication { channel, message, sharded, id } = publication;
-        let mut frame = RespSink::with_capacity(Protocol::Resp2, channel.len() + message.len() + 64);
+        let text = Some(&message[..]).filter(|text| text.len() <= message_limit(settings));
+        let bytes = channel.len() + text.map_or(0, <[u8]>::len) + 64;
+        let mut frame = RespSink::with_capacity(Protocol::Resp2, bytes);
         frame.array(4);
         frame.bulk(if *sharded { b"smessage" } else { b"message" });
         frame.bulk(channel);
-        frame.bulk(message);
+        frame.bulk_or_null(text);
         match id.filter(|id| id.is_ordered) {
             Some(id) => frame.bulk(&order::encode(id.publisher, id.sequence)),
             None => frame.bulk(b""),

@@ -54,8 +54,8 @@ pub(super) struct Journal {
 #[derive(Debug)]
 struct Source {
     last: u64,
-    /// The highest number that cannot be replayed.
-    dropped: Option<u64>,
+    /// The highest number that cannot be replayed, and the tick at which it arrived.
+    dropped: Option<(u64, u64)>,
     /// Messages may be missing before the next one.
     is_interrupted: bool,
     version: u64,
@@ -107,7 +107,7 @@ impl Journal {
         let new = Source { last: 0, dropped: None, is_interrupted: false, version: 0, tick: 0 };
         let source = self.active.entry(id.publisher).or_insert(new);
         if std::mem::take(&mut source.is_interrupted) {
-            source.dropped = id.sequence.checked_sub(1);
+            source.dropped = id.sequence.checked_sub(1).map(|before| (before, self.ticks));
         }
         source.last = id.sequence;
         source.version = self.version;
@@ -127,8 +127,12 @@ impl Journal {
 
     /// Records that the messages of a source cannot be replayed up to this one.
     pub(super) fn drop_up_to(&mut self, id: MessageId) {
+        self.drop_arrival(id, self.ticks);
+    }
+
+    fn drop_arrival(&mut self, id: MessageId, tick: u64) {
         if let Some(source) = self.active.get_mut(&id.publisher) {
-            source.dropped = source.dropped.max(Some(id.sequence));
+            source.dropped = source.dropped.max(Some((id.sequence, tick)));
         }
     }
 
@@ -145,7 +149,7 @@ impl Journal {
             .pop_front_if(|it| self.memory.bytes() > self.limit || it.tick + RETAINED_TICKS < self.ticks)
         {
             self.memory.set(self.memory.bytes() - ENTRY_BYTES - oldest.frame.len() as u64);
-            self.drop_up_to(oldest.id);
+            self.drop_arrival(oldest.id, oldest.tick);
         }
     }
 
@@ -166,15 +170,24 @@ impl Journal {
         changed.flat_map(|(publisher, source)| order::encode(*publisher, source.last)).collect()
     }
 
-    /// Whether all messages behind a cursor are retained.
-    pub(super) fn reaches_back_to(&self, cursor: &Cursor) -> bool {
-        self.active.iter().all(|(publisher, source)| source.dropped <= cursor.highest(*publisher))
+    /// Whether a feed of this age in ticks still needs a message. A former host that has restarted may not know a
+    /// source, whose messages from before the feed are not wanted.
+    fn is_due(&self, cursor: &Cursor, age: u64, publisher: u64, (sequence, tick): (u64, u64)) -> bool {
+        cursor.highest(publisher).map_or(tick + age >= self.ticks, |highest| sequence > highest)
     }
 
-    /// The frames of the retained messages behind a cursor.
-    pub(super) fn after<'a>(&'a self, cursor: &'a Cursor) -> impl Iterator<Item = &'a Bytes> {
-        let unseen = self.retained.iter().filter(|it| !cursor.covers(it.id.publisher, it.id.sequence));
-        unseen.map(|message| &message.frame)
+    /// Whether all messages behind the cursor of a feed of this age are retained.
+    pub(super) fn reaches_back_to(&self, cursor: &Cursor, age: u64) -> bool {
+        let mut dropped =
+            self.active.iter().filter_map(|(publisher, source)| Some((*publisher, source.dropped?)));
+        !dropped.any(|(publisher, last)| self.is_due(cursor, age, publisher, last))
+    }
+
+    /// The frames of the retained messages behind the cursor of a feed of this age.
+    pub(super) fn after<'a>(&'a self, cursor: &'a Cursor, age: u64) -> impl Iterator<Item = &'a Bytes> {
+        let is_due =
+            move |it: &&Retained| self.is_due(cursor, age, it.id.publisher, (it.id.sequence, it.tick));
+        self.retained.iter().filter(is_due).map(|message| &message.frame)
     }
 }
 
@@ -215,14 +228,18 @@ mod tests {
             cursors[sequence as usize + 1].advance(&journal.progress(&mut version));
         }
         assert_eq!(pool.used(MemoryUse::Clients), 300);
-        let reached: Vec<bool> = cursors.iter().map(|cursor| journal.reaches_back_to(cursor)).collect();
+        let reached: Vec<bool> = cursors.iter().map(|cursor| journal.reaches_back_to(cursor, 0)).collect();
         assert_eq!(reached, [false, false, true, true, true, true]);
-        assert!(journal.after(&cursors[3]).eq(["   3", "   4"]));
+        assert!(journal.after(&cursors[3], 0).eq(["   3", "   4"]));
+        journal.tick(BUFFER_BYTES);
+        assert!(!journal.reaches_back_to(&cursors[0], 1));
+        assert!(journal.reaches_back_to(&cursors[0], 0), "they are older than the feed");
+        assert_eq!([1, 0].map(|age| journal.after(&cursors[0], age).count()), [3, 0]);
 
         for _ in 0..=RETAINED_TICKS {
             journal.tick(BUFFER_BYTES);
         }
         assert_eq!(pool.used(MemoryUse::Clients), 0);
-        assert!(!journal.reaches_back_to(&cursors[4]) && journal.reaches_back_to(&cursors[5]));
+        assert!(!journal.reaches_back_to(&cursors[4], 0) && journal.reaches_back_to(&cursors[5], 0));
     }
 }

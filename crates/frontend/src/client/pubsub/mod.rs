@@ -148,7 +148,9 @@ impl Channels {
 
     /// Expires retained messages and absent feeds, and follows the memory limit. Called once per [`journal::TICK`].
     pub(crate) fn tick(&self, pool: &MemoryPool) {
-        self.journal.lock().tick(buffer_limit(pool));
+        // Held to the end, so that the ages of feeds agree with those of messages.
+        let mut journal = self.journal.lock();
+        journal.tick(buffer_limit(pool));
         let remote = self.remote.read();
         let mut feeds = self.feeds.write();
         feeds.limit = counts_limit(pool);
@@ -199,7 +201,7 @@ impl Channels {
     /// Ends all subscriptions of a client.
     pub(crate) fn leave(&self, client: &Arc<Client>) {
         if let Some(key) = client.feed.get() {
-            self.close_feed(*key, client);
+            self.close_feed(key, client);
         }
         for kind in Kind::ALL {
             if client.subscriptions(kind) > 0 {

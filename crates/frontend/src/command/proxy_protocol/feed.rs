@@ -4,6 +4,7 @@
 //! - `KVORUM FEED COUNT [kind count name ...]` sets the numbers of subscribers. Each name needs the permission to
 //!   subscribe to it.
 //! - `KVORUM FEED START [cursor]` removes the names that were not counted on this connection, and begins to deliver.
+//! - `KVORUM FEED CLOSE` ends the feed, so that the connection can carry other commands.
 //! - `KVORUM PROPAGATION` replies with the two numbers of a [`Propagation`].
 //!
 //! COUNT and START reply once the other servers have the counts, and after all earlier messages. The reply has the
@@ -64,6 +65,14 @@ fn feed(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             return DONE;
         }
         _ if session.client.feed.get().is_none() => return Err(Error::SYNTAX),
+        [b"CLOSE"] => {
+            channels.leave(&session.client);
+            session.proxy.feed = FeedConnection::default();
+            // Under the lock of deliveries, so that no frame follows.
+            channels.flush_feed(&session.client, &mut 0);
+            out.ok();
+            return DONE;
+        }
         [b"COUNT", counts @ ..] if counts.len().is_multiple_of(3) => rejected = count(session, counts, port)?,
         [b"START", encoded @ ..] if encoded.len() <= 1 => {
             let resumption = encoded.first().map(|encoded| {

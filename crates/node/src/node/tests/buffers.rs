@@ -107,6 +107,20 @@ async fn a_transaction_at_level_2_needs_room_for_its_real_size() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_burst_of_events_may_take_a_quarter_of_client_memory() {
+    let town = Town::new(Durability::QuorumFsync).await;
+    let node = town.node(1);
+    node.memory_pool().set_limits(PoolLimits { data: 4 * MIB, shared: 4 * MIB, ..PoolLimits::NONE });
+    let sender = node.exchange_events(drop);
+    for is_beyond in [false, true] {
+        for _ in 0..80 {
+            sender.send(crate::EndpointEvent::Commands(vec![0; 10_000].into()), |_| true);
+        }
+        assert_eq!(node.lost_publications() > 0, is_beyond);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn messages_for_unreachable_servers_stay_within_the_pool() {
     let town = Town::new(Durability::QuorumFsync).await;
     let pool = limit_pool(&town, 1, 4 * MIB);
