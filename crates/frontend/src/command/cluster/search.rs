@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use kvorum_cluster::{Feature, FeatureLevel, ShardId, needs_upgrade};
 use kvorum_keyspace::command::series::{self, MAX_REPLY_BYTES, Search, TOO_LARGE};
 use kvorum_keyspace::{ArgVec, Error, Sink};
-use kvorum_node::{Batch, ForwardError, ForwardedClient, Node};
+use kvorum_node::{Batch, ForwardError, ForwardedClient, Node, Reservation};
 use kvorum_resp::RespSink;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -20,6 +20,8 @@ const AT_A_TIME: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A larger result is encoded on another thread.
 const SMALL_BYTES: usize = 128 << 10;
+/// The parts are in memory as they arrived, decoded, and reduced by GROUPBY.
+const PART_COPIES: usize = 3;
 
 const MOVING: Error = Error::new("TRYAGAIN label queries are unavailable during slot migration");
 
@@ -33,6 +35,7 @@ struct Gathering {
     most_bytes: u64,
     /// No question is repeated after this time.
     deadline: Instant,
+    memory: Reservation,
 }
 
 pub(in crate::command) fn in_all_shards(Call { session, args, context, .. }: Call<'_>) -> Answer {
@@ -50,6 +53,7 @@ pub(in crate::command) fn in_all_shards(Call { session, args, context, .. }: Cal
         user: client.if_restricted(|user| user.forwarded()).unwrap_or_default(),
         most_bytes: MAX_REPLY_BYTES.min(reply_bytes / 4),
         deadline: Instant::now() + context.port.settings.failover_hold(),
+        memory: allowance.reservation(),
     };
     DeferredReply { is_busy: true, ..DeferredReply::new(gathering.reply(out)).before_next() }.answer()
 }
@@ -68,8 +72,11 @@ impl Gathering {
             self.pause(|| MOVING).await?;
             parts = self.parts().await?;
         }
-        let is_small = parts.iter().map(Bytes::len).sum::<usize>() <= SMALL_BYTES;
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        let is_small = bytes <= SMALL_BYTES;
         let encode = move || {
+            let mut memory = self.memory;
+            memory.set((PART_COPIES * bytes) as u64);
             let args: ArgVec<'_> = self.args.iter().map(Vec::as_slice).collect();
             Search::parse(&args, self.level)?.answer(&parts, &mut out)?;
             if out.is_cut() { Err(TOO_LARGE) } else { Ok(out) }
