@@ -13,7 +13,7 @@ use crate::client::pubsub::journal::TICK;
 use crate::client::pubsub::order::Cursor;
 use crate::client::pubsub::{Kind, matching, outbox_limit, send};
 use bytes::Bytes;
-use kvorum_node::Publication;
+use kvorum_node::{Publication, RESEND_TIME};
 use kvorum_resp::client::Reply;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,12 +137,15 @@ impl Feed {
         (counts, state.unsent.is_empty().then_some(state.flushes))
     }
 
-    /// Disconnects the subscribers of these names.
+    /// Disconnects the subscribers of these names. They leave at once, because they may be waiting for a flush.
     fn disconnect<'a>(&self, counts: impl Iterator<Item = &'a (Name, usize)>) {
         let state = self.state.lock();
         let subscribers = counts.filter_map(|((kind, name), _)| state.tables[*kind as usize].get(name));
-        for client in subscribers.flat_map(BTreeMap::values) {
+        let clients: Vec<Arc<Client>> = subscribers.flat_map(BTreeMap::values).cloned().collect();
+        drop(state);
+        for client in clients {
             client.kill();
+            self.leave(&client);
         }
     }
 
@@ -192,6 +195,7 @@ struct FeedTask {
     /// A server has delivered to this feed, so the next one has to continue at the cursor.
     has_started: bool,
     last_used: Instant,
+    last_served: Instant,
 }
 
 impl FeedTask {
@@ -203,6 +207,7 @@ impl FeedTask {
             cursor: Cursor::default(),
             has_started: false,
             last_used: Instant::now(),
+            last_served: Instant::now(),
         }
     }
 
@@ -218,8 +223,20 @@ impl FeedTask {
                 return account.feed.fail(error);
             }
             account.feed.fail(error);
+            self.report_outage();
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Counts a gap whenever the feed has been without a server for as long as any of them keeps messages.
+    fn report_outage(&mut self) {
+        if self.last_served.elapsed() < RESEND_TIME || self.account.feed.is_empty() {
+            return;
+        }
+        self.last_served = Instant::now();
+        let port = &self.account.shared.port;
+        let disconnects = port.settings.pubsub_disconnect_on_gap.get();
+        port.server.channels.gaps.record(Gap::NoServer, disconnects, &self.account.feed.members());
     }
 
     /// Serves the feed on one connection. Returns `Ok` once nobody needs it.
@@ -266,6 +283,7 @@ impl FeedTask {
         loop {
             let flushes = self.send_counts(connection).await?;
             feed.progress.send_replace(Progress { flushes, failure: None });
+            self.last_served = Instant::now();
             if self.stops(flushes) {
                 return Ok(());
             }

@@ -30,6 +30,12 @@ async fn receive(subscriber: &mut Connection, count: usize) -> Result<Vec<String
     Ok(texts)
 }
 
+/// A client above its output limit still gets what its socket takes.
+async fn read_until_closed(connection: &mut Connection) -> Result<()> {
+    while connection.receive_within(TIMEOUT).await.is_ok_and(|reply| reply.is_some()) {}
+    expect_closed(connection).await
+}
+
 /// A client that publishes consecutive numbers in every way, and lets keys expire.
 struct Publisher {
     name: &'static str,
@@ -184,6 +190,8 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     }
     let connections = call(&mut endpoint, "CLIENT LIST TYPE proxy").await?.text().context("no list")?;
     ensure!((1..=10).contains(&connections.lines().count()), "{connections}");
+    let feed = connections.lines().find(|line| line.contains(" sub=1 ")).context("no feed")?;
+    ensure!(feed.contains("flags=Pe ") || feed.contains("flags=Pbe "), "it must not be evicted: {feed}");
     subscribers.clear();
     wait::until("they have left", async || expect(&mut endpoint, "PUBSUB NUMSUB news => (integer) 0").await)
         .await?;
@@ -205,8 +213,7 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
         assert_eq!(receive(&mut fast, 1).await?, [text.as_str()]);
     }
     assert_eq!(receive(&mut fast, 1).await?, [text.as_str()]);
-    while slow.receive_within(TIMEOUT).await.is_ok_and(|message| message.is_some()) {}
-    expect_closed(&mut slow).await?;
+    read_until_closed(&mut slow).await?;
 
     // A message that is too large for any subscriber costs only those of its channel.
     let mut bystander = subscribe(proxy.connect().await?, "news").await?;
@@ -216,7 +223,7 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     expect(&mut endpoint, "CONFIG SET proto-max-bulk-len 1mb => OK").await?;
     let mut greedy = proxy.connect().await?;
     greedy.send(&["SUBSCRIBE", &"x".repeat(2 << 20)]).await?;
-    expect_closed(&mut greedy).await?;
+    read_until_closed(&mut greedy).await?;
     expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
     assert_eq!(receive(&mut bystander, 1).await?, ["again"]);
     await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 0").await

@@ -57,7 +57,11 @@ impl Channels {
         let was_known = feeds.contains(key.id);
         let is_open = client.feed.get().is_none()
             && feeds.apply(Host::Here(Arc::clone(client)), key, FeedChange::Begin, b"");
-        is_open.then(|| client.feed.set(Some(key))).map(|()| was_known)
+        is_open.then_some(())?;
+        client.feed.set(Some(key));
+        // It is the largest client only because it stands for many. Its names and its outbox have their own limits.
+        client.no_evict.set(true);
+        Some(was_known)
     }
 
     /// Sets the number of a feed's subscribers for a name. Returns the former one, or `None` if it does not fit.
@@ -127,6 +131,7 @@ impl Channels {
     pub(super) fn close_feed(&self, key: FeedKey, client: &Arc<Client>) {
         self.feeds.write().apply(Host::Here(Arc::clone(client)), key, FeedChange::Closed, b"");
         client.feed.set(None);
+        client.no_evict.set(false);
         self.announcements.record_feed((key, None));
     }
 

@@ -21,6 +21,8 @@ pub(crate) enum Gap {
     NotRetained,
     #[error("the proxy's server has reported them as missing")]
     Reported,
+    #[error("no server has accepted the proxy's subscriptions for a long time")]
+    NoServer,
     #[error("the subscription began below feature level 4, and has moved to another connection")]
     Unshared,
 }
