@@ -94,7 +94,11 @@ impl Proxy {
     /// See [`ProxyError`].
     pub fn start(config: ProxyConfig) -> Result<Proxy, ProxyError> {
         clock::process_start();
-        let shares = shares(&config.clients);
+        let shares = shares(&config.clients, false);
+        let connections = self::shares(&config.clients, true).connections;
+        if connections < config.clients.maxclients {
+            warn!(connections, "the open file limit allows fewer clients than maxclients");
+        }
         let pool = MemoryPool::new(PoolLimits { shared: shares.spare_bytes, ..PoolLimits::NONE });
         let server =
             LiveSettings::new(config.clients.clone(), None)?.context(Control::default(), pool.clone(), "");
@@ -204,8 +208,9 @@ impl Shared {
     }
 
     fn record_level(&self, status: &Status) {
-        if status.level.supports(Feature::ResentMessages) {
+        if status.level.supports(Feature::ResentMessages) && !self.resends.is_on() {
             self.resends.set(true);
+            self.port.server.allowance.set(shares(&self.port.settings.start, true));
         }
     }
 
@@ -219,24 +224,13 @@ impl Shared {
     }
 }
 
-/// The limits for clients. Each may need a second file, for its subscriptions or its AUTH.
-fn shares(config: &Config) -> Shares {
+/// The limits for clients. Each needs a second file during AUTH or MONITOR, and without feeds also as a subscriber.
+fn shares(config: &Config, has_feeds: bool) -> Shares {
     let files = kvorum_platform::process::open_file_limit().unwrap_or(u64::MAX);
     let memory = usable_memory_bytes();
     let client_bytes = config.maxmemory_clients.bytes(usable_memory_bytes);
-    let shares = Resources {
-        files,
-        peer_files: files / 2,
-        replicas: 0,
-        memory,
-        shared_bytes: memory / 2,
-        client_bytes,
-    }
-    .shares();
-    if shares.connections < config.maxclients {
-        warn!(connections = shares.connections, "the open file limit allows fewer clients than maxclients");
-    }
-    shares
+    let peer_files = if has_feeds { files / 4 } else { files / 2 };
+    Resources { files, peer_files, replicas: 0, memory, shared_bytes: memory / 2, client_bytes }.shares()
 }
 
 async fn enforce_limits(port: Arc<Port>, shares: Shares) {
