@@ -103,7 +103,7 @@ pub(super) const SUITES: &[Suite] = &[
         "endpoint",
         Concurrent,
         Gate,
-        130,
+        100,
         &[Redis, Redis8, Python],
         &[CLIENTS, REPLICATION, DATA, SERVER, PYTHON, "tests/e2e/reshard.rs tests/e2e/standalone.rs"],
     ),
