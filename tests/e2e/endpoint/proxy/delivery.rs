@@ -224,6 +224,12 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     let mut greedy = proxy.connect().await?;
     greedy.send(&["SUBSCRIBE", &"x".repeat(2 << 20)]).await?;
     read_until_closed(&mut greedy).await?;
+    // And so do names that would use up the server's memory for clients.
+    expect(&mut endpoint, "CONFIG SET maxmemory-clients 8mb => OK").await?;
+    let mut greedy = proxy.connect().await?;
+    let names = (0..17_000).map(|number| number.to_string());
+    greedy.send(&Vec::from_iter(["SUBSCRIBE".to_owned()].into_iter().chain(names))).await?;
+    expect_closed(&mut greedy).await?;
     expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
     assert_eq!(receive(&mut bystander, 1).await?, ["again"]);
     await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 0").await

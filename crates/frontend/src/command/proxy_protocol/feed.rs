@@ -23,6 +23,7 @@ use kvorum_keyspace::{Args, Command, Error, Sink};
 use kvorum_node::Propagation;
 use kvorum_resp::RespSink;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 pub(in crate::command) const FEED: Command = serve("kvorum|feed", -3, &in_order(feed))
     .secret(|_, n| n > 2)
@@ -112,6 +113,9 @@ fn feed(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
 /// Sets the counts, and returns the positions of the rejected names.
 fn count(session: &Session, counts: Args<'_>, port: &Port) -> Result<Vec<usize>, Error> {
     let client = &session.client;
+    // A feed is never evicted, so it must not use up `maxmemory-clients`.
+    let limit = port.server.allowance.reply_bytes(false) / 2;
+    let has_room = || (client.subscription_bytes.load(Ordering::Relaxed) as u64) < limit;
     let mut rejected = Vec::new();
     for (position, row) in counts.chunks_exact(3).enumerate() {
         let kind = *Kind::ALL.get(number::<usize>(row[0])?).ok_or(Error::SYNTAX)?;
@@ -121,7 +125,7 @@ fn count(session: &Session, counts: Args<'_>, port: &Port) -> Result<Vec<usize>,
         let args = [subscribe.name.as_bytes(), name];
         let is_admitted = count == 0
             || session.permit(subscribe, &args, Context::Request, port).is_ok()
-                && (client.is_subscribed(kind, name) || check_room(client, [name]).is_ok());
+                && (client.is_subscribed(kind, name) || check_room(client, [name]).is_ok() && has_room());
         match is_admitted.then(|| port.server.channels.count_for_feed(client, kind, name, count)).flatten() {
             None => rejected.push(position),
             Some(before) if before != count && port.is_monitored() => {
