@@ -53,6 +53,9 @@ const CHANGES: &[(u16, &str)] = &[
     (4, "Pub/sub messages and keyspace notifications survive the failure of a server."),
     (4, "The log archive works in immutable buckets."),
     (4, "Scripts sent with EVAL follow their slots when resharding."),
+    (4, "Large replies survive a failover, however many requests share a connection."),
+    (4, "The log omits the values that a script only reads and returns."),
+    (4, "INFO, SLOWLOG, ACL LOG and MONITOR show the clients of proxies."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

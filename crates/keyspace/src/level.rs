@@ -107,6 +107,12 @@ pub enum Feature {
     MigratedEvalScripts,
     /// The topology records the operator's choices of placement, and the rest is rebalanced automatically.
     AutomaticPlacement,
+    /// A batch ends before its replies exceed a limit, and the reply cache evicts from the user with the most bytes.
+    BoundedReplies,
+    /// The log refers to the values that a script returns, instead of copying them.
+    ReplyReferences,
+    /// Proxies tell servers the addresses and the counters of their clients.
+    ProxyClients,
 }
 
 impl Feature {
@@ -159,7 +165,10 @@ impl Feature {
             | Feature::ResentMessages
             | Feature::NumberedCursors
             | Feature::MigratedEvalScripts
-            | Feature::AutomaticPlacement => 4,
+            | Feature::AutomaticPlacement
+            | Feature::BoundedReplies
+            | Feature::ReplyReferences
+            | Feature::ProxyClients => 4,
         }
     }
 }
