@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use kvorum_testkit::client::http;
 use kvorum_testkit::cluster::dev::{Playground, kvorum};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
@@ -110,6 +111,24 @@ async fn a_plain_client_of_the_proxy_survives_the_first_server() -> Result<()> {
     for key in ["a", "b", "c"] {
         assert_eq!(client.call(&["INCR", key]).await?, Value::Integer(2));
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_proxy_is_logged_and_offered_by_the_console() -> Result<()> {
+    let place = Place::new()?;
+    let port = place.base() + 900;
+    let playground = place.start(&["--servers", "1", "--proxy-port", &port.to_string()])?;
+    let mut client = Connection::open(&format!("127.0.0.1:{port}")).await?;
+    client.call(&["RENAME", "a", "b"]).await?;
+    wait::blocking("the warning is printed", || {
+        playground.said().contains("rejected a command with CROSSSLOT")
+    })?;
+    assert!(!playground.said().contains("cannot reach the cluster"), "{}", playground.said());
+    let log = std::fs::read_to_string(place.dir.path().join("data/proxy.log"))?;
+    assert!(log.contains("connected to the cluster") && log.contains("CROSSSLOT"), "{log}");
+    let options = http::get(&format!("127.0.0.1:{}", place.base() + 99), "/console/connect").await?.body;
+    assert!(options.contains(&format!(r#""proxy":{{"host":"127.0.0.1","port":{port}}}"#)), "{options}");
     Ok(())
 }
 

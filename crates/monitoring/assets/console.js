@@ -119,15 +119,15 @@ async function askDetails() {
     h("thead", null, h("tr", null, heads.map(([text, kind]) => h(kind ? "th." + kind : "th", { scope: "col" }, text)))),
     h("tbody", null, lines.map(cells => h("tr", null, cells))))
   const named = ({ key, db }) => [key || "(empty name)", db > 0 && h("span.soft", null, ` database ${db}`)]
-  const who = (name, address) => [name || "(no name)", " ", h("span.soft", null, address)]
+  const who = (name, { address, proxy }) => [name || "(no name)", " ", h("span.soft", null, proxy ? `${address} via proxy ${proxy}` : address)]
   show("details",
     h("h2", null, "Slow commands ", h("small", null, "in the selected range, grouped by key pattern")),
     slow.length ? table([["command"], ["client"], ["count", "number"], ["max", "number"]], slow.slice(0, 10).map(entry => [
-      h("td", null, `${entry.command} ${entry.key}`), h("td", null, who(entry.client, entry.address)),
+      h("td", null, `${entry.command} ${entry.key}`), h("td", null, who(entry.client, entry)),
       h("td.number", null, count(entry.count)), h("td.number", null, millis(entry.worst_ms))])) : h("p.soft", null, "None."),
     h("h2", null, "Clients ", h("small", null, "by name and address")),
     clients.length ? table([["client"], ["connections", "number"], ["unused", "number"], ["commands/s", "number"]], clients.slice(0, 10).map(group => [
-      h("td", null, who(group.name, group.address), group.leaks && h("div.risk", null, "▲ connection leak")),
+      h("td", null, who(group.name, group), group.leaks && h("div.risk", null, "▲ connection leak")),
       h("td.number", null, count(group.connections)), h("td.number", null, count(group.unused)), h("td.number", null, few(group.commands_per_second))])) : h("p.soft", null, "None."),
     h("h2", null, "Hot keys ", h("small", null, "estimated from recent samples")),
     keys.hot.length ? table([["key"], ["accesses/s", "number"]], keys.hot.slice(0, 10).map(hot => [

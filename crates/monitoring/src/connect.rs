@@ -10,6 +10,8 @@ use serde::Serialize;
 #[derive(Serialize)]
 struct ConnectionOptions {
     mode: String,
+    /// The value of `announce-proxy`. An address that a proxy reports itself could lure clients and their passwords.
+    proxy: Option<HostPort>,
     /// This server's endpoint, if it can serve clients.
     endpoint: Option<HostPort>,
     /// One client port of each server that has a replica.
@@ -39,6 +41,12 @@ struct HostPort {
     port: u16,
 }
 
+impl HostPort {
+    fn of(address: &Address) -> HostPort {
+        HostPort { host: address.host().to_owned(), port: address.port() }
+    }
+}
+
 /// The options as JSON; `null` while the server has no cluster.
 pub(crate) fn json(node: &Node, status: &ServerStatus) -> String {
     let settings = status.settings();
@@ -60,6 +68,7 @@ pub(crate) fn json(node: &Node, status: &ServerStatus) -> String {
         });
         ConnectionOptions {
             mode: topology.mode.to_string(),
+            proxy: start.announce_proxy.0.as_ref().map(HostPort::of),
             endpoint: has_endpoint.then(|| endpoint(node, status)),
             seeds: seeds(topology),
             sentinels: if is_standalone { sentinels(node, topology, None) } else { Vec::new() },
@@ -79,7 +88,7 @@ fn endpoint(node: &Node, status: &ServerStatus) -> HostPort {
     let announced = settings.endpoint_announce.get().0;
     let address =
         announced.unwrap_or_else(|| Address::new(node.config().host.clone(), settings.start.endpoint_port));
-    HostPort { host: address.host().to_owned(), port: address.port() }
+    HostPort::of(&address)
 }
 
 fn seeds(topology: &Topology) -> Vec<HostPort> {

@@ -79,6 +79,8 @@ pub(crate) fn render(node: &Node, status: &ServerStatus, health: impl FnOnce(&mu
         sentinel(&port, node.events_told(), &mut out);
     }
     endpoint(status, &mut out);
+    let proxied = status.endpoint().map_or(0, |port| port.proxied_connections());
+    out.gauge("kvorum_proxied_clients", "Clients that proxies report to this server.", &[], proxied as f64);
     node.metrics(&mut out);
     imports(node, status, &mut out);
     let server = status.snapshot();

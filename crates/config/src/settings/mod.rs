@@ -273,6 +273,8 @@ settings! {
         http_bind: OwnBind = OwnBind::default();
         /// HTTP port to announce when ports are mapped; 0 uses `http-port` [default: 0]
         http_announce_port: u16 = 0;
+        /// `host:port` of a proxy, which the web console then offers for connection strings [default: ]
+        announce_proxy: EndpointAnnounce = EndpointAnnounce::default();
         /// Additional host names allowed for the web console, comma-separated [default: ]
         http_hosts: String = String::new();
         /// Port on which plain clients reach all shards, and that hides failovers; 0 disables it. Alias:

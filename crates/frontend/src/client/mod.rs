@@ -1,6 +1,7 @@
 //! The connections of one port, for CLIENT LIST, CLIENT KILL and the like.
 
 pub(crate) mod auth;
+pub(crate) mod claim;
 pub(crate) mod ids;
 pub(crate) mod leak;
 pub(crate) mod monitor;
@@ -11,6 +12,7 @@ pub(crate) mod tracking;
 pub(crate) mod watches;
 
 use crate::acl::{Login, User};
+use crate::client::claim::Claim;
 use crate::client::ids::ClientIds;
 use crate::client::leak::Activity;
 use crate::client::monitor::Outbox;
@@ -61,6 +63,8 @@ pub(crate) struct Client {
     pub(crate) feed: FeedSlot,
     /// The ID of the proxy's client whose command it runs; 0 for none.
     pub(crate) acts_for: AtomicU64,
+    /// Set while it runs a command for a client that its proxy has named.
+    claim: Mutex<Option<Box<Claim>>>,
     /// Its next replies wait until the other servers know its subscriptions.
     pub(crate) has_unannounced: Flag,
     /// The file descriptor of its socket, for comparison with the system's tools.
@@ -226,6 +230,7 @@ impl Clients {
             is_internal: Flag::default(),
             feed: FeedSlot::default(),
             acts_for: AtomicU64::new(0),
+            claim: Mutex::default(),
             has_unannounced: Flag::default(),
             fd,
             created: clock::now(),

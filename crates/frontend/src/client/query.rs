@@ -1,6 +1,6 @@
 //! CLIENT LIST, KILL and UNBLOCK as values, so that other servers and proxies can run them on their clients.
 
-use super::{Client, Unblock};
+use super::{Client, Unblock, ids};
 use crate::stats::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,8 @@ pub(crate) struct ClientFilter {
     pub(crate) user: Option<Vec<u8>>,
     pub(crate) ids: Option<BTreeSet<u64>>,
     pub(crate) kind: Option<ClientType>,
+    /// Only the clients of proxies. Servers before version 0.4 ignore this.
+    pub(crate) is_proxied: bool,
     pub(crate) min_age_s: u64,
     /// IDs that never match.
     pub(crate) except: Vec<u64>,
@@ -69,6 +71,7 @@ impl ClientFilter {
         };
         self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.kind.is_none_or(has_type)
+            && (!self.is_proxied || ids::of_proxy(client.id) == client.id)
             && clock::since(client.created).as_secs() >= self.min_age_s
             && self.addr.as_ref().is_none_or(|addr| addr == client.peer.to_string().as_bytes())
             && self.laddr.as_ref().is_none_or(|addr| addr == client.local.to_string().as_bytes())

@@ -117,7 +117,7 @@ pub(crate) async fn execute<S: Submission>(
             return Err(Failure::Paused { batch: std::mem::take(batch), until });
         }
         let audience = entrance.audience().filter(|audience| audience.listens(port));
-        let monitors = audience.map(|audience| (audience, caller.client().peer));
+        let monitors = audience.map(|audience| (audience, caller.client().shown_address()));
         Announcement { tracker: caller.tracker(), monitors }.make(port, batch.commands());
     }
     if !caller.is_audited() && may_be_audited(commands) {

@@ -1,6 +1,7 @@
 //! The client behind a batch: its user, its sink, and the form of its replies.
 
 use crate::acl::{DEFAULT, Login, User};
+use crate::client::claim::Claim;
 use crate::client::tracking::TrackingFeed;
 use crate::client::{Client, Clients};
 use crate::executor::{BatchCaller, BatchTimes, CommandRuns, Entrance, ReadTracker, account};
@@ -67,10 +68,17 @@ impl<'a> Origin<'a> {
         self.proxy.is_none() && self.request.is_local
     }
 
-    /// A proxy could claim any address, so its clients appear with the proxy's own.
-    fn address(&self) -> SocketAddr {
-        let claimed = || std::str::from_utf8(self.request.address).ok()?.parse().ok();
-        self.proxy.map(|proxy| proxy.peer).or_else(claimed).unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into())
+    /// The client's real address, and what a proxy claims about it. A server that passes on a command from a
+    /// proxy sends both addresses, with a space between them.
+    fn identity(&self) -> (SocketAddr, Option<Claim>) {
+        let BatchRequest { client, address, name, .. } = *self.request;
+        if let Some(proxy) = self.proxy {
+            return (proxy.peer, Claim::parse(client, address, name));
+        }
+        let mut addresses = address.split(|byte| *byte == b' ');
+        let real = addresses.next().and_then(|real| std::str::from_utf8(real).ok()?.parse().ok());
+        let claim = addresses.next().and_then(|claimed| Claim::parse(client, claimed, name));
+        (real.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()), claim)
     }
 
     /// An empty sink for this many replies.
@@ -132,7 +140,9 @@ impl BatchCaller for Origin<'_> {
     /// An unregistered client that stands for it in logs and server commands.
     fn client(&self) -> Arc<Client> {
         let local = SocketAddr::new(self.port.settings.start.bind, self.port.number);
-        let client = Clients::default().enter(self.address(), local, -1);
+        let (address, claim) = self.identity();
+        let client = Clients::default().enter(address, local, -1);
+        client.set_claim(claim);
         client.set_login(Login { user: self.user.clone(), proof: None });
         client.set_protocol(self.request.protocol);
         client.is_remote.set(!self.is_local());

@@ -220,7 +220,7 @@ impl Port {
 
     /// Counts a refused command and enters it into ACL LOG.
     pub(crate) fn record_denial(&self, denied: Denied, client: &Client) {
-        let client = client.describe(crate::stats::clock::now());
+        let client = client.describe_sender(crate::stats::clock::now());
         let reason = self.server.users.denials.record(denied, client, self.settings.acllog_max_len.get());
         self.stats.denials[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -239,7 +239,13 @@ impl Port {
         let event = if slow.command.flags.has(Flags::FAST) { FAST_COMMAND } else { COMMAND };
         self.latency.observe(event, slow.took, self.settings.latency_threshold());
         if self.settings.slowlog_slower_than().is_some_and(|least| slow.took >= least) {
-            self.slowlog.push(slow, client.peer, &client.name(), self.settings.slowlog_max_len());
+            let most = self.settings.slowlog_max_len();
+            match client.claim() {
+                Some(claim) => {
+                    self.slowlog.push(slow, claim.address, Some(client.peer.ip()), &claim.name, most)
+                }
+                None => self.slowlog.push(slow, client.peer, None, &client.name(), most),
+            }
         }
     }
 }

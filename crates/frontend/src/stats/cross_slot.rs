@@ -11,7 +11,9 @@ impl PortStats {
         if 10_u64.pow(count.ilog10()) == count {
             warn!(
                 command = command.name,
-                count, "rejected a command with CROSSSLOT; give its keys the same hash tag, such as {{app}}"
+                count,
+                "rejected a command with CROSSSLOT; give its keys the same hash tag, such as {{app}}, or use \
+                 standalone mode"
             );
         }
     }

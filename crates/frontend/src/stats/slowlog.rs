@@ -7,7 +7,7 @@ use crate::stats::clock::wall_time;
 use kvorum_keyspace::{Args, Command, Flags};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// Most arguments kept of a command.
@@ -70,6 +70,8 @@ pub struct SlowLogEntry {
     pub args: Vec<Vec<u8>>,
     /// Address of the client that sent it.
     pub peer: SocketAddr,
+    /// The real address of its proxy, which has claimed `peer`.
+    pub proxy: Option<IpAddr>,
     /// Name of that client.
     pub name: Vec<u8>,
 }
@@ -87,7 +89,14 @@ struct Entries {
 
 impl SlowLog {
     /// Adds a command, and removes the oldest entries if there are more than `most`.
-    pub(crate) fn push(&self, slow: SlowCommand, peer: SocketAddr, name: &[u8], most: usize) {
+    pub(crate) fn push(
+        &self,
+        slow: SlowCommand,
+        peer: SocketAddr,
+        proxy: Option<IpAddr>,
+        name: &[u8],
+        most: usize,
+    ) {
         if slow.command.transaction || slow.command.flags.has(Flags::SKIP_SLOWLOG) {
             return;
         }
@@ -103,6 +112,7 @@ impl SlowLog {
             took,
             args,
             peer,
+            proxy,
             name: name.to_vec(),
         };
         entries.list.push_front(entry);
@@ -181,7 +191,8 @@ mod tests {
         let log = SlowLog::default();
         let get = lookup(b"get").unwrap();
         let peer = "127.0.0.1:1".parse().unwrap();
-        let push = |most| log.push(SlowCommand::new(get, &[b"get", b"k"], Duration::ZERO), peer, b"me", most);
+        let push =
+            |most| log.push(SlowCommand::new(get, &[b"get", b"k"], Duration::ZERO), peer, None, b"me", most);
         (0..3).for_each(|_| push(2));
         assert_eq!(log.newest(9).iter().map(|entry| entry.id).collect::<Vec<_>>(), [2, 1]);
         assert_eq!(log.newest(1).len(), 1);

@@ -6,7 +6,7 @@ import { CLIENTS, PASSWORD_VARIABLE } from "./connect/snippets.js"
 
 /** @typedef {import("./connect/snippets.js").HostPort} HostPort */
 /**
- * @typedef {{ mode: string, endpoint: HostPort | null, seeds: HostPort[], sentinels: HostPort[], master_name: string,
+ * @typedef {{ mode: string, proxy: HostPort | null, endpoint: HostPort | null, seeds: HostPort[], sentinels: HostPort[], master_name: string,
  *   internal: { endpoint: HostPort | null, seeds: HostPort[], sentinels: HostPort[] } | null,
  *   failover_hold_ms: number, tls: boolean, needs_certificate: boolean, needs_password: boolean }} ConnectionOptions
  */
@@ -45,7 +45,11 @@ function routes({ mode, endpoint, seeds, sentinels }) {
 /** @param {ConnectionOptions} options */
 function panel(options) {
   const internal = options.internal ? routes({ ...options, ...options.internal }) : []
+  /** @type {(Route & { value: string })[]} */
+  const proxy = options.proxy ? [{ kind: "endpoint", value: "proxy", label: "Proxy", addresses: [options.proxy],
+    note: "One address for plain clients. Their connections survive the loss of any server." }] : []
   const available = [
+    ...proxy,
     ...routes(options).map(it => ({ ...it, value: it.kind })),
     ...internal.map(it => ({ ...it, value: `internal-${it.kind}`, label: `${it.label} (internal network)` })),
   ]
@@ -61,7 +65,7 @@ function panel(options) {
     }
     const notes = [
       note,
-      !options.endpoint && "Plain clients can follow failovers through an endpoint: set endpoint-port, or run kvorum proxy.",
+      !options.endpoint && !options.proxy && "Plain clients can follow failovers through an endpoint: set endpoint-port, or run kvorum proxy.",
       target.auth && `Passwords are never shown here. The code reads yours from ${PASSWORD_VARIABLE}.`,
       options.tls && "The client must trust the CA that issued the servers' certificates.",
       options.needs_certificate && "This cluster also requires a client certificate (mTLS).",

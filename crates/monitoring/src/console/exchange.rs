@@ -3,7 +3,7 @@
 use super::jobs::BackupStore;
 use super::sampling::keep;
 use super::{Console, millis, wall_ms};
-use crate::details::Details;
+use crate::details::{self, Details};
 use crate::events::journal::{Fact, Note};
 use crate::health::overview::{self, Report};
 use crate::history::Span;
@@ -226,9 +226,13 @@ impl Console {
         let servers = self.other_servers();
         let asking = servers.iter().map(|id| self.ask(*id, &request));
         let mut details = self.own_details(span);
-        for other in
-            futures::future::join_all(asking).await.into_iter().flatten().filter_map(|answer| answer.details)
-        {
+        let proxied = async {
+            // Each port can ask the whole cluster, and an endpoint that is not in use is not listed.
+            let Some(port) = self.status.all_ports().pop() else { return Details::default() };
+            details::of_proxies(port.clients_of_proxies().await)
+        };
+        let (answers, proxied) = tokio::join!(futures::future::join_all(asking), proxied);
+        for other in answers.into_iter().flatten().filter_map(|answer| answer.details).chain([proxied]) {
             details.add(other);
         }
         details.keys.restrict_to(user);

@@ -5,7 +5,7 @@
 pub(crate) mod keys;
 
 use crate::details::keys::Keys;
-use kvorum_frontend::{Activity, LEAST_LEAK, PortStatus, Suspect, lookup_command};
+use kvorum_frontend::{Activity, ClientSnapshot, LEAST_LEAK, PortStatus, Suspect, lookup_command};
 use kvorum_keyspace::Command;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,6 +43,9 @@ pub(crate) struct Slow {
     pub(crate) client: String,
     /// Address of the client, without its port.
     pub(crate) address: String,
+    /// The real address of the proxy that has claimed `address`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<IpAddr>,
     /// Number of commands.
     pub(crate) count: u64,
     /// Time that the slowest took, in milliseconds.
@@ -51,13 +54,16 @@ pub(crate) struct Slow {
     pub(crate) last_ms: u64,
 }
 
-/// Connections with the same client name and address.
+/// Connections with the same client name, address and proxy.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ClientGroup {
     /// Name of the client; empty when it has none.
     pub(crate) name: String,
     /// Its address, without the port.
     pub(crate) address: String,
+    /// The real address of the proxy that has claimed `address`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<IpAddr>,
     /// Number of connections.
     pub(crate) connections: u64,
     /// Connections that are [unused](Activity::Unused).
@@ -112,7 +118,7 @@ pub(crate) fn of_ports<'a>(ports: impl Iterator<Item = &'a PortStatus>, after_ms
     for port in ports {
         details.add(Details {
             slow: slow_commands(port, after_ms),
-            clients: groups(port),
+            clients: groups_of_port(port),
             unknown_commands: port.unknown_commands(),
             ..Details::default()
         });
@@ -129,8 +135,8 @@ impl Details {
         }
         for other in others.slow {
             let is_same = |known: &&mut Slow| {
-                (&known.command, pattern(&known.key), &known.client, &known.address)
-                    == (&other.command, pattern(&other.key), &other.client, &other.address)
+                (&known.command, pattern(&known.key), &known.client, &known.address, known.proxy)
+                    == (&other.command, pattern(&other.key), &other.client, &other.address, other.proxy)
             };
             match self.slow.iter_mut().find(is_same) {
                 Some(known) => known.add(other),
@@ -138,8 +144,9 @@ impl Details {
             }
         }
         for other in others.clients {
-            let is_same =
-                |known: &&mut ClientGroup| (&known.name, &known.address) == (&other.name, &other.address);
+            let is_same = |known: &&mut ClientGroup| {
+                (&known.name, &known.address, known.proxy) == (&other.name, &other.address, other.proxy)
+            };
             match self.clients.iter_mut().find(is_same) {
                 Some(known) => {
                     known.connections += other.connections;
@@ -152,8 +159,7 @@ impl Details {
         }
         self.slow.sort_by(|one, other| other.worst_ms.total_cmp(&one.worst_ms));
         self.slow.truncate(GROUPS);
-        self.clients.sort_by_key(|group| (!group.leaks, std::cmp::Reverse(group.connections)));
-        self.clients.truncate(GROUPS);
+        keep_largest(&mut self.clients);
     }
 }
 
@@ -177,6 +183,7 @@ pub(crate) fn slow_commands(port: &PortStatus, after_ms: u64) -> Vec<Slow> {
             key,
             client: shown(&entry.name),
             address: entry.peer.ip().to_canonical().to_string(),
+            proxy: entry.proxy.map(|proxy| proxy.to_canonical()),
             count: 1,
             worst_ms: entry.took.as_micros() as f64 / 1000.0,
             last_ms: entry.at_s * 1000,
@@ -185,25 +192,47 @@ pub(crate) fn slow_commands(port: &PortStatus, after_ms: u64) -> Vec<Slow> {
     slow.collect()
 }
 
-fn groups(port: &PortStatus) -> Vec<ClientGroup> {
-    let mut groups: BTreeMap<(Vec<u8>, IpAddr), (ClientGroup, Suspect)> = BTreeMap::new();
-    for client in port.clients() {
-        let (group, suspect) = groups.entry((client.name, client.peer.ip().to_canonical())).or_default();
+/// The clients of proxies, whose connection limits are unknown here.
+pub(crate) fn of_proxies(clients: Vec<ClientSnapshot>) -> Details {
+    let mut clients = groups(clients, |suspect| suspect.leaks(None, false));
+    // Adding details takes quadratic time.
+    keep_largest(&mut clients);
+    Details { clients, ..Details::default() }
+}
+
+fn keep_largest(groups: &mut Vec<ClientGroup>) {
+    groups.sort_by_key(|group| (!group.leaks, std::cmp::Reverse(group.connections)));
+    groups.truncate(GROUPS);
+}
+
+fn groups_of_port(port: &PortStatus) -> Vec<ClientGroup> {
+    groups(port.clients(), |suspect| suspect.leaks(Some(port.max_connections()), port.is_sentinel()))
+}
+
+fn groups(clients: Vec<ClientSnapshot>, leaks: impl Fn(Suspect) -> bool) -> Vec<ClientGroup> {
+    let mut groups: BTreeMap<_, (ClientGroup, Suspect)> = BTreeMap::new();
+    for client in clients {
+        let proxy = client.proxy.map(|proxy| proxy.to_canonical());
+        let (group, suspect) =
+            groups.entry((client.name, client.peer.ip().to_canonical(), proxy)).or_default();
         group.connections += 1;
         group.unused += u64::from(client.activity == Activity::Unused);
         group.commands_per_second += client.commands as f64 / client.age.as_secs_f64().max(1.0);
         suspect.add(client.activity, client.age);
     }
-    let groups = groups.into_iter().map(|((name, address), (group, suspect))| {
-        let leaks = suspect.leaks(Some(port.max_connections()), port.is_sentinel());
-        ClientGroup { name: shown(&name), address: address.to_string(), leaks, ..group }
+    let groups = groups.into_iter().map(|((name, address, proxy), (group, suspect))| ClientGroup {
+        name: shown(&name),
+        address: address.to_string(),
+        proxy,
+        leaks: leaks(suspect),
+        ..group
     });
     groups.collect()
 }
 
 /// Whether a client of this port seems to leak connections.
 pub(crate) fn has_leak(port: &PortStatus) -> bool {
-    port.connections() >= LEAST_LEAK && groups(port).iter().any(|group| group.leaks)
+    port.connections() >= LEAST_LEAK && groups_of_port(port).iter().any(|group| group.leaks)
 }
 
 #[cfg(test)]
@@ -243,6 +272,7 @@ mod tests {
             key: key.to_owned(),
             client: "web".to_owned(),
             address: "10.0.0.1".to_owned(),
+            proxy: None,
             count: 1,
             worst_ms,
             last_ms: worst_ms as u64,

@@ -14,7 +14,16 @@ fn news(at_ms: u64) -> News {
     News {
         samples: [1, 2].map(|server| (server, vec![sample.clone()])).into(),
         notes: [(1, vec![disk(at_ms - 1000, true), disk(at_ms, false)])].into(),
-        slow: vec![Slow { command, key, client, address, count: 1, worst_ms: 50.0, last_ms: at_ms }],
+        slow: vec![Slow {
+            command,
+            key,
+            client,
+            address,
+            proxy: None,
+            count: 1,
+            worst_ms: 50.0,
+            last_ms: at_ms,
+        }],
     }
 }
 

@@ -187,7 +187,7 @@ impl Sampler {
             totals.cache = shard
                 .and_then(|id| node.shard(id))
                 .map(|replica| cache.add_shard(&stats, &replica, slots_of(replica.id()), before.cache));
-            sample.clients += port.connections();
+            sample.clients += port.connections() + port.proxied_connections();
             add(&mut sample.times, &growth_of_all(&totals.times, &before.times));
             self.rates.extend(shard.map(|id| (id.0, commands as f64 * 1000.0 / step_ms as f64)));
             seen.insert(shard, totals);

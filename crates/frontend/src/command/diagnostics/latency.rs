@@ -1,11 +1,16 @@
 //! LATENCY: events that took longer than `latency-monitor-threshold`, and how long commands take.
 
 use crate::command::endpoint::leaders;
+use crate::command::endpoint::servers::{Broadcast, Ports};
 use crate::command::{Answer, Call, DONE, help, in_order, serve, table};
 use crate::port::PortContext;
 use crate::stats::clock::wall_time;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, WAL_SYNC};
+use kvorum_cluster::{Feature, FeatureLevel, Mode};
 use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_resp::client::Reply;
+use kvorum_resp::{Protocol, RespSink};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Container)
@@ -21,11 +26,15 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("latency", -
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("event")
             .about("server", "2.8.13", "Plots an event's latency spikes"),
-        serve("latency|histogram", -2, &in_order(histogram).on_standalone_leader())
-            .flags("admin noscript loading stale inspects")
-            .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-            .usage("[command [command ...]]")
-            .about("server", "7.0.0", "Returns command latency histograms"),
+        serve(
+            "latency|histogram",
+            -2,
+            &in_order(histogram).in_parts(Ports::EndpointAndLeaders, histogram_part, merged_histogram),
+        )
+        .flags("admin noscript loading stale inspects")
+        .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
+        .usage("[command [command ...]]")
+        .about("server", "7.0.0", "Returns command latency histograms"),
         serve("latency|history", 3, &in_order(history).at_endpoint(leaders::spike_history))
             .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
@@ -102,19 +111,60 @@ fn histogram(Call { args, context, out, .. }: Call<'_>) -> Answer {
         .collect();
     out.map(shown.len());
     for (name, distribution) in shown {
-        out.bulk(name.as_bytes());
-        out.map(2);
-        out.bulk(b"calls");
-        out.int(distribution.total().cast_signed());
-        out.bulk(b"histogram_usec");
-        let buckets = distribution.doubling_us();
-        out.map(buckets.len());
-        for (us, calls) in buckets {
-            out.int(us.cast_signed());
-            out.int(calls.cast_signed());
-        }
+        write_histogram(name.as_bytes(), distribution.total(), &distribution.doubling_us(), out);
     }
     DONE
+}
+
+/// `buckets` has upper bounds in microseconds, and cumulative counts.
+fn write_histogram(name: &[u8], calls: u64, buckets: &[(u64, u64)], out: &mut RespSink) {
+    out.bulk(name);
+    out.map(2);
+    out.bulk(b"calls");
+    out.int(calls.cast_signed());
+    out.bulk(b"histogram_usec");
+    out.map(buckets.len());
+    for (us, calls) in buckets {
+        out.int(us.cast_signed());
+        out.int(calls.cast_signed());
+    }
+}
+
+fn histogram_part(call: Call<'_>) -> Answer {
+    call.out.set_protocol(Protocol::Resp2);
+    histogram(call)
+}
+
+/// Adds the commands that endpoints and proxies answer themselves to those of the leader.
+fn merged_histogram(call: Call<'_>) -> Answer {
+    if call.context.mode() == Mode::Cluster || !call.context.level().supports(Feature::ProxyClients) {
+        return leaders::standalone_only(call);
+    }
+    Broadcast::new(&call).read(|replies, out| {
+        let mut commands: BTreeMap<Vec<u8>, BTreeMap<u64, u64>> = BTreeMap::new();
+        for reply in replies.into_iter().filter_map(|mut reply| Reply::decode_trusted(&mut reply)) {
+            for command in reply.elements().chunks_exact(2) {
+                let buckets = commands.entry(command[0].bytes().to_vec()).or_default();
+                let mut before = 0;
+                for bucket in command[1].element(3).elements().chunks_exact(2) {
+                    let calls: u64 = bucket[1].integer().unwrap_or(before);
+                    *buckets.entry(bucket[0].integer().unwrap_or(0)).or_default() +=
+                        calls.saturating_sub(before);
+                    before = calls;
+                }
+            }
+        }
+        out.map(commands.len());
+        for (name, buckets) in commands {
+            let mut total = 0;
+            let mut cumulative = Vec::new();
+            for (us, calls) in buckets {
+                total += calls;
+                cumulative.push((us, total));
+            }
+            write_histogram(&name, total, &cumulative, out);
+        }
+    })
 }
 
 /// The reply to LATENCY DOCTOR.

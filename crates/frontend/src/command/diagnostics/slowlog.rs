@@ -102,6 +102,7 @@ fn parse_entry(entry: &Reply) -> Option<SlowLogEntry> {
         took: std::time::Duration::from_micros(entry.element(2).integer()?),
         args: entry.element(3).elements().iter().map(|arg| arg.bytes().to_vec()).collect(),
         peer: entry.element(4).text().parse().ok()?,
+        proxy: None,
         name: entry.element(5).bytes().to_vec(),
     })
 }

@@ -185,13 +185,12 @@ impl Session {
     /// The client's identity and protocol, for a command that travels over a link.
     pub(crate) fn batch_options(&self) -> BatchOptions {
         let client = &self.client;
-        let caller = Caller {
-            id: client.id,
-            user: client.login().name().to_vec(),
-            address: client.peer.to_string(),
-            name: client.name(),
-            is_local: client.is_local(),
+        let (id, address, name) = match client.claim() {
+            Some(claim) => (claim.id, format!("{} {}", client.peer, claim.address), claim.name),
+            None => (client.id, client.peer.to_string(), client.name()),
         };
+        let user = client.login().name().to_vec();
+        let caller = Caller { id, user, address, name, is_local: client.is_local() };
         BatchOptions { caller: Arc::new(caller), protocol: client.protocol(), ..BatchOptions::default() }
     }
 
@@ -495,7 +494,7 @@ impl Session {
         if !self.role.log_in(users, client, user, password) {
             port.stats.denials[Reason::Auth as usize].fetch_add(1, Ordering::Relaxed);
             self.penalty +=
-                login::fail(users, (user, command), client.peer.ip(), client.describe(clock::now()));
+                login::fail(users, (user, command), client.peer.ip(), client.describe_sender(clock::now()));
             // The user may be in the backup, and clients do not retry after WRONGPASS.
             return Err(if port.server.is_restoring.is_on() { USERS_UNKNOWN } else { WRONG_PASSWORD });
         }

@@ -2,17 +2,20 @@
 
 use crate::client::Client;
 use crate::client::leak::Activity;
+use crate::client::query::{ClientAction, ClientFilter, ClientQuery};
 use crate::limits::memory::rejections::OomCause;
 use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
+use crate::port::presence::query_clients;
 use crate::port::state::PortState;
 use crate::port::{IMPORTER_NAME, Port};
 use crate::stats::histogram::Distribution;
 use crate::stats::keyspace::KeyspaceStats;
 use crate::stats::slowlog::SlowLogEntry;
 use crate::stats::{CommandStats, clock};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -50,6 +53,12 @@ impl PortStatus {
     /// The number of open connections.
     pub fn connections(&self) -> u64 {
         self.port.clients.len() as u64
+    }
+
+    /// The number of clients that proxies have reported to this port. Each client counts on one server.
+    pub fn proxied_connections(&self) -> u64 {
+        let clients = self.port.clients.all();
+        clients.iter().map(|client| client.meters.proxied_clients.load(Ordering::Relaxed) as u64).sum()
     }
 
     /// The connection limit, given `maxclients` and the limit on open files.
@@ -143,6 +152,7 @@ impl PortStatus {
         let snapshot = |client: Arc<Client>| ClientSnapshot {
             name: client.name(),
             peer: client.peer,
+            proxy: None,
             age: now.saturating_duration_since(client.created),
             activity: client.activity(now),
             commands: client.meters.commands.load(Ordering::Relaxed),
@@ -155,6 +165,15 @@ impl PortStatus {
             .filter(|client| !client.is_internal.is_on())
             .map(snapshot)
             .collect()
+    }
+
+    /// Asks all proxies of the cluster for their clients. A proxy that does not respond in time is left out.
+    pub fn clients_of_proxies(&self) -> BoxFuture<'_, Vec<ClientSnapshot>> {
+        let filter = ClientFilter { is_proxied: true, ..ClientFilter::default() };
+        Box::pin(async {
+            let lines = query_clients(&self.port.server, ClientQuery::new(ClientAction::List, filter)).await;
+            lines.values().filter_map(|line| ClientSnapshot::of_proxy(line)).collect()
+        })
     }
 }
 
@@ -216,6 +235,8 @@ pub struct ClientSnapshot {
     pub name: Vec<u8>,
     /// The client's address.
     pub peer: SocketAddr,
+    /// The real address of its proxy, which has claimed all other fields.
+    pub proxy: Option<IpAddr>,
     /// The time since it connected.
     pub age: Duration,
     /// Whether it is in use.
@@ -224,4 +245,21 @@ pub struct ClientSnapshot {
     pub commands: u64,
     /// Whether it has subscriptions.
     pub is_subscriber: bool,
+}
+
+impl ClientSnapshot {
+    /// Parses a line of CLIENT LIST. Returns `None` unless it describes a proxy's client.
+    fn of_proxy(line: &str) -> Option<ClientSnapshot> {
+        let fields: BTreeMap<&str, &str> =
+            line.split(' ').filter_map(|field| field.split_once('=')).collect();
+        Some(ClientSnapshot {
+            name: fields.get("name")?.as_bytes().to_vec(),
+            peer: fields.get("addr")?.parse().ok()?,
+            proxy: Some(fields.get("proxy")?.parse::<SocketAddr>().ok()?.ip()),
+            age: Duration::from_secs(fields.get("age")?.parse().ok()?),
+            activity: fields.get("activity")?.parse().ok()?,
+            commands: fields.get("tot-cmds")?.parse().ok()?,
+            is_subscriber: fields.get("flags")?.contains('P'),
+        })
+    }
 }

@@ -3,7 +3,7 @@
 //! Pure: lines of CLIENT LIST in, a report out.
 
 use kvorum_progress::bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -72,6 +72,8 @@ struct Connection {
     library: String,
     name: String,
     address: String,
+    /// The real address of the proxy that has claimed `address`.
+    proxy: Option<String>,
     age_s: u64,
     idle_s: u64,
     memory_bytes: u64,
@@ -102,6 +104,7 @@ impl Connection {
             name: text("name").to_owned(),
             // The port says nothing about who it is.
             address: text("addr").rsplit_once(':').map_or("", |(host, _)| host).to_owned(),
+            proxy: text("proxy").rsplit_once(':').map(|(host, _)| host.to_owned()),
             age_s: number("age")?,
             idle_s: number("idle")?,
             memory_bytes: number("tot-mem").unwrap_or(0),
@@ -207,6 +210,8 @@ struct Group {
     library: String,
     name: String,
     address: String,
+    /// The real addresses of the proxies that have claimed `address`.
+    proxies: BTreeSet<String>,
     connections: usize,
     /// Of them, those that nobody seems to use.
     abandoned: usize,
@@ -264,6 +269,7 @@ impl Group {
                 .iter()
                 .filter(|connection| connection.activity() == Activity::Unused)
                 .count(),
+            proxies: connections.iter().filter_map(|connection| connection.proxy.clone()).collect(),
             oldest_s: ages().max().unwrap_or(0),
             newest_s: ages().min().unwrap_or(0),
             idle_most_s: idle.last().copied().unwrap_or(0),
@@ -278,7 +284,15 @@ impl Group {
     }
 
     fn who(&self) -> String {
-        who(&self.name, &self.address, &self.library)
+        who(&self.name, &self.origin(), &self.library)
+    }
+
+    /// The address, and the proxies in between.
+    fn origin(&self) -> String {
+        if self.proxies.is_empty() {
+            return self.address.clone();
+        }
+        format!("{} via proxy {}", self.address, Vec::from_iter(self.proxies.iter().cloned()).join(", "))
     }
 }
 
@@ -349,7 +363,7 @@ impl Report {
                 group.commands_per_second.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.1}")),
                 shown(&group.library),
                 shown(&group.name),
-                shown(&group.address),
+                shown(&group.origin()),
             ]
         });
         let headings = [
@@ -556,6 +570,14 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
             "near maxclients: 905 of 1000 connections, 900 of them from 'job' at 10.0.0.3 (SE.Redis 2.6.122)"
         );
         assert_eq!(found.findings[2].text, "near maxclients-per-name: 'job' has 900 of 900 connections");
+    }
+
+    #[test]
+    fn a_claimed_address_stands_beside_that_of_its_proxy() {
+        let report = report(limits(10_000), &line(1, "web", 10, 1, 100).replace('\n', " proxy=10.0.7.7:5\n"));
+        assert!(report.text().contains("10.0.0.3 via proxy 10.0.7.7\n"), "{}", report.text());
+        let group = &serde_json::to_value(&report).unwrap()["groups"][0];
+        assert_eq!([&group["address"], &group["proxies"][0]], ["10.0.0.3", "10.0.7.7"]);
     }
 
     #[test]

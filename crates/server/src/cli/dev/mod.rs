@@ -164,7 +164,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
     tls.iter().try_for_each(TlsFolder::write)?;
     // Only this thread, because the servers watch the thread that starts them.
     let runtime = super::process::runtime()?;
-    runtime.block_on(play(&plan, &servers, &dir, proxy_port))
+    runtime.block_on(play(&plan, &mut servers, &dir, proxy_port))
 }
 
 /// Gives the servers the endpoint ports from `wished` on. Without a wish, they get those from `usual` on that are free.
@@ -196,9 +196,12 @@ fn say(text: impl AsRef<str>) {
     let _ = stdout.write_all(text.as_ref().as_bytes()).and_then(|()| stdout.flush());
 }
 
-async fn play(plan: &Plan, servers: &[PlannedServer], dir: &Path, proxy_port: ProxyPort) -> Result<()> {
+async fn play(plan: &Plan, servers: &mut [PlannedServer], dir: &Path, proxy_port: ProxyPort) -> Result<()> {
     let mut stop = StopSignals::new()?;
     let proxy = DevProxy::start(proxy_port, servers, dir)?;
+    for server in &mut *servers {
+        server.settings.extend(proxy.as_ref().map(DevProxy::server_flag));
+    }
     let mut children = Children::start(servers)?;
     let outcome = tokio::select! {
         Err(e) = watch(plan, servers, dir, proxy, &mut children) => Err(e),
@@ -474,6 +477,10 @@ fn how_to_connect(
         let _ = writeln!(text, "  proxy     {url} reaches all shards and survives the loss of any server");
     }
     if *mode == Mode::Cluster {
+        let _ = writeln!(
+            text,
+            "  keys      transactions and scripts need a common hash tag, such as {{app}}, or --mode standalone"
+        );
         let _ = writeln!(text, "  nodes     {cli} cluster nodes");
     }
     let _ = writeln!(
@@ -519,7 +526,8 @@ fn how_to_connect(
     let pids: Vec<String> = children.running().map(|(n, pid)| format!("server-{n} {pid}")).collect();
     let _ = writeln!(text, "  pids      {}", pids.join(", "));
     let _ = writeln!(text, "  data      {}", dir.display());
-    let _ = writeln!(text, "  logs      {}", dir.join("server-*").join("log").display());
+    let proxy_log = proxy_port.map(|_| format!(" {}", dir.join(proxy::LOG).display())).unwrap_or_default();
+    let _ = writeln!(text, "  logs      {}{proxy_log}", dir.join("server-*").join("log").display());
     let _ = writeln!(text, "  stop      Ctrl-C; the data is kept for the next start\n");
     Ok(text)
 }

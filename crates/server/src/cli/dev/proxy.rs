@@ -1,17 +1,28 @@
 //! The proxy of a playground. It runs inside `kvorum dev`, so its clients survive the death of any server.
+//!
+//! Its log goes to a file. Once it is ready, its warnings also go to standard error.
 
+use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kvorum_config::ProxyFlags;
 use kvorum_frontend::Proxy;
 use tokio::time::{Instant, sleep};
+use tracing::Level;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 use super::plan::PlannedServer;
 use super::tls::TlsFolder;
 use super::{POLL, REDIS_PORT, say};
 use crate::cli::proxy;
+use crate::cli::server::logging;
+
+/// The name of the log file in the directory of the playground.
+pub(super) const LOG: &str = "proxy.log";
 
 /// How long the proxy may take to find a cluster that is up.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,6 +39,8 @@ pub(super) enum ProxyPort {
 pub(super) struct DevProxy {
     proxy: Proxy,
     port: u16,
+    /// Off at first, because the proxy starts before its servers and warns that it cannot reach them.
+    prints_warnings: Arc<AtomicBool>,
 }
 
 impl DevProxy {
@@ -56,7 +69,21 @@ impl DevProxy {
         if let Some(tls) = TlsFolder::of(dir, false) {
             flags = tls.proxy_flags(flags);
         }
-        Ok(DevProxy { proxy: proxy::start(proxy::load(&flags)?)?, port })
+        let config = proxy::load(&flags)?;
+        let path = dir.join(LOG);
+        let file = File::options().create(true).append(true).open(&path);
+        let file = file.with_context(|| format!("opening {}", path.display()))?;
+        let prints_warnings = Arc::new(AtomicBool::new(false));
+        let is_on = Arc::clone(&prints_warnings);
+        let warnings =
+            std::io::stderr.with_max_level(Level::WARN).with_filter(move |_| is_on.load(Ordering::Relaxed));
+        logging::start_with(&config.clients, file.and(warnings), false)?;
+        Ok(DevProxy { proxy: proxy::start(config)?, port, prints_warnings })
+    }
+
+    /// The flag with which the console of a server offers this proxy.
+    pub(super) fn server_flag(&self) -> String {
+        format!("--announce-proxy={}:{}", PlannedServer::HOST, self.port)
     }
 
     /// The port, once the proxy serves clients. Otherwise it prints why it does not.
@@ -65,7 +92,10 @@ impl DevProxy {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             match status.unready().await.first() {
-                None => return Some(self.port),
+                None => {
+                    self.prints_warnings.store(true, Ordering::Relaxed);
+                    return Some(self.port);
+                }
                 Some(reason) if Instant::now() >= deadline => {
                     say(format!("kvorum: the proxy on port {} is not ready: {reason}\n", self.port));
                     return None;

@@ -1,4 +1,4 @@
-//! Writes the log lines of a server to standard error, as text or as JSON.
+//! Writes the log lines of a server or proxy, as text or as JSON.
 
 use std::fmt;
 use std::io::{IsTerminal, stderr};
@@ -6,6 +6,7 @@ use std::io::{IsTerminal, stderr};
 use anyhow::{Result, anyhow};
 use tokio::sync::watch;
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, Registry, reload};
@@ -17,14 +18,20 @@ pub(crate) struct Log(reload::Handle<EnvFilter, Registry>);
 
 /// Installs the log subscriber of this process, as `config` sets it.
 pub(crate) fn start(config: &Config) -> Result<Log> {
+    start_with(config, stderr, stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
+}
+
+/// Like [`start`], with another destination than standard error.
+pub(crate) fn start_with(
+    config: &Config,
+    writer: impl for<'w> MakeWriter<'w> + Send + Sync + 'static,
+    colored: bool,
+) -> Result<Log> {
     let (filter, handle) = reload::Layer::new(config.log_level.filter());
     // When standard error is closed, log lines are lost. Reporting that error on standard error, too, would panic.
-    let lines = tracing_subscriber::fmt::layer().with_writer(stderr).log_internal_errors(false);
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer).log_internal_errors(false);
     let lines = match config.log_format {
-        LogFormat::Human => {
-            let colored = stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-            lines.with_ansi(colored).with_target(false).compact().fmt_fields(OneLine).boxed()
-        }
+        LogFormat::Human => lines.with_ansi(colored).with_target(false).compact().fmt_fields(OneLine).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
     Registry::default()
