@@ -11,6 +11,7 @@ mod links;
 mod module_types;
 mod one_keyspace;
 mod one_redis;
+mod ordering;
 mod planned;
 mod proxy;
 mod rejections;

@@ -130,6 +130,7 @@ pub struct Rounds<S: Shards = Router> {
     /// No further command may join.
     is_closed: bool,
     has_started: bool,
+    signal_waits: u32,
 }
 
 /// The wait of a blocking command. It outlasts resubmissions, so they get only the remaining time.
@@ -155,6 +156,7 @@ impl<S: Shards> Rounds<S> {
             blocked: None,
             is_closed: false,
             has_started: false,
+            signal_waits: 0,
         }
     }
 
@@ -170,6 +172,7 @@ impl<S: Shards> Rounds<S> {
         self.queue.reroute(self.shards.routes());
         self.is_closed = false;
         self.has_started = false;
+        self.signal_waits = 0;
     }
 
     /// Whether a command may be pushed now. Always true for the first one.
@@ -257,13 +260,14 @@ impl<S: Shards> Rounds<S> {
             self.job = Some(RunningJob { flights: Arc::clone(&job.flights), result: job.run(kind).boxed() });
             return;
         }
-        self.queue.plan(&mut |ticket, batch| {
+        let postpones_signal = self.queue.plan(&mut |ticket, batch| {
             let pending = shards.send(ticket.shard, batch);
             if matches!(self.blocked, Some(Blocked::Cancelled { .. })) {
                 S::cancel(&pending);
             }
             self.flights.push((ticket, pending));
         });
+        self.signal_waits += u32::from(postpones_signal);
     }
 
     /// CLIENT UNBLOCK: ends the wait of a blocking command, unless it is served first.
@@ -281,6 +285,11 @@ impl<S: Shards> Rounds<S> {
         let is_held = |pending: &S::Pending| self.shards.is_held(pending);
         self.flights.iter().all(|(_, pending)| is_held(pending))
             && self.job.as_ref().map_or(!self.flights.is_empty(), |job| job.flights.all(is_held))
+    }
+
+    /// The number of rounds that a signal has waited for, and would not have with [`Order::Slot`].
+    pub fn signal_waits(&self) -> u32 {
+        self.signal_waits
     }
 
     /// Where the commands are sent.

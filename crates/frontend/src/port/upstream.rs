@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::client::pubsub::Kind;
+use crate::stats::notices::Notice;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_keyspace::{Args, Command, Error, Outcome};
@@ -19,8 +20,8 @@ pub(crate) trait Upstream: Send + Sync {
     /// Reports a request that the client's rules deny to a server's ACL LOG, and refreshes those rules.
     fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()>;
 
-    /// Tells a server, in the background, about a client whose SELECT was rejected.
-    fn report_select(&self, client: &Arc<Client>, description: &[u8]);
+    /// Tells a server, in the background, about a client that needs attention.
+    fn report(&self, client: &Arc<Client>, notice: Notice, description: &[u8]);
 
     /// Runs a server command as the client's user once it is polled, and returns the encoded reply.
     fn run(

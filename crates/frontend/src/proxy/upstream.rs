@@ -12,6 +12,7 @@ use crate::executor::is_audited;
 use crate::port::routers::Routers;
 use crate::port::upstream::{ListenChange, MessageOrigin, RunContext, Upstream};
 use crate::route::UNKNOWN;
+use crate::stats::notices::Notice;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use kvorum_cluster::Mode;
@@ -158,8 +159,8 @@ impl Upstream for ClusterUpstream {
         Box::pin(async move { _ = self.shared.forward(client, &check_request(context, args), true).await })
     }
 
-    fn report_select(&self, client: &Arc<Client>, description: &[u8]) {
-        let request = [&b"KVORUM"[..], b"REJECTED-SELECT", description].map(<[u8]>::to_vec);
+    fn report(&self, client: &Arc<Client>, notice: Notice, description: &[u8]) {
+        let request = [&b"KVORUM"[..], notice.subcommand(), description].map(<[u8]>::to_vec);
         let shared = Arc::clone(&self.shared);
         let client = Arc::clone(client);
         // Servers before version 0.4 reject the request, and only the proxy's log has the client.

@@ -14,7 +14,7 @@ use crate::port::events::EndpointEvents;
 use crate::port::server::shutdown::Control;
 use crate::port::server::tls::{ClientTls, TlsStatus};
 use crate::port::{ClusterConfig, ServerContext};
-use crate::stats::rejected_select::RejectedSelects;
+use crate::stats::notices::Notices;
 use kvorum_config::{Config, ConfigError, LogLevel, Reloaded, Settings};
 use kvorum_node::{MemoryPool, Node};
 use kvorum_tls::PeerTls;
@@ -84,7 +84,7 @@ impl LiveSettings {
     /// The context of a server that follows these settings.
     pub(crate) fn context(&self, control: Control, pool: MemoryPool, commit: &str) -> Arc<ServerContext> {
         Arc::new(ServerContext {
-            rejected_selects: RejectedSelects::default(),
+            notices: Notices::default(),
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,
             is_restoring: Flag::default(),

@@ -11,7 +11,7 @@ pub(crate) mod histogram;
 pub(crate) mod info_cache;
 pub(crate) mod keyspace;
 pub(crate) mod latency;
-pub(crate) mod rejected_select;
+pub(crate) mod notices;
 pub(crate) mod slowlog;
 mod unknown;
 

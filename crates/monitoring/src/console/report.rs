@@ -76,6 +76,7 @@ impl Console {
             rejected_ms: rejected.collect(),
             rejections: own.rejections.clone(),
             rejected_select: self.status.rejected_select(),
+            slow_ordering: self.status.slow_ordering(),
             has_slow_disk: machine::has_slow_disk(&own.samples),
             disk_full: self.node.is_disk_full(),
             cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),

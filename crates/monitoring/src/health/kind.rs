@@ -71,6 +71,8 @@ kinds! {
     ConnectionLeak = "connection-leak",
     /// An endpoint or proxy rejected a SELECT in the last ten minutes.
     SelectRejected = "select-rejected",
+    /// A client's signals cost many round trips in the last ten minutes.
+    SlowOrdering = "slow-ordering",
     /// A limit refused connections in the last ten seconds.
     ConnectionsRefused = "connections-refused",
     /// A buffer limit disconnected clients in the last ten seconds.

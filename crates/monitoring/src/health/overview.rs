@@ -47,6 +47,8 @@ pub(crate) struct Report {
     pub(crate) rejections: Vec<ClientRejection>,
     /// A client whose SELECT was rejected lately.
     pub(crate) rejected_select: Option<String>,
+    /// A client whose signals cost many round trips lately.
+    pub(crate) slow_ordering: Option<String>,
     /// See [`has_slow_disk`](super::machine::has_slow_disk).
     pub(crate) has_slow_disk: bool,
     /// Whether its disk is full.
@@ -240,6 +242,9 @@ pub struct ServerRow {
     /// See [`Report::rejected_select`].
     #[serde(skip)]
     pub(crate) rejected_select: Option<String>,
+    /// See [`Report::slow_ordering`].
+    #[serde(skip)]
+    pub(crate) slow_ordering: Option<String>,
     /// See [`Report::has_slow_disk`].
     #[serde(skip)]
     pub(crate) has_slow_disk: bool,
@@ -428,6 +433,7 @@ pub(crate) fn join(
                 rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
                 rejections: report.map(|report| report.rejections.clone()).unwrap_or_default(),
                 rejected_select: report.and_then(|report| report.rejected_select.clone()),
+                slow_ordering: report.and_then(|report| report.slow_ordering.clone()),
                 has_slow_disk: report.is_some_and(|report| report.has_slow_disk),
                 clock_skew_ms: 0,
                 disk_full: report.is_some_and(|report| report.disk_full),

@@ -113,6 +113,7 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(super::trust::problem(scene.servers));
     found.extend(down(scene, &lost_zones));
     found.extend(scene.servers.iter().find_map(rejected_select));
+    found.extend(scene.servers.iter().find_map(slow_ordering));
     found.extend(super::machine::problems(scene.servers, scene.shards));
     found.extend(servers(scene));
     found.extend(scene.servers.iter().filter_map(connections));
@@ -158,6 +159,18 @@ fn rejected_select(server: &ServerRow) -> Option<Found> {
                 endpoint-strict-select rejects all data commands of such clients.";
     let title = "A client's SELECT was rejected".to_owned();
     Some(found(ProblemKind::SelectRejected, Level::Advice, title, None, means, vec![remedy(text, None)]))
+}
+
+fn slow_ordering(server: &ServerRow) -> Option<Found> {
+    let means = format!(
+        "The client ({}) pipelines commands such as RPUSH and ZADD, and each waits for earlier commands on other \
+         shards. This delays all requests on its connection.",
+        server.slow_ordering.as_ref()?
+    );
+    let text = "Set endpoint-order to slot on the servers, and start proxies with --endpoint-order slot. This is \
+                safe if applications await a write before they announce it under another key.";
+    let title = "Ordering across shards slows a client down".to_owned();
+    Some(found(ProblemKind::SlowOrdering, Level::Advice, title, None, means, vec![remedy(text, None)]))
 }
 
 /// A problem, and when it began, if that is known.

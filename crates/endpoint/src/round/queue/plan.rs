@@ -39,7 +39,8 @@ impl Unanswered {
 
 impl Queue {
     /// Calls `send` with each batch of the next round. The first waiting part is sent, or gets a reply.
-    pub(in crate::round) fn plan(&mut self, send: &mut impl FnMut(Ticket, ShardBatch)) {
+    /// Returns whether O2 postpones a signal of [`Order::Signals`], which then needs another round.
+    pub(in crate::round) fn plan(&mut self, send: &mut impl FnMut(Ticket, ShardBatch)) -> bool {
         if let Some(shard) = self.sole_shard.take() {
             let mut batch =
                 std::mem::replace(&mut self.commands, ShardBatch::new(self.options.batch.clone()));
@@ -47,16 +48,20 @@ impl Queue {
                 part.state = State::Sent;
                 batch.options.checks_scripts |= part.checks_script;
             }
-            return send(Ticket { shard, parts: None }, batch);
+            send(Ticket { shard, parts: None }, batch);
+            return false;
         }
-        for Draft { shard, batch, parts, .. } in self.draft_batches() {
+        let (drafts, postpones_signal) = self.draft_batches();
+        for Draft { shard, batch, parts, .. } in drafts {
             self.request_bytes += batch.size_bytes();
             send(Ticket { shard, parts: Some(parts) }, batch);
         }
+        postpones_signal
     }
 
-    fn draft_batches(&mut self) -> Vec<Draft> {
+    fn draft_batches(&mut self) -> (Vec<Draft>, bool) {
         let mut drafts: Vec<Draft> = Vec::new();
+        let mut postpones_signal = false;
         let mut postponed_slots = [0u64; SLOTS as usize / 64];
         let mut so_far = Unanswered::None;
         // The parts of a split command are not ordered among themselves.
@@ -84,10 +89,10 @@ impl Queue {
             let slot = self.commands.get(index).slot.map_or(0, Slot::index);
             let is_signal = is_strict || self.options.order == Order::Signals && part.is_signal;
             let position = drafts.iter().position(|draft| draft.shard == shard);
-            if postponed_slots[slot / 64] & 1 << (slot % 64) != 0
-                || is_signal && !before_request.are_in_batch_of(shard)
-                || position.is_some_and(|position| drafts[position].is_closed)
-            {
+            let must_wait = postponed_slots[slot / 64] & 1 << (slot % 64) != 0
+                || position.is_some_and(|position| drafts[position].is_closed);
+            if must_wait || is_signal && !before_request.are_in_batch_of(shard) {
+                postpones_signal |= !must_wait && !is_strict;
                 postponed_slots[slot / 64] |= 1 << (slot % 64);
                 so_far = Unanswered::Scattered;
                 continue;
@@ -104,7 +109,7 @@ impl Queue {
             });
             self.add_to(&mut drafts[position], index);
         }
-        drafts
+        (drafts, postpones_signal)
     }
 
     /// The shard for a part, or its reply if it cannot run there.

@@ -23,6 +23,7 @@ use crate::port::upstream::RunContext;
 use crate::port::{Port, PortContext};
 use crate::route::addressing::Addressing;
 use crate::stats::clock;
+use crate::stats::notices::Notice;
 use kvorum_cluster::{Mode, StoredUser};
 use kvorum_endpoint::ClusterView;
 use kvorum_keyspace::{Args, Command, Error, Sink};
@@ -62,6 +63,12 @@ pub(in crate::command) const REJECTED_SELECT: Command =
         "connection",
         "7.4.0",
         "Reports a proxy's client whose SELECT was rejected",
+    );
+pub(in crate::command) const SLOW_ORDERING: Command =
+    serve("kvorum|slow-ordering", 3, &in_order(slow_ordering)).flags(FLAGS).usage("client").about(
+        "connection",
+        "7.4.0",
+        "Reports a proxy's client whose signals cost many round trips",
     );
 
 const NEEDS_SERVER: Error =
@@ -263,10 +270,18 @@ fn check(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn rejected_select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+fn rejected_select(call: Call<'_>) -> Answer {
+    record_notice(call, Notice::RejectedSelect)
+}
+
+fn slow_ordering(call: Call<'_>) -> Answer {
+    record_notice(call, Notice::SlowOrdering)
+}
+
+fn record_notice(Call { session, args, context, out, .. }: Call<'_>, notice: Notice) -> Answer {
     check_attached(session, context.port)?;
     let proxy = format!("proxy={} ", session.client.peer.ip());
-    context.port.server.rejected_selects.record(&[proxy.as_bytes(), args[2]].concat());
+    context.port.server.notices.record(notice, &[proxy.as_bytes(), args[2]].concat());
     out.ok();
     DONE
 }

@@ -5,6 +5,7 @@
 //! that is scattered over the handlers is easily wrong for a role that its author did not think of.
 
 mod affinity;
+mod notices;
 mod promotion;
 pub(super) mod proxy;
 mod select;

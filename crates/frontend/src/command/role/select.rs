@@ -3,6 +3,7 @@
 use super::Role;
 use crate::command::session::Session;
 use crate::port::Port;
+use crate::stats::notices::Notice;
 use kvorum_keyspace::command::integer;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome};
 
@@ -15,22 +16,14 @@ impl Session {
     /// A SELECT has failed. A data port ignores that, as Redis does.
     #[cold]
     pub(crate) fn reject_select(&mut self, args: Args<'_>, port: &Port) {
-        let client = &self.client;
         if matches!(self.role, Role::DataPort(_))
-            || args.get(1).and_then(|db| integer(db).ok()) == Some(client.db().into())
+            || args.get(1).and_then(|db| integer(db).ok()) == Some(self.client.db().into())
         {
             return;
         }
         self.has_rejected_select = true;
-        if self.lacks_password(port) {
-            return;
-        }
-        let address = format!("addr={} user=", client.peer);
-        let description = [address.as_bytes(), client.login().name(), b" name=", &client.name()].concat();
-        if port.server.rejected_selects.record(&description)
-            && let Role::Proxy(proxy) = &self.role
-        {
-            proxy.upstream.report_select(client, &description);
+        if !self.lacks_password(port) {
+            self.report(Notice::RejectedSelect, port);
         }
     }
 

@@ -5,9 +5,11 @@
 //! and unknown outcomes here.
 
 pub(super) mod round;
+mod signal_waits;
 
 use super::request::transaction::has_extra_replies;
 use super::*;
+use crate::stats::notices::Notice;
 use kvorum_cluster::ShardId;
 use kvorum_config::EndpointOrder;
 use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds};
@@ -16,6 +18,7 @@ use kvorum_keyspace::Watched;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_node::Publication;
 use round::{AwaitedReply, Between, ReplyOrder, Round, RoundState};
+use signal_waits::SignalWaits;
 
 /// With this many replies, their average size replaces the estimate, so that the next round can be full.
 const SAMPLE_REPLIES: usize = 16;
@@ -28,6 +31,7 @@ pub(super) struct Uplink {
     library_hold: Option<Duration>,
     /// The last round, for its buffers.
     spare: Option<Box<Round>>,
+    signal_waits: SignalWaits,
     /// A command of the session has run, which may have changed any of these.
     pub(super) is_stale: bool,
 }
@@ -43,6 +47,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             if tracks {
                 self.shared.port.tracking.change_router(&self.client, &router);
             }
+            let signal_waits = before.as_ref().map(|before| before.signal_waits).unwrap_or_default();
             let same = before.filter(|before| {
                 before.tracks == tracks
                     && before.caller.user == self.client.login().name()
@@ -53,7 +58,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
             let caller = same.map_or_else(|| self.session.batch_options().caller, |same| same.caller);
             let library_hold = self.library_hold();
-            self.uplink = Some(Uplink { router, caller, tracks, library_hold, spare: None, is_stale: false });
+            self.uplink = Some(Uplink {
+                router,
+                caller,
+                tracks,
+                library_hold,
+                spare: None,
+                signal_waits,
+                is_stale: false,
+            });
         }
         self.uplink.as_ref().map(|uplink| &uplink.router)
     }
@@ -216,6 +229,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     fn end_round(&mut self, mut round: Box<Round>) {
         self.after_forwarding();
+        let waits = round.commands.signal_waits();
+        if waits >= signal_waits::MIN_PER_PIPELINE
+            && self.uplink.as_mut().is_some_and(|uplink| uplink.signal_waits.add(waits, clock::now()))
+        {
+            self.session.report(Notice::SlowOrdering, &self.shared.port);
+        }
         // In a proxy, the router stands for a user, and AUTH may have replaced it during the round.
         if let Some(uplink) = &mut self.uplink
             && uplink.router.id() == round.commands.shards().id()

@@ -5,6 +5,7 @@ use crate::client::Client as Peer;
 use crate::connection::accept::listener::DENIED;
 use crate::port::role::PortRole;
 use crate::port::upstream::{ListenChange, MessageOrigin, RunContext, Upstream};
+use crate::stats::notices::Notice;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::StoredUsers;
@@ -28,7 +29,7 @@ impl Upstream for Discovered {
         Box::pin(pending())
     }
 
-    fn report_select(&self, _: &Arc<Peer>, _: &[u8]) {}
+    fn report(&self, _: &Arc<Peer>, _: Notice, _: &[u8]) {}
 
     fn run(
         &self,

@@ -23,7 +23,7 @@ use crate::port::server::tls::ClientTls;
 use crate::port::tie_breaker::TieBreaker;
 use crate::stats::CommandIndex;
 use crate::stats::info_cache::InfoCache;
-use crate::stats::rejected_select::RejectedSelects;
+use crate::stats::notices::Notices;
 use kvorum_config::{ClusterValues, Password, Settings};
 use kvorum_keyspace::{Args, Command, Outcome, Sink};
 use kvorum_resp::Protocol;
@@ -57,7 +57,7 @@ pub(crate) struct ServerContext {
     pub(crate) commit: String,
     /// Whether the server has `restore-from`, and no cluster yet.
     pub(crate) is_restoring: Flag,
-    pub(crate) rejected_selects: RejectedSelects,
+    pub(crate) notices: Notices,
 }
 
 /// What the layers below the command handlers need from the command tables.

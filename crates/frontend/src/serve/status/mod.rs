@@ -13,6 +13,7 @@ use crate::limits::memory::report::MemoryReport;
 use crate::port::ServerContext;
 use crate::port::server::tls::{TlsStatus, negotiate};
 use crate::port::state::OpenPorts;
+use crate::stats::notices::Notice;
 use futures::future::BoxFuture;
 use kvorum_cluster::{SettingValues, ShardId};
 use kvorum_config::Settings;
@@ -58,7 +59,13 @@ impl ServerStatus {
 
     /// The last client of this server's endpoint or proxies whose SELECT was rejected in the last ten minutes.
     pub fn rejected_select(&self) -> Option<String> {
-        self.server.rejected_selects.recent()
+        self.server.notices.recent(Notice::RejectedSelect)
+    }
+
+    /// The last client of this server's endpoint or proxies whose signals cost many round trips in the last ten
+    /// minutes.
+    pub fn slow_ordering(&self) -> Option<String> {
+        self.server.notices.recent(Notice::SlowOrdering)
     }
 
     /// The current settings.

@@ -1,0 +1,21 @@
+//! Reports a client to the operator. A proxy also tells a server, because `cluster status` asks only servers.
+
+use super::Role;
+use crate::command::session::Session;
+use crate::port::Port;
+use crate::stats::notices::Notice;
+
+impl Session {
+    /// Records a notice about this session's client.
+    #[cold]
+    pub(crate) fn report(&self, notice: Notice, port: &Port) {
+        let client = &self.client;
+        let address = format!("addr={} user=", client.peer);
+        let description = [address.as_bytes(), client.login().name(), b" name=", &client.name()].concat();
+        if port.server.notices.record(notice, &description)
+            && let Role::Proxy(proxy) = &self.role
+        {
+            proxy.upstream.report(client, notice, &description);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Remembers the last client of an endpoint or proxy that needs an operator's attention, for the log and for
+//! `cluster status`. The client itself gets no error, or may have ignored it.
+
+use super::clock;
+use parking_lot::Mutex;
+use std::time::{Duration, Instant};
+use tracing::warn;
+
+/// How long `cluster status` shows a notice.
+const SHOWN_FOR: Duration = Duration::from_secs(600);
+
+/// A longer description of a client is cut.
+const MAX_BYTES: usize = 256;
+
+/// What is wrong with a client.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Notice {
+    /// Its SELECT was rejected, so it may use another database than it thinks.
+    RejectedSelect,
+    /// Its signals cost many round trips, which `endpoint-order slot` would save.
+    SlowOrdering,
+}
+
+impl Notice {
+    /// The subcommand of KVORUM with which a proxy reports it.
+    pub(crate) fn subcommand(self) -> &'static [u8] {
+        match self {
+            Notice::RejectedSelect => b"REJECTED-SELECT",
+            Notice::SlowOrdering => b"SLOW-ORDERING",
+        }
+    }
+
+    /// Only one notice in this time is recorded, because the cause usually recurs with every request.
+    fn interval(self) -> Duration {
+        match self {
+            Notice::RejectedSelect => Duration::from_secs(10),
+            Notice::SlowOrdering => Duration::from_secs(60),
+        }
+    }
+
+    fn log(self, client: &str) {
+        match self {
+            Notice::RejectedSelect => warn!(
+                client,
+                "rejected a SELECT; the client stays in its previous database, and cannot use FLUSHDB"
+            ),
+            Notice::SlowOrdering => warn!(
+                client,
+                "a client's pipelined pushes and ZADDs keep waiting for other shards; set `endpoint-order slot` \
+                 on its endpoint or proxy, unless it relies on their order across slots"
+            ),
+        }
+    }
+}
+
+/// The time and the client of the last notice of each kind.
+#[derive(Debug, Default)]
+pub(crate) struct Notices([Mutex<Option<(Instant, String)>>; 2]);
+
+impl Notices {
+    /// Logs a notice, unless another one of its kind was just logged. Returns whether it did.
+    pub(crate) fn record(&self, notice: Notice, client: &[u8]) -> bool {
+        let mut last = self.0[notice as usize].lock();
+        if last.as_ref().is_some_and(|(at, _)| clock::since(*at) < notice.interval()) {
+            return false;
+        }
+        let client = client[..client.len().min(MAX_BYTES)].escape_ascii().to_string();
+        notice.log(&client);
+        *last = Some((clock::now(), client));
+        true
+    }
+
+    /// The client of the last notice of this kind, if that is recent.
+    pub(crate) fn recent(&self, notice: Notice) -> Option<String> {
+        self.0[notice as usize]
+            .lock()
+            .as_ref()
+            .filter(|(at, _)| clock::since(*at) < SHOWN_FOR)
+            .map(|(_, client)| client.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_kind_is_rate_limited_and_expires() {
+        let notices = Notices::default();
+        assert!(notices.record(Notice::SlowOrdering, b"first"));
+        advance(Duration::from_secs(59)).await;
+        assert!(!notices.record(Notice::SlowOrdering, b"second"));
+        assert!(notices.record(Notice::RejectedSelect, b"other"));
+        advance(Duration::from_secs(1)).await;
+        assert!(notices.record(Notice::SlowOrdering, b"third\n"));
+        advance(SHOWN_FOR - Duration::from_secs(1)).await;
+        assert_eq!(notices.recent(Notice::SlowOrdering).as_deref(), Some("third\\n"));
+        assert_eq!(notices.recent(Notice::RejectedSelect), None);
+        advance(Duration::from_secs(1)).await;
+        assert_eq!(notices.recent(Notice::SlowOrdering), None);
+    }
+}
