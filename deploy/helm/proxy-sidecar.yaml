@@ -19,8 +19,14 @@ spec:
           image: REGISTRY/kvorum:0.4.0
           # A native sidecar starts before the application and stops after it.
           restartPolicy: Always
-          # Only the HTTP port listens on the pod's address, for probes and metrics.
-          args: [proxy, --seeds=kvorum-servers, --http-bind=0.0.0.0]
+          args:
+            - proxy
+            - --seeds=kvorum-servers
+            # Only the HTTP port listens on the pod's address, for probes and metrics.
+            - --http-bind=0.0.0.0
+            # For .NET, whose requests share one pipeline and would wait for each other: docs/develop/dotnet.md.
+            # Remove it if the application pipelines a write and its announcement under another key.
+            - --endpoint-order=slot
           ports:
             - {name: proxy-http, containerPort: 6478}
           startupProbe:

@@ -1,8 +1,11 @@
 // Counts visits with StackExchange.Redis, with the settings of docs/develop/dotnet.md. CI does not build this program.
 //
-//     kvorum dev
+//     kvorum dev --proxy-port 0 &
+//     kvorum proxy --seeds 127.0.0.1 --endpoint-order slot &
 //     dotnet new console --output visits && cp Program.cs visits && cd visits
 //     dotnet add package StackExchange.Redis && dotnet run
+//
+// All requests of a multiplexer form one pipeline. Without `slot`, each ZADD or RPUSH in it waits for other shards.
 
 using StackExchange.Redis;
 
