@@ -18,8 +18,9 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 /// Name, value name and description of the flags that a server lacks or defines differently.
-const OWN: [(&str, &str, &str); 13] = [
+const OWN: [(&str, &str, &str); 14] = [
     ("seeds", "HOST:PORT,...", "Base ports of one or more servers; the port defaults to 7100"),
+    ("follow-successor", "yes|no", "Switch to a restored or recovered cluster at the seeds [default: yes]"),
     ("port", "PORT", "Port for clients; 0 disables it [default: 6379]"),
     ("bind", "ADDRESS", "Listen address [default: 127.0.0.1]"),
     ("unixsocket", "PATH", "Unix socket for clients"),
@@ -82,6 +83,8 @@ pub struct ProxyConfig {
     pub clients: Config,
     /// Client ports through which the proxy finds the cluster.
     pub seeds: Vec<Address>,
+    /// Whether the proxy switches to a cluster that was restored or recovered from its own.
+    pub follows_successor: bool,
     /// Replacements for the base ports that servers announce.
     pub addresses: PeerAddresses,
     /// TLS towards the servers, if it is enabled.
@@ -135,6 +138,7 @@ impl ProxyConfig {
         Ok(ProxyConfig {
             clients: ProxyConfig::client_settings(env, flags)?,
             seeds: seeds.filter(|seeds: &Vec<Address>| !seeds.is_empty()).ok_or_else(missing)?,
+            follows_successor: parsed(flags.get("follow-successor", env), parse_flag)?.unwrap_or(true),
             addresses: parsed(flags.get("upstream-addresses", env), str::parse)?.unwrap_or_default(),
             tls: upstream_tls(env, flags)?,
         })
@@ -185,6 +189,10 @@ fn parsed<T>(
     parse(&String::from_utf8_lossy(&directive.value)).map(Some).map_err(|why| directive.refused(why))
 }
 
+fn parse_flag(text: &str) -> Result<bool, String> {
+    flag(text).ok_or_else(|| "expected yes or no".to_owned())
+}
+
 fn parse_seed(text: &str) -> Result<Address, String> {
     match is_host(text) {
         true => Ok(Address::new(text, Config::default().base_port)),
@@ -200,9 +208,7 @@ fn upstream_tls(env: Env<'_>, flags: &ProxyFlags) -> Result<Option<UpstreamTls>,
         (None, None) => None,
         _ => return Err(ConfigError("--upstream-cert and --upstream-key require each other".to_owned())),
     };
-    let explicit = parsed(flags.get("upstream-tls", env), |text| {
-        flag(text).ok_or_else(|| "expected yes or no".to_owned())
-    })?;
+    let explicit = parsed(flags.get("upstream-tls", env), parse_flag)?;
     let is_enabled = explicit.unwrap_or(authorities.is_some() || identity.is_some());
     Ok(is_enabled.then_some(UpstreamTls { authorities, identity }))
 }
@@ -277,6 +283,7 @@ mod tests {
         for (flags, cause) in [
             ("", "--seeds is required"),
             ("--seeds a:b", "invalid seed"),
+            ("--seeds a --follow-successor maybe", "expected yes or no"),
             ("--seeds a --port 0", "requires --unixsocket"),
             ("--seeds a --port 70000", "out of range"),
             ("--seeds a --http-port 6379", "conflicts"),

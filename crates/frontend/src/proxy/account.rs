@@ -260,7 +260,7 @@ impl Transport for UserLinks {
         leader: &LeaderView,
     ) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
         let account = Arc::clone(&self.0);
-        let address = account.shared.servers.addresses.client_port(&leader.address);
+        let address = account.shared.servers.seeds.addresses.client_port(&leader.address);
         let link = async move {
             let connected = account.connect(address).await;
             if matches!(connected, Err(UpstreamError::Revoked)) {

@@ -123,6 +123,15 @@ impl Accounts {
         account.close();
     }
 
+    /// Closes all accounts, and forgets their users.
+    pub(super) fn close_all(&self) {
+        let mut entries = self.entries.lock();
+        for entry in std::mem::take(&mut *entries).into_values() {
+            entry.account.close();
+        }
+        self.apply(&entries);
+    }
+
     /// Counts each account's clients, and closes the accounts without any. That of a `default` user without a
     /// password only loses its links.
     pub(super) fn close_unused(&self) {

@@ -26,8 +26,10 @@ pub(super) enum UpstreamError {
     /// The server's error for features that the cluster has not enabled yet.
     #[error("{0}")]
     NeedsUpgrade(String),
-    #[error("the server belongs to a different cluster, {0}; restart the proxy to use that one")]
+    #[error("the server belongs to a different cluster, {0}")]
     OtherCluster(String),
+    #[error("the proxy has switched to its successor")]
+    Retired,
     #[error("the server is partitioned from its cluster or lags behind it")]
     Stale,
     #[error("the user was deleted or disabled, or its password was changed")]
@@ -48,7 +50,7 @@ impl UpstreamError {
 
     /// Whether waiting for a failover cannot help.
     pub(super) fn is_permanent(&self) -> bool {
-        matches!(self, UpstreamError::NeedsUpgrade(_) | UpstreamError::Revoked)
+        matches!(self, UpstreamError::NeedsUpgrade(_) | UpstreamError::Revoked | UpstreamError::Retired)
     }
 }
 

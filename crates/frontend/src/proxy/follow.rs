@@ -41,6 +41,10 @@ impl Followed {
         self.servers[self.home].as_ref().map(|server| &server.address)
     }
 
+    pub(super) fn has_majority(&self) -> bool {
+        self.servers.iter().flatten().any(|server| !server.is_partitioned)
+    }
+
     /// Whether the other connection already follows this server.
     fn is_taken(&self, index: usize, id: &str) -> bool {
         self.servers[1 - index].as_ref().is_some_and(|other| other.id == id)

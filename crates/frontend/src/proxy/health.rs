@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::time::SystemTime;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 /// Probes within this time share one result, so that they cannot flood the servers with connections.
@@ -28,24 +28,29 @@ pub(super) struct Counters {
 
 /// A handle for observing a proxy.
 pub struct ProxyStatus {
-    shared: Arc<Shared>,
+    current: watch::Receiver<Arc<Shared>>,
     last_check: Mutex<Option<(Instant, Vec<String>)>>,
 }
 
 impl ProxyStatus {
-    pub(super) fn new(shared: &Arc<Shared>) -> ProxyStatus {
-        ProxyStatus { shared: Arc::clone(shared), last_check: Mutex::default() }
+    pub(super) fn new(current: watch::Receiver<Arc<Shared>>) -> ProxyStatus {
+        ProxyStatus { current, last_check: Mutex::default() }
+    }
+
+    fn shared(&self) -> Arc<Shared> {
+        Arc::clone(&self.current.borrow())
     }
 
     /// The state that a proxy has in common with a server: its endpoint, links and TLS.
     pub fn common(&self) -> ServerStatus {
-        ServerStatus::new(Arc::clone(&self.shared.port.server), Default::default())
+        ServerStatus::new(Arc::clone(&self.shared().port.server), Default::default())
     }
 
     /// The state of the certificates for clients and servers.
     pub fn tls(&self) -> TlsStatus {
-        let mut status = self.shared.port.server.tls.status(None);
-        let upstream = self.shared.servers.tls.as_ref();
+        let shared = self.shared();
+        let mut status = shared.port.server.tls.status(None);
+        let upstream = shared.servers.seeds.tls.as_ref();
         status.add(TlsSide::Upstream, upstream.map(|tls| tls.current().certificates(SystemTime::now())));
         status
     }
@@ -55,10 +60,13 @@ impl ProxyStatus {
         Box::pin(async {
             let mut last = self.last_check.lock().await;
             match &*last {
-                _ if self.shared.stopping.is_cancelled() => vec!["the proxy is stopping".to_owned()],
+                _ if self.shared().stopping.is_cancelled() => vec!["the proxy is stopping".to_owned()],
                 Some((at, reasons)) if at.elapsed() < CHECK_INTERVAL => reasons.clone(),
                 _ => {
-                    let reasons = self.check().await;
+                    let mut reasons = self.check().await;
+                    if !reasons.is_empty() {
+                        reasons.extend_from_slice(&self.shared().refusals.lock());
+                    }
                     last.insert((Instant::now(), reasons)).1.clone()
                 }
             }
@@ -66,7 +74,8 @@ impl ProxyStatus {
     }
 
     async fn check(&self) -> Vec<String> {
-        let contact = self.shared.contact.lock().clone();
+        let shared = self.shared();
+        let contact = shared.contact.lock().clone();
         match contact {
             Err(failures) => failures.lines(),
             Ok(status) if status.is_partitioned => {
@@ -75,7 +84,7 @@ impl ProxyStatus {
             Ok(status) if status.lacks_leader => vec!["a shard has no leader".to_owned()],
             Ok(_) => {
                 // Only authenticated connections keep the leaders' addresses current.
-                let view = self.shared.servers.view().filter(|_| !self.shared.accounts.all().is_empty());
+                let view = shared.servers.view().filter(|_| !shared.accounts.all().is_empty());
                 let shards = view.as_deref().map_or(&[][..], |view| &view.shards);
                 join_all(shards.iter().map(|shard| self.check_leader(shard)))
                     .await
@@ -87,8 +96,8 @@ impl ProxyStatus {
     }
 
     async fn check_leader(&self, shard: &ShardView) -> Option<String> {
-        let servers = &self.shared.servers;
-        let address = servers.addresses.client_port(&shard.leader.as_ref()?.address);
+        let servers = &self.shared().servers;
+        let address = servers.seeds.addresses.client_port(&shard.leader.as_ref()?.address);
         let outcome = timeout(CHECK_TIMEOUT, servers.connect(address.clone())).await;
         let error = outcome.unwrap_or(Err(UpstreamError::Timeout)).err()?;
         Some(format!("shard {}: leader {address}: {error}", shard.id.0))
@@ -96,7 +105,7 @@ impl ProxyStatus {
 
     /// Reports the metrics that only a proxy has.
     pub fn metrics(&self, out: &mut dyn Metrics) {
-        let shared = &self.shared;
+        let shared = self.shared();
         let is_connected = shared.contact.lock().is_ok();
         out.gauge("kvorum_proxy_connected", "Whether a server answers the proxy.", &[], is_connected.into());
         let users = shared.accounts.all().len();

@@ -13,10 +13,12 @@ mod dial;
 mod error;
 mod feed;
 mod follow;
+mod generation;
 mod health;
 mod publish;
 mod servers;
 mod subscriptions;
+mod successor;
 mod upstream;
 mod verify;
 
@@ -26,28 +28,21 @@ use self::account::Account;
 use self::accounts::Accounts;
 use self::dial::ServerConnection;
 use self::error::{RETRY_PAUSE, UpstreamError};
+use self::generation::{Blueprint, Generation};
 use self::health::Counters;
-use self::servers::{Failures, Servers};
-use self::upstream::ClusterUpstream;
-use crate::client::tracking::Tracking;
+use self::servers::{Failures, Seeds, Servers};
 use crate::client::{Client, Flag};
 use crate::command::proxy_protocol::for_proxy::Status;
-use crate::connection::accept::endpoint_listener::EndpointListener;
 use crate::connection::accept::listener;
 use crate::limits::allowance::{Resources, Shares};
-use crate::port::backend::vacancy::PortBackend;
-use crate::port::role::PortRole;
-use crate::port::server::shutdown::Control;
-use crate::port::state::PortState;
-use crate::port::{Port, client_memory, random_hex};
+use crate::port::Port;
 use crate::serve::ServeError;
 use crate::serve::endpoint::open_listeners;
 use crate::serve::reload::LiveSettings;
-use crate::stats::{SAMPLE_INTERVAL, clock};
+use crate::stats::clock;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Feature, FeatureLevel, Mode};
 use kvorum_config::{Config, ConfigError, Password, ProxyConfig, usable_memory_bytes};
-use kvorum_node::{MemoryPool, PoolLimits};
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
@@ -58,8 +53,6 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// How often unused accounts and connections are closed.
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping proxy waits for queued messages after its last client.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -79,11 +72,10 @@ pub enum ProxyError {
 
 /// A running proxy.
 pub struct Proxy {
-    shared: Arc<Shared>,
-    endpoint: Arc<PortState<PortBackend>>,
+    current: watch::Receiver<Arc<Shared>>,
     /// Dropping it closes the listeners.
     stop: watch::Sender<()>,
-    listener: JoinHandle<()>,
+    listener: JoinHandle<Generation>,
     tasks: JoinSet<()>,
 }
 
@@ -94,65 +86,42 @@ impl Proxy {
     /// See [`ProxyError`].
     pub fn start(config: ProxyConfig) -> Result<Proxy, ProxyError> {
         clock::process_start();
-        let shares = shares(&config.clients, false);
-        let connections = self::shares(&config.clients, true).connections;
+        let connections = shares(&config.clients, true).connections;
         if connections < config.clients.maxclients {
             warn!(connections, "the open file limit allows fewer clients than maxclients");
         }
-        let pool = MemoryPool::new(PoolLimits { shared: shares.spare_bytes, ..PoolLimits::NONE });
-        let server =
-            LiveSettings::new(config.clients.clone(), None)?.context(Control::default(), pool.clone(), "");
-        server.allowance.set(shares);
-        server.allowance.set_memory_beside_data(usable_memory_bytes());
-        server.users.await_cluster();
-        server.client_ids.start_proxy();
-
-        let mut port = Port::endpoint(config.clients.endpoint_port, 0, random_hex(), Arc::clone(&server));
-        port.role = PortRole::Proxy(OnceLock::new());
-        port.tracking = Tracking::new(&pool);
-        let endpoint = Arc::new(PortState::new(port, None));
-        server.all_ports.set_endpoint(&endpoint);
-        let shared = Arc::new(Shared {
-            port: Arc::clone(&endpoint.port),
-            servers: Servers::new(config, Arc::clone(&server.allowance))?,
-            accounts: Accounts::new(&endpoint.port),
-            verifiers: Mutex::default(),
-            contact: Mutex::new(Err(Failures::default())),
-            layout: OnceLock::new(),
-            resends: Flag::default(),
-            counters: Counters::default(),
+        let blueprint = Blueprint {
+            clients: config.clients.clone(),
+            settings: LiveSettings::new(config.clients.clone(), None)?,
+            is_pinned: !config.follows_successor,
+            seeds: Arc::new(Seeds::new(config)?),
             stopping: CancellationToken::new(),
-        });
-        let upstream = Arc::new(ClusterUpstream::new(&shared));
-        endpoint.set_routers(upstream.clone());
-        endpoint.port.role.set_upstream(upstream);
-
-        let (tcp, unix) = open_listeners(&server.settings.start)?;
-        let (stop, stopped) = watch::channel(());
-        let listener = tokio::spawn(EndpointListener::new(Arc::clone(&endpoint)).listen(tcp, unix, stopped));
+        };
+        let sockets = open_listeners(&blueprint.clients)?;
+        let first = Generation::start(&blueprint, None);
         let mut tasks = JoinSet::new();
-        tasks.spawn(follow::discover(Arc::clone(&shared)));
-        tasks.spawn(enforce_limits(Arc::clone(&endpoint.port), shares));
-        tasks.spawn(close_unused(Arc::clone(&shared)));
-        tasks.spawn(crate::serve::certificates::watch_files(server, None));
-        Ok(Proxy { shared, endpoint, stop, listener, tasks })
+        tasks.spawn(crate::serve::certificates::watch_files(Arc::clone(&first.shared.port.server), None));
+        let (switched, current) = watch::channel(Arc::clone(&first.shared));
+        let (stop, stopped) = watch::channel(());
+        let listener = tokio::spawn(first.serve(blueprint, sockets, switched, stopped));
+        Ok(Proxy { current, stop, listener, tasks })
     }
 
     /// A handle through which monitoring observes the proxy.
     pub fn status(&self) -> ProxyStatus {
-        ProxyStatus::new(&self.shared)
+        ProxyStatus::new(self.current.clone())
     }
 
     /// Stops accepting connections, and finishes the requests received so far.
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Proxy { shared, endpoint, stop, listener, tasks: _tasks } = self;
-            shared.stopping.cancel();
+            let Proxy { current, stop, listener, tasks: _tasks } = self;
+            current.borrow().stopping.cancel();
             drop(stop);
-            _ = listener.await;
-            listener::drain(&endpoint).await;
+            let Ok(last) = listener.await else { return };
+            listener::drain(&last.endpoint).await;
             let deadline = Instant::now() + FLUSH_TIMEOUT;
-            for account in shared.accounts.all() {
+            for account in last.shared.accounts.all() {
                 while !account.publisher.is_empty() && Instant::now() < deadline {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -162,7 +131,7 @@ impl Proxy {
     }
 }
 
-/// The state that all tasks of a proxy share. It lives as long as the process.
+/// The state that all tasks of a [`Generation`] share.
 struct Shared {
     port: Arc<Port>,
     servers: Servers,
@@ -171,6 +140,8 @@ struct Shared {
     verifiers: Mutex<Vec<ServerConnection>>,
     /// The latest status of a server, or why none answers.
     contact: Mutex<Result<Status, Failures>>,
+    /// Why the proxy does not switch to the other clusters that answer in place of its own.
+    refusals: Mutex<Vec<String>>,
     /// The cluster's mode and number of databases.
     layout: OnceLock<(Mode, u16)>,
     /// Whether a server has reported a feature level that has feeds and resends messages.
@@ -231,23 +202,4 @@ fn shares(config: &Config, has_feeds: bool) -> Shares {
     let client_bytes = config.maxmemory_clients.bytes(usable_memory_bytes);
     let peer_files = if has_feeds { files / 4 } else { files / 2 };
     Resources { files, peer_files, replicas: 0, memory, shared_bytes: memory / 2, client_bytes }.shares()
-}
-
-async fn enforce_limits(port: Arc<Port>, shares: Shares) {
-    loop {
-        sleep(SAMPLE_INTERVAL).await;
-        listener::sweep(&port, clock::now());
-        port.tracking.shrink(port.max_tracked_keys());
-        client_memory::end_largest([&*port].into_iter(), shares.client_bytes);
-    }
-}
-
-async fn close_unused(shared: Arc<Shared>) {
-    loop {
-        sleep(CLEANUP_INTERVAL).await;
-        shared.verifiers.lock().clear();
-        shared.accounts.close_unused();
-        // The allocator returns freed memory only while it is in use.
-        _ = tokio::task::spawn_blocking(kvorum_allocator::release).await;
-    }
 }

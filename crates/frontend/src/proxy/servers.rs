@@ -1,7 +1,7 @@
 //! The servers that a proxy knows, and the choice among them.
 //!
-//! Contract: the first server that answers determines the cluster. A connection to any other cluster is closed
-//! before it carries a password.
+//! Contract: the cluster never changes once it is known. A connection to any other cluster is closed before it carries
+//! a password.
 
 use super::dial::{ReloadingDialer, ServerConnection};
 use super::error::UpstreamError;
@@ -18,16 +18,31 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 /// How long a server has to answer before the next one is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(200);
 
-pub(super) struct Servers {
-    seeds: Vec<Address>,
+/// How the proxy reaches servers, whichever cluster they belong to.
+pub(super) struct Seeds {
+    configured: Vec<Address>,
     pub(super) addresses: PeerAddresses,
     pub(super) tls: Option<ReloadingDialer>,
+}
+
+impl Seeds {
+    pub(super) fn new(config: ProxyConfig) -> Result<Seeds, TlsError> {
+        let tls = config.tls.map(ReloadingDialer::new).transpose()?;
+        Ok(Seeds { configured: config.seeds, addresses: config.addresses, tls })
+    }
+}
+
+pub(super) struct Servers {
+    pub(super) seeds: Arc<Seeds>,
     allowance: Arc<Allowance>,
     cluster_id: OnceLock<String>,
+    /// Cancelled when the proxy has switched to the cluster's successor.
+    retired: CancellationToken,
     /// The members' base ports in order of preference. It starts out random, to spread proxies over servers.
     members: Mutex<Vec<Address>>,
     /// The merged views of all followed servers.
@@ -59,16 +74,36 @@ impl From<Failures> for UpstreamError {
 }
 
 impl Servers {
-    pub(super) fn new(config: ProxyConfig, allowance: Arc<Allowance>) -> Result<Servers, TlsError> {
-        Ok(Servers {
-            seeds: config.seeds,
-            addresses: config.addresses,
-            tls: config.tls.map(ReloadingDialer::new).transpose()?,
+    /// Without an ID, the first server that answers determines the cluster.
+    pub(super) fn new(seeds: Arc<Seeds>, cluster_id: Option<String>, allowance: Arc<Allowance>) -> Servers {
+        Servers {
+            seeds,
             allowance,
-            cluster_id: OnceLock::new(),
+            cluster_id: cluster_id.map_or_else(OnceLock::new, OnceLock::from),
+            retired: CancellationToken::new(),
             members: Mutex::default(),
             views: watch::Sender::new(None),
-        })
+        }
+    }
+
+    pub(super) fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.get().map(String::as_str)
+    }
+
+    pub(super) fn is_seed(&self, address: &Address) -> bool {
+        self.seeds.configured.contains(address)
+    }
+
+    /// The members in order of preference, and then the other seeds.
+    pub(super) fn candidates(&self) -> Vec<Address> {
+        let members = self.members.lock();
+        let seeds = self.seeds.configured.iter().filter(|seed| !members.contains(seed));
+        members.iter().chain(seeds).cloned().collect()
+    }
+
+    /// Fails all further attempts to connect, so that nothing reaches the cluster even if it returns.
+    pub(super) fn retire(&self) {
+        self.retired.cancel();
     }
 
     pub(super) fn view(&self) -> Option<Arc<ClusterView>> {
@@ -82,7 +117,8 @@ impl Servers {
             if known.as_deref() == Some(&merged) {
                 return false;
             }
-            self.set_members(merged.servers.iter().map(|base| self.addresses.client_port(base)).collect());
+            let addresses = &self.seeds.addresses;
+            self.set_members(merged.servers.iter().map(|base| addresses.client_port(base)).collect());
             *known = Some(Arc::new(merged));
             true
         });
@@ -105,10 +141,16 @@ impl Servers {
         self.members.lock().sort_by_key(|member| member == address);
     }
 
+    /// Connects to a port of any cluster.
+    pub(super) async fn open(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
+        let reply_bytes = usize::try_from(self.allowance.reply_bytes(true)).unwrap_or(usize::MAX);
+        let opening = ServerConnection::open(address, self.seeds.tls.as_ref(), reply_bytes);
+        self.retired.run_until_cancelled(opening).await.unwrap_or(Err(UpstreamError::Retired))
+    }
+
     /// Connects to one port of the cluster.
     pub(super) async fn connect(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
-        let reply_bytes = usize::try_from(self.allowance.reply_bytes(true)).unwrap_or(usize::MAX);
-        let connection = ServerConnection::open(address, self.tls.as_ref(), reply_bytes).await?;
+        let connection = self.open(address).await?;
         let Status { cluster_id, level, .. } = &connection.status;
         if self.cluster_id.get_or_init(|| cluster_id.clone()) != cluster_id {
             return Err(UpstreamError::OtherCluster(cluster_id.clone()));
@@ -126,9 +168,7 @@ impl Servers {
         &self,
         is_suitable: impl Fn(&Status) -> bool,
     ) -> Result<ServerConnection, Failures> {
-        let members = self.members.lock().clone();
-        let seeds: Vec<Address> = self.seeds.iter().filter(|seed| !members.contains(seed)).cloned().collect();
-        let mut candidates = members.into_iter().chain(seeds);
+        let mut candidates = self.candidates().into_iter();
         let mut attempts = FuturesUnordered::new();
         let mut failures = Failures::default();
         let mut partitioned = None;

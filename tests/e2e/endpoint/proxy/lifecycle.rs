@@ -82,5 +82,7 @@ async fn it_waits_for_its_cluster_and_refuses_another() -> Result<()> {
     cluster.wipe(1)?;
     cluster.bring_up().await?;
     await_http(&impatient, "/readyz", 503, "different cluster").await?;
+    await_http(&impatient, "/readyz", 503, "its lineage does not name the proxy's cluster").await?;
+    ensure!(impatient.log().contains("its lineage does not name"), "{}", impatient.log());
     expect(&mut first, "GET n => CLUSTERDOWN").await
 }

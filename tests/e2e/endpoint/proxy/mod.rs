@@ -5,6 +5,7 @@ mod delivery;
 mod lifecycle;
 mod messages;
 mod order;
+mod successor;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::http;

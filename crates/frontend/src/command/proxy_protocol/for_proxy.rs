@@ -24,7 +24,7 @@ use crate::port::{Port, PortContext};
 use crate::route::addressing::Addressing;
 use crate::stats::clock;
 use crate::stats::notices::Notice;
-use kvorum_cluster::{Mode, StoredUser};
+use kvorum_cluster::{Lineage, Mode, StoredUser};
 use kvorum_endpoint::ClusterView;
 use kvorum_keyspace::{Args, Command, Error, Sink};
 use kvorum_node::MessageId;
@@ -99,6 +99,9 @@ impl ProxyConnection {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) cluster_id: String,
+    /// The clusters from which this one was restored or recovered. Servers before version 0.4 omit it.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub(crate) lineage: Lineage,
     pub(crate) server_id: String,
     pub(crate) level: u16,
     /// The version of the topology, which contains the users.
@@ -135,6 +138,7 @@ impl Status {
         let mut serving = topology.shards.iter().filter(|shard| !shard.slots.is_empty());
         Some(Status {
             cluster_id: topology.cluster_id.clone(),
+            lineage: topology.lineage.clone(),
             server_id: identity.server_hex,
             level: topology.level,
             version: topology.version,

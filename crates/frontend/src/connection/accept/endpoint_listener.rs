@@ -68,14 +68,25 @@ impl EndpointListener {
         unix: Option<UnixListener>,
         mut stopped: watch::Receiver<()>,
     ) {
+        self.accept(tcp.as_ref(), unix.as_ref(), &mut stopped).await;
+        self.close(tcp, unix).await;
+    }
+
+    /// The part of [`listen`](Self::listen) that leaves the sockets open. Cancel-safe.
+    pub(crate) async fn accept(
+        &mut self,
+        tcp: Option<&TcpListener>,
+        unix: Option<&UnixListener>,
+        stopped: &mut watch::Receiver<()>,
+    ) {
         loop {
             let accepted = tokio::select! {
                 _ = stopped.changed() => break,
                 Some(_) = self.relayed.join_next() => Ok(()),
-                Some(accepted) = async { Some(tcp.as_ref()?.accept().await) } => {
+                Some(accepted) = async { Some(tcp?.accept().await) } => {
                     accepted.map(|(stream, peer)| self.accept_tcp(stream, peer, stopped.clone()))
                 }
-                Some(accepted) = async { Some(unix.as_ref()?.accept().await) } => {
+                Some(accepted) = async { Some(unix?.accept().await) } => {
                     accepted.map(|(stream, _)| self.accept_unix(stream, stopped.clone()))
                 }
             };
@@ -86,6 +97,10 @@ impl EndpointListener {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
+    }
+
+    /// Closes the sockets, and waits for relayed connections.
+    pub(crate) async fn close(mut self, tcp: Option<TcpListener>, unix: Option<UnixListener>) {
         if unix.is_some() {
             let _ = std::fs::remove_file(&self.endpoint.port.settings.start.unixsocket);
         }
