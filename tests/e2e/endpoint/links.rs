@@ -402,3 +402,22 @@ async fn a_link_has_no_idle_timeout(cluster: &Cluster, admin: &mut Connection) -
     assert_has(link.run("INCR order").await?, ":3");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocked_commands_of_many_proxies_leave_lanes_for_others() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "quorum-memory"), &[]).await?;
+    let mut direct = cluster.connect(1, 0).await?;
+    call(&mut direct, "ACL SETUSER app on >secret ~* +@all").await?;
+    call(&mut direct, "RPUSH jobs first first first last").await?;
+    let mut links = Vec::new();
+    for expected in ["first", "first", "first", "max number of blocked proxy requests"] {
+        let mut link = Link::open(&cluster, "app").await?;
+        // The lane that a proxy uses when this many of its clients are blocked.
+        link.number = 60_000;
+        assert_has(link.batch(&[packed("BLPOP jobs 0")]).await?, expected);
+        links.push(link);
+    }
+    assert_has(links[3].batch(&[packed("SET k v")]).await?, "+OK");
+    assert_has(Link::open(&cluster, "app").await?.batch(&[packed("BLPOP jobs 0")]).await?, "last");
+    Ok(())
+}

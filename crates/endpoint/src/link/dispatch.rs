@@ -15,7 +15,7 @@ const TOO_MANY: &str = "ERR too many commands are waiting for this shard";
 impl ShardLink {
     /// Accepts a batch, and returns its lane and ticket.
     pub(crate) fn submit(&mut self, mut flight: Flight, routes: &Routes) -> Option<(u32, u64)> {
-        if self.lanes.is_full() {
+        if !self.lanes.has_room(flight.batch.is_blocking()) {
             self.events.push(Event::Done(flight, Outcome::Refused(TOO_MANY.to_owned())));
             return None;
         }

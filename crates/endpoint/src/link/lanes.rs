@@ -13,6 +13,8 @@ use tokio::time::Instant;
 
 /// A larger table is freed when it becomes empty.
 const KEPT_LANES: usize = 256;
+/// Blocking commands leave this many lanes, so that leaked clients that block for ever do not stop all others.
+const NONBLOCKING_LANES: usize = 4096;
 
 /// Whether a server command may run again after its reply was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -107,8 +109,9 @@ impl Lanes {
         self.flights.len() == self.free.len()
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.free.is_empty() && self.flights.len() >= SESSION_LANES as usize
+    pub(super) fn has_room(&self, is_blocking: bool) -> bool {
+        let reserved = if is_blocking { NONBLOCKING_LANES } else { 0 };
+        self.flights.len() - self.free.len() + reserved < SESSION_LANES as usize
     }
 
     pub(super) fn insert(&mut self, flight: Flight) -> u32 {
@@ -142,5 +145,24 @@ impl Lanes {
     pub(super) fn sent(&self, matches: impl Fn(&Flight) -> bool) -> Vec<Tag> {
         let matching = self.iter().filter(|(_, flight)| matches(flight));
         matching.filter_map(|(lane, flight)| Some(Tag { lane, number: flight.number? })).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::BatchOptions;
+
+    #[test]
+    fn blocking_commands_leave_lanes_for_others() {
+        let mut lanes = Lanes::default();
+        for (is_blocking, total) in [(true, 61_440), (false, 65_536)] {
+            while lanes.has_room(is_blocking) {
+                lanes.insert(Flight::new(ShardBatch::new(BatchOptions::default()), Kind::Write).0);
+            }
+            assert_eq!(lanes.iter().count(), total);
+        }
+        lanes.remove(7);
+        assert!(lanes.has_room(false) && !lanes.has_room(true));
     }
 }

@@ -5,6 +5,8 @@
 
 use super::query::{ClientAction, ClientLines, ClientQuery};
 use super::{Client, Clients, Flag, ids};
+use crate::limits::load::PortLoad;
+use crate::port::Port;
 use crate::stats::clock;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -32,6 +34,16 @@ pub(crate) struct ProxyQuestion {
 pub(crate) struct ProxyAnswer {
     token: u64,
     lines: Vec<String>,
+    /// Proxies before version 0.4 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    load: Option<PortLoad>,
+}
+
+impl ProxyAnswer {
+    /// Adds the limits of the proxy's port, if the question is about them.
+    pub(crate) fn with_load(self, port: &Port, question: &ProxyQuestion) -> ProxyAnswer {
+        ProxyAnswer { load: PortLoad::for_query(port, &question.query), ..self }
+    }
 }
 
 /// The proxies that are connected to a server. In a proxy: the queries that it has run.
@@ -100,13 +112,13 @@ impl Proxies {
             let key = (query.token, user.to_vec());
             let mut executed = self.executed.lock();
             if executed.contains(&key) {
-                return ProxyAnswer { token: query.token, lines: Vec::new() };
+                return ProxyAnswer { token: query.token, lines: Vec::new(), load: None };
             }
             executed.push_front(key);
             executed.truncate(MAX_PENDING);
         }
         let lines = query.run(clients.all().into_iter().filter(|client| client.login().name() == user));
-        ProxyAnswer { token: query.token, lines: bounded(lines.into_values()).collect() }
+        ProxyAnswer { token: query.token, lines: bounded(lines.into_values()).collect(), load: None }
     }
 }
 
@@ -154,8 +166,11 @@ impl ProxyHandle {
     pub(crate) fn answer(&self, answer: ProxyAnswer) {
         let Some(pending) = self.0.pending.lock().remove(&answer.token) else { return };
         let template = self.0.connection.describe(clock::now());
-        let lines = bounded(answer.lines).filter_map(|line| sanitize(&line, &template));
-        let _ = pending.answer.send(lines.collect());
+        let mut lines = bounded(answer.lines).filter_map(|line| sanitize(&line, &template)).collect();
+        if let Some(load) = answer.load {
+            load.append_to(&mut lines);
+        }
+        let _ = pending.answer.send(lines);
     }
 }
 

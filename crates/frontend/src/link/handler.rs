@@ -246,7 +246,7 @@ impl Handler {
         let admitted = if lacks_memory {
             Err(NO_MEMORY.to_owned())
         } else {
-            self.session.reserve_lane(&self.link, tag.lane)
+            self.session.reserve_lane(&self.link, request)
         };
         if let Err(error) = admitted {
             Response::Reply(tag, Status::Done(Outcome::Refused(error))).encode(&mut self.out);

@@ -6,8 +6,9 @@ use crate::port::links::{LinkQuota, LinkResource};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::SessionKey;
-use kvorum_endpoint::wire::{FrameWriter, LinkError, Response, Status, Tag};
+use kvorum_endpoint::wire::{BatchRequest, FrameWriter, LinkError, Response, Status, Tag};
 use kvorum_endpoint::{Outcome, Replies};
+use kvorum_keyspace::{Flags, argv};
 use kvorum_node::{BatchVerdict, SessionError, ShardSession};
 use ring::rand::{SystemRandom, generate};
 use std::sync::{Arc, Weak};
@@ -17,6 +18,9 @@ use std::time::Duration;
 /// A session ends after this many pings in a row that found the leader without a lease.
 const UNLEASED_PINGS: u32 = 2;
 
+/// Blocking commands on these lanes need no quota of their own, so a leak behind other proxies cannot stop them.
+const FREE_BLOCKING_LANES: usize = 32;
+
 /// The one session that a link may hold. Dropping this closes it.
 #[derive(Default)]
 pub(super) struct LinkSession {
@@ -25,6 +29,7 @@ pub(super) struct LinkSession {
     opening: Option<Opening>,
     session_quota: Option<LinkQuota>,
     lane_quota: Option<LinkQuota>,
+    blocking_quota: Option<LinkQuota>,
     unleased_pings: u32,
 }
 
@@ -80,8 +85,17 @@ impl LinkSession {
     }
 
     /// The shard stores all lanes of a session up to the highest one that was used.
-    pub(super) fn reserve_lane(&mut self, link: &Link, lane: u32) -> Result<(), String> {
-        reserve(&mut self.lane_quota, link, LinkResource::Lanes, lane as usize + 1)
+    pub(super) fn reserve_lane(&mut self, link: &Link, request: &BatchRequest<'_>) -> Result<(), String> {
+        let lanes = request.tag.lane as usize + 1;
+        if lanes > FREE_BLOCKING_LANES && link.client.is_some() && may_block(&request.packed) {
+            reserve(
+                &mut self.blocking_quota,
+                link,
+                LinkResource::BlockingLanes,
+                lanes - FREE_BLOCKING_LANES,
+            )?;
+        }
+        reserve(&mut self.lane_quota, link, LinkResource::Lanes, lanes)
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, link: &Link, out: &mut FrameWriter) {
@@ -99,6 +113,7 @@ impl LinkSession {
                     Response::Opened(SessionKey { id: session.id(), token }, session.slots().clone())
                         .encode(out);
                     self.lane_quota = None;
+                    self.blocking_quota = None;
                     let closed = session.closed().boxed();
                     self.current = Some((Arc::new(session), closed));
                 }
@@ -135,6 +150,12 @@ impl LinkSession {
             Response::Closed(session.id()).encode(out);
         }
     }
+}
+
+/// Whether a batch begins with a blocking command. One that really blocks is alone in its batch.
+fn may_block(packed: &[u8]) -> bool {
+    let command = argv::argument(packed, 0).and_then(crate::command::lookup);
+    command.is_some_and(|command| command.flags.has(Flags::BLOCKING))
 }
 
 /// Only proxies have quotas.

@@ -15,6 +15,9 @@ const USER_SHARES: usize = 3;
 pub(crate) enum LinkResource {
     Sessions,
     Lanes,
+    /// The lanes up to the highest one that a blocking command has used. Their lower limit leaves lanes for other
+    /// commands when leaked clients block for ever.
+    BlockingLanes,
 }
 
 type Key = (ShardId, LinkResource, Vec<u8>);
@@ -50,6 +53,7 @@ impl LinkQuota {
         let (name, user_limit) = match resource {
             LinkResource::Sessions => ("proxy sessions", 1024),
             LinkResource::Lanes => ("concurrent proxy requests", 250_000),
+            LinkResource::BlockingLanes => ("blocked proxy requests", 200_000),
         };
         let mut used = self.used.lock();
         let own = used.get(&self.key).unwrap_or(&0) + added;

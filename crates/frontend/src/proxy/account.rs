@@ -8,6 +8,7 @@ use super::dial::{STEP_TIMEOUT, ServerConnection};
 use super::error::{Retries, UpstreamError};
 use super::feed::Feed;
 use super::follow::Followed;
+use super::monitor::MonitorFeed;
 use super::publish::Publisher;
 use crate::acl::DEFAULT;
 use crate::port::upstream::MessageOrigin;
@@ -20,8 +21,8 @@ use kvorum_node::Publication;
 use kvorum_resp::BufferMeter;
 use parking_lot::Mutex;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -31,6 +32,14 @@ use tokio_util::sync::CancellationToken;
 const MAX_PASSWORDS: usize = 4;
 /// How many idle connections a user keeps.
 const MAX_IDLE: usize = 4;
+
+/// How many idle connections remain when one is taken. A full server would not let the user replace them.
+#[derive(Clone, Copy)]
+pub(super) enum Kept {
+    None = 0,
+    ForCommands = 1,
+    ForCommandsAndPublisher = 2,
+}
 
 pub(super) struct Account {
     pub(super) shared: Arc<Shared>,
@@ -43,6 +52,7 @@ pub(super) struct Account {
     router: Mutex<Option<Router>>,
     pub(super) publisher: Publisher,
     pub(super) feed: Feed,
+    pub(super) monitors: Mutex<Weak<MonitorFeed>>,
     /// The number of its clients at the last cleanup.
     pub(super) clients: AtomicUsize,
     /// Notified whenever a followed server answers.
@@ -61,6 +71,7 @@ impl Account {
             router: Mutex::default(),
             publisher: Publisher::default(),
             feed: Feed::default(),
+            monitors: Mutex::default(),
             clients: AtomicUsize::new(0),
             heartbeat: Notify::new(),
             closed: CancellationToken::new(),
@@ -83,6 +94,11 @@ impl Account {
     pub(super) fn release_connections(&self) {
         self.router.lock().take();
         self.idle.lock().clear();
+    }
+
+    /// Whether it is in use even if no client is logged in as its user.
+    pub(super) fn carries_messages(&self) -> bool {
+        !self.publisher.is_empty() || !self.feed.is_empty() || self.monitors.lock().strong_count() > 0
     }
 
     pub(super) fn has_password(&self, password: &Password) -> bool {
@@ -127,23 +143,33 @@ impl Account {
     }
 
     /// A connection to the home server's endpoint that has just answered. It refreshes the user's rules.
-    pub(super) async fn take_connection(&self) -> Result<ServerConnection, UpstreamError> {
-        if self.closed.is_cancelled() {
-            return Err(UpstreamError::Revoked);
-        }
+    async fn take_connection(&self, kept: Kept) -> Result<ServerConnection, UpstreamError> {
         let home = self.home().await?;
-        let connection = self.while_home_is(&home, Box::pin(self.reuse_or_connect(&home))).await?;
+        let connection = self.while_home_is(&home, Box::pin(self.reuse_or_connect(&home, kept))).await?;
         self.shared.record(self, &connection.status);
         Ok(connection)
     }
 
-    /// Like [`take_connection`](Self::take_connection), but waits through a failover.
+    /// A connection for messages, which may keep it for long. Server commands get theirs first.
+    pub(super) async fn take_dedicated(&self, kept: Kept) -> Result<ServerConnection, UpstreamError> {
+        let home = self.home().await?;
+        if !self.idle.lock().iter().any(|idle| idle.address == home) {
+            self.refresh().await?;
+        }
+        match self.take_connection(kept).await {
+            // After a password change, there is no other.
+            Err(UpstreamError::Revoked) => self.take_connection(Kept::None).await,
+            outcome => outcome,
+        }
+    }
+
+    /// A connection for one server command. Waits through a failover.
     pub(super) async fn await_connection(
         &self,
         retries: &Retries,
     ) -> Result<ServerConnection, UpstreamError> {
         loop {
-            match self.take_connection().await {
+            match self.take_connection(Kept::None).await {
                 Ok(connection) => return Ok(connection),
                 // After a password change, clients take turns on the connections that remain.
                 Err(UpstreamError::Revoked) if !self.closed.is_cancelled() => {
@@ -154,9 +180,9 @@ impl Account {
         }
     }
 
-    async fn reuse_or_connect(&self, home: &Address) -> Result<ServerConnection, UpstreamError> {
-        while let Some(mut connection) = self.pop_idle() {
-            if connection.address == *home && connection.refresh().await.is_ok() {
+    async fn reuse_or_connect(&self, home: &Address, kept: Kept) -> Result<ServerConnection, UpstreamError> {
+        while let Some(mut connection) = self.pop_idle(home, kept) {
+            if connection.refresh().await.is_ok() {
                 return Ok(connection);
             }
         }
@@ -165,8 +191,10 @@ impl Account {
         Ok(connection)
     }
 
-    fn pop_idle(&self) -> Option<ServerConnection> {
-        self.idle.lock().pop()
+    fn pop_idle(&self, home: &Address, kept: Kept) -> Option<ServerConnection> {
+        let mut idle = self.idle.lock();
+        idle.retain(|connection| connection.address == *home);
+        if idle.len() > kept as usize { idle.pop() } else { None }
     }
 
     /// Keeps a connection that has no pending reply and no subscription.
@@ -182,7 +210,7 @@ impl Account {
     }
 
     /// Opens a spare connection in the background, which stays usable if the password is changed later.
-    pub(super) fn keep_spare(self: &Arc<Self>) {
+    fn keep_spare(self: &Arc<Self>) {
         if self.has_spare() {
             return;
         }
@@ -198,12 +226,15 @@ impl Account {
 
     /// Fetches the user's current rules.
     pub(super) async fn refresh(&self) -> Result<(), UpstreamError> {
-        self.take_connection().await.map(|connection| self.put_back(connection))
+        self.take_connection(Kept::None).await.map(|connection| self.put_back(connection))
     }
 
     /// The home server. Waits briefly, because a new account has none yet.
     async fn home(&self) -> Result<Address, UpstreamError> {
         const WAIT: Duration = Duration::from_millis(250);
+        if self.closed.is_cancelled() {
+            return Err(UpstreamError::Revoked);
+        }
         let mut followed = self.followed.subscribe();
         let found = timeout(WAIT, followed.wait_for(|followed| followed.home().is_some())).await;
         found.ok().and_then(|followed| followed.ok()?.home().cloned()).ok_or(UpstreamError::NoServer)

@@ -146,7 +146,7 @@ impl Accounts {
         entries.retain(|name, entry| {
             let clients = counts.get(name).copied().unwrap_or(0);
             entry.account.clients.store(clients, Ordering::Relaxed);
-            if clients > 0 || !entry.account.publisher.is_empty() || !entry.account.feed.is_empty() {
+            if clients > 0 || entry.account.carries_messages() {
                 entry.last_used = Instant::now();
             }
             if entry.last_used.elapsed() < UNUSED_AFTER {

@@ -90,9 +90,13 @@ impl Retries {
         Retries { deadline: Instant::now() + hold }
     }
 
+    pub(super) fn are_over(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+
     /// Waits for the next attempt, or returns the error if there is none.
     pub(super) async fn after(&self, error: UpstreamError) -> Result<(), UpstreamError> {
-        if error.is_permanent() || Instant::now() >= self.deadline {
+        if error.is_permanent() || self.are_over() {
             return Err(error);
         }
         sleep(RETRY_PAUSE).await;

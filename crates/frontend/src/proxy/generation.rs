@@ -7,6 +7,7 @@ use super::accounts::Accounts;
 use super::health::Counters;
 use super::servers::{Failures, Seeds, Servers};
 use super::successor::await_successor;
+use super::turns::Turns;
 use super::upstream::ClusterUpstream;
 use super::{Shared, follow, shares};
 use crate::client::Flag;
@@ -71,6 +72,7 @@ impl Generation {
             servers: Servers::new(Arc::clone(&blueprint.seeds), cluster_id, Arc::clone(&server.allowance)),
             accounts: Accounts::new(&endpoint.port),
             verifiers: Mutex::default(),
+            turns: Turns::default(),
             contact: Mutex::new(Err(Failures::default())),
             refusals: Mutex::default(),
             layout: OnceLock::new(),
@@ -138,6 +140,7 @@ async fn close_unused(shared: Arc<Shared>) {
     loop {
         sleep(CLEANUP_INTERVAL).await;
         shared.verifiers.lock().clear();
+        shared.turns.forget_unused();
         shared.accounts.close_unused();
         // The allocator returns freed memory only while it is in use.
         _ = tokio::task::spawn_blocking(kvorum_allocator::release).await;

@@ -15,10 +15,12 @@ mod feed;
 mod follow;
 mod generation;
 mod health;
+mod monitor;
 mod publish;
 mod servers;
 mod subscriptions;
 mod successor;
+mod turns;
 mod upstream;
 mod verify;
 
@@ -31,6 +33,7 @@ use self::error::{RETRY_PAUSE, UpstreamError};
 use self::generation::{Blueprint, Generation};
 use self::health::Counters;
 use self::servers::{Failures, Seeds, Servers};
+use self::turns::Turns;
 use crate::client::{Client, Flag};
 use crate::command::proxy_protocol::for_proxy::Status;
 use crate::connection::accept::listener;
@@ -138,6 +141,7 @@ struct Shared {
     accounts: Accounts,
     /// Idle connections for verifying passwords.
     verifiers: Mutex<Vec<ServerConnection>>,
+    turns: Turns,
     /// The latest status of a server, or why none answers.
     contact: Mutex<Result<Status, Failures>>,
     /// Why the proxy does not switch to the other clusters that answer in place of its own.
@@ -195,7 +199,7 @@ impl Shared {
     }
 }
 
-/// The limits for clients. Each needs a second file during AUTH or MONITOR, and without feeds also as a subscriber.
+/// The limits for clients. The other files are for connections to servers: without feeds, one for each subscriber.
 fn shares(config: &Config, has_feeds: bool) -> Shares {
     let files = kvorum_platform::process::open_file_limit().unwrap_or(u64::MAX);
     let memory = usable_memory_bytes();

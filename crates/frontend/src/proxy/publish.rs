@@ -4,7 +4,7 @@
 //! already have. So a message is resent until a server has confirmed it, and from feature level 4 until that server
 //! has passed it on to the others. A message that is given up keeps its number, which shows the servers the gap.
 
-use super::account::Account;
+use super::account::{Account, Kept};
 use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, UpstreamError};
 use crate::port::upstream::MessageOrigin;
@@ -158,7 +158,7 @@ impl PublishTask {
     /// Sends on one connection until there is nothing left to send or to wait for.
     async fn connect(&mut self) -> Result<(), UpstreamError> {
         let account = Arc::clone(&self.account);
-        let mut connection = account.take_connection().await?;
+        let mut connection = account.take_dedicated(Kept::ForCommands).await?;
         let address = connection.address.clone();
         let sending = async {
             self.resend_confirmed(&mut connection).await?;

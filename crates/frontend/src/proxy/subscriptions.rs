@@ -1,16 +1,15 @@
-//! Mirrors a client's MONITOR on a connection to its home server. Below feature level 4, its subscriptions also need
-//! such a connection instead of a [feed](super::feed).
+//! Mirrors a client's subscriptions on a connection to its home server. From feature level 4, a [feed](super::feed)
+//! replaces these connections.
 //!
 //! Contract: only messages reach the client. Confirmations come from the client's own session, so restoring
 //! the subscriptions on another server is invisible. Messages can be lost in between, but are never duplicated
 //! or reordered.
 
 use super::Shared;
-use super::account::Account;
+use super::account::{Account, Kept};
 use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, Retries, UpstreamError};
 use crate::client::Client;
-use crate::client::monitor::OUTBOX_BYTES;
 use crate::client::pubsub::gaps::Gap;
 use crate::client::pubsub::order::Delivered;
 use crate::client::pubsub::{Kind, outbox_limit};
@@ -38,7 +37,6 @@ impl Mirror {
             shared: Arc::clone(shared),
             client: Arc::clone(client),
             names: Default::default(),
-            is_monitor: false,
             feed: None,
             delivered: Arc::default(),
         };
@@ -58,7 +56,6 @@ struct MirrorTask {
     client: Arc<Client>,
     /// The subscriptions of each [`Kind`].
     names: [BTreeSet<Vec<u8>>; 3],
-    is_monitor: bool,
     feed: Option<Mirrored>,
     delivered: Arc<Mutex<Delivered>>,
 }
@@ -88,7 +85,7 @@ impl MirrorTask {
     }
 
     fn is_listening(&self) -> bool {
-        self.is_monitor || self.names.iter().any(|names| !names.is_empty())
+        self.names.iter().any(|names| !names.is_empty())
     }
 
     /// Passes messages on until it is time to reconnect. Cancel-safe.
@@ -106,12 +103,11 @@ impl MirrorTask {
     /// Connects, and restores the subscriptions. Disconnects a client that may no longer have them.
     async fn connect(&mut self) -> Result<Mirrored, UpstreamError> {
         let account = self.shared.account_of(&self.client)?;
-        let connection = account.take_connection().await?;
-        account.keep_spare();
+        let connection = account.take_dedicated(Kept::ForCommandsAndPublisher).await?;
         self.delivered.lock().reconnect();
         let delivered = Arc::clone(&self.delivered);
         let mut feed = Mirrored { account, connection, delivered, client: Arc::clone(&self.client) };
-        let mut outcome = if self.is_monitor { feed.call("MONITOR", &[]).await? } else { Ok(()) };
+        let mut outcome = Ok(());
         for (kind, names) in Kind::ALL.into_iter().zip(&self.names) {
             if !names.is_empty() {
                 outcome =
@@ -122,7 +118,7 @@ impl MirrorTask {
             self.client.kill();
             return Err(UpstreamError::Revoked);
         }
-        if self.is_listening() && !self.is_monitor {
+        if self.is_listening() {
             let port = &self.shared.port;
             let disconnects = port.settings.pubsub_disconnect_on_gap.get();
             port.server.channels.gaps.record(Gap::Unshared, disconnects, [&self.client]);
@@ -139,19 +135,9 @@ impl MirrorTask {
                 self.call_with_retries(kind.commands()[0], &names).await?;
                 self.names[kind as usize].extend(names);
             }
-            ListenChange::Monitor if self.is_monitor => {}
-            ListenChange::Monitor => {
-                self.call_with_retries("MONITOR", &[]).await?;
-                self.is_monitor = true;
-            }
             ListenChange::Unsubscribe(kind, names) => self.unsubscribe(kind, names).await,
             ListenChange::Flush => self.call_if_connected("PING", &[]).await,
-            ListenChange::Confirm => {}
-            ListenChange::Prune if self.is_monitor && self.client.monitors.is_on() => {}
-            ListenChange::Prune | ListenChange::Reset if self.is_monitor => {
-                self.is_monitor = false;
-                self.feed = None;
-            }
+            ListenChange::Confirm | ListenChange::Monitor => {}
             ListenChange::Prune => {
                 for kind in Kind::ALL {
                     let ended = self.client.subscribed(kind, |kept| &self.names[kind as usize] - kept);
@@ -248,12 +234,8 @@ impl Mirrored {
     }
 }
 
-/// Puts a message or a MONITOR line into the client's outbox. Returns false for any other reply.
+/// Puts a message into the client's outbox. Returns false for any other reply.
 fn deliver(reply: &Reply, client: &Client, delivered: &mut Delivered, shared: &Shared) -> bool {
-    if reply.bytes().first().is_some_and(u8::is_ascii_digit) {
-        client.send(&[b"+", reply.bytes(), b"\r\n"].concat(), OUTBOX_BYTES);
-        return true;
-    }
     let is_message = reply.element(0).bytes().ends_with(b"message");
     let parts = if reply.element(0).bytes() == b"pmessage" { 4 } else { 3 };
     if is_message && delivered.admit(reply.element(parts).bytes()) {

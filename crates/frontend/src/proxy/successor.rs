@@ -74,7 +74,9 @@ fn decide<'a>(situation: &Situation<'a>) -> Decision<'a> {
     };
     let mut candidates = others.iter().copied().filter(|server| objection(server).is_none());
     match candidates.next() {
-        Some(first) if candidates.all(|other| other.cluster_id == first.cluster_id) => Decision::Switch(first),
+        Some(first) if candidates.all(|other| other.cluster_id == first.cluster_id) => {
+            Decision::Switch(first)
+        }
         _ => {
             let refuse = |server| (server, objection(server).unwrap_or(Refusal::Ambiguous));
             Decision::Stay(others.into_iter().map(refuse).collect())

@@ -4,7 +4,9 @@ use super::Shared;
 use super::account::Account;
 use super::error::{Retries, UpstreamError};
 use super::feed::FlushTimeout;
+use super::monitor::Monitoring;
 use super::subscriptions::Mirror;
+use super::turns::Party;
 use crate::client::Client;
 use crate::client::pubsub::check_room;
 use crate::command::proxy_protocol::for_proxy::{check_request, run_request};
@@ -27,9 +29,9 @@ use std::sync::atomic::Ordering;
 
 pub(super) struct ClusterUpstream {
     shared: Arc<Shared>,
-    /// By client ID. A RESP2 connection cannot both subscribe and monitor, so a client may have two mirrors.
+    /// By client ID.
     subscribers: Mutex<BTreeMap<u64, Mirror>>,
-    monitors: Mutex<BTreeMap<u64, Mirror>>,
+    monitors: Mutex<BTreeMap<u64, Monitoring>>,
     /// By client ID: the accounts whose feeds it has joined. A subscription stays with the user that began it.
     feeds: Mutex<BTreeMap<u64, Vec<Arc<Account>>>>,
 }
@@ -44,37 +46,34 @@ impl ClusterUpstream {
         }
     }
 
-    fn remove_mirrors(&self, client: &Client) -> Vec<Mirror> {
-        [&self.subscribers, &self.monitors]
-            .into_iter()
-            .filter_map(|all| all.lock().remove(&client.id))
-            .collect()
+    async fn change_monitor(&self, client: &Arc<Client>, change: &ListenChange) -> Outcome {
+        match change {
+            ListenChange::Monitor if !self.monitors.lock().contains_key(&client.id) => {
+                let monitoring = self.shared.monitor(client).await?;
+                self.monitors.lock().insert(client.id, monitoring);
+            }
+            ListenChange::Prune if client.monitors.is_on() => {}
+            ListenChange::Prune | ListenChange::Reset => _ = self.monitors.lock().remove(&client.id),
+            _ => {}
+        }
+        Ok(())
     }
 
-    /// Applies a change to the mirrors that it concerns.
-    async fn change_mirrors(&self, client: &Arc<Client>, change: ListenChange) -> Outcome {
-        let mirrors = match change {
-            ListenChange::Reset => {
-                for mirror in self.remove_mirrors(client) {
-                    mirror.apply(ListenChange::Reset).await?;
-                }
-                return Ok(());
+    /// Applies a change of subscriptions to the client's own connection.
+    async fn change_mirror(&self, client: &Arc<Client>, change: ListenChange) -> Outcome {
+        let mirror = match change {
+            ListenChange::Confirm | ListenChange::Monitor => None,
+            ListenChange::Reset => self.subscribers.lock().remove(&client.id),
+            ListenChange::Prune => self.subscribers.lock().get(&client.id).cloned(),
+            _ => {
+                let mut mirrors = self.subscribers.lock();
+                Some(mirrors.entry(client.id).or_insert_with(|| Mirror::start(&self.shared, client)).clone())
             }
-            ListenChange::Prune => {
-                let mirrors =
-                    [&self.subscribers, &self.monitors].map(|all| all.lock().get(&client.id).cloned());
-                for mirror in mirrors.into_iter().flatten() {
-                    mirror.apply(ListenChange::Prune).await?;
-                }
-                return Ok(());
-            }
-            ListenChange::Confirm => return Ok(()),
-            ListenChange::Monitor => &self.monitors,
-            _ => &self.subscribers,
         };
-        let mirror =
-            mirrors.lock().entry(client.id).or_insert_with(|| Mirror::start(&self.shared, client)).clone();
-        mirror.apply(change).await
+        match mirror {
+            Some(mirror) => mirror.apply(change).await,
+            None => Ok(()),
+        }
     }
 
     /// Applies a change of subscriptions to the client's feeds.
@@ -206,20 +205,17 @@ impl Upstream for ClusterUpstream {
     fn listen<'a>(&'a self, client: &'a Arc<Client>, mut change: ListenChange) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
             let has_feeds = self.shared.resends.is_on() && !self.subscribers.lock().contains_key(&client.id);
-            let concerns_monitor =
-                matches!(change, ListenChange::Monitor | ListenChange::Prune | ListenChange::Reset);
-            if has_feeds {
-                self.change_feeds(client, &mut change).await?;
+            self.change_monitor(client, &change).await?;
+            match has_feeds {
+                true => self.change_feeds(client, &mut change).await,
+                false => self.change_mirror(client, change).await,
             }
-            if concerns_monitor || !has_feeds {
-                self.change_mirrors(client, change).await?;
-            }
-            Ok(())
         })
     }
 
     fn leave(&self, client: &Client) {
-        self.remove_mirrors(client);
+        self.subscribers.lock().remove(&client.id);
+        self.monitors.lock().remove(&client.id);
         let accounts = self.feeds.lock().remove(&client.id);
         for account in accounts.unwrap_or_default() {
             account.feed.leave(client);
@@ -230,9 +226,16 @@ impl Upstream for ClusterUpstream {
 impl Shared {
     /// Sends a request to the client's home server, and returns its string reply. If the reply is lost, the
     /// request is repeated only with `may_repeat`.
-    async fn forward(&self, client: &Client, request: &[Vec<u8>], may_repeat: bool) -> Result<Bytes, Error> {
+    pub(super) async fn forward(
+        &self,
+        client: &Client,
+        request: &[Vec<u8>],
+        may_repeat: bool,
+    ) -> Result<Bytes, Error> {
         let account = self.account_of(client)?;
         let retries = Retries::within(self.hold_time());
+        let _own_turn = self.await_turn(Party::of(client), &retries).await?;
+        let _users_turn = self.await_turn(Party::User(account.name.clone()), &retries).await?;
         loop {
             let mut connection = account.await_connection(&retries).await?;
             let address = connection.address.clone();

@@ -1,10 +1,12 @@
 //! Verifies the password of each AUTH at a server.
 //!
-//! Concurrent attempts use separate connections, so a server's pause after a wrong password delays no other
-//! client.
+//! Concurrent attempts use separate connections, so a server's pause after a wrong password delays only the
+//! clients that try the same one.
 
 use super::Shared;
 use super::error::{Retries, UpstreamError};
+use super::turns::Party;
+use crate::acl::Hash;
 use crate::command::proxy_protocol::for_proxy::Status;
 use kvorum_config::Password;
 use std::sync::Arc;
@@ -25,6 +27,7 @@ impl Shared {
             return Ok(false);
         }
         let retries = Retries::within(self.hold_time());
+        let _turn = self.await_turn(Party::Login(name.to_vec(), Hash::of(password).text()), &retries).await?;
         loop {
             match self.try_password(name, password).await {
                 Ok(is_valid) => return Ok(is_valid),

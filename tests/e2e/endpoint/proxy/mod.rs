@@ -2,6 +2,7 @@
 
 mod access;
 mod delivery;
+mod leak;
 mod lifecycle;
 mod messages;
 mod order;

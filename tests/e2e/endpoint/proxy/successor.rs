@@ -17,12 +17,16 @@ async fn it_follows_restores_unless_it_is_pinned() -> Result<()> {
     let mut cluster = Cluster::prepare(binary::kvorum(), shape)?;
     cluster.make_tls_files()?;
     cluster.bring_up().await?;
-    cluster.configure(1, &["standalone = true", &format!("restore-from = {:?}", cluster.dir().join("backups"))])?;
+    cluster.configure(
+        1,
+        &["standalone = true", &format!("restore-from = {:?}", cluster.dir().join("backups"))],
+    )?;
     let authority = format!("--upstream-cacert={}", cluster.tls_file("ca.crt").display());
     let proxy = Proxy::start(&cluster, &[HOLD, &authority]).await?;
     let pinned = Proxy::start(&cluster, &["--failover-hold-ms=0", "--follow-successor=no"]).await?;
     await_http(&pinned, "/readyz", 200, "ok").await?;
-    expect(&mut cluster.connect(1, 0).await?, "ACL SETUSER app on >old ~* &* +@all => OK\nINCR n => 1").await?;
+    expect(&mut cluster.connect(1, 0).await?, "ACL SETUSER app on >old ~* &* +@all => OK\nINCR n => 1")
+        .await?;
     let mut writer = log_in(&proxy, "app old").await?;
     let mut subscriber = log_in(&proxy, "app old").await?;
     expect(&mut subscriber, "SUBSCRIBE news => news").await?;
@@ -71,7 +75,9 @@ async fn it_follows_a_recovery_of_a_restored_cluster_and_forgets_the_users() -> 
     await_http(&proxy, "/readyz", 503, "not among the proxy's seeds").await?;
     cluster.kill(2)?;
     let mut recovery = cluster.kvorum(&["cluster", "recover", "--accept-data-loss", "--config"]);
-    succeed(recovery.arg(cluster.server_dir(1).join("kvorum.toml")).arg("--data").arg(cluster.server_dir(2)))?;
+    succeed(
+        recovery.arg(cluster.server_dir(1).join("kvorum.toml")).arg("--data").arg(cluster.server_dir(2)),
+    )?;
     cluster.spawn(1)?;
 
     expect_closed(&mut late).await?;

@@ -38,12 +38,17 @@ pub(in crate::command) fn list(call: Call<'_>) -> Answer {
     let mut filter = ClientFilter::default();
     let mut order = None;
     let mut sentinel = None;
+    let mut covers_cluster = spans_servers(&call);
     match &call.args[2..] {
         [] => {}
         [option, kind] if option.eq_ignore_ascii_case(b"type") => {
             match kind.to_ascii_lowercase().as_slice() {
                 b"sentinel" => sentinel = Some(port.server.all_ports.sentinel()),
-                b"endpoint" if !port.role.is_sentinel() => filter.kind = Some(ClientType::Endpoint),
+                word @ (b"endpoint" | b"upstream") if !port.role.is_sentinel() => {
+                    filter.kind =
+                        Some(if word == b"endpoint" { ClientType::Endpoint } else { ClientType::Proxy });
+                    covers_cluster = true;
+                }
                 _ => filter.kind = Some(parse_type(kind)?),
             }
         }
@@ -66,7 +71,7 @@ pub(in crate::command) fn list(call: Call<'_>) -> Answer {
         Some(other) => {
             other.filter(|_| !port.role.is_sentinel()).map(|it| it.clients.all()).unwrap_or_default()
         }
-        None if spans_servers(&call) || filter.kind == Some(ClientType::Endpoint) => {
+        None if covers_cluster => {
             return in_cluster(&call, ClientQuery::new(ClientAction::List, filter), write);
         }
         None => port.clients.all(),

@@ -242,6 +242,7 @@ fn clients(facts: &Facts<'_>) -> String {
             ("total_watched_keys", &watched.sum::<usize>()),
             ("total_blocking_keys", &facts.keyspace.awaited_keys.0),
             ("total_blocking_keys_on_nokey", &facts.keyspace.awaited_keys.1),
+            ("kvorum_connection_limit", &port.most_connections()),
         ],
     )
 }

@@ -4,6 +4,7 @@ use super::PeerRequest;
 use crate::client::ids;
 use crate::client::query::{ClientAction, ClientFilter, ClientLines, ClientQuery};
 use crate::client::tracking::deliver_redirected;
+use crate::limits::load::PortLoad;
 use crate::port::ServerContext;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -37,10 +38,14 @@ pub(crate) async fn query_local_clients(server: &ServerContext, query: &ClientQu
     // First, because the query may close the connections of the proxies.
     let mut lines = server.proxies.ask(query).await;
     for open in server.all_ports.open() {
-        let is_shared = server.channels.spans_servers(open.port().role.is_endpoint());
+        let is_endpoint = open.port().role.is_endpoint();
         let clients = open.port().clients.all().into_iter();
-        if is_shared {
-            lines.extend(query.run(clients));
+        if server.channels.spans_servers(is_endpoint) {
+            let mut own = query.run(clients);
+            if let Some(load) = PortLoad::for_query(open.port(), query).filter(|_| is_endpoint) {
+                load.append_to(&mut own);
+            }
+            lines.extend(own);
         } else if query.filter.ids.is_none() {
             // Other data ports use the same IDs, so these lines need keys of their own.
             let links = query.run(clients.filter(|client| client.is_internal.is_on()));

@@ -59,14 +59,15 @@ async fn ask_all(args: &Args, access: &ClientAccess) -> Result<Report> {
         if args.only { args.connect.clone() } else { members(&args.connect, access, time_limit).await? };
     let measure = Duration::from_millis(args.measure_ms);
     // Every node lists the clients of all endpoints, so only the first one that responds is asked.
-    let wants_endpoints = &Cell::new(!args.only);
+    let wants_endpoints = &Cell::new(true);
     let asked = addresses.iter().map(|address| async move {
         (address.clone(), ask(address, access, measure, time_limit, wants_endpoints).await)
     });
     let (mut nodes, mut other_ports) = (Vec::new(), BTreeMap::new());
     for (address, answer) in join_all(asked).await {
         let answer = answer.map(|(node, list, endpoints)| {
-            other_ports.extend(endpoints.into_iter().map(|(name, endpoint)| (name, Ok(endpoint))));
+            let endpoints = endpoints.into_iter().filter(|_| !args.only);
+            other_ports.extend(endpoints.map(|(name, endpoint)| (name, Ok(endpoint))));
             // All ports of a server show the same Sentinel port.
             if let (Some((port, sentinel)), Ok(own)) = (node.sentinel(&list), address.parse::<Address>()) {
                 other_ports.insert(String::from(Address::new(own.host(), port)), Ok(sentinel));
@@ -127,7 +128,7 @@ async fn ask(
     measure: Duration,
     time_limit: Duration,
     wants_endpoints: &Cell<bool>,
-) -> Result<(Node, String, Vec<(String, Node)>)> {
+) -> Result<(Node, String, BTreeMap<String, Node>)> {
     let late = || format!("timed out after {time_limit:?}");
     let connected = timeout(time_limit, access.connect(address));
     let mut client = connected.await.with_context(late)??;
@@ -137,27 +138,32 @@ async fn ask(
         Err(ClientError::Rejected(_)) => ReportLimits::default(),
         Err(error) => return Err(error).context("CONFIG GET failed"),
     };
+    let info =
+        timeout(time_limit, call_for_text(&mut client, &["INFO", "clients"])).await.with_context(late)?;
+    let limits = limits.applying(&info.unwrap_or_default());
     let list = ["CLIENT", "LIST"];
     let wants_endpoints = wants_endpoints.take();
-    let list_endpoints = async |client: &mut Client| {
+    let list_endpoints = async |client: &mut Client, kind: &str| {
         if !wants_endpoints {
             return anyhow::Ok(String::new());
         }
         // Redis and earlier versions answer with an error.
-        let list = timeout(time_limit, call_for_text(client, &["CLIENT", "LIST", "TYPE", "ENDPOINT"])).await;
+        let list = timeout(time_limit, call_for_text(client, &["CLIENT", "LIST", "TYPE", kind])).await;
         Ok(list.with_context(late)?.unwrap_or_default())
     };
     let start = Instant::now();
     let before = timeout(time_limit, call_for_text(&mut client, &list)).await.with_context(late)??;
-    let endpoints_before = list_endpoints(&mut client).await?;
+    let endpoints_before = list_endpoints(&mut client, "ENDPOINT").await?;
     tokio::time::sleep(measure).await;
-    let endpoints_now = list_endpoints(&mut client).await?;
+    let endpoints_now = list_endpoints(&mut client, "ENDPOINT").await?;
     let now = timeout(time_limit, call_for_text(&mut client, &list)).await.with_context(late)??;
     let me =
         timeout(time_limit, call_for_text(&mut client, &["CLIENT", "ID"])).await.with_context(late)??;
     let me = me.parse().unwrap_or(0);
-    let node = Node::new(limits, &before, &now, start.elapsed(), me);
-    let endpoints = node.endpoints(&endpoints_before, &endpoints_now, start.elapsed(), me);
+    let elapsed = start.elapsed();
+    let attached = list_endpoints(&mut client, "UPSTREAM").await?;
+    let mut node = Node::new(limits, &before, &now, elapsed, me);
+    let endpoints = node.endpoints([&endpoints_before, &endpoints_now, &attached], elapsed, me);
     // Redis answers with an error.
     let sentinel = timeout(time_limit, call_for_text(&mut client, &["CLIENT", "LIST", "TYPE", "SENTINEL"]))
         .await

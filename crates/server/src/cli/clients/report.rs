@@ -48,6 +48,26 @@ impl ReportLimits {
             per_address: quota("maxclients-per-address"),
         }
     }
+
+    /// Takes the limit that applies from INFO. The limit on open files can make it lower than `maxclients`.
+    pub(super) fn applying(self, info: &str) -> ReportLimits {
+        let limit = info.lines().find_map(|line| line.strip_prefix("kvorum_connection_limit:")?.parse().ok());
+        ReportLimits { maxclients: limit.or(self.maxclients), ..self }
+    }
+
+    /// The limits of the endpoint or proxy that a line of CLIENT LIST is from, as far as it has them.
+    fn of_port(line: &str) -> ReportLimits {
+        let limit = |name| field(line, name)?.parse().ok().filter(|limit| *limit > 0);
+        ReportLimits {
+            maxclients: limit("port-maxclients"),
+            per_name: limit("port-per-name"),
+            per_address: limit("port-per-address"),
+        }
+    }
+}
+
+fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// The nodes that a line-by-line CLUSTER NODES names, as `host:port`; `host` is that of whoever answered.
@@ -123,11 +143,23 @@ impl Connection {
 }
 
 /// What a node said.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Node {
     limits: ReportLimits,
+    /// A leak is large compared to this. It is a guess for an endpoint or proxy that does not report its limits.
+    scale: Option<u64>,
     connections: Vec<Connection>,
+    /// Connections that count against `maxclients` without being listed.
+    unlisted: usize,
     is_sentinel: bool,
+}
+
+/// The lines about one endpoint or proxy.
+#[derive(Default)]
+struct PortLines<'a> {
+    clients: Vec<&'a str>,
+    /// A connection of a proxy to this endpoint.
+    attached: Option<&'a str>,
 }
 
 impl Node {
@@ -149,40 +181,69 @@ impl Node {
                 connection
             })
             .collect();
-        Node { limits, connections, is_sentinel: false }
+        Node { scale: limits.maxclients, limits, connections, ..Node::default() }
     }
 
-    /// The endpoints and proxies by address, from two lists of their clients. Empty if this node is an
-    /// endpoint, which has listed them as its own.
+    /// The endpoints and proxies by address, from two lists of their clients and one of the proxies' connections.
+    /// If this node is one of them, it has listed the clients of all, and keeps only its own.
     pub(super) fn endpoints(
-        &self,
-        before: &str,
-        now: &str,
+        &mut self,
+        [before, now, attached]: [&str; 3],
         elapsed: Duration,
         me: u64,
-    ) -> Vec<(String, Node)> {
-        let mut lists: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    ) -> BTreeMap<String, Node> {
+        let proxy_of = |line| Some(field(line, "proxy")?.rsplit_once(':')?.0);
+        let key = |line| (proxy_of(line), field(line, "port-id").or_else(|| field(line, "laddr")));
+        let mut ports: BTreeMap<_, PortLines<'_>> = BTreeMap::new();
         for line in now.lines() {
-            if line.starts_with(&format!("id={me} ")) {
-                return Vec::new();
+            ports.entry(key(line)).or_default().clients.push(line);
+        }
+        for line in attached.lines().filter(|line| field(line, "port-id").is_some()) {
+            ports.entry(key(line)).or_default().attached = Some(line);
+        }
+        let own_id = me.to_string();
+        let mut nodes = BTreeMap::new();
+        for PortLines { clients, attached } in ports.into_values() {
+            let Some(line) = clients.first().copied().or(attached) else { continue };
+            let mut node = Node::new(ReportLimits::of_port(line), before, &clients.join("\n"), elapsed, me);
+            let total = field(line, "port-connections").and_then(|count| count.parse::<usize>().ok());
+            node.unlisted = total.unwrap_or(0).saturating_sub(clients.len());
+            node.scale = node.scale.or(self.scale);
+            if clients.iter().any(|line| field(line, "id") == Some(&own_id)) {
+                *self = node;
+                continue;
             }
-            let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
-            let local = field("laddr=").unwrap_or_default();
-            let name = match field("proxy=").and_then(|proxy| proxy.rsplit_once(':')) {
-                Some((host, _)) => format!("{local} (proxy on {host})"),
+            let local = field(line, "laddr").unwrap_or_default();
+            let name = match proxy_of(line) {
+                Some(host) => format!("{local} (proxy on {host})"),
+                None if clients.is_empty() => format!("{local} (endpoint)"),
                 None => local.to_owned(),
             };
-            lists.entry(name).or_default().push(line);
+            // Proxies behind one NAT address can have the same name.
+            let mut names =
+                std::iter::once(name.clone()).chain((2..).map(|number| format!("{name} #{number}")));
+            let unique = names.find(|name| !nodes.contains_key(name)).unwrap_or_default();
+            nodes.insert(unique, node);
         }
-        let node = |lines: Vec<&str>| Node::new(self.limits.clone(), before, &lines.join("\n"), elapsed, me);
-        lists.into_iter().map(|(name, lines)| (name, node(lines))).collect()
+        nodes
+    }
+
+    /// The connections that count against `maxclients`.
+    fn occupied(&self) -> usize {
+        self.connections.len() + self.unlisted
     }
 
     /// The Sentinel port of this node's server, from the list of its clients: its number, and the port. `None` without clients.
     pub(super) fn sentinel(&self, list: &str) -> Option<(u16, Node)> {
-        let local = list.split(' ').find_map(|field| field.strip_prefix("laddr="))?;
+        let local = field(list, "laddr")?;
         let connections = list.lines().filter_map(Connection::parse).collect();
-        let node = Node { limits: self.limits.clone(), connections, is_sentinel: true };
+        let node = Node {
+            limits: self.limits.clone(),
+            scale: self.scale,
+            connections,
+            unlisted: 0,
+            is_sentinel: true,
+        };
         Some((local.rsplit_once(':')?.1.parse().ok()?, node))
     }
 }
@@ -310,15 +371,12 @@ impl Report {
         for (address, answer) in answers {
             let (node, error) = match answer {
                 Ok(node) => (node, None),
-                Err(error) => (
-                    Node { limits: ReportLimits::default(), connections: Vec::new(), is_sentinel: false },
-                    Some(error),
-                ),
+                Err(error) => (Node::default(), Some(error)),
             };
             report.findings.extend(findings(&address, &node));
             report.nodes.push(NodeRow {
                 address,
-                connections: node.connections.len(),
+                connections: node.occupied(),
                 maxclients: node.limits.maxclients,
                 error,
             });
@@ -401,7 +459,7 @@ fn findings(address: &str, node: &Node) -> Vec<Finding> {
     let groups: Vec<Group> =
         grouped(&node.connections).into_iter().map(|(key, group)| Group::new(key, &group)).collect();
     let mut found = Vec::new();
-    for group in groups.iter().filter(|group| group.suspect.leaks(node.limits.maxclients, node.is_sentinel)) {
+    for group in groups.iter().filter(|group| group.suspect.leaks(node.scale, node.is_sentinel)) {
         let text = format!(
             "likely leak: {} has {} connections, {} of them unused; the oldest is {} old, the newest {}",
             group.who(),
@@ -415,11 +473,15 @@ fn findings(address: &str, node: &Node) -> Vec<Finding> {
     let near = |count: usize, most: Option<u64>| {
         most.filter(|most| count as u64 * 10 >= most * 8).map(|most| format!("{count} of {most} connections"))
     };
-    if let Some(count) = near(node.connections.len(), node.limits.maxclients) {
+    if let Some(count) = near(node.occupied(), node.limits.maxclients) {
         let largest = groups.iter().max_by_key(|group| group.connections);
         let largest = largest
             .map_or(String::new(), |group| format!(", {} of them from {}", group.connections, group.who()));
-        found.push(finding("near-limit", None, None, format!("near maxclients: {count}{largest}")));
+        let unlisted = match node.unlisted {
+            0 => String::new(),
+            count => format!(", {count} from proxies or before their login"),
+        };
+        found.push(finding("near-limit", None, None, format!("near maxclients: {count}{largest}{unlisted}")));
     }
     type Part = fn(&Connection) -> &str;
     let quotas: [(&str, Option<u64>, Part); 2] = [
@@ -578,6 +640,43 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         assert!(report.text().contains("10.0.0.3 via proxy 10.0.7.7\n"), "{}", report.text());
         let group = &serde_json::to_value(&report).unwrap()["groups"][0];
         assert_eq!([&group["address"], &group["proxies"][0]], ["10.0.0.3", "10.0.7.7"]);
+    }
+
+    #[test]
+    fn each_endpoint_and_proxy_has_its_own_limit() {
+        let with = |id, fields: &str| format!("{} {fields}\n", line(id, "web", 1, 0, 99).trim_end());
+        let port = |id, count, most| format!("port-id={id} port-connections={count} port-maxclients={most}");
+        let clients = [
+            with(1, &format!("proxy=10.0.0.7:5 {}", port(1, 1, 160))),
+            with(2, &format!("proxy=10.0.0.7:6 {}", port(2, 1, 50))),
+            with(3, "proxy=10.0.0.8:5"),
+            with(4, &port(3, 3, 70)),
+        ];
+        let clients = clients.concat();
+        let attached = with(5, &port(3, 3, 70)) + &with(6, &port(4, 59, 60)) + &line(7, "link", 1, 0, 9);
+        let rows = |me| {
+            let mut node = Node::new(limits(60), "", "", SECOND, me);
+            let others = node.endpoints([&clients, &clients, &attached], SECOND, me);
+            let nodes = [("asked".to_owned(), node)].into_iter().chain(others);
+            Report::new(nodes.map(|(name, node)| (name, Ok(node))).collect())
+        };
+        let report = rows(99);
+        let shown: Vec<_> =
+            report.nodes.iter().map(|row| (row.address.as_str(), row.connections, row.maxclients)).collect();
+        let expected = [
+            ("asked", 0, Some(60)),
+            ("10.0.9.9:7100", 3, Some(70)),
+            ("10.0.9.9:7100 (endpoint)", 59, Some(60)),
+            ("10.0.9.9:7100 (proxy on 10.0.0.7)", 1, Some(160)),
+            ("10.0.9.9:7100 (proxy on 10.0.0.7) #2", 1, Some(50)),
+            ("10.0.9.9:7100 (proxy on 10.0.0.8)", 1, None),
+        ];
+        assert_eq!(shown, expected);
+        let texts: Vec<_> = report.findings.iter().map(|finding| finding.text.as_str()).collect();
+        assert_eq!(texts, ["near maxclients: 59 of 60 connections, 59 from proxies or before their login"]);
+        let through_proxy = rows(1);
+        assert_eq!((through_proxy.nodes(), through_proxy.nodes[0].maxclients), (5, Some(160)));
+        assert_eq!(limits(60).applying("maxclients:60\r\nkvorum_connection_limit:40\r\n"), limits(40));
     }
 
     #[test]
