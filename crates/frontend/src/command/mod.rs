@@ -81,6 +81,9 @@ struct Service {
     in_cluster: bool,
     names_leaders: bool,
     needs_databases: bool,
+    uses_keys: bool,
+    uses_counters: bool,
+    is_uncounted: bool,
     scope: endpoint::Scope,
     proxy_step: Option<ProxyStep>,
     /// Whether its effect in a transaction depends on the outcome.
@@ -107,6 +110,9 @@ const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> S
         in_cluster: false,
         names_leaders: false,
         needs_databases: false,
+        uses_keys: false,
+        uses_counters: false,
+        is_uncounted: false,
         scope: endpoint::Scope::Process,
         proxy_step: None,
         needs_checkpoint: |_, _| false,
@@ -140,6 +146,21 @@ impl Service {
     /// Its reply depends on the cluster's number of databases.
     const fn needing_databases(self) -> Service {
         Service { needs_databases: true, ..self }
+    }
+
+    /// It reads or changes keys of the selected database.
+    const fn using_keys(self) -> Service {
+        Service { uses_keys: true, ..self }
+    }
+
+    /// It shows or resets the counters of commands.
+    const fn using_counters(self) -> Service {
+        Service { uses_counters: true, ..self }
+    }
+
+    /// It is left out of the statistics, because it only polls or carries what counts instead.
+    const fn uncounted(self) -> Service {
+        Service { is_uncounted: true, ..self }
     }
 
     /// It changes the session, which an aborted transaction has to undo.
@@ -214,6 +235,16 @@ pub(crate) fn needs_cluster(command: &Command) -> bool {
 /// Whether clients route by the reply of this command.
 pub(crate) fn names_leaders(command: &Command) -> bool {
     service(command).is_some_and(|service| service.names_leaders)
+}
+
+/// Whether a proxy has to report its counts before this command runs.
+pub(crate) fn uses_counters(command: &Command) -> bool {
+    service(command).is_some_and(|service| service.uses_counters)
+}
+
+/// Whether the statistics omit this command.
+pub(crate) fn is_uncounted(command: &Command) -> bool {
+    service(command).is_some_and(|service| service.is_uncounted)
 }
 
 /// Runs a command of this crate.

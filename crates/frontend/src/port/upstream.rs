@@ -14,8 +14,16 @@ pub(crate) trait Upstream: Send + Sync {
     /// Waits for the first contact with the cluster.
     fn discovered(&self) -> BoxFuture<'_, Outcome>;
 
+    /// Whether the servers learn which client a forwarded command is from, and show it to monitors.
+    fn names_clients(&self) -> bool;
+
     /// Whether a server accepts this password. If it does, the user's rules are known here afterwards.
-    fn verify<'a>(&'a self, user: &'a [u8], password: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>>;
+    fn verify<'a>(
+        &'a self,
+        client: &'a Client,
+        user: &'a [u8],
+        password: &'a [u8],
+    ) -> BoxFuture<'a, Result<bool, Error>>;
 
     /// Reports a request that the client's rules deny to a server's ACL LOG, and refreshes those rules.
     fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()>;
@@ -23,7 +31,8 @@ pub(crate) trait Upstream: Send + Sync {
     /// Tells a server, in the background, about a client that needs attention.
     fn report(&self, client: &Arc<Client>, notice: Notice, description: &[u8]);
 
-    /// Runs a server command as the client's user once it is polled, and returns the encoded reply.
+    /// Runs a server command as the client's user once it is polled, and returns the encoded reply. An error
+    /// of the server is such a reply, and is counted already.
     fn run(
         &self,
         client: &Arc<Client>,

@@ -125,7 +125,7 @@ impl Account {
         let passwords = self.passwords.lock().clone();
         let is_stale = connection.status.version < self.shared.accounts.version_of(&self.name);
         for password in passwords {
-            if connection.authenticate(&self.name, password.reveal()).await? {
+            if connection.authenticate(None, &self.name, password.reveal()).await? {
                 return Ok(());
             }
             if !is_stale {

@@ -2,8 +2,9 @@
 
 use super::error::UpstreamError;
 use crate::client::monitor::OUTBOX_BYTES;
+use crate::command::proxy_protocol::clients::claim_prefix;
 use crate::command::proxy_protocol::for_proxy::{POLL_TIME, Status};
-use kvorum_cluster::Address;
+use kvorum_cluster::{Address, Feature, FeatureLevel};
 use kvorum_config::UpstreamTls;
 use kvorum_keyspace::Error;
 use kvorum_resp::client::{Client, ClientLimits, Reply};
@@ -120,9 +121,18 @@ impl ServerConnection {
         }
     }
 
-    /// Returns whether the server accepts the password. If so, `status` describes the user.
-    pub(super) async fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<bool, UpstreamError> {
-        match self.step(&[b"AUTH", user, password]).await {
+    /// Returns whether the server accepts the password. If so, `status` describes the user. ACL LOG shows a failure
+    /// with the `client` that has supplied the password.
+    pub(super) async fn authenticate(
+        &mut self,
+        client: Option<&crate::client::Client>,
+        user: &[u8],
+        password: &[u8],
+    ) -> Result<bool, UpstreamError> {
+        let client = client.filter(|_| self.status.level.supports(Feature::ProxyClients));
+        let prefix = client.map(claim_prefix).unwrap_or_default();
+        let args: Vec<&[u8]> = prefix.iter().map(Vec::as_slice).chain([b"AUTH", user, password]).collect();
+        match self.step(&args).await {
             Ok(_) => self.refresh().await.map(|()| true),
             Err(UpstreamError::Rejected(reply)) if reply.as_bytes().starts_with(b"WRONGPASS") => Ok(false),
             Err(error) => Err(error),

@@ -12,6 +12,7 @@ use super::upstream::ClusterUpstream;
 use super::{Shared, follow, shares};
 use crate::client::Flag;
 use crate::client::tracking::Tracking;
+use crate::command::role::proxy::is_counted_locally;
 use crate::connection::accept::endpoint_listener::EndpointListener;
 use crate::connection::accept::listener;
 use crate::limits::allowance::Shares;
@@ -64,6 +65,7 @@ impl Generation {
 
         let mut port = Port::endpoint(blueprint.clients.endpoint_port, 0, random_hex(), Arc::clone(&server));
         port.role = PortRole::Proxy(OnceLock::new());
+        port.stats.start_reporting(is_counted_locally);
         port.tracking = Tracking::new(&pool);
         let endpoint = Arc::new(PortState::new(port, None));
         server.all_ports.set_endpoint(&endpoint);
@@ -72,6 +74,7 @@ impl Generation {
             servers: Servers::new(Arc::clone(&blueprint.seeds), cluster_id, Arc::clone(&server.allowance)),
             accounts: Accounts::new(&endpoint.port),
             verifiers: Mutex::default(),
+            reporting: tokio::sync::Mutex::default(),
             turns: Turns::default(),
             contact: Mutex::new(Err(Failures::default())),
             refusals: Mutex::default(),
@@ -87,6 +90,7 @@ impl Generation {
         let mut tasks = JoinSet::new();
         tasks.spawn(follow::discover(Arc::clone(&shared)));
         tasks.spawn(enforce_limits(Arc::clone(&endpoint.port), shares));
+        tasks.spawn(super::report::run(Arc::clone(&shared)));
         tasks.spawn(close_unused(Arc::clone(&shared)));
         Generation { shared, endpoint, _tasks: tasks }
     }

@@ -17,6 +17,7 @@ mod generation;
 mod health;
 mod monitor;
 mod publish;
+mod report;
 mod servers;
 mod subscriptions;
 mod successor;
@@ -56,7 +57,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// How long a stopping proxy waits for queued messages after its last client.
+/// How long a stopping proxy waits for its report and for queued messages after its last client.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a proxy cannot start.
@@ -124,6 +125,7 @@ impl Proxy {
             let Ok(last) = listener.await else { return };
             listener::drain(&last.endpoint).await;
             let deadline = Instant::now() + FLUSH_TIMEOUT;
+            _ = tokio::time::timeout_at(deadline, last.shared.report_counts()).await;
             for account in last.shared.accounts.all() {
                 while !account.publisher.is_empty() && Instant::now() < deadline {
                     sleep(RETRY_PAUSE).await;
@@ -151,6 +153,8 @@ struct Shared {
     /// Whether a server has reported a feature level that has feeds and resends messages.
     resends: Flag,
     counters: Counters,
+    /// Held while a report is on its way to a server.
+    reporting: tokio::sync::Mutex<()>,
     stopping: CancellationToken,
 }
 

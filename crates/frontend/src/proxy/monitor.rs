@@ -8,6 +8,7 @@ use super::account::{Account, Kept};
 use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, Retries, UpstreamError};
 use super::turns::Party;
+use super::upstream::Purpose;
 use crate::client::Client;
 use crate::client::monitor::OUTBOX_BYTES;
 use crate::command::proxy_protocol::for_proxy::check_request;
@@ -48,7 +49,8 @@ impl Shared {
         let running = account.monitors.lock().upgrade();
         let feed = match running {
             Some(feed) => {
-                self.forward(client, &check_request(RunContext::Request, &[b"MONITOR"]), true).await?;
+                self.forward(client, &check_request(RunContext::Request, &[b"MONITOR"]), Purpose::Check)
+                    .await?;
                 feed
             }
             None => account.start_monitor(client).await?,

@@ -9,15 +9,18 @@ use super::subscriptions::Mirror;
 use super::turns::Party;
 use crate::client::Client;
 use crate::client::pubsub::check_room;
+use crate::command::proxy_protocol::clients::claim_prefix;
 use crate::command::proxy_protocol::for_proxy::{check_request, run_request};
+use crate::command::uses_counters;
 use crate::executor::is_audited;
 use crate::port::routers::Routers;
 use crate::port::upstream::{ListenChange, MessageOrigin, RunContext, Upstream};
 use crate::route::UNKNOWN;
+use crate::stats::count_relayed_error;
 use crate::stats::notices::Notice;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use kvorum_cluster::Mode;
+use kvorum_cluster::{Feature, FeatureLevel, Mode};
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Args, Command, Error, Outcome};
 use kvorum_node::Publication;
@@ -149,21 +152,32 @@ impl Upstream for ClusterUpstream {
         })
     }
 
-    fn verify<'a>(&'a self, user: &'a [u8], password: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
-        Box::pin(async { Ok(self.shared.verify_password(user, password).await?) })
+    fn names_clients(&self) -> bool {
+        self.shared.names_clients()
+    }
+
+    fn verify<'a>(
+        &'a self,
+        client: &'a Client,
+        user: &'a [u8],
+        password: &'a [u8],
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async { Ok(self.shared.verify_password(client, user, password).await?) })
     }
 
     fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()> {
         // Without a server, the known rules decide.
-        Box::pin(async move { _ = self.shared.forward(client, &check_request(context, args), true).await })
+        Box::pin(async move {
+            _ = self.shared.forward(client, &check_request(context, args), Purpose::Check).await
+        })
     }
 
     fn report(&self, client: &Arc<Client>, notice: Notice, description: &[u8]) {
-        let request = [&b"KVORUM"[..], notice.subcommand(), description].map(<[u8]>::to_vec);
+        let request = [notice.subcommand(), description].map(<[u8]>::to_vec);
         let shared = Arc::clone(&self.shared);
         let client = Arc::clone(client);
         // Servers before version 0.4 reject the request, and only the proxy's log has the client.
-        tokio::spawn(async move { _ = shared.forward(&client, &request, true).await });
+        tokio::spawn(async move { _ = shared.forward(&client, &request, Purpose::Notice).await });
     }
 
     fn run(
@@ -177,9 +191,11 @@ impl Upstream for ClusterUpstream {
         let shared = Arc::clone(&self.shared);
         let client = Arc::clone(client);
         Box::pin(async move {
-            let changes_state = is_audited(command) || command.is_write();
-            let reply = shared.forward(&client, &request, !changes_state).await;
-            if changes_state && ["acl", "config"].contains(&command.container()) {
+            let reply = shared.forward(&client, &request, Purpose::Run(command)).await;
+            if let Some(error) = reply.as_ref().ok().and_then(|reply| reply.strip_prefix(b"-")) {
+                count_relayed_error(&shared.port.stats, error.trim_ascii_end());
+            }
+            if changes_state(command) && ["acl", "config"].contains(&command.container()) {
                 // As on a server, a change to users applies to all clients before it is acknowledged.
                 let accounts = shared.accounts.all();
                 join_all(accounts.iter().map(|account| account.refresh())).await;
@@ -223,15 +239,28 @@ impl Upstream for ClusterUpstream {
     }
 }
 
+/// Why a request goes to a server.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    Run(&'static Command),
+    Check,
+    Notice,
+}
+
+fn changes_state(command: &Command) -> bool {
+    is_audited(command) || command.is_write()
+}
+
 impl Shared {
-    /// Sends a request to the client's home server, and returns its string reply. If the reply is lost, the
-    /// request is repeated only with `may_repeat`.
+    /// Sends a subcommand of KVORUM to the client's home server, and returns its string reply, or the encoded
+    /// error of a command that it has run. If the reply is lost, the request is repeated unless it changes state.
     pub(super) async fn forward(
         &self,
         client: &Client,
         request: &[Vec<u8>],
-        may_repeat: bool,
+        purpose: Purpose,
     ) -> Result<Bytes, Error> {
+        let may_repeat = !matches!(purpose, Purpose::Run(command) if changes_state(command));
         let account = self.account_of(client)?;
         let retries = Retries::within(self.hold_time());
         let _own_turn = self.await_turn(Party::of(client), &retries).await?;
@@ -239,14 +268,27 @@ impl Shared {
         loop {
             let mut connection = account.await_connection(&retries).await?;
             let address = connection.address.clone();
-            connection.resp.queue(request);
+            if matches!(purpose, Purpose::Run(command) if uses_counters(command))
+                && let Err(error) = self.report_on(&mut connection).await
+            {
+                retries.after(error).await?;
+                continue;
+            }
+            let has_claim = !matches!(purpose, Purpose::Notice)
+                && connection.status.level.supports(Feature::ProxyClients);
+            let prefix = if has_claim { claim_prefix(client) } else { vec![b"KVORUM".into()] };
+            connection.resp.queue(&Vec::from_iter(prefix.iter().chain(request)));
             match account.while_home_is(&address, connection.next_reply()).await {
                 Ok(reply) => {
                     account.put_back(connection);
-                    let Reply::String(encoded) = reply? else {
-                        return Err(UpstreamError::Unsupported.into());
+                    return match reply {
+                        Ok(Reply::String(encoded)) => Ok(encoded),
+                        Ok(_) => Err(UpstreamError::Unsupported.into()),
+                        Err(error) if matches!(purpose, Purpose::Run(_)) => {
+                            Ok([b"-", error.text(), b"\r\n"].concat().into())
+                        }
+                        Err(error) => Err(error),
                     };
-                    return Ok(encoded);
                 }
                 Err(error) if may_repeat => retries.after(error).await?,
                 Err(_) => {

@@ -7,6 +7,7 @@ use super::Shared;
 use super::error::{Retries, UpstreamError};
 use super::turns::Party;
 use crate::acl::Hash;
+use crate::client::Client;
 use crate::command::proxy_protocol::for_proxy::Status;
 use kvorum_config::Password;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ impl Shared {
     /// Returns whether the cluster accepts the password. If so, the user has an account afterwards.
     pub(super) async fn verify_password(
         self: &Arc<Self>,
+        client: &Client,
         name: &[u8],
         password: &[u8],
     ) -> Result<bool, UpstreamError> {
@@ -29,7 +31,7 @@ impl Shared {
         let retries = Retries::within(self.hold_time());
         let _turn = self.await_turn(Party::Login(name.to_vec(), Hash::of(password).text()), &retries).await?;
         loop {
-            match self.try_password(name, password).await {
+            match self.try_password(client, name, password).await {
                 Ok(is_valid) => return Ok(is_valid),
                 Err(error) => {
                     self.verifiers.lock().clear();
@@ -39,7 +41,12 @@ impl Shared {
         }
     }
 
-    async fn try_password(self: &Arc<Self>, name: &[u8], password: &[u8]) -> Result<bool, UpstreamError> {
+    async fn try_password(
+        self: &Arc<Self>,
+        client: &Client,
+        name: &[u8],
+        password: &[u8],
+    ) -> Result<bool, UpstreamError> {
         // A server that knows less than this proxy may accept a removed password, or lack a new one.
         let version = self.servers.view().map_or(0, |view| view.version);
         let idle = self.verifiers.lock().pop().filter(|idle| idle.status.version >= version);
@@ -47,7 +54,7 @@ impl Shared {
             Some(connection) => connection,
             None => self.servers.connect_any(|status| status.version >= version).await?,
         };
-        let outcome = connection.authenticate(name, password).await;
+        let outcome = connection.authenticate(Some(client), name, password).await;
         let is_valid = outcome.inspect_err(|_| self.servers.demote(&connection.address))?;
         if is_valid {
             self.admit(name, password.into(), &connection.status).await?;

@@ -1,5 +1,6 @@
 //! Counts error replies by their code, such as `ERR` or `WRONGTYPE`.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Further codes are counted together, so that a client cannot fill the memory with new ones.
@@ -7,7 +8,7 @@ pub(super) const MAX_ERROR_CODES: usize = 128;
 const MAX_CODE_BYTES: usize = 32;
 
 /// The number of errors for each code.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ErrorCounts(BTreeMap<String, u64>);
 
 impl ErrorCounts {

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Number of buckets of the same width.
 const STEPS: usize = 128;
 /// Longer times count as this one.
-const MOST_NS: u64 = 32_000_000_000;
+pub(super) const MOST_NS: u64 = 32_000_000_000;
 /// Below this, every nanosecond has a bucket of its own.
 const EXACT_NS: u64 = 2 * STEPS as u64;
 /// Number of buckets: enough for the bucket of [`MOST_NS`].
@@ -47,6 +47,13 @@ const fn highest_of(index: usize) -> u64 {
     let shift = index / STEPS - 1;
     let step = (index - shift * STEPS) as u64;
     ((step + 1) << shift) - 1
+}
+
+/// A time in nanoseconds, rounded down to five significant bits. That leaves about 500 different values.
+pub(super) fn rounded_ns(time: Duration) -> u64 {
+    let ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).min(MOST_NS);
+    let shift = (u64::BITS - ns.leading_zeros()).saturating_sub(5);
+    (ns >> shift) << shift
 }
 
 impl Histogram {
@@ -95,7 +102,10 @@ impl Distribution {
 
     /// The approximate sum of all times, in nanoseconds.
     pub fn sum_ns(&self) -> u64 {
-        self.buckets.iter().map(|(highest, count)| highest * count).sum()
+        self.buckets
+            .iter()
+            .map(|(highest, count)| highest.saturating_mul(*count))
+            .fold(0, u64::saturating_add)
     }
 
     /// For each of these bounds (ascending, in nanoseconds): the number of calls that took no longer.

@@ -1,7 +1,8 @@
 //! Counters of a port, for INFO.
 //!
 //! Each connection counts into a [`Tally`] of its own and adds it to the port's [`PortStats`] once per turn. So the
-//! path of a command has no shared lock and no shared cache line. Only counting an error takes a lock.
+//! path of a command has no shared lock and no shared cache line. Only counting an error takes a lock,
+//! and in a proxy also a command that it has to [`report`].
 
 pub(crate) mod clock;
 pub(crate) mod costs;
@@ -12,6 +13,7 @@ pub(crate) mod info_cache;
 pub(crate) mod keyspace;
 pub(crate) mod latency;
 pub(crate) mod notices;
+pub(crate) mod report;
 pub(crate) mod slowlog;
 mod unknown;
 
@@ -19,12 +21,14 @@ use crate::limits::memory::rejections::{OomRejections, is_over_data_limit, witho
 use crate::stats::errors::ErrorCounts;
 use crate::stats::histogram::{Distribution, Histogram};
 use crate::stats::keyspace::KeyspaceCounts;
+use crate::stats::report::PendingReport;
 use crate::stats::unknown::UnknownCommands;
-use kvorum_keyspace::Command;
 use kvorum_keyspace::command::Table;
+use kvorum_keyspace::{Command, Run};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -51,6 +55,10 @@ pub(crate) struct PortStats {
     errors: Mutex<ErrorCounts>,
     /// The cause of each `EXECABORT` in `errors`; `EXECABORT` itself if the reply names none.
     abort_causes: Mutex<ErrorCounts>,
+    /// The errors and abort causes that proxies have reported.
+    reported_causes: Mutex<ErrorCounts>,
+    /// Set in a proxy.
+    pending_report: OnceLock<PendingReport>,
     cross_slot: Mutex<BTreeMap<&'static str, u64>>,
     pub(crate) unknown_commands: UnknownCommands,
     /// Commands rejected for lack of memory. CONFIG RESETSTAT keeps them, because health depends on them.
@@ -143,6 +151,8 @@ impl PortStats {
             commands: index.rows.iter().map(|_| CommandCounters::default()).collect(),
             errors: Mutex::default(),
             abort_causes: Mutex::default(),
+            reported_causes: Mutex::default(),
+            pending_report: OnceLock::new(),
             cross_slot: Mutex::default(),
             unknown_commands: UnknownCommands::default(),
             oom: OomRejections::default(),
@@ -185,6 +195,7 @@ impl PortStats {
         }
         self.errors.lock().clear();
         self.abort_causes.lock().clear();
+        self.reported_causes.lock().clear();
         self.cross_slot.lock().clear();
         self.unknown_commands.reset();
         for counter in [
@@ -407,6 +418,11 @@ impl Tally {
         let mut processed = 0;
         for count in self.commands.drain(..) {
             processed += count.calls;
+            if matches!(count.command.run, Run::Server(_))
+                && let Some(report) = stats.pending_report.get()
+            {
+                report.add_calls(&count);
+            }
             let Some(counters) =
                 stats.index.by_name.get(count.command.name).map(|&index| &stats.commands[index])
             else {
@@ -435,6 +451,12 @@ impl Tally {
 
 /// Counts an error reply by its code: `ERR`, `MOVED`, …
 pub(crate) fn count_error(stats: &PortStats, text: &[u8]) {
+    count_relayed_error(stats, text);
+    stats.report_error(text);
+}
+
+/// The same for an error that a server has counted, so that a proxy must not report it.
+pub(crate) fn count_relayed_error(stats: &PortStats, text: &[u8]) {
     stats.add_errors(text, 1);
     stats.oom.record_reply(text);
     stats.unknown_commands.record_reply(text);

@@ -9,6 +9,8 @@ const FEATURE_PROBE: &str = "CLIENT MAINT_NOTIFICATIONS";
 
 /// Further names are counted together as [`OTHER`].
 const MAX_NAMES: usize = 32;
+/// The most entries, with [`OTHER`] and [`FEATURE_PROBE`].
+pub(super) const MAX_ENTRIES: usize = MAX_NAMES + 2;
 const OTHER: &str = "(other)";
 const MAX_NAME_CHARS: usize = 40;
 
@@ -19,10 +21,13 @@ pub(crate) struct UnknownCommands(Mutex<BTreeMap<String, u64>>);
 impl UnknownCommands {
     /// Counts an error reply if it is about an unknown command or subcommand.
     pub(super) fn record_reply(&self, error: &[u8]) {
-        let Some(name) = name_in(error) else { return };
-        let mut counts = self.0.lock();
-        let has_room = counts.len() < MAX_NAMES || counts.contains_key(&name) || name == FEATURE_PROBE;
-        *counts.entry(if has_room { name } else { OTHER.to_owned() }).or_default() += 1;
+        if let Some(name) = name_in(error) {
+            self.add(&name, 1);
+        }
+    }
+
+    pub(super) fn add(&self, name: &str, count: u64) {
+        add_to(&mut self.0.lock(), name, count);
     }
 
     pub(super) fn reset(&self) {
@@ -38,7 +43,15 @@ impl UnknownCommands {
     }
 }
 
-fn name_in(error: &[u8]) -> Option<String> {
+/// Counts calls of a command, within the limits on names.
+pub(super) fn add_to(counts: &mut BTreeMap<String, u64>, name: &str, count: u64) {
+    let name: String = name.chars().take(MAX_NAME_CHARS).collect();
+    let has_room = counts.len() < MAX_NAMES || counts.contains_key(&name) || name == FEATURE_PROBE;
+    *counts.entry(if has_room { name } else { OTHER.to_owned() }).or_default() += count;
+}
+
+/// The name in an error reply about an unknown command or subcommand.
+pub(super) fn name_in(error: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(error.strip_prefix(b"ERR unknown ")?);
     let name = match text.split_once(" '")? {
         ("command", rest) => rest.split_once('\'')?.0.to_owned(),
@@ -48,7 +61,7 @@ fn name_in(error: &[u8]) -> Option<String> {
         }
         _ => return None,
     };
-    Some(name.to_ascii_uppercase().chars().take(MAX_NAME_CHARS).collect())
+    Some(name.to_ascii_uppercase())
 }
 
 #[cfg(test)]

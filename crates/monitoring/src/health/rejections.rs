@@ -101,8 +101,9 @@ impl RejectionTracker {
 }
 
 fn counters(stats: PortSnapshot) -> Vec<(Cause, u64)> {
-    let errors =
-        |code: &str| stats.error_causes.iter().find(|(it, _)| it == code).map_or(0, |(_, count)| *count);
+    let count = |all: &[(String, u64)], code: &str| all.iter().find(|it| it.0 == code).map_or(0, |it| it.1);
+    // A proxy's errors say nothing about this server, and any user could report them.
+    let errors = |code| count(&stats.error_causes, code).saturating_sub(count(&stats.reported_causes, code));
     let disconnected = |setting: &str| Cause::Disconnected(setting.to_owned());
     let mut all = vec![
         (Cause::Busy, errors("BUSY")),

@@ -2,6 +2,7 @@
 
 mod access;
 mod delivery;
+mod diagnostics;
 mod leak;
 mod lifecycle;
 mod messages;

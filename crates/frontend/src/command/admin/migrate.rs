@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &in_order(migrate).on_standalone_leader())
+pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &in_order(migrate).using_keys().on_standalone_leader())
     .flags("write movablekeys callable")
     .keys(&[
         key(3, "RW access delete"),

@@ -22,7 +22,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
         serve(
             "cluster|countkeysinslot",
             3,
-            &in_order(countkeysinslot).in_cluster().at_endpoint(leaders::slot_owner),
+            &in_order(countkeysinslot).using_keys().in_cluster().at_endpoint(leaders::slot_owner),
         )
         .flags("stale")
         .usage("slot")
@@ -34,7 +34,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
         serve(
             "cluster|getkeysinslot",
             4,
-            &in_order(getkeysinslot).in_cluster().at_endpoint(leaders::slot_owner),
+            &in_order(getkeysinslot).using_keys().in_cluster().at_endpoint(leaders::slot_owner),
         )
         .flags("stale")
         .tips("nondeterministic_output")

@@ -22,13 +22,16 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub(in crate::command) static COMMANDS: &[Command] =
-    &[serve("info", -1, &timed(info, timing).on_servers(Ports::EndpointAndLeaders, endpoint::info::totals))
-        .flags("loading stale shows_role callable")
-        .categories("dangerous")
-        .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-        .usage("[section [section ...]]")
-        .about("server", "1.0.0", "Reports server state and statistics")];
+pub(in crate::command) static COMMANDS: &[Command] = &[serve(
+    "info",
+    -1,
+    &timed(info, timing).using_counters().on_servers(Ports::EndpointAndLeaders, endpoint::info::totals),
+)
+.flags("loading stale shows_role callable")
+.categories("dangerous")
+.tips("nondeterministic_output request_policy:all_shards response_policy:special")
+.usage("[section [section ...]]")
+.about("server", "1.0.0", "Reports server state and statistics")];
 
 /// Formats a section.
 type Section = fn(&Facts<'_>) -> String;

@@ -29,7 +29,11 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("latency", -
         serve(
             "latency|histogram",
             -2,
-            &in_order(histogram).in_parts(Ports::EndpointAndLeaders, histogram_part, merged_histogram),
+            &in_order(histogram).using_counters().in_parts(
+                Ports::EndpointAndLeaders,
+                histogram_part,
+                merged_histogram,
+            ),
         )
         .flags("admin noscript loading stale inspects")
         .tips("nondeterministic_output request_policy:all_nodes response_policy:special")

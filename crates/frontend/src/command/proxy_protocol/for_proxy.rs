@@ -9,7 +9,9 @@
 //!
 //! They need no ACL permission themselves, and grant none.
 
+use super::clients::show_to_monitors;
 use super::feed::FeedConnection;
+use super::forwarded::ForwardedCall;
 use crate::acl::{Context, Hash};
 use crate::client::auth::Users;
 use crate::client::proxies::ProxyHandle;
@@ -17,16 +19,16 @@ use crate::client::{Client, ids};
 use crate::command::session::{NO_AUTH, Session};
 use crate::command::{
     Answer, Call, DONE, DeferredReply, Next, ProxyStep, in_order, integer, lookup, proxy_step, reply, role,
-    serve, transaction,
+    serve, service, transaction,
 };
+use crate::port::Port;
 use crate::port::upstream::RunContext;
-use crate::port::{Port, PortContext};
 use crate::route::addressing::Addressing;
 use crate::stats::clock;
 use crate::stats::notices::Notice;
 use kvorum_cluster::{Lineage, Mode, StoredUser};
 use kvorum_endpoint::ClusterView;
-use kvorum_keyspace::{Args, Command, Error, Sink};
+use kvorum_keyspace::{Args, Command, Error, Flags, Sink};
 use kvorum_node::MessageId;
 use kvorum_node::Node;
 use kvorum_resp::{Protocol, RespSink};
@@ -40,11 +42,11 @@ pub(crate) const POLL_TIME: Duration = Duration::from_millis(500);
 
 pub(super) const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_slowlog";
 
-pub(in crate::command) const STATUS: Command = serve("kvorum|status", -2, &in_order(status))
+pub(in crate::command) const STATUS: Command = serve("kvorum|status", -2, &in_order(status).uncounted())
     .flags(FLAGS)
     .usage("[digest [answer [clients]]]")
     .about("connection", "7.4.0", "Reports the cluster's state to a proxy");
-pub(in crate::command) const RUN: Command = serve("kvorum|run", -7, &in_order(run))
+pub(in crate::command) const RUN: Command = serve("kvorum|run", -7, &in_order(run).uncounted())
     .secret(|_, n| n > 6)
     .flags(FLAGS)
     .usage("context protocol db client command [arg [arg ...]]")
@@ -159,9 +161,9 @@ impl Status {
     }
 }
 
-/// Whether a request is KVORUM STATUS. CLIENT PAUSE must not hold it, or the server would appear to hang.
-pub(crate) fn is_status(args: Args<'_>) -> bool {
-    matches!(args, [b"KVORUM", b"STATUS", ..])
+/// Whether CLIENT PAUSE must not hold a request, because the server would appear to hang.
+pub(crate) fn ignores_pause(args: Args<'_>) -> bool {
+    matches!(args, [b"KVORUM", b"STATUS" | b"REPORT", ..])
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {
@@ -243,17 +245,18 @@ pub(super) fn check_attached(session: &Session, port: &Port) -> Result<(), Error
     if session.lacks_password(port) { Err(NO_AUTH) } else { session.role.check_attached(&session.client) }
 }
 
+/// The words that follow `KVORUM`, or a [claim](super::clients::claim_prefix).
 fn request(header: &str, args: Args<'_>) -> Vec<Vec<u8>> {
     header.split(' ').map(str::as_bytes).chain(args.iter().copied()).map(<[u8]>::to_vec).collect()
 }
 
 pub(crate) fn check_request(context: RunContext, args: Args<'_>) -> Vec<Vec<u8>> {
-    request(&format!("KVORUM CHECK {}", context as u8), args)
+    request(&format!("CHECK {}", context as u8), args)
 }
 
 pub(crate) fn run_request(client: &Client, context: RunContext, args: Args<'_>) -> Vec<Vec<u8>> {
     let protocol = client.protocol().number();
-    request(&format!("KVORUM RUN {} {protocol} {} {}", context as u8, client.db(), client.id), args)
+    request(&format!("RUN {} {protocol} {} {}", context as u8, client.db(), client.id), args)
 }
 
 fn parse_context(number: &[u8]) -> Result<RunContext, Error> {
@@ -262,7 +265,7 @@ fn parse_context(number: &[u8]) -> Result<RunContext, Error> {
     all.into_iter().find(|context| *context as i64 == number).ok_or(Error::SYNTAX)
 }
 
-fn check(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+pub(super) fn check(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     check_attached(session, context.port)?;
     let place =
         if parse_context(args[2])? == RunContext::Request { Context::Request } else { Context::Queue };
@@ -290,7 +293,7 @@ fn record_notice(Call { session, args, context, out, .. }: Call<'_>, notice: Not
     DONE
 }
 
-fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+pub(super) fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     check_attached(session, context.port)?;
     let place = parse_context(args[2])?;
     let protocol = match args[3] {
@@ -300,28 +303,34 @@ fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     };
     let db =
         u16::try_from(integer(args[4])?).ok().filter(|db| *db < context.databases()).ok_or(Error::SYNTAX)?;
-    if db != 0 {
+    let client = Arc::clone(&session.client);
+    client.acts_for.store(ids::of_proxy(integer(args[5])?.unsigned_abs()), Ordering::Relaxed);
+    let forwarded = &args[6..];
+    let command = admit_forwarded(session, forwarded, context.port)?;
+    let used_db = if uses_database(command) { db } else { 0 };
+    if used_db != 0 {
         let select = lookup(b"select").ok_or(Error::SYNTAX)?;
         session.permit(select, &[b"select", args[4]], Context::Request, context.port)?;
     }
-    let client = Arc::clone(&session.client);
-    client.acts_for.store(ids::of_proxy(integer(args[5])?.unsigned_abs()), Ordering::Relaxed);
+    show_to_monitors(context.port, &client, db, command, forwarded);
 
     let mut inner = out.draft(None);
     inner.set_protocol(protocol);
     let own = (client.db(), client.protocol());
-    client.select(db);
+    client.select(used_db);
     client.set_protocol(protocol);
-    let next = run_admitted(session, &args[6..], context, &mut inner);
+    let started = clock::now();
+    let next = crate::command::run(Call { session, command, args: forwarded, context, out: &mut inner });
     client.select(own.0);
     client.set_protocol(own.1);
 
-    let later = match next? {
-        Next::Later(later) if place == RunContext::Request => Some(later),
-        next => transaction::settle(Ok(next), place == RunContext::BesideData, &mut inner),
+    let later = match next {
+        Ok(Next::Later(later)) if place == RunContext::Request => Some(later),
+        next => transaction::settle(next, place == RunContext::BesideData, &mut inner),
     };
+    let call = ForwardedCall::new(context.port, &client, (command, forwarded), started, later.as_deref());
     let Some(later) = later else {
-        write_wrapped(&inner, out);
+        write_wrapped(call, &inner, out);
         return DONE;
     };
     let ends_with_client = later.ends_with_client;
@@ -329,7 +338,7 @@ fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         let write = later.reply.await;
         reply(move |out| {
             write(&mut inner);
-            write_wrapped(&inner, out);
+            write_wrapped(call, &inner, out);
         })
     };
     DeferredReply { ends_with_client, ..DeferredReply::new(wrapped).before_next() }.answer()
@@ -349,23 +358,25 @@ pub(super) fn hashed(token: &[u8]) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|index| digest.as_ref()[index]))
 }
 
-fn run_admitted(
-    session: &mut Session,
-    args: Args<'_>,
-    context: PortContext<'_>,
-    out: &mut RespSink,
-) -> Answer {
-    match session.admit(crate::command::table(), args, context.port) {
+fn admit_forwarded(session: &Session, args: Args<'_>, port: &Port) -> Result<&'static Command, Error> {
+    match session.admit(crate::command::table(), args, port) {
         Ok(command) if proxy_step(command) == Some(ProxyStep::Rejected) => Err(NEEDS_SERVER),
-        Ok(command) if role::proxy::is_forwarded(command) => {
-            crate::command::run(Call { session, command, args, context, out })
-        }
+        Ok(command) if role::proxy::is_forwarded(command) => Ok(command),
         Err(crate::command::session::Action::Refuse { error, .. }) => Err(error),
         _ => Err(Error::new("ERR KVORUM RUN does not accept this command")),
     }
 }
 
-fn write_wrapped(inner: &RespSink, out: &mut RespSink) {
+/// Whether a forwarded command reads or changes keys. The others run in database 0, and need no SELECT permission.
+fn uses_database(command: &Command) -> bool {
+    let is_debug = lookup(command.container().as_bytes()).is_some_and(|top| top.flags.has(Flags::PROTECTED));
+    is_debug || service(command).is_none_or(|service| service.uses_keys)
+}
+
+fn write_wrapped(call: Option<ForwardedCall>, inner: &RespSink, out: &mut RespSink) {
+    if let Some(call) = call {
+        call.finish(inner);
+    }
     match inner.errors().next() {
         _ if inner.is_cut() => out.error(b"OOM the reply exceeds the output buffer limit"),
         Some((_, text)) if inner.bytes().starts_with(b"-") => out.error(text),

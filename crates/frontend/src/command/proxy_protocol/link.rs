@@ -1,6 +1,6 @@
 //! The KVORUM container, for commands that only `kvorum proxy` sends, and its subcommand LINK.
 
-use super::{attach, feed, for_proxy};
+use super::{attach, clients, feed, for_proxy};
 use crate::command::session::{NO_AUTH, Transfer};
 use crate::command::{Answer, Call, Next, at_once, help, in_order, integer, serve};
 use kvorum_endpoint::LINK_VERSION;
@@ -12,6 +12,8 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("kvorum", -2
 
 static SUBCOMMANDS: &[Command] = &[
     attach::ATTACH,
+    clients::FOR,
+    clients::REPORT,
     feed::FEED,
     feed::PROPAGATION,
     for_proxy::CHECK,

@@ -7,7 +7,7 @@
 mod affinity;
 mod notices;
 mod promotion;
-pub(super) mod proxy;
+pub(crate) mod proxy;
 mod select;
 
 pub(crate) use promotion::Promotion;

@@ -66,8 +66,13 @@ impl ProxyRole {
 }
 
 /// Whether a proxy sends this command to a server with KVORUM RUN.
-pub(in crate::command) fn is_forwarded(command: &Command) -> bool {
+pub(crate) fn is_forwarded(command: &Command) -> bool {
     is_upstream(command) && !command.flags.has(Flags::PUBLISHES) && !is_prepared(command)
+}
+
+/// Whether only the proxy counts the calls of a server command, because no server receives them as such.
+pub(crate) fn is_counted_locally(command: &Command) -> bool {
+    !is_remote(command) && proxy_step(command) != Some(ProxyStep::Monitor)
 }
 
 fn is_prepared(command: &Command) -> bool {
@@ -163,7 +168,7 @@ impl Session {
             proxy.upstream.listen(&self.client, change).await?;
         }
         for (user, password) in logins {
-            if proxy.upstream.verify(user, password).await? {
+            if proxy.upstream.verify(&self.client, user, password).await? {
                 proxy.verified.push((user.to_vec(), Hash::of(password)));
             }
         }

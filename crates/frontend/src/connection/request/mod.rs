@@ -6,6 +6,8 @@ pub(super) mod messages;
 pub(super) mod transaction;
 
 use super::*;
+use crate::command::is_uncounted;
+use crate::command::proxy_protocol::for_proxy::ignores_pause;
 use crate::executor::Announcement;
 use kvorum_cluster::{Feature, FeatureLevel, needs_upgrade};
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
@@ -16,7 +18,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Handles one request. The session already knows whether the client wants its reply.
     pub(super) async fn handle_request(&mut self, args: Args<'_>) {
         if let Some(until) = self.shared.port.pause.holds(None)
-            && !crate::command::proxy_protocol::for_proxy::is_status(args)
+            && !ignores_pause(args)
         {
             return self.hold_request(args, until).await;
         }
@@ -26,7 +28,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let action = self.session.on_request(args, &self.shared.port);
         if let Action::Run(command) | Action::Serve { command, .. } = &action
             && let Some(until) = self.is_request_paused(command, args)
-            && !crate::command::proxy_protocol::for_proxy::is_status(args)
+            && !ignores_pause(args)
         {
             self.last_command = command.name;
             return self.hold_request(args, until).await;
@@ -215,9 +217,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Counts a command that did not run.
     pub(super) fn record_rejection(&mut self, command: &'static Command, error: &[u8]) {
         self.tally.reject(command);
-        if error.starts_with(b"CROSSSLOT ") {
-            self.shared.port.stats.record_cross_slot(command);
+        let stats = &self.shared.port.stats;
+        let is_cross_slot = error.starts_with(b"CROSSSLOT ");
+        if is_cross_slot {
+            stats.record_cross_slot(command);
         }
+        stats.report_rejection(command, is_cross_slot);
     }
 
     /// Counts the error of a keyspace command that no executor has counted.
@@ -328,7 +333,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             (next, error)
         });
         let is_busy = matches!(&next, Next::Later(later) if later.is_busy);
-        let is_counted = matches!(&next, Next::Later(later) if later.is_counted_by_leader);
+        let is_uncounted = is_uncounted(command);
+        let is_counted = is_uncounted || matches!(&next, Next::Later(later) if later.is_counted_by_leader);
         let mut slow = is_busy.then(|| SlowCommand::new(command, args, Duration::ZERO));
         if !is_busy && !is_counted && !matches!(next, Next::Run(_)) {
             let elapsed = clock::since(since);
@@ -350,7 +356,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.notify_monitors(command, args);
         }
         if let Some(error) = failed {
-            self.tally.fail(command, &error);
+            if !is_uncounted {
+                self.tally.fail(command, &error);
+            }
             count_error(&self.shared.port.stats, &error);
         }
         match next {

@@ -138,6 +138,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let Some(times) = round.withdraw_watches(&mut self.session.watches) else { return false };
         if let Some(watch) = crate::command::lookup(b"watch") {
             self.tally.call(watch, times as u64, Duration::ZERO);
+            self.shared.port.stats.report_watches(watch, times as u64);
         }
         true
     }

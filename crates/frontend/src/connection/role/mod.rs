@@ -142,8 +142,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// The monitors that this connection has to tell of a command, and the address that they see.
     pub(super) fn monitors_of(&self, command: &Command) -> Option<(MonitorAudience, SocketAddr)> {
-        match self.session.role {
-            Role::Proxy(_) if proxy::is_monitored_upstream(command) => None,
+        match &self.session.role {
+            Role::Proxy(role) if proxy::is_monitored_upstream(command, &*role.upstream) => None,
             _ => Some((MonitorAudience::PortAndEndpoints, self.client.peer)),
         }
     }

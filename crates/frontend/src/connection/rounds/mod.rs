@@ -9,6 +9,7 @@ mod signal_waits;
 
 use super::request::transaction::has_extra_replies;
 use super::*;
+use crate::stats::count_relayed_error;
 use crate::stats::notices::Notice;
 use kvorum_cluster::ShardId;
 use kvorum_config::EndpointOrder;
@@ -251,7 +252,7 @@ struct RoundOutput<'a, R, S> {
     connection: &'a mut Connection<R, S>,
     order: &'a mut ReplyOrder,
     is_cancelling: bool,
-    /// Set in a proxy, whose statistics are not added to those of the leaders.
+    /// Set in a proxy, whose own metrics include the commands that leaders run.
     latency: Option<Duration>,
     replies: usize,
     bytes: usize,
@@ -315,9 +316,13 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
         if !ran {
             connection.record_rejection(command, error);
             connection.close_if_leader_is_unreachable(error);
-        } else if is_unknown || self.latency.is_some() {
+        } else if is_unknown {
             connection.tally.fail(command, error);
         } else {
+            if self.latency.is_some() {
+                connection.tally.fail(command, error);
+                count_relayed_error(&connection.shared.port.stats, error);
+            }
             return;
         }
         connection.record_error(error);

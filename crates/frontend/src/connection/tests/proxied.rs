@@ -21,7 +21,11 @@ impl Upstream for Discovered {
         Box::pin(ready(Ok(())))
     }
 
-    fn verify<'a>(&'a self, _: &'a [u8], _: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
+    fn names_clients(&self) -> bool {
+        false
+    }
+
+    fn verify<'a>(&'a self, _: &'a Peer, _: &'a [u8], _: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(pending())
     }
 

@@ -94,6 +94,7 @@ impl PortStatus {
                 .collect(),
             errors: stats.errors(),
             error_causes: stats.error_causes(),
+            reported_causes: stats.reported_causes(),
             feature_probes: stats.unknown_commands.feature_probes(),
             cross_slot_errors: stats.cross_slot_errors(),
             commands: stats.commands().collect(),
@@ -218,6 +219,8 @@ pub struct PortSnapshot {
     pub errors: Vec<(String, u64)>,
     /// The same, with each discarded transaction under the code of its cause.
     pub error_causes: Vec<(String, u64)>,
+    /// The part of `error_causes` that proxies have reported.
+    pub reported_causes: Vec<(String, u64)>,
     /// The `ERR` replies that clients expect when they probe for an optional feature.
     pub feature_probes: u64,
     /// `CROSSSLOT` errors, by command.

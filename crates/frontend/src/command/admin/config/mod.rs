@@ -29,10 +29,14 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("config", -2
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .usage("parameter value [parameter value ...]")
             .about("server", "2.0.0", "Changes settings"),
-        serve("config|resetstat", 2, &in_order(resetstat).on_servers(Ports::All, servers::change_all))
-            .flags("admin noscript loading stale")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about("server", "2.0.0", "Resets the INFO statistics"),
+        serve(
+            "config|resetstat",
+            2,
+            &in_order(resetstat).using_counters().on_servers(Ports::All, servers::change_all),
+        )
+        .flags("admin noscript loading stale")
+        .tips("request_policy:all_nodes response_policy:all_succeeded")
+        .about("server", "2.0.0", "Resets the INFO statistics"),
         serve("config|rewrite", 2, &in_order(rewrite).on_servers(Ports::Endpoint, servers::change_all))
             .flags("admin noscript loading stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")

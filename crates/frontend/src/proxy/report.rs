@@ -1,0 +1,71 @@
+//! Sends the counts that only this proxy has to a server, so that INFO, the metrics and the console include them.
+//!
+//! A report is never repeated, because the server may have added it before the connection failed. The counts wait
+//! while no user is logged in, because the proxy needs a user's connection to send them.
+
+use super::Shared;
+use super::account::Account;
+use super::dial::ServerConnection;
+use super::error::{Retries, UpstreamError};
+use crate::command::proxy_protocol::for_proxy::Status;
+use kvorum_cluster::{Feature, FeatureLevel};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+use tracing::debug;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Reports until it is dropped.
+pub(super) async fn run(shared: Arc<Shared>) {
+    loop {
+        sleep(INTERVAL).await;
+        let is_too_old = shared.contact.lock().as_ref().is_ok_and(|status| !accepts_claims(status));
+        if is_too_old {
+            // Such a server counts logins and denials itself, so they must not be reported after its upgrade.
+            shared.port.stats.take_report();
+        }
+        shared.report_counts().await;
+    }
+}
+
+fn accepts_claims(status: &Status) -> bool {
+    status.level.supports(Feature::ProxyClients)
+}
+
+impl Shared {
+    /// Whether the servers accept claims and reports.
+    pub(super) fn names_clients(&self) -> bool {
+        self.contact.lock().as_ref().is_ok_and(accepts_claims)
+    }
+
+    /// Reports as the first user that reaches a server.
+    pub(super) async fn report_counts(&self) {
+        for account in self.accounts.all() {
+            if !self.port.stats.has_report() || !self.names_clients() {
+                return;
+            }
+            if let Err(error) = self.report_as(&account).await {
+                debug!(%error, "cannot report the counters");
+            }
+        }
+    }
+
+    async fn report_as(&self, account: &Account) -> Result<(), UpstreamError> {
+        let mut connection = account.await_connection(&Retries::within(Duration::ZERO)).await?;
+        self.report_on(&mut connection).await?;
+        account.put_back(connection);
+        Ok(())
+    }
+
+    /// Returns once the servers have all counts so far, including those that another task is sending.
+    pub(super) async fn report_on(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+        let _sending = self.reporting.lock().await;
+        if !self.port.stats.has_report() || !accepts_claims(&connection.status) {
+            return Ok(());
+        }
+        let json =
+            serde_json::to_vec(&self.port.stats.take_report()).expect("its keys are texts and numbers");
+        connection.step(&[b"KVORUM", b"REPORT", &json]).await.map(drop)
+    }
+}
