@@ -10,7 +10,7 @@ use super::job::{JobKind, JobResult};
 use super::reply::Reply;
 use super::split::Merge;
 use super::{Output, RoundOptions, Shards, classify};
-use crate::{BatchCommand, MAX_BATCH_BYTES, Outcome, Replies, Routes, ShardBatch};
+use crate::{BatchCommand, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Replies, Routes, ShardBatch};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{ArgVec, Command, argv};
@@ -20,6 +20,8 @@ use std::sync::Arc;
 
 /// A larger command may be logged in chunks, so it must be the last of its batch.
 const LARGE_BYTES: usize = 256 << 10;
+/// A batch may always have this many commands.
+const MIN_BATCH_COMMANDS: usize = 8;
 /// How often a script is fetched for one command. Only a flush or a failover in between needs a repetition.
 const MAX_FETCHES: u8 = 8;
 /// Larger buffers are freed instead of reused, because an idle connection would keep them.
@@ -40,6 +42,9 @@ pub(super) struct Queue {
     /// Set if all parts can go to this shard as one batch, without planning or copying.
     sole_shard: Option<ShardId>,
     ends_in_large: bool,
+    /// The most commands of the next batches. It falls when a leader answers only a prefix, because the rest was
+    /// sent, and perhaps logged, in vain.
+    batch_commands: usize,
     request_bytes: usize,
     reply_bytes: usize,
 }
@@ -101,6 +106,7 @@ impl Queue {
             head: 0,
             sole_shard: None,
             ends_in_large: false,
+            batch_commands: MAX_BATCH_COMMANDS,
             request_bytes: 0,
             reply_bytes: 0,
         }
@@ -116,6 +122,7 @@ impl Queue {
         self.commands.clear();
         self.sole_shard = None;
         self.ends_in_large = false;
+        self.batch_commands = MAX_BATCH_COMMANDS;
         self.request_bytes = 0;
         self.reply_bytes = 0;
         self.parts.capacity() <= REUSED_PARTS && self.commands.packed.capacity() <= REUSED_BYTES
@@ -179,7 +186,12 @@ impl Queue {
             self.parts[index].state = State::Waiting;
         }
         match outcome {
-            Outcome::Replies(replies) => self.take_replies(ticket.shard, indexes, replies, out),
+            Outcome::Replies(replies) => {
+                if replies.count < len || len >= self.batch_commands {
+                    self.batch_commands = (2 * replies.count).clamp(MIN_BATCH_COMMANDS, MAX_BATCH_COMMANDS);
+                }
+                self.take_replies(ticket.shard, indexes, replies, out);
+            }
             Outcome::MissingScript if checked_scripts => {
                 for index in indexes {
                     if self.parts[index].checks_script {

@@ -7,7 +7,7 @@
 use super::{LARGE_BYTES, Part, Queue, State, Ticket};
 use crate::round::reply::{NOT_SERVED, Reply};
 use crate::round::{Order, classify};
-use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, ShardBatch};
+use crate::{MAX_BATCH_BYTES, ShardBatch};
 use kvorum_cluster::{ShardId, SlotSet};
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{SLOTS, Slot};
@@ -143,6 +143,6 @@ impl Queue {
         draft.is_closed = expects_noscript
             || command.packed.len() > LARGE_BYTES
             || draft.batch.size_bytes() > MAX_BATCH_BYTES
-            || draft.batch.len() == MAX_BATCH_COMMANDS;
+            || draft.batch.len() >= self.batch_commands;
     }
 }

@@ -272,3 +272,14 @@ fn only_small_buffers_are_reused() {
     assert_eq!(client.call(&format!("SET k {}", "x".repeat(2000))), "+OK");
     assert!(!client.rounds.recycle());
 }
+
+#[test]
+fn batches_shrink_after_a_prefix_and_grow_again() {
+    let mut client = Client::new(Mode::Standalone, 1);
+    client.world().prefixes = vec![5; 100];
+    let expected: Vec<String> = (1..=1000).map(|n| format!(":{n}")).collect();
+    assert_eq!(client.pipeline(&["INCR n"; 1000]), expected);
+    let world = client.world();
+    assert_eq!(world.sent_commands, 1000 + 99 * 10 + 500);
+    assert_eq!(world.log[100..].iter().map(ShardBatch::len).collect::<Vec<_>>(), [10, 20, 40, 80, 160, 190]);
+}

@@ -30,8 +30,11 @@ pub(super) struct World {
     pub(super) is_hostile: bool,
     /// The outcome of all batches for one shard. With `None`, they stay pending.
     pub(super) broken: Option<(u16, Option<Outcome>)>,
-    /// The batches that have run completely.
+    /// The batches, as far as they have run.
     pub(super) log: Vec<ShardBatch>,
+    /// The most commands that each of the next batches runs, the last one first.
+    pub(super) prefixes: Vec<usize>,
+    pub(super) sent_commands: usize,
 }
 
 pub(super) struct Flight {
@@ -105,6 +108,8 @@ impl Model {
             is_hostile: false,
             broken: None,
             log: Vec::new(),
+            prefixes: Vec::new(),
+            sent_commands: 0,
         })))
     }
 
@@ -150,8 +155,9 @@ impl World {
             return outcome.clone();
         }
         let is_rejected = self.misbehaves(8);
-        let len =
-            if !batch.has_writes() && self.misbehaves(3) { 1 + self.below(batch.len()) } else { batch.len() };
+        let len = if self.misbehaves(3) { 1 + self.below(batch.len()) } else { batch.len() };
+        let len = len.min(self.prefixes.pop().unwrap_or(len));
+        self.sent_commands += batch.len();
         let (keyspace, owned) = &mut self.shards[usize::from(shard.0)];
         if is_rejected
             || batch.iter().filter_map(|command| command.slot).any(|slot| !owned.contains(slot))
@@ -193,7 +199,11 @@ impl World {
             }
         }
         let replies = Replies::parse(out.bytes().to_vec().into()).unwrap();
-        self.log.extend((replies.count == batch.len()).then(|| batch.clone()));
+        let mut ran = ShardBatch::new(batch.options.clone());
+        for item in batch.iter().take(replies.count) {
+            ran.push_packed(item.command, item.db, item.packed, item.slot);
+        }
+        self.log.extend((replies.count > 0).then_some(ran));
         (replies.count > 0).then_some(Outcome::Replies(replies))
     }
 
