@@ -1,4 +1,4 @@
-//! Shows commands to client-side caching and to monitors before they run.
+//! Shows commands to client-side caching before they run, and to monitors.
 //!
 //! A key that is remembered only after its read could change in between, and would then stay in a cache for good.
 
@@ -45,6 +45,26 @@ impl MonitorAudience {
     }
 }
 
+/// The lines of some commands that monitors have not seen yet.
+pub(super) struct MonitorLines {
+    audience: MonitorAudience,
+    lines: Vec<u8>,
+    /// Where those of each command end.
+    ends: Vec<usize>,
+}
+
+impl MonitorLines {
+    /// Shows the first `commands`.
+    pub(super) fn show(mut self, port: &Port, commands: usize) {
+        self.ends.truncate(commands);
+        match (self.audience, &self.lines[..self.ends.last().copied().unwrap_or(0)]) {
+            (_, []) => {}
+            (MonitorAudience::Port, lines) => port.notify_own_monitors(lines),
+            (MonitorAudience::PortAndEndpoints, lines) => port.notify_monitors(lines),
+        }
+    }
+}
+
 impl Announcement<'_> {
     /// Announces commands, each with its database and arguments. Usually nobody listens, and they are not unpacked.
     #[inline(always)]
@@ -53,18 +73,28 @@ impl Announcement<'_> {
         port: &Port,
         commands: impl IntoIterator<Item = (&'static Command, u16, impl Deref<Target = [&'a [u8]]>)>,
     ) {
+        if let Some(lines) = self.prepare(port, commands) {
+            lines.show(port, usize::MAX);
+        }
+    }
+
+    /// Like [`make`](Self::make), but returns the lines for the monitors.
+    #[inline(always)]
+    pub(super) fn prepare<'a>(
+        self,
+        port: &Port,
+        commands: impl IntoIterator<Item = (&'static Command, u16, impl Deref<Target = [&'a [u8]]>)>,
+    ) -> Option<Box<MonitorLines>> {
         if self.tracker.is_none() && self.monitors.is_none() {
-            return;
+            return None;
         }
         let mut lines = Vec::new();
+        let mut ends = Vec::new();
         for (command, db, args) in commands {
             self.add(port, command, db, &args, &mut lines);
+            ends.extend(self.monitors.is_some().then_some(lines.len()));
         }
-        match self.monitors.filter(|_| !lines.is_empty()) {
-            Some((MonitorAudience::Port, _)) => port.notify_own_monitors(&lines),
-            Some((MonitorAudience::PortAndEndpoints, _)) => port.notify_monitors(&lines),
-            None => {}
-        }
+        self.monitors.map(|(audience, _)| Box::new(MonitorLines { audience, lines, ends }))
     }
 
     fn add(self, port: &Port, command: &Command, db: u16, args: Args<'_>, lines: &mut Vec<u8>) {

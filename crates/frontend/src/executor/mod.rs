@@ -98,7 +98,7 @@ pub(crate) trait BatchCaller {
 
 /// Runs a batch, and returns the sink of `submission`. The first poll decides the batch's place in the log.
 ///
-/// Reads may end early when their replies are large. A direct read leaves `batch` intact for the rest.
+/// Reads and the batches of links may end early when their replies are large. A direct read leaves `batch` intact for the rest.
 #[inline(always)]
 pub(crate) async fn execute<S: Submission>(
     caller: &impl BatchCaller,
@@ -111,6 +111,7 @@ pub(crate) async fn execute<S: Submission>(
     let port = caller.port();
     let entrance = caller.entrance();
     let is_auxiliary = caller.is_auxiliary(commands);
+    let mut unshown = None;
     if !entrance.admits_on_arrival() && !is_auxiliary {
         let filter = || WriteFilter::of_replica(submission.shard().cloned());
         if let Some(until) = port.pause.holds_batch(batch, filter) {
@@ -118,12 +119,22 @@ pub(crate) async fn execute<S: Submission>(
         }
         let audience = entrance.audience().filter(|audience| audience.listens(port));
         let monitors = audience.map(|audience| (audience, caller.client().shown_address()));
-        Announcement { tracker: caller.tracker(), monitors }.make(port, batch.commands());
+        unshown = Announcement { tracker: caller.tracker(), monitors }.prepare(port, batch.commands());
+        // A longer batch may end early, and monitors must not see the rest twice.
+        if let Some(lines) = unshown.take_if(|_| batch.len() == 1) {
+            lines.show(port, 1);
+        }
     }
     if !caller.is_audited() && may_be_audited(commands) {
         audit_batch(|| caller.client(), batch);
     }
-    let mut out = submission.run(batch).await?;
+    let outcome = submission.run(batch).await;
+    match (unshown, &outcome) {
+        (Some(lines), Ok(out)) => lines.show(port, out.replies()),
+        (Some(lines), Err(Failure::Unknown)) => lines.show(port, usize::MAX),
+        _ => {}
+    }
+    let mut out = outcome?;
     if !out.is_blocked() && !is_auxiliary {
         account(caller, commands, &mut out, times);
     }
