@@ -43,8 +43,8 @@ pub use settings::{
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::moves::{MoveState, Phase, Step};
 pub use shard::sessions::{
-    BatchRejection, BatchTag, LoggedReply, SESSION_EXPIRY_MS, SESSION_LANES, SessionKey, SessionPart,
-    Sessions,
+    BATCH_REPLY_BYTES, BatchEnd, BatchOptions, BatchRejection, BatchTag, LoggedReply, SESSION_EXPIRY_MS,
+    SESSION_LANES, SessionKey, SessionPart, Sessions,
 };
 pub use shard::settle::{Claim, Settlement, settle};
 pub use shard::{

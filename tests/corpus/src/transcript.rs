@@ -1,6 +1,6 @@
 //! Everything that the clients of a leader learn from an entry, as RESP3.
 
-use kvorum_cluster::{ApplyObserver, BatchRejection, BatchTag, Refusal, ShardMachine};
+use kvorum_cluster::{ApplyObserver, BatchEnd, BatchRejection, BatchTag, Refusal, ShardMachine};
 use kvorum_keyspace::{Clients, Sink, format_double};
 use std::io::Write;
 
@@ -61,8 +61,12 @@ impl ApplyObserver for Transcript {
         self.event(format!("command {n} waits as {waiter}"));
     }
 
-    fn batch_ends(&mut self, BatchTag { session, lane, number, .. }: BatchTag, is_blocked: bool) {
-        let state = if is_blocked { "is blocked" } else { "has run" };
+    fn batch_ends(&mut self, BatchTag { session, lane, number, .. }: BatchTag, end: BatchEnd) {
+        let state = match end {
+            BatchEnd::Complete => "has run",
+            BatchEnd::Blocked => "is blocked",
+            BatchEnd::Cut => "has ended early",
+        };
         self.event(format!("batch {number} in lane {lane} of session {session} {state}"));
     }
 

@@ -88,6 +88,7 @@ impl Coverage {
             Part::Session(SessionPart::Close { forgets: false, .. }) => "close",
             Part::Session(SessionPart::Close { .. }) => "forget",
             Part::Session(SessionPart::Batch { .. }) => "batch",
+            Part::Session(SessionPart::End) => "batch-end",
             Part::Session(SessionPart::Read { .. }) => "read",
             Part::Session(SessionPart::Reply(LoggedReply::Withheld)) => "withheld-reply",
             Part::Session(SessionPart::Reply(_)) => "reply",

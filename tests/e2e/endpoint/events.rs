@@ -22,7 +22,7 @@ pub(super) fn flatten(value: &Value) -> String {
     }
 }
 
-async fn next(connection: &mut Connection) -> Result<String> {
+pub(super) async fn next(connection: &mut Connection) -> Result<String> {
     Ok(flatten(&connection.receive_within(TIMEOUT).await?.context("no message")?))
 }
 

@@ -6,6 +6,7 @@ mod caches;
 mod connections;
 mod events;
 mod failover;
+mod large_replies;
 mod libraries;
 mod links;
 mod module_types;

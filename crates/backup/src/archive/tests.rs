@@ -7,8 +7,8 @@ use crate::manifest::{MANIFEST, Manifest};
 use crate::read::Backup;
 use crate::store::Store;
 use kvorum_cluster::{
-    BatchTag, Configure, EntryBuilder, Header, SessionPart, ShardMachine, SlotSet, Step, Topology,
-    Unobserved, slots_of_shard,
+    BatchOptions, BatchTag, Configure, EntryBuilder, Header, SessionPart, ShardMachine, SlotSet, Step,
+    Topology, Unobserved, slots_of_shard,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Budget, argv, lookup, slot_of};
@@ -404,7 +404,7 @@ fn undoing_a_flush_keeps_the_earlier_writes_of_its_entry() {
     cluster.append(0, |entry| entry.session(SessionPart::Open { token: 1 }));
     cluster.append(0, |entry| {
         let tag = BatchTag { session: 1, lane: 0, number: 1, is_resp3: false };
-        entry.session(SessionPart::Batch { tag, parts: 3 });
+        entry.session(SessionPart::Batch { tag, parts: 3, options: BatchOptions::default() });
         pipeline.iter().fold(entry, |entry, words| entry.command(0, &packed(words)))
     });
     cluster.run(1);

@@ -289,6 +289,14 @@ impl EntryBuilder {
         self
     }
 
+    /// Like [`session`](Self::session), behind so many bytes of the parts. They must end with a part.
+    pub(super) fn insert_session(&mut self, bytes: usize, part: SessionPart<'_>) {
+        let end = self.bytes.len();
+        part.put(&mut self.bytes);
+        let part_bytes = self.bytes.len() - end;
+        self.bytes[self.header_bytes + bytes..].rotate_right(part_bytes);
+    }
+
     fn sized(&mut self, kind: u8, bytes: &[u8]) -> &mut EntryBuilder {
         self.bytes.push(kind);
         argv::put_varint(&mut self.bytes, bytes.len() as u64);
@@ -388,6 +396,7 @@ impl<'a> Entry<'a> {
             kept_bytes = self.parts.len() - rest.len();
             batch_parts_left = match part {
                 Part::Session(SessionPart::Batch { parts, .. }) => parts.min(rest.len() as u64),
+                Part::Session(SessionPart::End) => 0,
                 _ => batch_parts_left.saturating_sub(1),
             };
         }
@@ -489,7 +498,7 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
             *rest = after;
             take_sized(rest).map(if kind == EVICT { Part::Evict } else { Part::Uses })
         }
-        _ if level.supports(Feature::Sessions) => SessionPart::take(rest).map(Part::Session),
+        _ if level.supports(Feature::Sessions) => SessionPart::take(rest, level).map(Part::Session),
         _ => None,
     }
 }

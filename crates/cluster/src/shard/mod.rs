@@ -39,7 +39,9 @@ use kvorum_keyspace::{
 use kvorum_keyspace::{DefragStep, Defragment};
 use moves::MoveState;
 use prefetch::RecordPrefetcher;
-use sessions::{BatchRejection, BatchTag, LoggedReply, SessionClients, Sessions};
+use sessions::{
+    BatchEnd, BatchRejection, BatchTag, LoggedReply, ReplyMeter, RunningBatch, SessionClients, Sessions,
+};
 pub use snapshot::{Loading, RestoreError, ShardSnapshot};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -111,6 +113,11 @@ pub trait ApplyObserver: Clients {
     /// Called before each record of a script's effects, and after the last one.
     fn between_records(&mut self, _: &ShardMachine) {}
 
+    /// The sink for the reply of the next record, if the observer needs that.
+    fn record_sink(&mut self) -> Option<&mut dyn Sink> {
+        None
+    }
+
     /// Whether this server has just run the entry's scripts, so that their keys are in the CPU cache.
     fn has_run_scripts(&self) -> bool {
         false
@@ -119,18 +126,20 @@ pub trait ApplyObserver: Clients {
     /// The [guard](Part::Guard) of the entry has failed: none of its commands runs, and no other method is called.
     fn skipped(&mut self) {}
 
-    /// The following commands belong to this batch of a session.
-    fn batch_begins(&mut self, _: BatchTag) {}
+    /// The following commands belong to this batch of a session. `user` is that of its [options](crate::BatchOptions).
+    fn batch_begins(&mut self, _: BatchTag, _user: u32, _before: &ShardMachine) {}
 
-    /// That batch has ended. If its command is blocked, the reply goes to
-    /// [`reply_to_batch`](ApplyObserver::reply_to_batch) later.
-    fn batch_ends(&mut self, _: BatchTag, _is_blocked: bool) {}
+    /// That batch has ended.
+    fn batch_ends(&mut self, _: BatchTag, _: BatchEnd) {}
 
     /// The next batch of a session does not run. No other method is called for it.
     fn batch_skipped(&mut self, _: BatchRejection, _before: &ShardMachine) {}
 
-    /// The batch has a packed read at this position. The observer runs it if it needs the reply.
-    fn logged_read(&mut self, _db: u16, _packed: &[u8], _: &ShardMachine) {}
+    /// Like [`sink`](Self::sink), for a read of the batch, if the observer needs its reply. The flag says whether
+    /// the read counts as a use of its keys.
+    fn read_sink(&mut self, _before: &ShardMachine) -> Option<(&mut dyn Sink, bool)> {
+        None
+    }
 
     /// The batch has this reply at this position.
     fn logged_reply(&mut self, _: LoggedReply<'_>, _: &ShardMachine) {}
@@ -188,6 +197,10 @@ pub struct ReadTerms<'a> {
     pub in_doubt: bool,
     /// Whether it counts as a use of its keys.
     pub touches: bool,
+    /// Whether it counts at all, also as a hit or a miss.
+    pub is_counted: bool,
+    /// The seed of its random numbers, if every replica must get the same reply.
+    pub seed: Option<u64>,
     /// For a command that runs Lua. With it, the sink may hold a part of a reply after a refusal.
     pub supervisor: Option<&'a Rc<Supervisor>>,
     /// Runs the long parts of a script, like [`ApplyObserver::runner`].
@@ -376,7 +389,16 @@ impl ShardMachine {
     pub fn terms(&self, now_ms: u64) -> ReadTerms<'static> {
         let in_doubt =
             now_ms > self.clock_ms && self.next_deadline().is_some_and(|deadline| deadline <= now_ms);
-        ReadTerms { now_ms, in_doubt, touches: true, supervisor: None, runner: |work| work(), key: None }
+        ReadTerms {
+            now_ms,
+            in_doubt,
+            touches: true,
+            is_counted: true,
+            seed: None,
+            supervisor: None,
+            runner: |work| work(),
+            key: None,
+        }
     }
 
     /// Like [`read`](Self::read), on other terms. Under a supervisor, `command` may also be a write that [may only read](Command::may_only_read).
@@ -432,6 +454,11 @@ impl ShardMachine {
         let context = Context { misses: misses.as_ref(), ..context };
         let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context);
         let reader = if terms.touches { reader } else { reader.untouching() };
+        let reader = if terms.is_counted { reader } else { reader.uncounted() };
+        let reader = match terms.seed {
+            Some(seed) => reader.in_entry(SplitMix64::new(seed)),
+            None => reader,
+        };
         let outcome = run(&reader, args, out);
         if let Some(supervisor) = terms.supervisor {
             // The error of a stopped script tells nothing about keys.
@@ -627,6 +654,8 @@ impl ShardMachine {
     ) -> Result<(), EntryError> {
         let header = entry.header;
         let mut seeds = SplitMix64::new(header.seed);
+        // Writes get the same seeds with and without the reads between them.
+        let mut read_seeds = SplitMix64::new(!header.seed);
         let (mut n, mut work) = (0, 0);
         let mut parts = entry.parts();
         let mut batch = None;
@@ -646,15 +675,20 @@ impl ShardMachine {
                 };
                 match part? {
                     _ if is_skipped => {}
-                    Part::Session(part) => self.apply_session_part(index, part, &mut batch, witness)?,
+                    Part::Session(part) => self.apply_session_part(
+                        (index, &mut read_seeds, &mut work),
+                        part,
+                        &mut batch,
+                        witness,
+                    )?,
                     Part::Command { db, argv } => {
                         let key = keys.get(at).copied().flatten();
                         self.apply_command(
                             (n, &mut work),
                             db,
                             (&argv, key, None),
-                            header,
-                            seeds.draw(),
+                            (header, seeds.draw()),
+                            batch.as_mut().and_then(RunningBatch::meter),
                             witness,
                         )?;
                         n += 1;
@@ -768,7 +802,7 @@ impl ShardMachine {
         let argv =
             argv::unpack(&mut packed).ok().filter(|_| packed.is_empty()).ok_or(EntryError::NoCommand)?;
         lookup(argv[0]).inspect(|command| witness.begins(command, true));
-        self.apply_command((n, &mut 0), db, (&argv, None, decoded.as_ref()), header, seed, witness)
+        self.apply_command((n, &mut 0), db, (&argv, None, decoded.as_ref()), (header, seed), None, witness)
     }
 
     /// Prefetches the data that these parts need from memory, and returns their keys. A single part needs neither.
@@ -817,8 +851,8 @@ impl ShardMachine {
         (n, work): (usize, &mut usize),
         db: u16,
         (args, key, decoded): (Args<'_>, Option<Key<'_>>, Option<&Decoded>),
-        header: Header,
-        seed: u64,
+        (header, seed): (Header, u64),
+        meter: Option<&mut ReplyMeter>,
         witness: &mut dyn ApplyObserver,
     ) -> Result<(), EntryError> {
         let (command, run) = self.write_of(args)?;
@@ -843,6 +877,14 @@ impl ShardMachine {
         if db >= self.keyspace.databases() {
             return Err(EntryError::UnknownDatabase(db));
         }
+        let mut metered;
+        let sink: &mut dyn Sink = match meter {
+            Some(meter) => {
+                metered = meter.around(sink);
+                &mut metered
+            }
+            None => sink,
+        };
         match self.run_write((command, run, is_long), (db, args), (header, seed), context, sink) {
             Some(waiter) => {
                 witness.waits(n, waiter);

@@ -3,10 +3,11 @@
 //! Contract: the entry has the effect of the trial if it is applied to the state that the trial began with. Its [guard](Part::Guard) makes all
 //! replicas skip it anywhere else. Other writes stand in the entry as they are, and are tried only if a script follows them.
 
+use super::sessions::ReplyMeter;
 use super::{ApplyObserver, ReadTerms, RecordPrefetcher, Refusal, ShardMachine, Unobserved, owned_slots};
 use crate::{
-    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, SessionPart, Sessions,
-    SplitMix64,
+    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, LoggedReply, Part, SessionPart,
+    Sessions, SplitMix64,
 };
 use kvorum_keyspace::command::precaution;
 use kvorum_keyspace::scratch::{self, Demand};
@@ -41,6 +42,10 @@ pub struct Trial<'m> {
     added_lanes: usize,
     /// A plain write has lacked memory, so the state is no longer that of the entry.
     is_exhausted: bool,
+    /// The reply of the last plain write that has run.
+    last_reply: ReplyMeter,
+    /// Bytes of the parts before the effects of the last script.
+    effects_start: usize,
 }
 
 impl ShardMachine {
@@ -64,6 +69,8 @@ impl ShardMachine {
             sessions,
             added_lanes: 0,
             is_exhausted: false,
+            last_reply: ReplyMeter::default(),
+            effects_start: 0,
         }
     }
 
@@ -137,8 +144,10 @@ impl ShardMachine {
             false => clock_ms,
         };
         let mut writer = self.keyspace.writer(db, clock_ms, seed).within(context);
-        // The script has seen the reply.
-        let _ = context.run(is_long, || writer.run((command, run), &argv, &mut Unobserved));
+        let mut discarded = Unobserved;
+        let sink = witness.record_sink().unwrap_or(&mut discarded);
+        // The script has seen the error.
+        let _ = context.run(is_long, || writer.run((command, run), &argv, sink));
         Ok(())
     }
 }
@@ -151,10 +160,29 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Adds the header, a read or a reply of an admitted batch.
+    /// Adds the header, a read, a reply or the end of an admitted batch. A [referring](LoggedReply::Referring)
+    /// reply must follow its script at once.
     pub fn session(&mut self, part: SessionPart<'_>) {
         assert!(!matches!(part, SessionPart::Open { .. } | SessionPart::Close { .. }), "not part of a batch");
-        self.parts.session(part);
+        if matches!(part, SessionPart::Reply(LoggedReply::Referring { .. })) {
+            self.parts.insert_session(self.effects_start, part);
+            self.tried_bytes = self.len_bytes();
+        } else {
+            self.parts.session(part);
+        }
+    }
+
+    /// The size of the reply to the last [write](Self::command), as a [metered](crate::BatchOptions::is_metered)
+    /// batch counts it. `None` if the trial cannot [catch up](Self::catch_up).
+    pub fn measure_write(&mut self) -> Option<usize> {
+        self.catch_up().then(|| self.last_reply.bytes())
+    }
+
+    /// The same for a packed read at this place.
+    pub fn measure_read(&mut self, db: u16, packed: &[u8]) -> Option<usize> {
+        let mut meter = self.catch_up().then(ReplyMeter::default)?;
+        self.machine.probe((db, packed), self.runner, &mut meter.around(&mut Unobserved));
+        Some(meter.bytes())
     }
 
     /// Adds a write that runs no Lua, like [`EntryBuilder::command`].
@@ -196,6 +224,7 @@ impl Trial<'_> {
             }
         };
         let start = self.parts.parts().len();
+        self.effects_start = start;
         machine.keyspace.take_records(|records| {
             if !records.is_empty() {
                 self.idle_bytes.get_or_insert(start);
@@ -227,8 +256,17 @@ impl Trial<'_> {
             };
             let rollback_bytes =
                 machine.keyspace.writer(db, machine.clock_ms, seed).rollback_bytes(command, &argv);
+            self.last_reply = ReplyMeter::default();
+            let meter = Some(&mut self.last_reply);
             let write = || {
-                machine.apply_command((0, &mut work), db, (&argv, None, None), self.header, seed, &mut aside)
+                machine.apply_command(
+                    (0, &mut work),
+                    db,
+                    (&argv, None, None),
+                    (self.header, seed),
+                    meter,
+                    &mut aside,
+                )
             };
             self.is_exhausted =
                 scratch::attempt(rollback_bytes, write).is_none() || !machine.keyspace.trial_fits();

@@ -1,7 +1,8 @@
 use crate::support::pack;
 use kvorum_cluster::{
-    BatchTag, CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, FEATURE_LEVEL, Feature,
-    FeatureLevel, Header, LoggedReply, Mode, MoveEnd, Part, SessionKey, SessionPart, ShardId, SlotSet, Step,
+    BatchOptions, BatchTag, CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, FEATURE_LEVEL,
+    Feature, FeatureLevel, Header, LoggedReply, Mode, MoveEnd, Part, SessionKey, SessionPart, ShardId,
+    SlotSet, Step,
 };
 use kvorum_keyspace::Budget;
 use proptest::prelude::*;
@@ -229,10 +230,17 @@ fn session_part(kind: u16, id: u64, bytes: &[u8]) -> SessionPart<'_> {
     let token = u128::from(id) << 61;
     let flag = id.is_multiple_of(2);
     let tag = BatchTag { session: id, lane: kind.into(), number: !id, is_resp3: flag };
-    match kind % 7 {
+    match kind % 10 {
         0 => SessionPart::Open { token },
         1 => SessionPart::Close { session: SessionKey { id, token }, forgets: flag },
-        2 => SessionPart::Batch { tag, parts: id | 1 },
+        2 => SessionPart::Batch { tag, parts: id | 1, options: BatchOptions::default() },
+        6 => SessionPart::Batch {
+            tag,
+            parts: id | 1,
+            options: BatchOptions { user: id as u32 | 1, is_metered: flag },
+        },
+        7 => SessionPart::End,
+        8 => SessionPart::Reply(LoggedReply::Referring { checksum: id as u32, record: bytes }),
         3 => SessionPart::Read { db: kind, packed: bytes },
         4 => SessionPart::Reply(LoggedReply::Withheld),
         5 => SessionPart::Reply(LoggedReply::DiskFull { is_transaction: flag }),
@@ -265,6 +273,12 @@ fn exists_at(level: u16, part: &Part<'_>) -> bool {
         Part::Guard { .. } | Part::Effects(_) => level.supports(Feature::ScriptEffects),
         Part::Evict(_) | Part::Uses(_) => level.supports(Feature::Eviction),
         Part::Move { .. } => level.supports(Feature::SlotMigration),
+        Part::Session(
+            SessionPart::Batch { options: BatchOptions { user: 1.., .. }, .. } | SessionPart::End,
+        ) => level.supports(Feature::BoundedReplies),
+        Part::Session(SessionPart::Reply(LoggedReply::Referring { .. })) => {
+            level.supports(Feature::ReplyReferences)
+        }
         Part::Session(_) => level.supports(Feature::Sessions),
         Part::Shift { .. } => level.supports(Feature::ClockOffset),
         _ => true,

@@ -2,12 +2,14 @@
 
 use crate::support::{Rendered, growing, halting, pack};
 use kvorum_cluster::{
-    BatchRejection, BatchTag, Configure, EntryBuilder, EntryError, FEATURE_LEVEL, Header, LoggedReply, Phase,
-    SESSION_EXPIRY_MS, SESSION_LANES, SessionKey, SessionPart, ShardMachine, SplitMix64, Step, Unobserved,
+    BATCH_REPLY_BYTES, BatchOptions, BatchRejection, BatchTag, Configure, EntryBuilder, EntryError,
+    FEATURE_LEVEL, Header, LoggedReply, Phase, SESSION_EXPIRY_MS, SESSION_LANES, SessionKey, SessionPart,
+    ShardMachine, SplitMix64, Step, Unobserved,
 };
 use kvorum_keyspace::command::blocking;
-use kvorum_keyspace::{Budget, Halt, lookup};
-use std::collections::{BTreeMap, VecDeque};
+use kvorum_keyspace::command::transaction::Transaction;
+use kvorum_keyspace::{Budget, Halt, argv, lookup};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const HEADER: Header = Header {
     feature_level: FEATURE_LEVEL,
@@ -27,6 +29,14 @@ struct Shard {
 
 fn tag(session: SessionKey, lane: u32, number: u64) -> BatchTag {
     BatchTag { session: session.id, lane, number, is_resp3: false }
+}
+
+fn batch(tag: BatchTag, parts: u64) -> SessionPart<'static> {
+    SessionPart::Batch { tag, parts, options: BatchOptions::default() }
+}
+
+fn metered(tag: BatchTag, parts: u64) -> SessionPart<'static> {
+    SessionPart::Batch { tag, parts, options: BatchOptions { user: 8, is_metered: true } }
 }
 
 impl Shard {
@@ -70,7 +80,7 @@ impl Shard {
     }
 
     fn run(&mut self, tag: BatchTag, command: &str) -> String {
-        self.apply(|entry| entry.session(SessionPart::Batch { tag, parts: 1 }).command(0, &pack(command)))
+        self.apply(|entry| entry.session(batch(tag, 1)).command(0, &pack(command)))
     }
 
     fn has_run(&self, session: SessionKey, lane: u32, number: u64) -> Option<bool> {
@@ -81,10 +91,16 @@ impl Shard {
 #[test]
 fn the_persisted_form_of_session_parts() {
     let session = SessionKey { id: 300, token: u128::from_le_bytes(*b"0123456789abcdef") };
-    let parts: [(_, &[u8]); 7] = [
+    let parts: [(_, &[u8]); 10] = [
         (SessionPart::Open { token: session.token }, b"\x0c0123456789abcdef"),
         (SessionPart::Close { session, forgets: true }, b"\x0d\xac\x020123456789abcdef\x01"),
-        (SessionPart::Batch { tag: tag(session, 5, 6), parts: 7 }, b"\x0e\xac\x02\x05\x06\x00\x07"),
+        (batch(tag(session, 5, 6), 7), b"\x0e\xac\x02\x05\x06\x00\x07"),
+        (metered(tag(session, 5, 6), 7), b"\x12\xac\x02\x05\x06\x00\x07\x08\x01"),
+        (SessionPart::End, b"\x13"),
+        (
+            SessionPart::Reply(LoggedReply::Referring { checksum: 9, record: b"x" }),
+            b"\x10\x03\x09\0\0\0\x01x",
+        ),
         (SessionPart::Read { db: 1, packed: b"\x01\x01x" }, b"\x0f\x01\x03\x01\x01x"),
         (SessionPart::Reply(LoggedReply::Withheld), b"\x10\x00"),
         (SessionPart::Reply(LoggedReply::Script { checksum: 9, record: b"x" }), b"\x10\x01\x09\0\0\0\x01x"),
@@ -103,7 +119,7 @@ fn a_closed_session_skips_its_whole_batch_and_nothing_else() {
     let large = pack("INCRBY b 100");
     let total = large.len() as u64;
     let replies = shard.apply(|entry| {
-        entry.chunk(0, total, &large).session(SessionPart::Batch { tag: tag(session, 0, 1), parts: 21 });
+        entry.chunk(0, total, &large).session(batch(tag(session, 0, 1), 21));
         for _ in 0..20 {
             entry.command(0, &pack("INCR b"));
         }
@@ -112,6 +128,64 @@ fn a_closed_session_skips_its_whole_batch_and_nothing_else() {
     assert_eq!(replies, ":1");
     assert_eq!(shard.has_run(session, 0, 1), Some(false));
     assert_eq!(shard.machine.assembling_bytes(), 0);
+}
+
+#[test]
+fn a_metered_batch_ends_after_the_command_that_reaches_the_limit() {
+    let mut shard = Shard::new();
+    let session = shard.open();
+    shard.apply(|entry| entry.command(0, &pack(&format!("SETRANGE {{b}}v {} x", BATCH_REPLY_BYTES / 3))));
+    let (get, increment) = (pack("GET {b}v"), pack("INCR b"));
+    let read = SessionPart::Read { db: 0, packed: &get };
+    let count = |shard: &mut Shard| shard.apply(|entry| entry.command(0, &pack("INCRBY b 0")));
+    let mut pairs = |header, expected: &str| {
+        shard.apply(|entry| {
+            entry.session(header);
+            for _ in 0..20 {
+                entry.session(read).command(0, &increment);
+            }
+            entry.command(0, &pack("INCRBY b 100"))
+        });
+        assert_eq!(count(&mut shard), expected);
+    };
+    pairs(metered(tag(session, 0, 1), 40), ":102");
+    pairs(batch(tag(session, 0, 2), 40), ":222");
+
+    shard.apply(|entry| {
+        let total = increment.len() as u64;
+        entry.chunk(0, total, &increment).session(metered(tag(session, 1, 1), 4));
+        entry.session(read).session(read).session(read).assembled(0, total);
+        entry.session(batch(tag(session, 2, 1), 9)).command(0, &increment).session(SessionPart::End)
+    });
+    assert_eq!(count(&mut shard), ":223");
+    assert_eq!(shard.machine.assembling_bytes(), 0);
+    assert_eq!([1, 2].map(|lane| shard.has_run(session, lane, 1)), [Some(false), Some(true)]);
+}
+
+/// The restored replica of `Shard::apply` must draw the same members, or it would end the batches elsewhere.
+#[test]
+fn random_reads_end_a_batch_at_the_same_command_on_every_replica() {
+    let mut shard = Shard::new();
+    let session = shard.open();
+    let add = pack(&format!("SADD {{b}}s 1 2 3 {}", "x".repeat(BATCH_REPLY_BYTES / 8)));
+    shard.apply(|entry| entry.command(0, &add));
+    let mut transaction = Transaction::default();
+    transaction.push(lookup(b"srandmember").unwrap(), 0, &[b"SRANDMEMBER", b"{b}s"]);
+    let mut in_transaction = Vec::new();
+    argv::pack(&mut in_transaction, transaction.command().1.iter().copied());
+    let mut ends = BTreeSet::new();
+    for (seed, read) in (1..=10).zip([pack("SRANDMEMBER {b}s"), in_transaction].iter().cycle()) {
+        shard.header.seed = seed;
+        let replies = shard.apply(|entry| {
+            entry.session(metered(tag(session, 0, seed), 400));
+            for _ in 0..200 {
+                entry.session(SessionPart::Read { db: 0, packed: read }).command(0, &pack("INCR b"));
+            }
+            entry
+        });
+        ends.insert(replies.split(' ').count());
+    }
+    assert!(ends.len() > 3 && ends.last() < Some(&200), "{ends:?}");
 }
 
 #[test]
@@ -207,9 +281,9 @@ fn the_oldest_closed_sessions_make_room_and_then_new_ones_are_rejected() {
 
 #[test]
 fn a_malformed_batch_stops_the_replica() {
-    let header = SessionPart::Batch { tag: tag(SessionKey { id: 1, token: 1 }, 0, 1), parts: 1 };
+    let header = batch(tag(SessionKey { id: 1, token: 1 }, 0, 1), 1);
     let reply = SessionPart::Reply(LoggedReply::Withheld);
-    for parts in [&[header][..], &[reply], &[header, SessionPart::Open { token: 1 }]] {
+    for parts in [&[header][..], &[reply], &[SessionPart::End], &[header, SessionPart::Open { token: 1 }]] {
         let mut entry = EntryBuilder::new(HEADER);
         for part in parts {
             entry.session(*part);

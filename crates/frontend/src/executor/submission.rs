@@ -128,8 +128,8 @@ impl Submission for InLinkTask<'_> {
     async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
         let InLinkTask { shard, large_replies, allowance, mut out } = self;
         let mut is_postponed = None;
+        out.take_at_most(Some(READ_REPLY_BYTES));
         if batch.writes() == 0 {
-            out.take_at_most(Some(READ_REPLY_BYTES));
             if large_replies.has_room(allowance) && shard.try_read(batch, &mut *out) {
                 return Ok(out);
             }

@@ -78,7 +78,7 @@ impl<'a> Job<'a> {
             if self.request.checks_scripts && self.lacks_script(&batch) {
                 return Ok(Outcome::MissingScript);
             }
-            self.bind_to_session(&mut batch, &commands)?;
+            self.bind_to_session(&mut batch, &commands, &origin)?;
             origin.feed = self.tracking_feed(&origin);
             let submission = InLinkTask {
                 shard: self.shard,
@@ -164,13 +164,18 @@ impl<'a> Job<'a> {
     }
 
     /// Tags the batch, so that the next leader can tell whether it has run.
-    fn bind_to_session(&self, batch: &mut Batch, commands: &CommandRuns) -> Result<(), Stop> {
+    fn bind_to_session(
+        &self,
+        batch: &mut Batch,
+        commands: &CommandRuns,
+        origin: &Origin<'_>,
+    ) -> Result<(), Stop> {
         let BatchRequest { tag, protocol, .. } = *self.request;
         batch.comes_next();
         if !commands.get(0).is_some_and(Command::kills_scripts) {
             let session =
                 self.session.upgrade().filter(|session| !session.is_closed()).ok_or(Stop::NotRun)?;
-            session.tag(batch, tag.lane, tag.number, protocol);
+            session.tag(batch, (tag.lane, tag.number), protocol, origin.user_name());
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ pub struct Reader<'a> {
     log_clock_ms: u64,
     now_ms: u64,
     touches: bool,
+    is_counted: bool,
     waits_for: Cell<Option<u64>>,
     context: Context<'a>,
     /// In an entry: the source of random numbers, which are the same on every replica.
@@ -40,11 +41,22 @@ impl<'a> Reader<'a> {
         assert!(db < keyspace.databases(), "database {db} does not exist");
         let now_ms = now_ms.max(log_clock_ms);
         let (waits_for, context) = (Cell::new(None), Context::default());
-        Reader { keyspace, db, log_clock_ms, now_ms, touches: true, waits_for, context, random: None }
+        Reader {
+            keyspace,
+            db,
+            log_clock_ms,
+            now_ms,
+            touches: true,
+            is_counted: true,
+            waits_for,
+            context,
+            random: None,
+        }
     }
 
-    /// Draws random numbers from the seed of an entry, because a script may write what it reads.
-    pub(crate) fn in_entry(self, random: SplitMix64) -> Reader<'a> {
+    /// Draws random numbers from the seed of an entry, so that every replica gets the same reply.
+    #[must_use]
+    pub fn in_entry(self, random: SplitMix64) -> Reader<'a> {
         Reader { random: Some(RefCell::new(random)), ..self }
     }
 
@@ -68,6 +80,12 @@ impl<'a> Reader<'a> {
     #[must_use]
     pub fn untouching(self) -> Reader<'a> {
         Reader { touches: false, ..self }
+    }
+
+    /// A view whose reads count neither as uses, hits nor misses, because no client gets their replies.
+    #[must_use]
+    pub fn uncounted(self) -> Reader<'a> {
+        Reader { touches: false, is_counted: false, ..self }
     }
 
     /// Set when the command read a key in doubt. The caller must discard the reply, wait until the log's clock has
@@ -134,16 +152,20 @@ impl<'a> Reader<'a> {
     #[inline]
     pub(crate) fn look_silently(&self, key: &[u8]) -> Option<Record<'_>> {
         let record = self.peek(key);
-        let reads = &self.keyspace.reads;
-        let number =
-            if record.is_some() { &reads.hits } else { &reads.misses }.fetch_add(1, Ordering::Relaxed);
-        self.keyspace.count_use(number, self.db, key, self.now_ms);
+        if self.is_counted {
+            let reads = &self.keyspace.reads;
+            let number =
+                if record.is_some() { &reads.hits } else { &reads.misses }.fetch_add(1, Ordering::Relaxed);
+            self.keyspace.count_use(number, self.db, key, self.now_ms);
+        }
         record
     }
 
     /// Calls `f` with the same view of another database.
     pub(crate) fn with_db<T>(&self, db: u16, f: impl FnOnce(&Reader<'a>) -> T) -> T {
         let other = Reader::new(self.keyspace, db, self.log_clock_ms, self.now_ms).within(self.context);
+        let random = self.random.as_ref().map(|_| RefCell::new(SplitMix64::new(self.draw())));
+        let other = Reader { touches: self.touches, is_counted: self.is_counted, random, ..other };
         let result = f(&other);
         self.waits_for.set(self.waits_for.get().max(other.waits_for.get()));
         result

@@ -3,8 +3,10 @@
 //! Contract: such a script may end for reasons that differ between servers, such as time. It then has changed nothing.
 
 use crate::Keyspace;
+use crate::command::sources::{ReplySource, ReplySources};
 use kvorum_script::{DebugConsole, Demand, Watchdog};
-use std::{cell::Cell, fmt, rc::Rc};
+use std::cell::{Cell, RefCell};
+use std::{fmt, rc::Rc};
 
 /// Why a script was ended from outside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,6 +101,7 @@ pub struct Supervisor {
     /// Bytes by [`ScriptMemory`].
     held: [Cell<u64>; 3],
     lacks_memory: Cell<bool>,
+    pub(crate) sources: RefCell<ReplySources>,
 }
 
 impl Supervisor {
@@ -112,7 +115,18 @@ impl Supervisor {
             has_stopped: Cell::new(false),
             held: Default::default(),
             lacks_memory: Cell::new(false),
+            sources: RefCell::default(),
         })
+    }
+
+    /// Keeps up to this many bytes of what the scripts read, for [`take_sources`](Self::take_sources).
+    pub fn keep_sources(&self, bytes: usize) {
+        self.sources.replace(ReplySources::with_room(bytes));
+    }
+
+    /// After the command: the calls from which its scripts may have taken their replies, in order.
+    pub fn take_sources(&self) -> Vec<ReplySource> {
+        self.sources.take().into_list()
     }
 
     /// After the command: why it has to [run again](Halt::runs_again). Then its sink holds no valid reply.

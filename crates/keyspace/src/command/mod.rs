@@ -44,7 +44,7 @@ pub use flags::Flags;
 pub use key_spec::{Begin, Find, KeySpec, key, keys};
 use key_spec::{counted, unknown};
 pub use number::integer;
-pub use script::{RunningFunction, declares_no_writes, function_stats};
+pub use script::{RunningFunction, declares_no_writes, function_stats, sources};
 pub use server::{debug, memory};
 use std::{any::Any, fmt, sync::LazyLock};
 pub use table::Table;

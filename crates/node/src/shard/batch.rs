@@ -51,7 +51,8 @@ pub trait ReplySink: Sink + Any + Send {
     fn begins_long_read(&self) {}
     /// The command waits for a key. Its reply comes through this channel; without the channel, it is lost.
     fn waits(&mut self, _: Waiter) {}
-    /// Whether the sink accepts no more replies for now. A batch of reads then ends early, after at least one command.
+    /// Whether the sink accepts no more replies for now. A batch of reads then ends early, after at least one command,
+    /// and so do the reads behind the last write of a session's batch.
     /// The number of replies tells the caller how many commands ran.
     fn is_full(&self) -> bool {
         false
@@ -112,6 +113,8 @@ pub struct Batch {
     /// Whether the commands that run Lua have done so in a trial.
     is_tried: bool,
     session: Option<(BatchTag, Arc<Closure>)>,
+    /// See [`BatchOptions::user`](kvorum_cluster::BatchOptions::user).
+    user: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -201,6 +204,10 @@ impl Batch {
         self.is_tried = is_tried;
     }
 
+    pub(crate) fn is_tried(&self) -> bool {
+        self.is_tried
+    }
+
     /// Whether a command may wait for a key.
     pub(crate) fn may_wait(&self) -> bool {
         self.items.iter().any(|item| item.command.flags.has(Flags::BLOCKING))
@@ -251,12 +258,18 @@ impl Batch {
         self.items.push(Item { command, db, runs_lua, is_fast, end });
     }
 
-    /// Keeps the first `len` commands of a batch that has not been submitted.
+    /// Keeps the first `len` commands of a batch that is not in the log.
     pub(crate) fn shorten(&mut self, len: usize) {
         if len < self.len() {
-            let mut prefix = Batch { untouching: self.untouching, is_next: self.is_next, ..Batch::new() };
-            for item in self.iter().take(len) {
+            let Batch { untouching, is_next, is_tried, refuses_growth, user, .. } = *self;
+            let session = self.session.take();
+            let mut prefix =
+                Batch { untouching, is_next, is_tried, refuses_growth, session, user, ..Batch::new() };
+            for (n, item) in self.iter().take(len).enumerate() {
                 prefix.push_packed(item.command, item.db, item.packed);
+                // A precaution may have set it.
+                prefix.items[n].runs_lua = item.runs_lua;
+                prefix.runs_lua |= item.runs_lua;
             }
             *self = prefix;
         }
@@ -294,8 +307,13 @@ impl Batch {
         self.packed.reserve(later.len()).extend_from_slice(&later);
     }
 
-    pub(crate) fn set_session(&mut self, tag: BatchTag, closure: Arc<Closure>) {
+    pub(crate) fn set_session(&mut self, tag: BatchTag, user: u32, closure: Arc<Closure>) {
         self.session = Some((tag, closure));
+        self.user = user;
+    }
+
+    pub(crate) fn user(&self) -> u32 {
+        self.user
     }
 
     /// Its place in a session, if it has one.

@@ -5,7 +5,7 @@
 //! command was certainly not served, because every entry of the old leader that is in the log was applied before.
 
 use crate::shard::batch::ReplySink;
-use crate::shard::sessions::{Recorder, ReplyCache};
+use crate::shard::sessions::{CachedPart, Recorder, ReplyCache};
 use kvorum_cluster::BatchTag;
 use kvorum_keyspace::{Clients, Command, NullSink, Sink, Slot};
 use parking_lot::Mutex;
@@ -169,7 +169,7 @@ impl<'a> Wakeups<'a> {
             (Some((_, letter)), _) => &mut *letter.out,
             (None, Some(tag)) => {
                 let recorder = self.recorder.get_or_insert_default();
-                recorder.begin(tag);
+                recorder.begin(tag, self.cache.reply_limit());
                 recorder
             }
             (None, None) => &mut self.null,
@@ -204,7 +204,7 @@ impl Clients for Wakeups<'_> {
                 Some((_, letter)) => letter.out.contents(),
                 None => self.recorder.as_ref().and_then(Recorder::contents),
             };
-            self.cache.store(tag, contents);
+            self.cache.store(tag, None, contents, CachedPart::whole());
         }
         self.done.extend(self.open.take().map(|(_, letter)| letter));
     }

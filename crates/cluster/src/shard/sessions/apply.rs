@@ -1,16 +1,39 @@
 //! Applies the session parts of an entry.
 
-use super::{BatchTag, SessionKey, SessionPart, Sessions};
-use crate::{ApplyObserver, EntryError, Mode, Part, ShardMachine, SlotSet};
+use super::{BATCH_REPLY_BYTES, BatchTag, ReplyMeter, SessionKey, SessionPart, Sessions};
+use crate::{ApplyObserver, EntryError, Mode, Part, ShardMachine, SlotSet, SplitMix64};
 use kvorum_keyspace::{Clients, Sink};
 
 /// The batch whose parts are being applied.
 pub(crate) struct RunningBatch {
     tag: BatchTag,
     parts_left: u64,
-    is_skipped: bool,
+    is_rejected: bool,
+    /// Its remaining commands do not run, because its replies are too large.
+    is_cut: bool,
+    has_written: bool,
+    meter: Option<ReplyMeter>,
     /// The last waiter before the batch, if it has one part. Only such a batch can complete later.
     last_waiter: Option<u64>,
+}
+
+/// How a batch has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BatchEnd {
+    /// All its parts have run.
+    Complete,
+    /// Its command waits for a key. The reply goes to [`ApplyObserver::reply_to_batch`] later.
+    Blocked,
+    /// Its replies have reached [`BATCH_REPLY_BYTES`]. The remaining commands have not run.
+    Cut,
+}
+
+impl RunningBatch {
+    /// The meter for the reply of the current part, if later parts depend on it.
+    #[inline]
+    pub(in crate::shard) fn meter(&mut self) -> Option<&mut ReplyMeter> {
+        self.meter.as_mut().filter(|_| self.parts_left > 0)
+    }
 }
 
 impl ShardMachine {
@@ -30,7 +53,7 @@ impl ShardMachine {
 
     pub(in crate::shard) fn apply_session_part(
         &mut self,
-        index: u64,
+        (index, read_seeds, work): (u64, &mut SplitMix64, &mut usize),
         part: SessionPart<'_>,
         batch: &mut Option<RunningBatch>,
         observer: &mut dyn ApplyObserver,
@@ -47,24 +70,31 @@ impl ShardMachine {
                     self.sessions.delete(session.id);
                 }
             }
-            SessionPart::Batch { tag, parts } => {
+            SessionPart::Batch { tag, parts, options } => {
                 let admission = self.sessions.admit(tag);
                 match admission {
-                    Ok(()) => observer.batch_begins(tag),
+                    Ok(()) => observer.batch_begins(tag, options.user, self),
                     Err(rejection) => observer.batch_skipped(rejection, self),
                 }
                 let last_waiter = (parts == 1).then(|| self.keyspace.last_waiter());
                 *batch = Some(RunningBatch {
                     tag,
                     parts_left: parts,
-                    is_skipped: admission.is_err(),
+                    is_rejected: admission.is_err(),
+                    is_cut: false,
+                    has_written: false,
+                    meter: options.is_metered.then(|| ReplyMeter::new(tag.is_resp3)),
                     last_waiter,
                 });
             }
-            SessionPart::Read { .. } | SessionPart::Reply(_) if batch.is_none() => {
+            SessionPart::Read { .. } | SessionPart::Reply(_) | SessionPart::End if batch.is_none() => {
                 return Err(EntryError::MalformedBatch);
             }
-            SessionPart::Read { db, packed } => observer.logged_read(db, packed, self),
+            SessionPart::End => {}
+            SessionPart::Read { db, packed } => {
+                let meter = batch.as_mut().and_then(RunningBatch::meter);
+                self.apply_read((db, packed), (read_seeds.draw(), work), meter, observer);
+            }
             SessionPart::Reply(reply) => observer.logged_reply(reply, self),
         }
         Ok(())
@@ -76,18 +106,24 @@ impl ShardMachine {
         batch: &mut RunningBatch,
         part: &Part<'_>,
     ) -> Result<bool, EntryError> {
+        batch.is_cut |= batch.meter.as_ref().is_some_and(|meter| meter.bytes() >= BATCH_REPLY_BYTES);
+        batch.parts_left -= 1;
+        let is_skipped = batch.is_rejected || batch.is_cut;
         match part {
-            Part::Assembled { total, .. } if batch.is_skipped => {
+            Part::Assembled { total, .. } if is_skipped => {
                 self.assembly.take_if(|assembly| assembly.total() == *total);
             }
-            Part::Command { .. }
-            | Part::Assembled { .. }
-            | Part::Effects(_)
-            | Part::Session(SessionPart::Read { .. } | SessionPart::Reply(_)) => {}
+            Part::Command { .. } | Part::Assembled { .. } | Part::Effects(_) => {
+                batch.has_written |= !is_skipped
+            }
+            Part::Session(SessionPart::Read { .. } | SessionPart::Reply(_)) => {}
+            Part::Session(SessionPart::End) => {
+                batch.is_cut = true;
+                batch.parts_left = 0;
+            }
             _ => return Err(EntryError::MalformedBatch),
         }
-        batch.parts_left -= 1;
-        Ok(batch.is_skipped)
+        Ok(is_skipped)
     }
 
     /// Ends the batch if its last part has been applied or skipped.
@@ -97,14 +133,18 @@ impl ShardMachine {
         batch: &mut Option<RunningBatch>,
         observer: &mut dyn ApplyObserver,
     ) {
-        let Some(ended) = batch.take_if(|it| it.parts_left == 0).filter(|it| !it.is_skipped) else { return };
-        let is_blocked = ended.last_waiter.is_some_and(|last| last != self.keyspace.last_waiter());
-        if is_blocked {
+        let Some(ended) = batch.take_if(|it| it.parts_left == 0).filter(|it| !it.is_rejected) else { return };
+        let end = if ended.last_waiter.is_some_and(|last| last != self.keyspace.last_waiter()) {
             self.sessions.block(ended.tag, &self.keyspace);
+            BatchEnd::Blocked
         } else {
-            self.sessions.mark(ended.tag);
-        }
-        observer.batch_ends(ended.tag, is_blocked);
+            // Reads alone can run again, so their replies cannot be lost.
+            if ended.has_written || !ended.is_cut {
+                self.sessions.mark(ended.tag);
+            }
+            if ended.is_cut { BatchEnd::Cut } else { BatchEnd::Complete }
+        };
+        observer.batch_ends(ended.tag, end);
     }
 
     /// Closes one session or all of them, and removes their waiters.

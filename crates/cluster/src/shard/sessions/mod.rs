@@ -4,9 +4,14 @@
 //! replicated state, but change neither the data nor its change sequence. Replies are not stored here.
 
 mod apply;
+mod meter;
 mod part;
+mod reads;
 mod table;
 
-pub(super) use apply::SessionClients;
-pub use part::{BatchTag, LoggedReply, SessionKey, SessionPart};
+pub use apply::BatchEnd;
+pub(super) use apply::{RunningBatch, SessionClients};
+pub use meter::BATCH_REPLY_BYTES;
+pub(super) use meter::ReplyMeter;
+pub use part::{BatchOptions, BatchTag, LoggedReply, SessionKey, SessionPart};
 pub use table::{BatchRejection, SESSION_EXPIRY_MS, SESSION_LANES, Sessions};

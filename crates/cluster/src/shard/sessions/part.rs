@@ -1,5 +1,6 @@
 //! The parts of a log entry that belong to sessions. `crates/cluster/FORMATS.md` describes their bytes.
 
+use crate::{Feature, FeatureLevel};
 use kvorum_keyspace::argv::{put_text, put_varint, take_text, take_varint};
 
 const OPEN: u8 = 12;
@@ -7,10 +8,13 @@ const CLOSE: u8 = 13;
 const BATCH: u8 = 14;
 const READ: u8 = 15;
 const REPLY: u8 = 16;
+const BATCH_WITH_OPTIONS: u8 = 18;
+const END: u8 = 19;
 
 const WITHHELD: u8 = 0;
 const SCRIPT: u8 = 1;
 const DISK_FULL: u8 = 2;
+const REFERRING: u8 = 3;
 
 /// Identifies a session, and authorizes closing and querying it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +38,15 @@ pub struct BatchTag {
     pub is_resp3: bool,
 }
 
+/// What a batch has beside its tag. Below level 4, this is always the default.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct BatchOptions {
+    /// A hash of its user's name, by which reply caches evict; 0 for the default user.
+    pub user: u32,
+    /// Whether the replicas end it once its replies reach [`BATCH_REPLY_BYTES`](crate::BATCH_REPLY_BYTES).
+    pub is_metered: bool,
+}
+
 /// A part of an entry that belongs to a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionPart<'a> {
@@ -55,7 +68,11 @@ pub enum SessionPart<'a> {
         tag: BatchTag,
         /// The number of those parts; at least 1.
         parts: u64,
+        /// Its options.
+        options: BatchOptions,
     },
+    /// The last part of a batch that has fewer parts than it has announced. From level 4 on.
+    End,
     /// A read that precedes a write of its batch. Replicas run it only for its reply.
     Read {
         /// Number of the database.
@@ -70,13 +87,21 @@ pub enum SessionPart<'a> {
 /// A reply that only the leader knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoggedReply<'a> {
-    /// It is too large, or depends on the user's permissions. Followers cache nothing for the batch.
+    /// Behind a script's effects: its reply is too large. Elsewhere: the replies of the batch depend on the user's
+    /// permissions, so followers cache none.
     Withheld,
     /// The reply of the script whose effects precede it.
     Script {
         /// The low bits of the change checksum after the trial. The reply is valid only if they match.
         checksum: u32,
         /// The reply and its messages, opaque to this crate.
+        record: &'a [u8],
+    },
+    /// The reply of the script whose effects follow it, with references to what the script has read. From level 4 on.
+    Referring {
+        /// As for [`Script`](Self::Script).
+        checksum: u32,
+        /// The reply, its references and its messages, opaque to this crate.
         record: &'a [u8],
     },
     /// A write was rejected because a disk is full.
@@ -99,19 +124,31 @@ impl<'a> SessionPart<'a> {
                 out.extend(session.token.to_le_bytes());
                 out.push(forgets.into());
             }
-            SessionPart::Batch { tag, parts } => {
-                out.push(BATCH);
+            SessionPart::Batch { tag, parts, options } => {
+                let has_options = options != BatchOptions::default();
+                out.push(if has_options { BATCH_WITH_OPTIONS } else { BATCH });
                 tag.put(out);
                 put_varint(out, parts);
+                if has_options {
+                    put_varint(out, options.user.into());
+                    out.push(options.is_metered.into());
+                }
             }
+            SessionPart::End => out.push(END),
             SessionPart::Read { db, packed } => {
                 out.push(READ);
                 put_varint(out, db.into());
                 put_text(out, packed);
             }
             SessionPart::Reply(LoggedReply::Withheld) => out.extend([REPLY, WITHHELD]),
-            SessionPart::Reply(LoggedReply::Script { checksum, record }) => {
-                out.extend([REPLY, SCRIPT]);
+            SessionPart::Reply(
+                reply @ (LoggedReply::Script { checksum, record }
+                | LoggedReply::Referring { checksum, record }),
+            ) => {
+                out.extend([
+                    REPLY,
+                    if matches!(reply, LoggedReply::Script { .. }) { SCRIPT } else { REFERRING },
+                ]);
                 out.extend(checksum.to_le_bytes());
                 put_text(out, record);
             }
@@ -122,7 +159,7 @@ impl<'a> SessionPart<'a> {
     }
 
     /// Takes one part off the front. After a failure, `bytes` is unchanged.
-    pub(crate) fn take(bytes: &mut &'a [u8]) -> Option<SessionPart<'a>> {
+    pub(crate) fn take(bytes: &mut &'a [u8], level: u16) -> Option<SessionPart<'a>> {
         let rest = &mut { *bytes };
         let part = match *rest.split_off_first()? {
             OPEN => SessionPart::Open { token: u128::from_le_bytes(take_array(rest)?) },
@@ -133,11 +170,22 @@ impl<'a> SessionPart<'a> {
             BATCH => SessionPart::Batch {
                 tag: BatchTag::take(rest)?,
                 parts: take_number(rest).filter(|parts| *parts > 0)?,
+                options: BatchOptions::default(),
             },
+            BATCH_WITH_OPTIONS if level.supports(Feature::BoundedReplies) => SessionPart::Batch {
+                tag: BatchTag::take(rest)?,
+                parts: take_number(rest).filter(|parts| *parts > 0)?,
+                options: BatchOptions { user: take_number(rest)?, is_metered: take_flag(rest)? },
+            },
+            END if level.supports(Feature::BoundedReplies) => SessionPart::End,
             READ => SessionPart::Read { db: take_number(rest)?, packed: take_text(rest)? },
             REPLY => SessionPart::Reply(match *rest.split_off_first()? {
                 WITHHELD => LoggedReply::Withheld,
                 SCRIPT => LoggedReply::Script {
+                    checksum: u32::from_le_bytes(take_array(rest)?),
+                    record: take_text(rest)?,
+                },
+                REFERRING if level.supports(Feature::ReplyReferences) => LoggedReply::Referring {
                     checksum: u32::from_le_bytes(take_array(rest)?),
                     record: take_text(rest)?,
                 },

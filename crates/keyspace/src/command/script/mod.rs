@@ -11,6 +11,7 @@ mod host;
 mod level_1;
 pub(super) mod records;
 mod reply;
+pub mod sources;
 mod supervised;
 
 pub use function::{RunningFunction, function_stats};

@@ -81,6 +81,11 @@ impl Collector {
         self.room.is_none()
     }
 
+    /// The memory that the reply takes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     fn admits(&mut self, bytes: usize) -> bool {
         self.room = self.room.and_then(|room| room.checked_sub(bytes as u64));
         let step = self.bytes / RESERVE_STEP_BYTES;

@@ -5,6 +5,7 @@
 use super::caught::CommandErrors;
 use super::host::{ARITY, Access, CALL, Data, NOT_ALLOWED, TOO_MUCH, UNKNOWN};
 use super::reply::Collector;
+use super::sources::SourceCall;
 use super::{Call, answer};
 use crate::access::supervisor::ScriptMemory;
 use crate::{
@@ -67,6 +68,8 @@ pub(super) fn run(
     access.finish(is_done, out);
     if let (Data::Writes(writer), false) = (&mut access.data, is_done) {
         writer.roll_back();
+        // No replica will see the state that they were read from.
+        supervisor.sources.take();
     }
     match (halt, end) {
         (_, Err(_)) => Err(FAULT),
@@ -190,6 +193,21 @@ impl Supervised<'_, '_, '_> {
         }
     }
 
+    /// Returns the reply of a call that began at this change sequence, and offers it as a source.
+    fn finish_call(&self, args: Args<'_>, sequence: u64, reply: Collector) -> Reply {
+        let (bytes, is_resp3) = (reply.bytes(), reply.is_resp3());
+        let reply = reply.finish();
+        let mut sources = self.supervisor.sources.borrow_mut();
+        if sources.wants(bytes)
+            && let Some(command) = self.access.lookup(args[0]).and_then(|command| command.resolve(args).ok())
+        {
+            let has_written = self.access.data.keyspace().sequence() != sequence;
+            let call = SourceCall { command, args, db: self.access.db, sequence, is_resp3, has_written };
+            sources.add(&call, &reply, bytes);
+        }
+        reply
+    }
+
     /// Runs a command that is not about data. `command` is its row, if the sink belongs to a server.
     fn run_other(
         &mut self,
@@ -244,6 +262,7 @@ impl Host for Supervised<'_, '_, '_> {
     fn call(&mut self, arguments: &[&[u8]], protocol: Protocol) -> Answer {
         let mut reply = Collector::limited(protocol, self.memory);
         reply.supervisor = Some(Rc::clone(self.supervisor));
+        let sequence = self.access.data.keyspace().sequence();
         let outcome = self.run(arguments, &mut reply);
         scratch::release();
         self.supervisor.release(ScriptMemory::Reply);
@@ -252,7 +271,7 @@ impl Host for Supervised<'_, '_, '_> {
         }
         match outcome {
             _ if !self.supervisor.allows(CALL) => Answer { reply: Reply::Null, work: TOO_MUCH },
-            Ok(()) => Answer { reply: reply.finish(), work: CALL },
+            Ok(()) => Answer { reply: self.finish_call(arguments, sequence, reply), work: CALL },
             Err(error) => {
                 self.errors.add(&error);
                 Answer { reply: Reply::Error(error.text().to_vec()), work: CALL }

@@ -1,18 +1,22 @@
 //! The replies of the last batch in each lane.
 //!
-//! Each replica has its own cache and lock. When the caches of a server exceed their common limit, the
-//! oldest replies are evicted, whichever replica holds them.
+//! Each replica has its own cache and lock. When the caches of a server exceed their common limit, the user with
+//! the most bytes loses its oldest replies, whichever replica holds them. Storing never waits and never fails a write.
 
-use super::{RecoveredReplies, SinkContents};
+use super::record::LOST_REPLY;
+use super::{CachedPart, RecoveredReplies, SinkContents};
 use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
-use kvorum_cluster::BatchTag;
+use kvorum_cluster::{BATCH_REPLY_BYTES, BatchTag};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
-/// The replies of a batch are not cached if they are larger.
-pub(super) const BATCH_BYTES: usize = 4 << 20;
+/// The largest reply that is cached or logged, unless the memory budget allows less.
+pub(super) const REPLY_BYTES: usize = 16 << 20;
+
+/// The most for the replies before the last one. At level 4, a batch ends long before.
+pub(super) const EARLIER_REPLY_BYTES: usize = 4 * BATCH_REPLY_BYTES;
 
 /// The limit for a server, unless its memory budget allows less.
 const SERVER_BYTES: u64 = 64 << 20;
@@ -42,6 +46,7 @@ struct Buffers {
 #[derive(Default)]
 struct Buffer {
     number: u64,
+    user: u32,
     /// Orders the buffers of a server by age.
     stamp: u64,
     record: Vec<u8>,
@@ -71,24 +76,39 @@ impl ReplyCaches {
     fn evict(&self) {
         let registered = self.caches.lock();
         let caches: Vec<_> = registered.iter().filter_map(Weak::upgrade).collect();
-        let mut ages = Vec::new();
+        // The stamp and size of each buffer, by user.
+        let mut users: BTreeMap<u32, Vec<(u64, u64)>> = BTreeMap::new();
         for cache in &caches {
-            ages.extend(cache.lock().by_lane.values().map(|buffer| (buffer.stamp, buffer.bytes())));
-        }
-        ages.sort_unstable();
-        let mut excess = self.pool.used(MemoryUse::Sessions).saturating_sub(self.limit() / 4 * 3);
-        let mut oldest_kept = 0;
-        for (stamp, bytes) in ages {
-            if excess == 0 {
-                break;
+            for buffer in cache.lock().by_lane.values() {
+                users.entry(buffer.user).or_default().push((buffer.stamp, buffer.bytes()));
             }
-            excess = excess.saturating_sub(bytes);
-            oldest_kept = stamp + 1;
         }
+        let excess = self.pool.used(MemoryUse::Sessions).saturating_sub(self.limit() / 4 * 3);
+        let last_evicted = choose_victims(users, excess);
         for cache in &caches {
-            cache.lock().retain(|_, buffer| buffer.stamp >= oldest_kept);
+            cache.lock().retain(|_, buffer| Some(&buffer.stamp) > last_evicted.get(&buffer.user));
         }
     }
+}
+
+/// The stamp up to which each user loses its buffers, so that `excess` bytes become free.
+fn choose_victims(users: BTreeMap<u32, Vec<(u64, u64)>>, mut excess: u64) -> BTreeMap<u32, u64> {
+    let mut largest = BinaryHeap::new();
+    for (user, mut buffers) in users {
+        buffers.sort_unstable_by(|a, b| b.cmp(a));
+        largest.push((buffers.iter().map(|(_, bytes)| bytes).sum::<u64>(), user, buffers));
+    }
+    let mut last_evicted = BTreeMap::new();
+    while excess > 0
+        && let Some((total, user, mut buffers)) = largest.pop()
+    {
+        if let Some((stamp, bytes)) = buffers.pop() {
+            excess = excess.saturating_sub(bytes);
+            last_evicted.insert(user, stamp);
+            largest.push((total - bytes, user, buffers));
+        }
+    }
+    last_evicted
 }
 
 impl ReplyCache {
@@ -96,14 +116,44 @@ impl ReplyCache {
         self.buffers.lock().memory.bytes()
     }
 
-    /// Stores the replies of a batch, unless they are missing or too large.
-    pub(crate) fn store(&self, tag: BatchTag, contents: Option<SinkContents<'_>>) {
-        let Some(contents) = contents else { return };
+    /// The largest reply that it keeps. One reply must not evict all others.
+    pub(crate) fn reply_limit(&self) -> usize {
+        REPLY_BYTES.min(self.server.limit() as usize / 2)
+    }
+
+    /// Stores a part of the replies of a batch, unless they are missing. An error takes the place of a last reply
+    /// that is too large. Without a `user`, the lane keeps its own.
+    pub(crate) fn store(
+        &self,
+        tag: BatchTag,
+        user: Option<u32>,
+        contents: Option<SinkContents<'_>>,
+        part: CachedPart,
+    ) {
+        let contents = contents.and_then(|all| part.end.map_or(Some(all), |end| all.before(end)));
+        let (Some(contents), Some(last_write)) = (contents, part.last_write) else { return };
         let bytes = contents.packed_bytes();
-        // One batch must not evict all others.
-        if bytes > BATCH_BYTES || bytes > OVERHEAD_BYTES && bytes as u64 > self.server.limit() / 2 {
-            return;
+        if bytes <= OVERHEAD_BYTES || bytes <= self.reply_limit() {
+            return self.put(tag, user, contents, bytes);
         }
+        let Some(earlier) = contents.before(last_write).filter(|it| it.packed_bytes() <= EARLIER_REPLY_BYTES)
+        else {
+            return;
+        };
+        if bytes - earlier.packed_bytes() <= self.reply_limit() {
+            return self.put(tag, user, contents, bytes);
+        }
+        let shortened = SinkContents { encoded: &[earlier.encoded, LOST_REPLY].concat(), ..earlier };
+        self.put(tag, user, shortened, shortened.packed_bytes());
+    }
+
+    /// Notes the user of a blocked command, whose reply is stored later.
+    pub(crate) fn expect(&self, tag: BatchTag, user: u32) {
+        let nothing = SinkContents::default();
+        self.put(tag, Some(user), nothing, nothing.packed_bytes());
+    }
+
+    fn put(&self, tag: BatchTag, user: Option<u32>, contents: SinkContents<'_>, bytes: usize) {
         let mut buffers = self.buffers.lock();
         let Buffers { by_lane, memory } = &mut *buffers;
         let buffer = by_lane.entry((tag.session, tag.lane)).or_default();
@@ -114,6 +164,7 @@ impl ReplyCache {
             memory.set(others + buffer.bytes());
         }
         buffer.number = tag.number;
+        buffer.user = user.unwrap_or(buffer.user);
         buffer.stamp = self.server.next_stamp.fetch_add(1, Relaxed);
         buffer.record.clear();
         contents.pack(&mut buffer.record);
@@ -165,10 +216,18 @@ mod tests {
     use super::*;
     use crate::memory::pool::PoolLimits;
 
+    fn tag(lane: u32, number: u64) -> BatchTag {
+        BatchTag { session: 1, lane, number, is_resp3: false }
+    }
+
     fn store(cache: &ReplyCache, lane: u32, number: u64, bytes: usize) {
+        store_for(None, cache, tag(lane, number), bytes);
+    }
+
+    fn store_for(user: Option<u32>, cache: &ReplyCache, tag: BatchTag, bytes: usize) {
         let encoded = format!("+{}\r\n", "x".repeat(bytes));
         let contents = SinkContents { encoded: encoded.as_bytes(), ..SinkContents::default() };
-        cache.store(BatchTag { session: 1, lane, number, is_resp3: false }, Some(contents));
+        cache.store(tag, user, Some(contents), CachedPart::whole());
     }
 
     #[test]
@@ -176,8 +235,30 @@ mod tests {
         let cache = ReplyCaches::new(MemoryPool::default()).add();
         store(&cache, 0, 1, 2);
         assert_eq!(cache.get(1, 0, 1).unwrap().encoded, b"+xx\r\n");
-        store(&cache, 0, 2, BATCH_BYTES);
+        cache.store(tag(0, 2), None, None, CachedPart::whole());
         assert_eq!(cache.get(1, 0, 2), None);
+        store(&cache, 0, 3, REPLY_BYTES);
+        assert_eq!(cache.get(1, 0, 3).unwrap().encoded, LOST_REPLY);
+    }
+
+    #[test]
+    fn the_user_with_the_most_bytes_loses_its_oldest_replies() {
+        let pool = MemoryPool::new(PoolLimits { shared: 800_000, ..PoolLimits::NONE });
+        let server = ReplyCaches::new(pool.clone());
+        let [one, other] = [server.add(), server.add()];
+        store_for(Some(1), &one, tag(0, 1), 20_000);
+        one.expect(tag(1, 1), 1);
+        assert_eq!(one.get(1, 1, 1), None);
+        for lane in 0..100 {
+            store_for(Some(2), &other, tag(lane, 1), 10_000);
+            if lane == 10 {
+                store_for(None, &one, tag(1, 1), 5_000);
+            }
+            assert!(pool.used(MemoryUse::Sessions) <= 100_000);
+        }
+        assert!(one.get(1, 0, 1).is_some() && one.get(1, 1, 1).is_some());
+        let kept: Vec<u32> = (0..100).filter(|lane| other.get(1, *lane, 1).is_some()).collect();
+        assert!(kept.len() >= 4 && kept[0] as usize + kept.len() == 100, "{kept:?}");
     }
 
     #[test]
@@ -198,6 +279,7 @@ mod tests {
         idle.enforce_limit();
         assert!(busy.get(1, 5, 1).is_none() && busy.get(1, 6, 1).is_some());
         busy.retain(|_| false);
+        idle.retain(|_| false);
         assert_eq!(pool.used(MemoryUse::Sessions), 0);
     }
 }

@@ -154,12 +154,13 @@ impl ShardSession {
 
     /// Assigns a complete batch to this session. It must then be run with an empty sink.
     ///
-    /// The batch is shortened if a blocking command is not alone in it, or after a read that must not be
-    /// logged. The caller must send the removed commands again.
-    pub fn tag(&self, batch: &mut Batch, lane: u32, number: u64, protocol: Protocol) {
+    /// The batch is shortened around commands whose replies followers cannot compute with the others, and it ends
+    /// early if its replies are large. The caller must send the commands without a reply again.
+    pub fn tag(&self, batch: &mut Batch, (lane, number): (u32, u64), protocol: Protocol, user: &[u8]) {
         batch.shorten(loggable_len(batch));
         let tag = BatchTag { session: self.id, lane, number, is_resp3: protocol == Protocol::Resp3 };
-        batch.set_session(tag, Arc::clone(&self.closure));
+        let user = if user == b"default" { 0 } else { crc32c::crc32c(user) };
+        batch.set_session(tag, user, Arc::clone(&self.closure));
     }
 }
 

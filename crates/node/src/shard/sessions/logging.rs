@@ -2,14 +2,15 @@
 //!
 //! The logged part of a batch ends with its last write. Later reads can simply run again.
 
-use super::SinkContents;
+use super::{SinkContents, references};
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
-use kvorum_cluster::{BatchTag, LoggedReply, SessionPart};
+use kvorum_cluster::{BatchOptions, BatchTag, Feature, FeatureLevel, LoggedReply, SessionPart};
+use kvorum_keyspace::command::sources::ReplySource;
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Flags};
 
-/// Limit for the logged script replies of one batch.
-const SCRIPT_REPLY_BYTES: usize = 1 << 20;
+/// Below level 4, the limit for the logged script replies of one batch.
+const LEVEL_3_SCRIPT_REPLY_BYTES: usize = 1 << 20;
 
 /// The session parts of one batch.
 pub(crate) struct BatchLog<'a> {
@@ -31,15 +32,24 @@ impl<'a> BatchLog<'a> {
 
     /// About how many bytes its parts take beside the writes.
     pub(crate) fn bytes(&self) -> usize {
-        const HEADER_BYTES: usize = 20;
+        const HEADER_BYTES: usize = 26;
         const PART_BYTES: usize = 5;
         let bytes = |part| if let SessionPart::Read { packed, .. } = part { packed.len() } else { 0 };
         let parts = (0..self.len).filter_map(|n| self.instead_of(n));
         HEADER_BYTES + parts.map(|part| PART_BYTES + bytes(part)).sum::<usize>()
     }
 
-    /// The parts that precede the commands. `out` is the sink of the batch.
-    pub(crate) fn header(&self, out: &dyn ReplySink) -> impl Iterator<Item = SessionPart<'static>> + use<> {
+    /// Whether command `n` has a place in the logged part.
+    pub(crate) fn covers(&self, n: usize) -> bool {
+        n < self.len
+    }
+
+    /// The parts that precede the commands in an entry of this level. `out` is the sink of the batch.
+    pub(crate) fn header(
+        &self,
+        level: u16,
+        out: &dyn ReplySink,
+    ) -> impl Iterator<Item = SessionPart<'static>> + use<> {
         let mut parts = self.len as u64;
         let mut is_withheld = false;
         for item in self.batch.iter().take(self.len).filter(|item| !item.refused) {
@@ -50,7 +60,14 @@ impl<'a> BatchLog<'a> {
                 is_withheld |= has_label_query(&item, |query| out.readable(query).is_some());
             }
         }
-        let header = SessionPart::Batch { tag: self.tag, parts: parts + u64::from(is_withheld) };
+        let options = match level.supports(Feature::BoundedReplies) {
+            // A trial measures the replies itself, because later scripts depend on where the batch ends.
+            true => {
+                BatchOptions { user: self.batch.user(), is_metered: self.len > 1 && !self.batch.is_tried() }
+            }
+            false => BatchOptions::default(),
+        };
+        let header = SessionPart::Batch { tag: self.tag, parts: parts + u64::from(is_withheld), options };
         [header].into_iter().chain(is_withheld.then_some(SessionPart::Reply(LoggedReply::Withheld)))
     }
 
@@ -63,25 +80,28 @@ impl<'a> BatchLog<'a> {
         })
     }
 
-    /// The part that follows the effects of script `n`. `checksum` is that of the changes so far.
+    /// The part for the reply of a script that the log [covers](Self::covers). `checksum` is that of the changes so
+    /// far. From level 4 on, each reply may take `reply_limit` bytes.
     pub(crate) fn script_reply(
         &mut self,
-        n: usize,
-        reply: Option<SinkContents<'_>>,
+        (reply, sources): (Option<SinkContents<'_>>, &[ReplySource]),
         checksum: u64,
-    ) -> Option<SessionPart<'_>> {
-        if n >= self.len {
-            return None;
-        }
+        reply_limit: Option<usize>,
+    ) -> SessionPart<'_> {
         #[cfg(feature = "bugs")]
         let reply = reply.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::ScriptReplyNotLogged));
-        self.script_reply_bytes += reply.map_or(0, |reply| reply.packed_bytes());
-        let Some(reply) = reply.filter(|_| self.script_reply_bytes <= SCRIPT_REPLY_BYTES) else {
-            return Some(SessionPart::Reply(LoggedReply::Withheld));
-        };
+        let bytes = reply.map_or(0, |reply| reply.packed_bytes());
+        self.script_reply_bytes += bytes;
+        let fits =
+            reply_limit.map_or(self.script_reply_bytes <= LEVEL_3_SCRIPT_REPLY_BYTES, |limit| bytes <= limit);
+        let Some(reply) = reply.filter(|_| fits) else { return SessionPart::Reply(LoggedReply::Withheld) };
+        let checksum = checksum as u32;
         self.record.clear();
+        if references::pack(reply, sources, &mut self.record) {
+            return SessionPart::Reply(LoggedReply::Referring { checksum, record: &self.record });
+        }
         reply.pack(&mut self.record);
-        Some(SessionPart::Reply(LoggedReply::Script { checksum: checksum as u32, record: &self.record }))
+        SessionPart::Reply(LoggedReply::Script { checksum, record: &self.record })
     }
 }
 
@@ -90,11 +110,20 @@ pub(super) fn loggable_len(batch: &Batch) -> usize {
     if batch.writes() == 0 {
         return batch.len();
     }
-    let end = |(n, item): (usize, BatchItem<'_>)| match item.command.flags.has(Flags::BLOCKING) {
+    let end = |(n, item): (usize, BatchItem<'_>)| match runs_alone(&item) {
         true => Some(n.max(1)),
         false => is_private_read(&item).then_some(n + 1),
     };
     batch.iter().enumerate().find_map(end).unwrap_or(batch.len())
+}
+
+/// Whether a write needs a batch of its own: it may be served later, or only the leader knows its reply.
+fn runs_alone(item: &BatchItem<'_>) -> bool {
+    item.command.flags.has(Flags::BLOCKING)
+        || item.command.transaction
+            && item.command.is_write()
+            && !item.runs_lua
+            && has_label_query(item, |_| true)
 }
 
 /// Whether a read must stay out of the log. A read-only transaction may contain the reply of CONFIG GET or

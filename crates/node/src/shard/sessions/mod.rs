@@ -8,13 +8,16 @@ mod handle;
 mod logging;
 mod record;
 mod recorder;
+mod references;
 mod registry;
 
 pub(crate) use cache::{ReplyCache, ReplyCaches};
 pub use handle::{BatchVerdict, SessionError, ShardSession};
 pub(crate) use logging::BatchLog;
+pub(crate) use record::CachedPart;
 pub use record::{RecoveredReplies, SinkContents};
 pub(crate) use recorder::Recorder;
 #[cfg(test)]
 pub(crate) use recorder::forward_replies;
+pub(crate) use references::ReferringReply;
 pub(crate) use registry::{Closure, LocalSessions};

@@ -13,6 +13,10 @@ const WATCHED: u8 = 2;
 /// At least the bytes that frame an item.
 pub(super) const ITEM_BYTES: usize = 20;
 
+/// Stands for the reply of a command that has run, if no replica has kept it.
+pub(super) const LOST_REPLY: &[u8] =
+    b"-UNKNOWN the command has run, but its reply was too large to survive a failover\r\n";
+
 /// What the commands of a batch have passed to their sink so far.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct SinkContents<'a> {
@@ -35,9 +39,60 @@ pub struct RecoveredReplies {
     pub publications: Vec<Publication>,
 }
 
-impl SinkContents<'_> {
+/// A place in [`SinkContents`] between two commands.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Extent {
+    pub(super) encoded: usize,
+    pub(super) watched: usize,
+    pub(super) publications: usize,
+}
+
+/// Follows the commands of a running batch. The cache keeps their replies up to the last write.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct CachedPart {
+    /// Where the reply of the last write begins.
+    pub(super) last_write: Option<Extent>,
+    /// Where it ends, if reads have followed.
+    pub(super) end: Option<Extent>,
+}
+
+impl CachedPart {
+    pub(crate) fn write_begins(&mut self, so_far: Option<SinkContents<'_>>) {
+        *self = CachedPart { last_write: so_far.map(|contents| contents.extent()), end: None };
+    }
+
+    pub(crate) fn read_begins<'a>(&mut self, so_far: impl FnOnce() -> Option<SinkContents<'a>>) {
+        if self.last_write.is_some() && self.end.is_none() {
+            self.end = so_far().map(|contents| contents.extent());
+        }
+    }
+
+    /// All of a batch that has one command.
+    pub(crate) fn whole() -> CachedPart {
+        CachedPart { last_write: Some(Extent::default()), end: None }
+    }
+}
+
+impl<'a> SinkContents<'a> {
+    pub(super) fn extent(&self) -> Extent {
+        Extent {
+            encoded: self.encoded.len(),
+            watched: self.watched.len(),
+            publications: self.publications.len(),
+        }
+    }
+
+    /// The contents up to an earlier [extent](Self::extent).
+    pub(super) fn before(&self, end: Extent) -> Option<SinkContents<'a>> {
+        Some(SinkContents {
+            encoded: self.encoded.get(..end.encoded)?,
+            watched: self.watched.get(..end.watched)?,
+            publications: self.publications.get(..end.publications)?,
+        })
+    }
+
     /// An upper bound for the size of the packed form.
-    pub(super) fn packed_bytes(&self) -> usize {
+    pub(crate) fn packed_bytes(&self) -> usize {
         let watched = self.watched.iter().map(|watched| watched.key.len());
         let messages = self.publications.iter().map(|it| it.channel.len() + it.message.len());
         watched.chain(messages).chain([self.encoded.len()]).map(|bytes| bytes + ITEM_BYTES).sum()

@@ -1,28 +1,32 @@
 //! Encodes the replies of a session's batch on a replica where no client waits for them.
 
-use super::cache::BATCH_BYTES;
-use super::record::{self, ITEM_BYTES, SinkContents};
+use super::cache::EARLIER_REPLY_BYTES;
+use super::record::{self, CachedPart, Extent, ITEM_BYTES, LOST_REPLY, SinkContents};
+use super::references::ReferringReply;
 use crate::shard::publication::Publication;
 use crate::shard::state::{ChangeListener, INCOMPLETE, NO_ROOM};
 use bytes::Bytes;
-use kvorum_cluster::{BatchTag, LoggedReply, ReadTerms, Refusal, ShardMachine};
+use kvorum_cluster::{BatchTag, LoggedReply, Refusal, ShardMachine};
 use kvorum_keyspace::command::transaction::{Transaction, refused};
-use kvorum_keyspace::scratch::{self, Demand};
-use kvorum_keyspace::{Command, Sink, Watched, argv, lookup};
-use kvorum_raft::block_in_place;
+use kvorum_keyspace::{Sink, Watched};
 use kvorum_resp::{BufferMeter, Protocol, RespSink};
 
-/// A sink for one batch at a time.
+/// A sink for one batch at a time. An error takes the place of a reply that it cannot record.
 #[derive(Default)]
 pub(crate) struct Recorder<'a> {
     sink: RespSink,
     watched: Vec<Watched>,
     publications: Vec<Publication>,
     message_bytes: usize,
-    /// A reply is missing, or may differ from the leader's.
+    /// Where the reply of the current command begins.
+    start: Extent,
+    /// The current command's reply is missing, or may differ from the leader's.
+    is_lost: bool,
+    /// That holds for the whole batch.
     is_incomplete: bool,
-    /// For [`ShardMachine::is_long`].
-    work: usize,
+    /// The current command was a script whose reply follows in the log.
+    awaits_reply: bool,
+    part: CachedPart,
     listener: Option<&'a dyn ChangeListener>,
 }
 
@@ -44,15 +48,19 @@ impl<'a> Recorder<'a> {
         Recorder { listener, ..Recorder::default() }
     }
 
-    /// Discards the previous batch.
-    pub(crate) fn begin(&mut self, tag: BatchTag) {
+    /// Discards the previous batch. `reply_limit` is that of the cache.
+    pub(crate) fn begin(&mut self, tag: BatchTag, reply_limit: usize) {
         self.sink.clear();
         self.sink.set_protocol(if tag.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
-        self.sink.limit(BATCH_BYTES, || Box::new(Unmetered));
+        self.sink.limit(reply_limit + EARLIER_REPLY_BYTES, || Box::new(Unmetered));
         self.watched.clear();
         self.publications.clear();
         self.message_bytes = 0;
+        self.start = Extent::default();
+        self.is_lost = false;
         self.is_incomplete = false;
+        self.awaits_reply = false;
+        self.part = CachedPart::default();
     }
 
     /// The replies so far, unless one is missing.
@@ -65,59 +73,100 @@ impl<'a> Recorder<'a> {
         })
     }
 
-    /// Runs a logged read. `begins` is told the command, and whether it is long.
-    pub(crate) fn read(
-        &mut self,
-        (db, mut packed): (u16, &[u8]),
-        machine: &ShardMachine,
-        begins: impl FnOnce(&'static Command, bool),
-    ) {
-        #[cfg(feature = "bugs")]
-        if kvorum_bugs::has(kvorum_bugs::Bug::ReadsNotLogged) {
-            return;
+    /// The next command of the batch begins.
+    pub(crate) fn next_command(&mut self, is_write: bool) {
+        self.end_command();
+        let mut part = self.part;
+        if is_write {
+            part.write_begins(self.contents());
+        } else {
+            part.read_begins(|| self.contents());
         }
-        let args = argv::unpack(&mut packed).unwrap_or_default();
-        // A read from a later version costs the reply, but does not stop the replica.
-        let command = args.first().and_then(|name| lookup(name)?.resolve(&args).ok());
-        let command =
-            command.filter(|it| it.is_read() && it.check_arity(&args).is_ok() && !it.runs_lua(&args));
-        let Some(command) = command.filter(|_| self.contents().is_some()) else {
-            self.is_incomplete = true;
-            return;
-        };
-        let is_long = machine.is_long(command, db, (&args, None), &mut self.work);
-        begins(command, is_long);
-        let terms = ReadTerms { touches: false, ..machine.terms(machine.clock_ms()) };
-        let mut read =
-            || scratch::with_demand(Demand::Optional, || machine.read_on(terms, db, command, &args, self));
-        let outcome = if is_long { block_in_place(read) } else { read() };
-        self.is_incomplete |= outcome.is_err();
+        self.part = part;
     }
 
-    /// Appends a reply from the log.
-    pub(crate) fn append(&mut self, reply: LoggedReply<'_>, machine: &ShardMachine) {
+    /// Ends the batch. Returns its replies, and the part of them to cache.
+    pub(crate) fn finish(&mut self) -> (Option<SinkContents<'_>>, CachedPart) {
+        self.end_command();
+        (self.contents(), self.part)
+    }
+
+    #[inline]
+    fn end_command(&mut self) {
+        if self.is_lost || self.sink.is_cut() {
+            self.replace_lost_reply();
+        }
+        self.awaits_reply = false;
+        self.start = self.contents().map(|contents| contents.extent()).unwrap_or_default();
+    }
+
+    #[cold]
+    fn replace_lost_reply(&mut self) {
+        let replies = [&self.sink.bytes()[..self.start.encoded], LOST_REPLY].concat();
+        self.sink.clear();
+        self.sink.append_raw(&replies);
+        self.watched.truncate(self.start.watched);
+        self.publications.truncate(self.start.publications);
+        self.is_lost = false;
+        self.is_incomplete |= self.sink.is_cut();
+    }
+
+    /// Takes a reply from the log. Returns it instead if it refers to the script that follows.
+    pub(crate) fn append(
+        &mut self,
+        reply: LoggedReply<'_>,
+        machine: &ShardMachine,
+    ) -> Option<ReferringReply> {
         match reply {
-            LoggedReply::Script { checksum, record } if checksum == machine.keyspace().changes().1 as u32 => {
-                match record::unpack(record, &mut self.watched, &mut self.publications) {
-                    Some(encoded) => self.sink.encoded(encoded),
-                    None => self.is_incomplete = true,
+            LoggedReply::Script { checksum, record } => {
+                let encoded = record::unpack(record, &mut self.watched, &mut self.publications);
+                match encoded.filter(|_| has_checksum(machine, checksum)) {
+                    Some(encoded) => self.sink.append_raw(encoded),
+                    None => self.is_lost = true,
                 }
             }
-            LoggedReply::Script { .. } | LoggedReply::Withheld => self.is_incomplete = true,
-            LoggedReply::DiskFull { is_transaction: false } => self.error(NO_ROOM),
-            LoggedReply::DiskFull { is_transaction: true } => {
-                self.error(&refused(Transaction::default().command().0, NO_ROOM));
+            LoggedReply::Referring { checksum, record } => {
+                let referring = ReferringReply::unpack(checksum, record);
+                self.is_incomplete |= referring.is_none();
+                return referring;
+            }
+            LoggedReply::Withheld if self.awaits_reply => self.is_lost = true,
+            LoggedReply::Withheld => self.is_incomplete = true,
+            LoggedReply::DiskFull { is_transaction } => {
+                self.next_command(false);
+                match is_transaction {
+                    true => self.error(&refused(Transaction::default().command().0, NO_ROOM)),
+                    false => self.error(NO_ROOM),
+                }
             }
         }
+        None
     }
 
-    /// The state machine did not run a write.
+    /// The effects of a script are applied. `referring` is its reply, if that came first.
+    pub(crate) fn redone(&mut self, referring: Option<ReferringReply>, machine: &ShardMachine) {
+        let Some(referring) = referring else {
+            self.awaits_reply = true;
+            return;
+        };
+        let expanded = record::unpack(&referring.record, &mut self.watched, &mut self.publications)
+            .filter(|_| has_checksum(machine, referring.checksum))
+            .and_then(|template| referring.expand(template, |piece| self.sink.append_raw(piece)));
+        self.is_lost |= expanded.is_none();
+    }
+
+    /// The state machine did not run a command.
     pub(crate) fn refuse(&mut self, refusal: Refusal) {
         match refusal {
             Refusal::Incomplete => self.error(INCOMPLETE),
             _ => self.is_incomplete = true,
         }
     }
+}
+
+/// Whether the changes so far are those after the leader's trial.
+fn has_checksum(machine: &ShardMachine, checksum: u32) -> bool {
+    machine.keyspace().changes().1 as u32 == checksum
 }
 
 /// Implements the reply methods of [`Sink`] by calling those of `self.sink`.

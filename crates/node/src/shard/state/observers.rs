@@ -5,9 +5,9 @@ use super::read::{read_between, refuse};
 use crate::data_dir::applying::Trail;
 use crate::shard::blocked::{Waiter as Waits, Wakeups};
 use crate::shard::proposer::submission::Submission;
-use crate::shard::sessions::Recorder;
+use crate::shard::sessions::{CachedPart, Recorder, ReferringReply};
 use crate::shard::stopwatch::Stopwatch;
-use kvorum_cluster::{ApplyObserver, BatchRejection, BatchTag, LoggedReply, Refusal, ShardMachine};
+use kvorum_cluster::{ApplyObserver, BatchEnd, BatchRejection, BatchTag, LoggedReply, Refusal, ShardMachine};
 use kvorum_keyspace::command::blocking;
 use kvorum_keyspace::{Clients, Command, Decoded, NullSink, Sink, slot_of};
 use kvorum_raft::block_in_place;
@@ -35,6 +35,8 @@ pub(super) struct Replies<'a, 'm> {
     running: Option<(usize, usize)>,
     /// That of the reads, for [`ShardMachine::is_long`].
     work: usize,
+    /// While the logged part of a session's batch runs: its user, and which of its replies to cache.
+    session_batch: Option<(u32, CachedPart)>,
     pub(super) verdict: Verdict,
 }
 
@@ -55,34 +57,65 @@ impl<'a, 'm> Replies<'a, 'm> {
             watch,
             running: None,
             work: 0,
+            session_batch: None,
             verdict: Verdict::Equal,
         }
     }
 
-    /// The write before has ended.
+    /// The command before has ended.
     pub(super) fn record_time(&mut self) {
+        self.record_time_of(false);
+    }
+
+    fn record_time_of(&mut self, is_cut: bool) {
         let Some((batch, command)) = self.running.take() else { return };
         if let Some(Submission { batch, out, .. }) = self.submissions.get_mut(batch) {
-            self.watch.ran(batch, command, command + 1 == batch.len(), &mut **out);
+            self.watch.ran(batch, command, is_cut || command + 1 == batch.len(), &mut **out);
         }
     }
 
-    /// Runs the reads before the next write that is in the log.
+    /// Runs the reads before the next command that is in the log.
     pub(super) fn run_reads(&mut self, machine: &ShardMachine) {
-        while let Some(submission) = self.submissions.get_mut(self.batch) {
-            let Submission { batch, out, .. } = submission;
-            while self.command < batch.len() {
-                if batch.logs(self.command) {
-                    return;
-                }
-                let terms = machine.terms(machine.clock_ms());
-                read_between(machine, batch, &batch.item(self.command), (terms, &mut self.work), &mut **out);
-                self.watch.ran(batch, self.command, self.command + 1 == batch.len(), &mut **out);
-                self.command += 1;
-            }
-            self.batch += 1;
-            self.command = 0;
+        while self.finish_reads(machine) {
+            self.next_batch();
         }
+    }
+
+    /// The same for the current batch. Returns whether that has ended.
+    #[inline]
+    fn finish_reads(&mut self, machine: &ShardMachine) -> bool {
+        let Some(Submission { batch, out, .. }) = self.submissions.get_mut(self.batch) else { return false };
+        while self.command < batch.len() {
+            if batch.logs(self.command) {
+                return false;
+            }
+            let item = batch.item(self.command);
+            if self.session_batch.is_some() && !item.refused {
+                return false;
+            }
+            let terms = machine.terms(machine.clock_ms());
+            read_between(machine, batch, &item, (terms, &mut self.work), &mut **out);
+            let next = self.command + 1;
+            let ends = next == batch.len()
+                || batch.tag().is_some() && out.is_full() && !(next..batch.len()).any(|n| batch.logs(n));
+            self.watch.ran(batch, self.command, ends, &mut **out);
+            self.command = if ends { batch.len() } else { next };
+        }
+        true
+    }
+
+    fn next_batch(&mut self) {
+        self.batch += 1;
+        self.command = 0;
+    }
+
+    /// The next command that is in the log begins.
+    #[inline]
+    fn next_command(&mut self, before: &ShardMachine) {
+        self.record_time();
+        self.run_reads(before);
+        self.running = Some((self.batch, self.command));
+        self.command += 1;
     }
 }
 
@@ -92,8 +125,10 @@ pub(super) struct Unanswered<'a, 'm> {
     trail: Trail<'a>,
     null: NullSink,
     recorder: Recorder<'a>,
-    /// Whether the current command belongs to a session.
-    is_recording: bool,
+    /// The user of the current command, if that belongs to a session.
+    user: Option<u32>,
+    /// The reply of the current script, if the log has only references.
+    referring: Option<ReferringReply>,
 }
 
 impl<'a, 'm> Unanswered<'a, 'm> {
@@ -102,7 +137,14 @@ impl<'a, 'm> Unanswered<'a, 'm> {
         trail: Trail<'a>,
         listener: Option<&'a dyn ChangeListener>,
     ) -> Unanswered<'a, 'm> {
-        Unanswered { post, trail, null: NullSink, recorder: Recorder::new(listener), is_recording: false }
+        Unanswered {
+            post,
+            trail,
+            null: NullSink,
+            recorder: Recorder::new(listener),
+            user: None,
+            referring: None,
+        }
     }
 }
 
@@ -136,31 +178,58 @@ impl ApplyObserver for Unanswered<'_, '_> {
     }
 
     fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
-        if self.is_recording { &mut self.recorder } else { &mut self.null }
+        if self.user.is_none() {
+            return &mut self.null;
+        }
+        self.recorder.next_command(true);
+        &mut self.recorder
+    }
+
+    fn read_sink(&mut self, _: &ShardMachine) -> Option<(&mut dyn Sink, bool)> {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::ReadsNotLogged) {
+            return None;
+        }
+        self.recorder.next_command(false);
+        Some((&mut self.recorder, false))
     }
 
     fn refused(&mut self, _: usize, refusal: Refusal) {
-        if self.is_recording {
+        if self.user.is_some() {
             self.recorder.refuse(refusal);
         }
     }
 
-    fn batch_begins(&mut self, tag: BatchTag) {
-        self.is_recording = true;
-        self.recorder.begin(tag);
+    fn between_records(&mut self, machine: &ShardMachine) {
+        if let Some(referring) = &mut self.referring {
+            referring.repeat_calls(machine);
+        }
     }
 
-    fn batch_ends(&mut self, tag: BatchTag, is_blocked: bool) {
-        self.is_recording = false;
-        self.post.cache.store(tag, self.recorder.contents().filter(|_| !is_blocked));
+    fn record_sink(&mut self) -> Option<&mut dyn Sink> {
+        self.referring.as_mut()?.write_sink()
     }
 
-    fn logged_read(&mut self, db: u16, packed: &[u8], machine: &ShardMachine) {
-        self.recorder.read((db, packed), machine, |command, is_long| self.trail.begins(command, is_long));
+    fn redone(&mut self, after: &ShardMachine) {
+        self.recorder.redone(self.referring.take(), after);
+    }
+
+    fn batch_begins(&mut self, tag: BatchTag, user: u32, _: &ShardMachine) {
+        self.user = Some(user);
+        self.recorder.begin(tag, self.post.cache.reply_limit());
+    }
+
+    fn batch_ends(&mut self, tag: BatchTag, end: BatchEnd) {
+        let user = self.user.take();
+        if end == BatchEnd::Blocked {
+            return self.post.cache.expect(tag, user.unwrap_or_default());
+        }
+        let (contents, part) = self.recorder.finish();
+        self.post.cache.store(tag, user, contents, part);
     }
 
     fn logged_reply(&mut self, reply: LoggedReply<'_>, machine: &ShardMachine) {
-        self.recorder.append(reply, machine);
+        self.referring = self.recorder.append(reply, machine);
     }
 
     fn reply_to_batch(&mut self, waiter: u64, tag: BatchTag) -> &mut dyn Sink {
@@ -178,14 +247,23 @@ impl ApplyObserver for Replies<'_, '_> {
     }
 
     fn sink(&mut self, _: usize, before: &ShardMachine) -> &mut dyn Sink {
-        self.record_time();
-        self.run_reads(before);
-        self.running = Some((self.batch, self.command));
-        self.command += 1;
-        match self.submissions.get_mut(self.batch) {
-            Some(submission) => &mut *submission.out,
-            None => &mut self.null,
+        self.next_command(before);
+        let Some(Submission { out, .. }) = self.submissions.get_mut(self.batch) else {
+            return &mut self.null;
+        };
+        if let Some((_, part)) = &mut self.session_batch {
+            part.write_begins(out.contents());
         }
+        &mut **out
+    }
+
+    fn read_sink(&mut self, before: &ShardMachine) -> Option<(&mut dyn Sink, bool)> {
+        self.next_command(before);
+        let Submission { batch, out, .. } = self.submissions.get_mut(self.batch)?;
+        if let Some((_, part)) = &mut self.session_batch {
+            part.read_begins(|| out.contents());
+        }
+        Some((&mut **out, batch.touches()))
     }
 
     fn refused(&mut self, _: usize, refusal: Refusal) {
@@ -239,12 +317,29 @@ impl ApplyObserver for Replies<'_, '_> {
         }
     }
 
-    fn batch_ends(&mut self, tag: BatchTag, is_blocked: bool) {
+    fn batch_begins(&mut self, tag: BatchTag, user: u32, before: &ShardMachine) {
+        self.record_time();
+        // Earlier batches may still have reads.
+        let is_earlier = |it: &Submission| it.admission.is_some() || it.batch.tag() != Some(tag);
+        while self.submissions.get(self.batch).is_some_and(is_earlier) && self.finish_reads(before) {
+            self.next_batch();
+        }
+        self.session_batch = Some((user, CachedPart::default()));
+    }
+
+    fn batch_ends(&mut self, tag: BatchTag, end: BatchEnd) {
+        let (user, part) = self.session_batch.take().unwrap_or_default();
         let Some(submission) = self.submissions.get_mut(self.batch) else { return };
         debug_assert_eq!(submission.batch.tag(), Some(tag));
         submission.admission = Some(Ok(()));
-        if !is_blocked && self.verdict == Verdict::Equal {
-            self.post.cache.store(tag, submission.out.contents());
+        if end == BatchEnd::Blocked {
+            self.post.cache.expect(tag, user);
+        } else if self.verdict == Verdict::Equal {
+            self.post.cache.store(tag, Some(user), submission.out.contents(), part);
+        }
+        if end == BatchEnd::Cut {
+            self.record_time_of(true);
+            self.next_batch();
         }
     }
 
@@ -256,8 +351,7 @@ impl ApplyObserver for Replies<'_, '_> {
         if let Some(submission) = self.submissions.get_mut(self.batch) {
             submission.admission = Some(Err(rejection));
         }
-        self.batch += 1;
-        self.command = 0;
+        self.next_batch();
     }
 
     fn reply_to_batch(&mut self, waiter: u64, tag: BatchTag) -> &mut dyn Sink {

@@ -119,11 +119,12 @@ impl ShardState {
     }
 
     /// Runs a batch whose only writes are scripts as reads. Returns false, with `out` as it was, when a script writes or anything has to wait.
+    /// Only the batch of a session may end early.
     pub(crate) fn attempt(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
         let start = out.mark();
         let is_answered =
             self.read_at_once(batch, (0, ReadSite::Proposer), |_| self.clock.now_ms(), out).is_ok()
-                && !out.is_full();
+                && (!out.is_full() || batch.tag().is_some());
         if !is_answered {
             out.rewind(start);
         }

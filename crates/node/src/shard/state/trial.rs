@@ -8,7 +8,9 @@ use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::sessions::BatchLog;
 use crate::shard::stopwatch::Stopwatch;
-use kvorum_cluster::{EntryBuilder, Header, Refusal, ShardMachine, Trial};
+use kvorum_cluster::{
+    BATCH_REPLY_BYTES, EntryBuilder, Feature, FeatureLevel, Header, Refusal, SessionPart, ShardMachine, Trial,
+};
 use kvorum_keyspace::command::transaction::refused;
 use kvorum_keyspace::scratch::Demand;
 use kvorum_keyspace::{Error, Flags, Halt, Keyspace, argv};
@@ -101,7 +103,7 @@ impl ShardState {
         for submission in submissions {
             let before = trial.len_bytes();
             if submission.cancellation.start() {
-                halt = self.try_batch(&mut trial, submission, &terms).err();
+                halt = self.try_batch(&mut trial, header.feature_level, submission, &terms).err();
             }
             if halt.is_some() {
                 trial.cut(before);
@@ -117,9 +119,11 @@ impl ShardState {
         Tried { parts: trial.finish(), batches, halt, next_index, is_idle }
     }
 
+    /// Adds a batch to the trial. That of a session is shortened once its replies are large.
     fn try_batch(
         &self,
         trial: &mut Trial<'_>,
+        level: u16,
         submission: &mut Submission,
         terms: &Terms,
     ) -> Result<(), Halt> {
@@ -131,26 +135,50 @@ impl ShardState {
         let is_first = trial.len_bytes() == 0;
         batch.set_tried(true);
         let mut log = BatchLog::of(batch);
-        for part in log.iter().flat_map(|log| log.header(&**out)) {
+        for part in log.iter().flat_map(|log| log.header(level, &**out)) {
             trial.session(part);
         }
+        let is_bounded = batch.tag().is_some() && level.supports(Feature::BoundedReplies);
+        let reply_limit = is_bounded.then(|| self.sessions.replies.reply_limit());
+        // The reads behind the last of these end by themselves.
+        let last_logged = (0..batch.len()).rfind(|n| batch.logs(*n)).unwrap_or(0);
+        let mut reply_bytes: usize = 0;
+        let mut end = batch.len();
         for (n, item) in batch.iter().enumerate() {
+            let log = log.as_mut().filter(|log| log.covers(n));
+            if reply_bytes >= BATCH_REPLY_BYTES {
+                if log.is_some() {
+                    trial.session(SessionPart::End);
+                }
+                end = n;
+                break;
+            }
             if n.is_multiple_of(FETCHED) && n + 1 < batch.len() {
                 prefetch_first_keys(trial.machine().keyspace(), batch, n);
             }
+            let is_measured = is_bounded && n < last_logged && !item.refused;
             if !batch.logs(n) {
-                if let Some(part) = log.as_ref().and_then(|log| log.instead_of(n)) {
+                if let Some(part) = log.and_then(|log| log.instead_of(n)) {
                     trial.session(part);
+                }
+                if is_measured {
+                    reply_bytes += trial.measure_read(item.db, item.packed).unwrap_or(BATCH_REPLY_BYTES);
                 }
                 continue;
             }
             if !item.runs_lua {
                 trial.command(item.db, item.packed);
+                if is_measured {
+                    reply_bytes += trial.measure_write().unwrap_or(BATCH_REPLY_BYTES);
+                }
                 continue;
             }
             let argv = item.argv().expect("a batch holds what it packed itself");
             let (mut draft, mut watch) = (out.draft(), Stopwatch::start(&**out));
             let supervisor = self.scripts.supervise(item.command, terms.clone());
+            if log.is_some() && level.supports(Feature::ReplyReferences) {
+                supervisor.keep_sources(reply_limit.unwrap_or(0));
+            }
             let runs = trial.catch_up();
             match runs.then(|| trial.script((item.command, item.db, &argv), &supervisor, &mut *draft)) {
                 Some(Ok(())) => {}
@@ -166,12 +194,16 @@ impl ShardState {
             watch.ran(batch, n, true, &mut *draft);
             self.scripts.record_run(item.packed, supervisor.has_written());
             let changes = trial.machine().keyspace().changes();
-            if let Some(part) = log.as_mut().and_then(|log| log.script_reply(n, draft.contents(), changes.1))
-            {
-                trial.session(part);
+            if let Some(log) = log {
+                let sources = supervisor.take_sources();
+                trial.session(log.script_reply((draft.contents(), &sources), changes.1, reply_limit));
+            }
+            if is_measured {
+                reply_bytes += draft.contents().map_or(BATCH_REPLY_BYTES, |reply| reply.packed_bytes());
             }
             drafts.push_back(Draft { out: draft, changes: runs.then_some(changes) });
         }
+        batch.shorten(end);
         Ok(())
     }
 
@@ -191,7 +223,11 @@ impl ShardState {
                     continue;
                 }
                 read_between(&machine, batch, &item, (terms, &mut work), &mut **out);
-                watch.ran(batch, n, n + 1 == batch.len(), &mut **out);
+                let ends = n + 1 == batch.len() || batch.tag().is_some() && out.is_full();
+                watch.ran(batch, n, ends, &mut **out);
+                if ends {
+                    break;
+                }
             }
         }
         drop(machine);

@@ -1,5 +1,7 @@
 //! An endpoint learns what became of its batches, from the same leader or from its successor.
 
+mod large_replies;
+
 use super::*;
 use crate::shard::sessions::{Recorder, forward_replies};
 use crate::{
@@ -24,7 +26,7 @@ struct Client {
 
 fn client() -> Box<Client> {
     let mut sink = Recorder::default();
-    sink.begin(BatchTag { session: 0, lane: 0, number: 1, is_resp3: true });
+    sink.begin(BatchTag { session: 0, lane: 0, number: 1, is_resp3: true }, 64 << 20);
     Box::new(Client { sink, waiter: None })
 }
 
@@ -126,7 +128,7 @@ impl Link {
         let mut batch = batch_of(lines);
         let lane = self.sent.len() as u32;
         self.sent.push((lane, 1));
-        self.session.tag(&mut batch, lane, 1, Protocol::Resp3);
+        self.session.tag(&mut batch, (lane, 1), Protocol::Resp3, b"app");
         batch
     }
 
@@ -267,18 +269,18 @@ async fn abandoned_sessions_are_closed_and_their_memory_is_freed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn private_and_large_replies_stay_out_of_the_log() {
+async fn private_replies_stay_out_of_the_log() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     let mut link = Link::open(&town).await;
     town.run(&["TS.CREATE hidden LABELS a b"]).await;
     link.run(&["INCR n", "GET n & +hunter2", "INCR n"]).await;
     link.run(&["INCR n", "EVAL_RO return(1) 0 & +hunter2", "INCR n"]).await;
     link.run(&["INCR n", "TS.QUERYINDEX a=b", "INCR n"]).await;
-    link.run(&["INCR n & TS.QUERYINDEX a=b"]).await;
-    link.run(&["INCR n", "EVAL return(string.rep('x',2^20)) 0"]).await;
+    link.run(&["INCR n & TS.QUERYINDEX a=b", "INCR n"]).await;
+    link.run(&["INCR n", "INCR n & TS.QUERYINDEX a=b"]).await;
     let [of_leader, of_successor] = link.ask_twice(&mut town).await;
     assert!(of_leader.iter().all(|verdict| matches!(verdict, BatchVerdict::Replies(_))));
-    assert_eq!(texts(&of_successor), [":1", ":2", ":3", "Unknown", "Unknown"]);
+    assert_eq!(texts(&of_successor), [":1", ":2", ":3", "Unknown", ":5"]);
     let disk = &town.machines[&town.leader(&[1, 2, 3]).await].disk;
     for path in disk.paths() {
         disk.update(&path, |bytes| assert!(!bytes.windows(7).any(|window| window == b"hunter2")));
