@@ -5,6 +5,7 @@ pub(crate) mod claim;
 pub(crate) mod ids;
 pub(crate) mod leak;
 pub(crate) mod monitor;
+pub(crate) mod port_load;
 pub(crate) mod proxies;
 pub(crate) mod pubsub;
 pub(crate) mod query;

@@ -3,10 +3,9 @@
 //! A proxy is an untrusted client. It can report only well-formed lines, with its own user and with IDs from
 //! the range of proxies, and can delay a query by at most [`TIMEOUT`].
 
+use super::port_load::PortLoad;
 use super::query::{ClientAction, ClientLines, ClientQuery};
 use super::{Client, Clients, Flag, ids};
-use crate::limits::load::PortLoad;
-use crate::port::Port;
 use crate::stats::clock;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -41,8 +40,12 @@ pub(crate) struct ProxyAnswer {
 
 impl ProxyAnswer {
     /// Adds the limits of the proxy's port, if the question is about them.
-    pub(crate) fn with_load(self, port: &Port, question: &ProxyQuestion) -> ProxyAnswer {
-        ProxyAnswer { load: PortLoad::for_query(port, &question.query), ..self }
+    pub(crate) fn with_load(
+        self,
+        question: &ProxyQuestion,
+        load: impl FnOnce(&ClientQuery) -> Option<PortLoad>,
+    ) -> ProxyAnswer {
+        ProxyAnswer { load: load(&question.query), ..self }
     }
 }
 

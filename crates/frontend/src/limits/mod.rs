@@ -2,7 +2,6 @@
 
 pub(crate) mod admission;
 pub(crate) mod allowance;
-pub(crate) mod load;
 pub(crate) mod memory;
 pub(crate) mod throttle;
 pub(crate) mod turns;

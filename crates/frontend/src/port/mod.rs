@@ -9,6 +9,7 @@ pub(crate) mod events;
 mod held_changes;
 pub(crate) mod last_led;
 pub(crate) mod links;
+mod load;
 pub(crate) mod moves;
 mod notify;
 pub(crate) mod outcome;

@@ -238,7 +238,13 @@ fn take_answer(session: &mut Session, port: &Port, answer: &[u8]) -> Result<Arc<
 /// In a proxy: answers a server's question about the clients of one user. Empty if there is no question.
 pub(crate) fn answer(port: &Port, user: &[u8], question: &[u8]) -> Vec<u8> {
     let Ok(question) = serde_json::from_slice(question) else { return Vec::new() };
-    to_json(&port.server.proxies.answer(&port.clients, user, &question).with_load(port, &question))
+    to_json(
+        &port
+            .server
+            .proxies
+            .answer(&port.clients, user, &question)
+            .with_load(&question, |query| port.load_for(query)),
+    )
 }
 
 pub(super) fn check_attached(session: &Session, port: &Port) -> Result<(), Error> {

@@ -4,7 +4,6 @@ use super::PeerRequest;
 use crate::client::ids;
 use crate::client::query::{ClientAction, ClientFilter, ClientLines, ClientQuery};
 use crate::client::tracking::deliver_redirected;
-use crate::limits::load::PortLoad;
 use crate::port::ServerContext;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -42,7 +41,7 @@ pub(crate) async fn query_local_clients(server: &ServerContext, query: &ClientQu
         let clients = open.port().clients.all().into_iter();
         if server.channels.spans_servers(is_endpoint) {
             let mut own = query.run(clients);
-            if let Some(load) = PortLoad::for_query(open.port(), query).filter(|_| is_endpoint) {
+            if let Some(load) = open.port().load_for(query).filter(|_| is_endpoint) {
                 load.append_to(&mut own);
             }
             lines.extend(own);
