@@ -243,6 +243,7 @@ impl ExactlyOnceArgs {
                     is_standalone: mode == Mode::Standalone,
                     faults: self.faults,
                     workloads: if self.all_workloads { workload::ALL } else { &[] },
+                    has_multiplexer: true,
                     pause: Duration::from_millis(self.pause_ms),
                     hold_ms: self.failover_hold_ms,
                     seed: self.seed.unwrap_or_else(Random::new_seed),

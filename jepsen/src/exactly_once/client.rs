@@ -41,7 +41,14 @@ impl Clients {
         let mut activity = self.activity.lock();
         let index = activity.clients.len();
         activity.clients.push(Progress { name, sent: 0, answered: 0 });
-        Ok(StrictClient { name, index, pause: self.pause, connection, activity: Arc::clone(&self.activity) })
+        Ok(StrictClient {
+            name,
+            index,
+            pause: self.pause,
+            connection,
+            messages: Vec::new(),
+            activity: Arc::clone(&self.activity),
+        })
     }
 
     /// The number of clients that are waiting for a reply.
@@ -79,6 +86,8 @@ pub(super) struct StrictClient {
     index: usize,
     pause: Duration,
     connection: Connection,
+    /// The messages that have arrived between the replies.
+    messages: Vec<Value>,
     activity: Arc<Mutex<Activity>>,
 }
 
@@ -91,7 +100,38 @@ impl StrictClient {
     /// Pauses briefly, and returns whether the test still runs.
     pub(super) async fn continues(&self) -> bool {
         tokio::time::sleep(self.pause).await;
-        !self.activity.lock().is_stopped
+        !self.is_stopped()
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.activity.lock().is_stopped
+    }
+
+    /// Subscribes with RESP3, so that the connection can still send any command.
+    pub(super) async fn subscribe(&mut self, channels: &[&str]) -> Result<()> {
+        self.connection.hello3().await?;
+        for channel in channels {
+            self.call(&format!("SUBSCRIBE {channel}")).await?;
+        }
+        Ok(())
+    }
+
+    /// The messages since the last call.
+    pub(super) fn take_messages(&mut self) -> Vec<Value> {
+        std::mem::take(&mut self.messages)
+    }
+
+    /// Waits for one more message. No request may be in flight.
+    pub(super) async fn await_message(&mut self) -> Result<()> {
+        let message = self.receive().await?;
+        ensure!(is_message(&message), "{}: surplus reply {message}", self.name);
+        self.messages.push(message);
+        Ok(())
+    }
+
+    async fn receive(&mut self) -> Result<Value> {
+        let received = self.connection.receive_within(wait::TIMEOUT).await.context(self.name)?;
+        received.with_context(|| format!("{}: nothing arrived", self.name))
     }
 
     /// Sends a command whose arguments are separated by spaces.
@@ -107,7 +147,16 @@ impl StrictClient {
     pub(super) async fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Value>> {
         let began = Instant::now();
         self.activity.lock().clients[self.index].sent += 1;
-        let replies = self.connection.pipeline_within(wait::TIMEOUT, requests).await.context(self.name)?;
+        let mut replies =
+            self.connection.pipeline_within(wait::TIMEOUT, requests).await.context(self.name)?;
+        // The connection has counted messages as replies.
+        loop {
+            self.messages.extend(replies.extract_if(.., |reply| is_message(reply)));
+            if replies.len() >= requests.len() {
+                break;
+            }
+            replies.push(self.receive().await?);
+        }
         ensure!(replies.len() == requests.len(), "{}: surplus replies in {replies:?}", self.name);
         if let Some(error) = replies.iter().find_map(Value::error) {
             bail!("{}: error after {} ms: {error}", self.name, began.elapsed().as_millis());
@@ -117,4 +166,8 @@ impl StrictClient {
         activity.longest_stall = activity.longest_stall.max(began.elapsed());
         Ok(replies)
     }
+}
+
+fn is_message(value: &Value) -> bool {
+    matches!(value.items(), Some([kind, _, _]) if *kind == Value::bulk("message"))
 }

@@ -1,10 +1,12 @@
 //! The faults of the exactly-once test: one at a time, each at the leader of a shard that migrates slots.
 //!
 //! Random timing rarely proves that a fault fell between a commit and its reply. So before every second kill,
-//! pause and partition, the network withholds the leader's replies until its data port shows that an INCR ran.
+//! pause and partition, the network withholds the leader's replies until its data port shows that an INCR ran,
+//! and that a burst of the multiplexer has begun.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -12,8 +14,11 @@ use kvorum_testkit::client::{SlotRange, migrate_slots};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Value};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 
 use super::client::Clients;
+use super::multiplexer::Multiplexer;
 use crate::entrance::Entrance;
 
 /// Migrations move aligned blocks of this many slots, so the slot map does not fragment.
@@ -42,13 +47,17 @@ pub(super) struct FaultCounts {
     interrupted_migrations: u32,
     in_flight: usize,
     withheld_replies: u32,
+    withheld_bursts: u32,
 }
 
 impl FaultCounts {
     /// Why these faults prove too little, if they do.
-    pub(super) fn missing_coverage(&self) -> Option<&'static str> {
+    pub(super) fn missing_coverage(&self, has_multiplexer: bool) -> Option<&'static str> {
         if self.withheld_replies == 0 {
             return Some("no fault was seen to fall between a commit and its reply");
+        }
+        if has_multiplexer && self.withheld_bursts == 0 {
+            return Some("no fault was seen to interrupt a burst of the multiplexer");
         }
         (self.migrations > 0 && self.interrupted_migrations == 0).then_some("no fault hit a slot migration")
     }
@@ -67,6 +76,7 @@ impl fmt::Display for FaultCounts {
             self.migrations, self.interrupted_migrations
         )?;
         writeln!(f, "    requests in flight at a fault: {}", self.in_flight)?;
+        writeln!(f, "    faults verified to interrupt a burst of the multiplexer: {}", self.withheld_bursts)?;
         write!(f, "    faults verified to fall between a commit and its reply: {}", self.withheld_replies)
     }
 }
@@ -104,6 +114,7 @@ pub(super) struct FaultInjector<'a> {
     /// The clients' endpoint or proxy, as network faults number it.
     party: u16,
     clients: &'a Clients,
+    multiplexer: Option<Arc<Mutex<Multiplexer>>>,
     /// Sends the increments whose replies are withheld.
     witness: Connection,
     random: Random,
@@ -116,12 +127,14 @@ impl<'a> FaultInjector<'a> {
         cluster: &'a mut Cluster,
         entrance: &Entrance,
         clients: &'a Clients,
+        multiplexer: Option<Arc<Mutex<Multiplexer>>>,
         random: Random,
     ) -> Result<FaultInjector<'a>> {
         Ok(FaultInjector {
             cluster,
             party: entrance.party(),
             clients,
+            multiplexer,
             witness: Connection::open(&entrance.addr()).await?,
             random,
             counts: FaultCounts::default(),
@@ -159,10 +172,30 @@ impl<'a> FaultInjector<'a> {
         println!("    {}", self.last_fault);
         let key = self.cluster.key_on(shard, &format!("once:witness:{number}")).await?;
         self.increment_witness(&key, 1).await?;
+        // Waiting for its current burst later would let the migration finish.
+        let multiplexer = match self.multiplexer.clone().filter(|_| withholds) {
+            Some(shared) => Some(shared.lock_owned().await),
+            None => None,
+        };
         if let Some(migration) = migration {
             wait::until("the migration starts", async || migration.request(self.cluster).await).await?;
         }
-        let has_committed = withholds && self.commit_without_reply(leader, shard, &key).await?;
+        let mut burst = JoinSet::new();
+        let mut has_committed = false;
+        let mut has_burst_begun = false;
+        if withholds {
+            let mut data_port = self.cluster.connect(leader, shard).await?;
+            self.cluster.inflict(&Fault::Cut(vec![(leader, self.party)]))?;
+            self.witness.send(&["INCR", &key]).await?;
+            let deadline = Instant::now() + COMMIT_WAIT;
+            if let Some(mut multiplexer) = multiplexer {
+                let marker = format!("{{{key}}}:burst");
+                let first_key = marker.clone();
+                burst.spawn(async move { multiplexer.burst(Some(&first_key)).await });
+                has_burst_begun = shows(&mut data_port, &marker, "1", deadline).await?;
+            }
+            has_committed = shows(&mut data_port, &key, "2", deadline).await?;
+        }
         tokio::time::sleep(self.random.between(Duration::ZERO, MAX_DELAY)).await;
         if let Some(migration) = migration {
             let is_complete = migration.is_complete(self.cluster, leader).await?;
@@ -170,9 +203,14 @@ impl<'a> FaultInjector<'a> {
         }
         let early_reply = self.witness.receive_within(Duration::ZERO).await?;
         self.counts.withheld_replies += u32::from(has_committed && early_reply.is_none());
+        let early_end = burst.try_join_next();
+        self.counts.withheld_bursts += u32::from(has_burst_begun && early_end.is_none());
         self.inject(kind, leader, shard).await?;
         if withholds {
             self.check_witness(&key, early_reply).await?;
+        }
+        if let Some(ended) = early_end.or(burst.join_next().await) {
+            ended??;
         }
         self.cluster.leader_of(shard).await?;
         self.clients.make_progress().await?;
@@ -204,19 +242,6 @@ impl<'a> FaultInjector<'a> {
                 self.cluster.transfer(shard, successor).await
             }
         }
-    }
-
-    /// Cuts the leader's replies, and raises the counter to 2. Returns whether the leader shows that value.
-    async fn commit_without_reply(&mut self, leader: u16, shard: u16, key: &str) -> Result<bool> {
-        let mut data_port = self.cluster.connect(leader, shard).await?;
-        self.cluster.inflict(&Fault::Cut(vec![(leader, self.party)]))?;
-        self.witness.send(&["INCR", key]).await?;
-        let began = Instant::now();
-        wait::until("the leader runs the increment", async || {
-            let has_run = data_port.call(&["GET", key]).await.is_ok_and(|value| value == Value::bulk("2"));
-            (has_run || began.elapsed() > COMMIT_WAIT).then_some(has_run)
-        })
-        .await
     }
 
     /// Checks that the withheld increment gets its true reply, and has run once.
@@ -257,4 +282,13 @@ impl<'a> FaultInjector<'a> {
         let servers = self.cluster.shape().servers;
         (server + self.random.below(u64::from(servers) - 1) as u16) % servers + 1
     }
+}
+
+/// Waits until a leader shows this value of a key. Returns whether it did before the deadline.
+async fn shows(data_port: &mut Connection, key: &str, value: &str, deadline: Instant) -> Result<bool> {
+    wait::until("the leader runs the increment", async || {
+        let has_run = data_port.call(&["GET", key]).await.is_ok_and(|found| found == Value::bulk(value));
+        (has_run || Instant::now() > deadline).then_some(has_run)
+    })
+    .await
 }

@@ -6,14 +6,17 @@
 mod client;
 mod faults;
 mod loads;
+mod multiplexer;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Cluster, Network, Shape, Via};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::entrance::Entrance;
@@ -21,6 +24,7 @@ use crate::verdict::Verdict;
 use crate::workload::{self, Start, Underway};
 use client::Clients;
 use faults::{FaultCounts, FaultInjector};
+use multiplexer::Multiplexer;
 
 /// Clients of each additional workload.
 const WORKLOAD_CLIENTS: usize = 12;
@@ -40,6 +44,8 @@ pub struct ExactlyOncePlan {
     pub faults: u32,
     /// Workloads that run alongside, also without retries.
     pub workloads: &'static [workload::Kind],
+    /// Whether a whole application with large replies runs alongside, on one connection.
+    pub has_multiplexer: bool,
     /// The pause between two requests of a client.
     pub pause: Duration,
     /// Overrides `failover-hold-ms`, for a busy machine.
@@ -65,9 +71,9 @@ impl ExactlyOncePlan {
             Err(why) => return Verdict::None(format!("{why:#}")),
         };
         match self.exercise(&mut cluster, &entrance).await {
-            Ok(counts) => {
-                counts.missing_coverage().map_or(Verdict::Held, |why| Verdict::None(why.to_owned()))
-            }
+            Ok(counts) => counts
+                .missing_coverage(self.has_multiplexer)
+                .map_or(Verdict::Held, |why| Verdict::None(why.to_owned())),
             Err(why) => {
                 cluster.keep();
                 Verdict::Broken(vec![format!("{why:#}")])
@@ -92,9 +98,17 @@ impl ExactlyOncePlan {
         let began = Instant::now();
         let mut random = Random::new(self.seed);
         let clients = Clients::new(entrance.addr(), self.pause);
+        let multiplexer = if self.has_multiplexer {
+            Some(Arc::new(Mutex::new(Multiplexer::start(&clients, random.fork()).await?)))
+        } else {
+            None
+        };
         let mut loads = loads::start(&clients, &mut random).await?;
+        if let Some(multiplexer) = &multiplexer {
+            loads.spawn(Multiplexer::run(Arc::clone(multiplexer)));
+        }
         let workloads = self.start_workloads(entrance, &mut random);
-        let mut injector = FaultInjector::new(cluster, entrance, &clients, random).await?;
+        let mut injector = FaultInjector::new(cluster, entrance, &clients, multiplexer, random).await?;
         let counts = tokio::select! {
             counts = injector.run(self.faults) => counts?,
             Some(ended) = loads.join_next() => {

@@ -240,8 +240,8 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "exactly_once",
         Concurrent,
-        GateExcept(50, &["the_endpoint_hides_failovers_of_a_sharded"]),
-        70,
+        GateExcept(60, &["the_endpoint_hides_failovers_of_a_sharded", "a_multiplexer_at"]),
+        300,
         &[],
         &[SERVER, CLIENTS, REPLICATION, "jepsen/"],
     ),
