@@ -103,16 +103,18 @@ impl Generation {
         current: watch::Sender<Arc<Shared>>,
         mut stopped: watch::Receiver<()>,
     ) -> Generation {
+        let mut predecessors = Vec::new();
         loop {
             let mut listener = EndpointListener::new(Arc::clone(&self.endpoint));
             let successor = tokio::select! {
                 () = listener.accept(tcp.as_ref(), unix.as_ref(), &mut stopped) => None,
-                cluster_id = await_successor(&self.shared, blueprint.is_pinned) => Some(cluster_id),
+                cluster_id = await_successor(&self.shared, &predecessors, blueprint.is_pinned) => Some(cluster_id),
             };
             if successor.is_none() {
                 listener.close(tcp, unix).await;
                 return self;
             }
+            predecessors.extend(self.shared.servers.cluster_id().map(str::to_owned));
             self.retire();
             self = Generation::start(&blueprint, successor);
             current.send_replace(Arc::clone(&self.shared));

@@ -30,6 +30,8 @@ struct Sighting {
 /// What a proxy knows when it decides.
 struct Situation<'a> {
     cluster_id: &'a str,
+    /// The clusters that the proxy has left.
+    predecessors: &'a [String],
     is_pinned: bool,
     /// For how long no server of its cluster has been seen in a majority.
     outage: Duration,
@@ -49,6 +51,8 @@ enum Refusal {
         "its lineage does not name the proxy's cluster, or it runs Kvorum 0.3; restart the proxy to use it"
     )]
     Unrelated,
+    #[error("the proxy has left it for its successor; stop its servers")]
+    Predecessor,
     #[error("it is a successor, but --follow-successor is off; restart the proxy to use it")]
     Pinned,
     #[error("it is a successor, but this address is not among the proxy's seeds")]
@@ -66,6 +70,7 @@ fn decide<'a>(situation: &Situation<'a>) -> Decision<'a> {
         situation.sightings.iter().partition(|server| server.cluster_id == situation.cluster_id);
     let is_lost = situation.outage >= PATIENCE && !own.iter().any(|server| server.has_majority);
     let objection = |server: &Sighting| match server {
+        _ if situation.predecessors.contains(&server.cluster_id) => Some(Refusal::Predecessor),
         Sighting { inherited_until_ms: None, .. } => Some(Refusal::Unrelated),
         _ if situation.is_pinned => Some(Refusal::Pinned),
         Sighting { is_seed: false, .. } => Some(Refusal::NotSeed),
@@ -90,7 +95,7 @@ fn has_majority(status: &Status) -> bool {
 }
 
 /// Returns the ID of the cluster to switch to. Until then, it keeps [`Shared::refusals`] current.
-pub(super) async fn await_successor(shared: &Shared, is_pinned: bool) -> String {
+pub(super) async fn await_successor(shared: &Shared, predecessors: &[String], is_pinned: bool) -> String {
     let mut lost_at: Option<Instant> = None;
     loop {
         sleep(SEARCH_INTERVAL).await;
@@ -104,7 +109,7 @@ pub(super) async fn await_successor(shared: &Shared, is_pinned: bool) -> String 
             || sightings.iter().any(|server| server.cluster_id == cluster_id && server.has_majority);
         lost_at = (!has_returned).then(|| lost_at.unwrap_or_else(Instant::now));
         let outage = lost_at.map_or(Duration::ZERO, |at| at.elapsed());
-        match decide(&Situation { cluster_id, is_pinned, outage, sightings: &sightings }) {
+        match decide(&Situation { cluster_id, predecessors, is_pinned, outage, sightings: &sightings }) {
             Decision::Stay(refusals) => report(shared, &refusals),
             Decision::Switch(server) => {
                 warn!(
@@ -181,7 +186,7 @@ mod tests {
     }
 
     fn lost(sightings: &[Sighting]) -> Situation<'_> {
-        Situation { cluster_id: "own", is_pinned: false, outage: PATIENCE, sightings }
+        Situation { cluster_id: "own", predecessors: &[], is_pinned: false, outage: PATIENCE, sightings }
     }
 
     fn outcome<'a>(situation: &Situation<'a>) -> Result<&'a str, Vec<Refusal>> {
@@ -216,6 +221,13 @@ mod tests {
         ] {
             assert_eq!(outcome(&lost(&sightings)), Err(refusals), "{sightings:?}");
         }
+    }
+
+    #[test]
+    fn nobody_is_advised_to_return_to_a_predecessor() {
+        let sightings = [seed("left")];
+        let situation = Situation { predecessors: &["left".to_owned()], ..lost(&sightings) };
+        assert_eq!(outcome(&situation), Err(vec![Refusal::Predecessor]));
     }
 
     #[test]
