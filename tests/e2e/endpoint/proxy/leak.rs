@@ -146,5 +146,10 @@ async fn the_report_has_the_limit_and_the_connections_of_each_port() -> Result<(
         let findings = report["findings"].as_array().context("no findings")?;
         ensure!(findings.iter().all(|finding| finding["kind"] == "leak"), "{report}");
     }
+    for (asked, lists_proxies) in [(cluster.addr(1, 0), false), (cluster.leader_port(1), true)] {
+        let report =
+            succeed(&mut cluster.kvorum(&["clients", "--only", "--measure-ms=1", "--connect", &asked]))?;
+        ensure!(report.contains(" job ") == lists_proxies, "{report}");
+    }
     Ok(())
 }

@@ -66,7 +66,8 @@ async fn ask_all(args: &Args, access: &ClientAccess) -> Result<Report> {
     let (mut nodes, mut other_ports) = (Vec::new(), BTreeMap::new());
     for (address, answer) in join_all(asked).await {
         let answer = answer.map(|(node, list, endpoints)| {
-            let endpoints = endpoints.into_iter().filter(|_| !args.only);
+            // An endpoint or proxy lists the clients of all others as its own, so `--only` keeps them.
+            let endpoints = endpoints.into_iter().filter(|_| !args.only || node.is_endpoint);
             other_ports.extend(endpoints.map(|(name, endpoint)| (name, Ok(endpoint))));
             // All ports of a server show the same Sentinel port.
             if let (Some((port, sentinel)), Ok(own)) = (node.sentinel(&list), address.parse::<Address>()) {

@@ -152,6 +152,8 @@ pub(super) struct Node {
     /// Connections that count against `maxclients` without being listed.
     unlisted: usize,
     is_sentinel: bool,
+    /// Whether the node that was asked is an endpoint or proxy.
+    pub(super) is_endpoint: bool,
 }
 
 /// The lines about one endpoint or proxy.
@@ -210,7 +212,7 @@ impl Node {
             node.unlisted = total.unwrap_or(0).saturating_sub(clients.len());
             node.scale = node.scale.or(self.scale);
             if clients.iter().any(|line| field(line, "id") == Some(&own_id)) {
-                *self = node;
+                *self = Node { is_endpoint: true, ..node };
                 continue;
             }
             let local = field(line, "laddr").unwrap_or_default();
@@ -241,8 +243,8 @@ impl Node {
             limits: self.limits.clone(),
             scale: self.scale,
             connections,
-            unlisted: 0,
             is_sentinel: true,
+            ..Node::default()
         };
         Some((local.rsplit_once(':')?.1.parse().ok()?, node))
     }
