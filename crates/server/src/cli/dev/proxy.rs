@@ -75,8 +75,12 @@ impl DevProxy {
         let file = file.with_context(|| format!("opening {}", path.display()))?;
         let prints_warnings = Arc::new(AtomicBool::new(false));
         let is_on = Arc::clone(&prints_warnings);
-        let warnings =
-            std::io::stderr.with_max_level(Level::WARN).with_filter(move |_| is_on.load(Ordering::Relaxed));
+        let warnings = std::io::stderr.with_max_level(Level::WARN).with_filter(move |event| {
+            // Clients may be served before the proxy is found ready.
+            let is_about_clients =
+                event.module_path().is_some_and(|path| path.starts_with("kvorum_frontend::stats"));
+            is_about_clients || is_on.load(Ordering::Relaxed)
+        });
         logging::start_with(&config.clients, file.and(warnings), false)?;
         Ok(DevProxy { proxy: proxy::start(config)?, port, prints_warnings })
     }
