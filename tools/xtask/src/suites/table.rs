@@ -241,7 +241,7 @@ pub(super) const SUITES: &[Suite] = &[
         "exactly_once",
         Concurrent,
         GateExcept(60, &["the_endpoint_hides_failovers_of_a_sharded", "a_multiplexer_at"]),
-        300,
+        700,
         &[],
         &[SERVER, CLIENTS, REPLICATION, "jepsen/"],
     ),
