@@ -6,8 +6,8 @@
 use super::sessions::ReplyMeter;
 use super::{ApplyObserver, ReadTerms, RecordPrefetcher, Refusal, ShardMachine, Unobserved, owned_slots};
 use crate::{
-    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, LoggedReply, Part, SessionPart,
-    Sessions, SplitMix64,
+    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, SessionPart, Sessions,
+    SplitMix64,
 };
 use kvorum_keyspace::command::precaution;
 use kvorum_keyspace::scratch::{self, Demand};
@@ -160,16 +160,16 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Adds the header, a read, a reply or the end of an admitted batch. A [referring](LoggedReply::Referring)
-    /// reply must follow its script at once.
+    /// Adds the header, a read, a reply or the end of an admitted batch.
     pub fn session(&mut self, part: SessionPart<'_>) {
         assert!(!matches!(part, SessionPart::Open { .. } | SessionPart::Close { .. }), "not part of a batch");
-        if matches!(part, SessionPart::Reply(LoggedReply::Referring { .. })) {
-            self.parts.insert_session(self.effects_start, part);
-            self.tried_bytes = self.len_bytes();
-        } else {
-            self.parts.session(part);
-        }
+        self.parts.session(part);
+    }
+
+    /// Like [`session`](Self::session), before the effects of the script that has just run.
+    pub fn session_before_script(&mut self, part: SessionPart<'_>) {
+        self.parts.insert_session(self.effects_start, part);
+        self.tried_bytes = self.len_bytes();
     }
 
     /// The size of the reply to the last [write](Self::command), as a [metered](crate::BatchOptions::is_metered)
@@ -276,6 +276,7 @@ impl Trial<'_> {
 
     /// Adds empty effects for a script that cannot run.
     pub fn skip_script(&mut self) {
+        self.effects_start = self.len_bytes();
         self.parts.effects(&[]);
     }
 

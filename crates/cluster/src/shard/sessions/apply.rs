@@ -11,6 +11,8 @@ pub(crate) struct RunningBatch {
     is_rejected: bool,
     /// Its remaining commands do not run, because its replies are too large.
     is_cut: bool,
+    /// It has ended with [`SessionPart::End`].
+    is_short: bool,
     has_written: bool,
     meter: Option<ReplyMeter>,
     /// The last waiter before the batch, if it has one part. Only such a batch can complete later.
@@ -20,7 +22,7 @@ pub(crate) struct RunningBatch {
 /// How a batch has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BatchEnd {
-    /// All its parts have run.
+    /// All its parts in the log have run.
     Complete,
     /// Its command waits for a key. The reply goes to [`ApplyObserver::reply_to_batch`] later.
     Blocked,
@@ -82,6 +84,7 @@ impl ShardMachine {
                     parts_left: parts,
                     is_rejected: admission.is_err(),
                     is_cut: false,
+                    is_short: false,
                     has_written: false,
                     meter: options.is_metered.then(|| ReplyMeter::new(tag.is_resp3)),
                     last_waiter,
@@ -118,7 +121,7 @@ impl ShardMachine {
             }
             Part::Session(SessionPart::Read { .. } | SessionPart::Reply(_)) => {}
             Part::Session(SessionPart::End) => {
-                batch.is_cut = true;
+                batch.is_short = true;
                 batch.parts_left = 0;
             }
             _ => return Err(EntryError::MalformedBatch),
@@ -139,7 +142,7 @@ impl ShardMachine {
             BatchEnd::Blocked
         } else {
             // Reads alone can run again, so their replies cannot be lost.
-            if ended.has_written || !ended.is_cut {
+            if ended.has_written || !(ended.is_cut || ended.is_short) {
                 self.sessions.mark(ended.tag);
             }
             if ended.is_cut { BatchEnd::Cut } else { BatchEnd::Complete }

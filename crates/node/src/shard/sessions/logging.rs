@@ -80,28 +80,28 @@ impl<'a> BatchLog<'a> {
         })
     }
 
-    /// The part for the reply of a script that the log [covers](Self::covers). `checksum` is that of the changes so
+    /// The reply of a script that the log [covers](Self::covers). `checksum` is that of the changes so
     /// far. From level 4 on, each reply may take `reply_limit` bytes.
     pub(crate) fn script_reply(
         &mut self,
         (reply, sources): (Option<SinkContents<'_>>, &[ReplySource]),
         checksum: u64,
         reply_limit: Option<usize>,
-    ) -> SessionPart<'_> {
+    ) -> LoggedReply<'_> {
         #[cfg(feature = "bugs")]
         let reply = reply.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::ScriptReplyNotLogged));
         let bytes = reply.map_or(0, |reply| reply.packed_bytes());
         self.script_reply_bytes += bytes;
         let fits =
             reply_limit.map_or(self.script_reply_bytes <= LEVEL_3_SCRIPT_REPLY_BYTES, |limit| bytes <= limit);
-        let Some(reply) = reply.filter(|_| fits) else { return SessionPart::Reply(LoggedReply::Withheld) };
+        let Some(reply) = reply.filter(|_| fits) else { return LoggedReply::Withheld };
         let checksum = checksum as u32;
         self.record.clear();
         if references::pack(reply, sources, &mut self.record) {
-            return SessionPart::Reply(LoggedReply::Referring { checksum, record: &self.record });
+            return LoggedReply::Referring { checksum, record: &self.record };
         }
         reply.pack(&mut self.record);
-        SessionPart::Reply(LoggedReply::Script { checksum, record: &self.record })
+        LoggedReply::Script { checksum, record: &self.record }
     }
 }
 

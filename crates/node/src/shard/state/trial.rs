@@ -9,7 +9,8 @@ use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::sessions::BatchLog;
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{
-    BATCH_REPLY_BYTES, EntryBuilder, Feature, FeatureLevel, Header, Refusal, SessionPart, ShardMachine, Trial,
+    BATCH_REPLY_BYTES, EntryBuilder, Feature, FeatureLevel, Header, LoggedReply, Refusal, SessionPart,
+    ShardMachine, Trial,
 };
 use kvorum_keyspace::command::transaction::refused;
 use kvorum_keyspace::scratch::Demand;
@@ -180,6 +181,7 @@ impl ShardState {
                 supervisor.keep_sources(reply_limit.unwrap_or(0));
             }
             let runs = trial.catch_up();
+            let before = trial.machine().keyspace().changes();
             match runs.then(|| trial.script((item.command, item.db, &argv), &supervisor, &mut *draft)) {
                 Some(Ok(())) => {}
                 Some(Err(Refusal::Halted(halt))) => return Err(halt),
@@ -196,12 +198,28 @@ impl ShardState {
             let changes = trial.machine().keyspace().changes();
             if let Some(log) = log {
                 let sources = supervisor.take_sources();
-                trial.session(log.script_reply((draft.contents(), &sources), changes.1, reply_limit));
+                // Adding the script to the script cache can be repeated.
+                let can_run_again = changes == before
+                    || item.command.flags.has(Flags::RUNS_SCRIPT) && !supervisor.has_written();
+                match log.script_reply((draft.contents(), &sources), changes.1, reply_limit) {
+                    // Behind the logged part of its batch, a failover does not lose its reply.
+                    LoggedReply::Withheld if is_bounded && can_run_again => {
+                        trial.session_before_script(SessionPart::End);
+                        end = n + 1;
+                    }
+                    reply @ LoggedReply::Referring { .. } => {
+                        trial.session_before_script(SessionPart::Reply(reply))
+                    }
+                    reply => trial.session(SessionPart::Reply(reply)),
+                }
             }
             if is_measured {
                 reply_bytes += draft.contents().map_or(BATCH_REPLY_BYTES, |reply| reply.packed_bytes());
             }
             drafts.push_back(Draft { out: draft, changes: runs.then_some(changes) });
+            if end == n + 1 {
+                break;
+            }
         }
         batch.shorten(end);
         Ok(())

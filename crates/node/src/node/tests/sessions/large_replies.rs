@@ -99,16 +99,34 @@ async fn only_an_oversized_reply_is_lost() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     town.run(&["SETRANGE v 22000000 x", "SETRANGE w 17000000 x", "SETRANGE fits 16000000 x"]).await;
     let mut link = Link::open(&town).await;
-    link.run(&["INCR n", "GET v", "INCR n"]).await;
+    let (read_only, reading) =
+        ("EVAL_RO return(redis.call('GET','v')) 0", "EVAL return(redis.call('GET','v')) 0");
+    for read in ["GET v", read_only, reading] {
+        assert_eq!(
+            outline(&replies(&mut link, &["INCR m", read, "INCR m"]).await).split_once(' ').unwrap().1,
+            "[220]"
+        );
+    }
+    assert_eq!(outline(&replies(&mut link, &[read_only, "INCR m"]).await), "[220]");
+    link.run(&["INCR n"]).await;
     link.run(&["INCR n & PUBLISH a 1", READ_SCRIPT, "INCR n"]).await;
     link.run(&["INCR n", "GETDEL v", "INCR n"]).await;
     link.run(&["INCR n", "GETDEL w"]).await;
     link.run(&["INCR n", "GETDEL fits", "INCR n"]).await;
     for verdicts in link.ask_twice(&mut town).await {
-        let expected =
-            [":1", &format!("*2 :2 :0 {LOST}"), &format!(":4 {LOST}"), &format!(":5 {LOST}"), ":6 [160]"];
+        let expected = [
+            ":1",
+            ":2",
+            ":3",
+            "NotRun",
+            ":1",
+            &format!("*2 :2 :0 {LOST}"),
+            &format!(":4 {LOST}"),
+            &format!(":5 {LOST}"),
+            ":6 [160]",
+        ];
         assert_eq!(outlines(&verdicts), expected);
-        assert!(matches!(&verdicts[1], BatchVerdict::Replies(replies) if replies.publications.len() == 1));
+        assert!(matches!(&verdicts[5], BatchVerdict::Replies(replies) if replies.publications.len() == 1));
     }
 }
 
