@@ -56,6 +56,7 @@ const CHANGES: &[(u16, &str)] = &[
     (4, "Large replies survive a failover, however many requests share a connection."),
     (4, "The log omits the values that a script only reads and returns."),
     (4, "INFO, SLOWLOG, ACL LOG and MONITOR show the clients of proxies."),
+    (4, "`kvorum cluster enable-databases` adds databases 1 to 15 to a cluster in cluster mode."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

@@ -113,6 +113,8 @@ pub enum Feature {
     ReplyReferences,
     /// Proxies tell servers the addresses and the counters of their clients.
     ProxyClients,
+    /// Cluster mode can have databases 1 to 15, each on one shard.
+    PinnedDatabases,
 }
 
 impl Feature {
@@ -168,7 +170,8 @@ impl Feature {
             | Feature::AutomaticPlacement
             | Feature::BoundedReplies
             | Feature::ReplyReferences
-            | Feature::ProxyClients => 4,
+            | Feature::ProxyClients
+            | Feature::PinnedDatabases => 4,
         }
     }
 }

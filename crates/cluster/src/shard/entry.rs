@@ -9,7 +9,7 @@ use crate::{
     Feature, FeatureLevel, Mode, NewerLevel, SessionPart, SettingValues, Shard, ShardId, SlotSet, Step,
     Topology, VERSION, hex,
 };
-use kvorum_keyspace::{ArgVec, Budget, argv};
+use kvorum_keyspace::{ArgVec, Budget, DATABASES, argv};
 use serde::{Deserialize, Serialize};
 
 /// The largest packed command that may come in chunks: the most that a client may send (1 GiB), and room for the
@@ -133,7 +133,7 @@ pub struct Configure {
     pub group: u64,
     /// How the cluster looks to clients; in standalone mode the shard owns all slots. Never changes.
     pub mode: Mode,
-    /// Number of databases, at least one; never changes.
+    /// Number of databases, at least one. In cluster mode, it may grow from 1 to [`DATABASES`].
     pub databases: u16,
     /// Secret key of the hash that orders keys; never changes.
     #[serde(with = "hex")]
@@ -157,6 +157,13 @@ impl Configure {
             slots: shard.slots.clone(),
             settings: topology.settings_in_shards(),
         }
+    }
+
+    /// Whether a shard can get this configuration after `old`, in the same Raft group or a new one.
+    pub(super) fn may_follow(&self, old: &Configure) -> bool {
+        let constant = |is: &Configure| (is.shard, is.mode, is.hash_seed);
+        let enables = self.mode == Mode::Cluster && (old.databases, self.databases) == (1, DATABASES);
+        constant(self) == constant(old) && (self.databases == old.databases || enables)
     }
 }
 

@@ -34,7 +34,7 @@ use kvorum_keyspace::command::{
 };
 use kvorum_keyspace::{
     ArgVec, Args, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key, KeyMisses,
-    Keys, Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, lookup, slot_of,
+    Keys, Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, home_slot, lookup, slot_of,
 };
 use kvorum_keyspace::{DefragStep, Defragment};
 use moves::MoveState;
@@ -260,8 +260,8 @@ impl ShardMachine {
         self.shift_clock(offset.0.saturating_sub(self.keyspace.clock_offset().0));
         let mut keyspace = match &self.configuration {
             Some(old) => {
-                let constant = |is: &Configure| (is.shard, is.mode, is.databases, is.hash_seed);
-                assert_eq!(constant(old), constant(&configuration), "a shard stays what it is");
+                assert!(configuration.may_follow(old), "a shard stays what it is");
+                self.keyspace.grow(configuration.databases);
                 self.keyspace
             }
             None => {
@@ -415,7 +415,7 @@ impl ShardMachine {
             _ => panic!("'{}' is not a read command", command.name),
         };
         let now_ms = terms.now_ms;
-        self.check_ownership(command, args)?;
+        self.check_ownership(db, command, args)?;
         if db >= self.keyspace.databases() {
             out.error(b"ERR DB index is out of range");
             return Ok(());
@@ -434,9 +434,10 @@ impl ShardMachine {
             }
             return Ok(());
         }
-        let owns = owned_slots(self.configuration.as_ref());
+        let owns = owned_slots(self.configuration.as_ref(), db);
         let context = Context {
             owns: owns.as_ref().map(|owns| owns as _),
+            is_pinned: self.is_pinned(db),
             supervisor: terms.supervisor,
             runner: terms.runner,
             key: terms.key,
@@ -495,7 +496,7 @@ impl ShardMachine {
                 records += usize::from(self.keyspace.has_record(db, key));
             });
             let lacks_keys = command.needs_keys() && keys > 0 && records == 0;
-            let is_here = db < self.keyspace.databases() && self.check_ownership(command, &args).is_ok();
+            let is_here = db < self.keyspace.databases() && self.check_ownership(db, command, &args).is_ok();
             let Run::Write(run) = command.run else { return false };
             if !lacks_keys || !is_here {
                 return false;
@@ -570,6 +571,11 @@ impl ShardMachine {
                 .configuration
                 .as_ref()
                 .is_some_and(|is| is.mode == Mode::Standalone || is.slots.contains(slot))
+    }
+
+    /// Whether a database lives whole on the owner of its home slot.
+    fn is_pinned(&self, db: u16) -> bool {
+        db != 0 && self.configuration.as_ref().is_some_and(|is| is.mode == Mode::Cluster)
     }
 
     /// The earliest deadline of any key, in milliseconds since the epoch.
@@ -869,7 +875,7 @@ impl ShardMachine {
         let sink = witness.sink(n, self);
         let is_outdated = self.level.supports(Feature::ScriptEffects) && command.runs_lua(args);
         let refusal =
-            self.check_ownership(command, args).err().or(is_outdated.then_some(Refusal::Incomplete));
+            self.check_ownership(db, command, args).err().or(is_outdated.then_some(Refusal::Incomplete));
         if let Some(refusal) = refusal {
             witness.refused(n, refusal);
             return Ok(());
@@ -923,9 +929,10 @@ impl ShardMachine {
         }
         self.keyspace.set_author(sink.author());
         let misses = KeyMisses::wanted_by(sink);
-        let owns = owned_slots(self.configuration.as_ref());
+        let owns = owned_slots(self.configuration.as_ref(), db);
         let context = Context {
             owns: owns.as_ref().map(|owns| owns as _),
+            is_pinned: self.is_pinned(db),
             out_of_memory: full.is_some(),
             may_wait: command.flags.has(Flags::BLOCKING),
             misses: misses.as_ref(),
@@ -949,7 +956,8 @@ impl ShardMachine {
     /// Serves the clients that waited for keys that have just changed.
     fn serve_waiters(&mut self, seed: u64, witness: &mut dyn ApplyObserver) {
         if self.keyspace.has_ready() {
-            let owns = owned_slots(self.configuration.as_ref());
+            // No blocking command behaves differently in a pinned database.
+            let owns = owned_slots(self.configuration.as_ref(), 0);
             let owns = owns.as_ref().map(|owns| owns as _);
             let context = Context { owns, runner: witness.runner(), ..Context::default() };
             let mut clients = SessionClients { sessions: &mut self.sessions, observer: witness };
@@ -992,9 +1000,13 @@ impl ShardMachine {
         if new.version <= old.version {
             return Ok(());
         }
-        let constant = |is: &Configure| (is.shard, is.group, is.mode, is.databases, is.hash_seed);
-        if constant(&new) != constant(old) {
+        let may_grow = self.level.supports(Feature::PinnedDatabases);
+        if new.group != old.group || !new.may_follow(old) || new.databases > old.databases && !may_grow {
             return Err(EntryError::Reconfigured { version: new.version });
+        }
+        if new.databases > old.databases {
+            self.keyspace.grow(new.databases);
+            self.staging.iter_mut().for_each(|staging| staging.grow(new.databases));
         }
         // Its leader may have read the slots while a step of a move was in flight.
         if self.last_move.is_some() {
@@ -1005,7 +1017,7 @@ impl ShardMachine {
         Ok(())
     }
 
-    fn check_ownership(&self, command: &Command, args: Args<'_>) -> Result<(), Refusal> {
+    fn check_ownership(&self, db: u16, command: &Command, args: Args<'_>) -> Result<(), Refusal> {
         if self.stopped || self.configuration.is_none() {
             return Err(Refusal::NotConfigured);
         }
@@ -1013,7 +1025,13 @@ impl ShardMachine {
         if kvorum_bugs::has(kvorum_bugs::Bug::OwnershipAtRoutingOnly) {
             return Ok(());
         }
-        if owned_slots(self.configuration.as_ref()).is_none() {
+        if let Some(home) = home_slot(db).filter(|_| self.is_pinned(db)) {
+            self.uses.count(home);
+            // The topology enables the databases before this log does.
+            let is_here = db < self.keyspace.databases() && self.owns(home);
+            return if is_here { Ok(()) } else { Err(Refusal::NotOwner(home)) };
+        }
+        if owned_slots(self.configuration.as_ref(), db).is_none() {
             return Ok(());
         }
         let (mut foreign, mut last) = (None, None);
@@ -1056,8 +1074,8 @@ pub fn needs_upgrade(level: u16) -> String {
     format!("ERR this needs {} on all servers, and then `kvorum cluster upgrade --finish`", VersionOf(level))
 }
 
-/// In cluster mode: whether a shard with this configuration owns a slot. `None` for a standalone shard, which owns them all.
-fn owned_slots(configuration: Option<&Configure>) -> Option<impl Fn(Slot) -> bool> {
-    let configuration = configuration.filter(|is| is.mode == Mode::Cluster)?;
+/// In database 0 of cluster mode: whether a shard with this configuration owns a slot. `None` for a database that one shard has whole.
+fn owned_slots(configuration: Option<&Configure>, db: u16) -> Option<impl Fn(Slot) -> bool> {
+    let configuration = configuration.filter(|is| is.mode == Mode::Cluster && db == 0)?;
     Some(|slot| configuration.slots.contains(slot))
 }

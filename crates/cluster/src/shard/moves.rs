@@ -238,9 +238,10 @@ impl ShardMachine {
         }
     }
 
-    /// Whether this target was flushed since the last piece.
+    /// Whether this target was flushed since the last piece. FLUSHDB in a pinned database does not count: the target
+    /// runs it only for its own ones.
     fn is_flushed(&self) -> bool {
-        self.staging.as_ref().is_some_and(|staging| !staging.flushed_databases(&self.keyspace).is_empty())
+        self.staging.as_ref().is_some_and(|staging| staging.is_flushed(&self.keyspace, 0))
     }
 
     fn stage(&mut self, last: MoveState, piece: &[u8], context: Context<'_>) {

@@ -11,8 +11,7 @@ impl ShardMachine {
     /// WATCH from before fails. `earlier` counts the shard's previous recoveries, which may have started from the
     /// same backup. `None` if this is the data of another shard.
     pub fn recovered(mut self, configuration: Configure, term: u64, earlier: u64) -> Option<ShardMachine> {
-        let identity = |it: &Configure| (it.shard, it.mode, it.databases, it.hash_seed);
-        if self.configured().is_some_and(|old| identity(old) != identity(&configuration)) {
+        if self.configured().is_some_and(|old| !configuration.may_follow(old)) {
             return None;
         }
         self.keep_slots(&configuration.slots);

@@ -12,7 +12,7 @@ use crate::{
 use kvorum_keyspace::command::precaution;
 use kvorum_keyspace::scratch::{self, Demand};
 use kvorum_keyspace::{
-    Args, Budget, Clients, Command, Context, Key, Recorded, Run, Sink, Supervisor, records,
+    Args, Budget, Clients, Command, Context, DATABASES, Key, Recorded, Run, Sink, Supervisor, records,
 };
 use std::rc::Rc;
 
@@ -130,9 +130,10 @@ impl ShardMachine {
         }
         let is_long = self.is_long(command, db, (&argv, key), work);
         witness.begins(command, is_long);
-        let owns = owned_slots(self.configuration.as_ref());
+        let owns = owned_slots(self.configuration.as_ref(), db);
         let context = Context {
             owns: owns.as_ref().map(|owns| owns as _),
+            is_pinned: self.is_pinned(db),
             runner: witness.runner(),
             key,
             ..Context::default()
@@ -203,8 +204,10 @@ impl Trial<'_> {
         assert!(self.catch_up(), "a script needs the writes before it");
         let (machine, seed, runner) = (&mut *self.machine, self.seeds.draw(), self.runner);
         let outcome = match command.run {
-            Run::Write(run) if db < machine.keyspace.databases() => {
-                machine.check_ownership(command, args).map(|()| {
+            Run::Write(run)
+                if db < machine.keyspace.databases() || machine.is_pinned(db) && db < DATABASES =>
+            {
+                machine.check_ownership(db, command, args).map(|()| {
                     // A script decides for each of its commands.
                     let is_long =
                         !command.is_scripting() && machine.is_long(command, db, (args, None), &mut 0);

@@ -261,6 +261,8 @@ pub enum MetaCommand {
         /// Its end.
         end: MoveEnd,
     },
+    /// Gives a cluster in cluster mode the pinned databases 1 to 15. Changes nothing if it has several databases.
+    EnableDatabases,
     /// Raises the active level of the cluster. Changes nothing if it has that level already, or a higher one.
     RaiseLevel {
         /// The new level.
@@ -374,6 +376,7 @@ impl MetaCommand {
             MetaCommand::ChooseLeader { .. }
             | MetaCommand::ChooseLeaderZone { .. }
             | MetaCommand::ResetChoices => Feature::AutomaticPlacement.level(),
+            MetaCommand::EnableDatabases => Feature::PinnedDatabases.level(),
             MetaCommand::SetUsers { .. } => Feature::AclUsers.level(),
             MetaCommand::BackedUp { .. } => Feature::BackupTimes.level(),
             MetaCommand::KeepReplica { .. } => Feature::KeepReplica.level(),
@@ -640,6 +643,15 @@ impl MetaCommand {
             }),
             MetaCommand::EndMove { id, end } => changed(topology, |layout| {
                 layout.end_move(*id, end.clone());
+                Ok(())
+            }),
+            MetaCommand::EnableDatabases if topology.databases > 1 => Ok(None),
+            MetaCommand::EnableDatabases => changed(topology, |layout| {
+                // A target that learns of the databases later than its source would reject their keys.
+                if !layout.moves.queue.is_empty() {
+                    return Err(MetaRefusal::MigrationInProgress);
+                }
+                layout.databases = kvorum_keyspace::DATABASES;
                 Ok(())
             }),
             MetaCommand::RaiseLevel { level, servers } => changed(topology, |layout| {

@@ -55,7 +55,7 @@ pub struct Layout {
     pub mode: Mode,
     /// The guarantee of an acknowledged write.
     pub durability: Durability,
-    /// Number of databases.
+    /// Number of databases. In cluster mode, those above 0 are [pinned](kvorum_keyspace::home_slot).
     pub databases: u16,
     /// Secret key of the hash that orders keys.
     #[serde(with = "hex")]
@@ -484,6 +484,11 @@ impl Topology {
         let (shard, replica) = self.replica(replica)?;
         let server = self.server(replica.server)?;
         Some((&server.host, server.client_port(shard.id, replica)))
+    }
+
+    /// Whether the cluster is in cluster mode and has databases 1 to 15.
+    pub fn has_pinned_databases(&self) -> bool {
+        self.mode == Mode::Cluster && self.databases > 1
     }
 
     /// The highest replica id that was ever given.

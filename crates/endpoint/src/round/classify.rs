@@ -58,7 +58,7 @@ pub(super) fn check_cluster_mode(routes: &Routes, command: &Command, args: Args<
     if command.name.starts_with("debug|") {
         return Err(Error::new("ERR DEBUG is not allowed on the endpoint in cluster mode; use a data port"));
     }
-    command.refused_in_cluster.and_then(|check| check(args, routes.databases)).map_or(Ok(()), Err)
+    command.refusal_in_cluster(args, 0, routes.databases).map_or(Ok(()), Err)
 }
 
 /// Whether a command in a transaction would have a partial result on one of several shards. Other shards find

@@ -195,9 +195,7 @@ impl Validator<'_> {
                 })));
             }
         }
-        if let Some(error) =
-            self.slots.and(command.refused_in_cluster).and_then(|check| check(args, self.databases))
-        {
+        if let Some(error) = self.slots.and_then(|_| command.refusal_in_cluster(args, 0, self.databases)) {
             return Err(rejected(error));
         }
         check_offset(command, args, bulk_limit).map_err(rejected)

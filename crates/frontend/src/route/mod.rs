@@ -91,7 +91,7 @@ fn refused_in_cluster(view: &View, command: &Command, args: Args<'_>) -> Option<
     if view.topology.mode != Mode::Cluster {
         return None;
     }
-    let error = command.refused_in_cluster.and_then(|check| check(args, view.topology.databases))?;
+    let error = command.refusal_in_cluster(args, 0, 1)?;
     // These errors never quote the client's input, so they are valid UTF-8.
     Some(String::from_utf8_lossy(error.text()).into_owned())
 }

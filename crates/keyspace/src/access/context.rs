@@ -7,8 +7,10 @@ use std::{fmt, rc::Rc};
 /// that a script calls.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// In cluster mode: whether the shard owns a slot.
+    /// In database 0 of cluster mode: whether the shard owns a slot.
     pub owns: Option<&'a dyn Fn(Slot) -> bool>,
+    /// Whether the database is [pinned](crate::home_slot): the shard has all its keys, but maybe no other database.
+    pub is_pinned: bool,
     /// Whether commands fail that may need more memory.
     pub out_of_memory: bool,
     /// Whether a command may wait for a key. In transactions and scripts it gets null instead.
@@ -83,6 +85,7 @@ impl Default for Context<'_> {
     fn default() -> Self {
         Context {
             owns: None,
+            is_pinned: false,
             out_of_memory: false,
             may_wait: false,
             supervisor: None,

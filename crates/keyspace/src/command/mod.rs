@@ -97,8 +97,8 @@ pub struct Command {
     pub work: Work,
     /// Whether the arguments are the commands of a [`transaction`].
     pub transaction: bool,
-    /// Why a cluster refuses the command although all its keys are on this shard; gets the number of databases.
-    pub refused_in_cluster: Option<fn(Args<'_>, u16) -> Option<Error>>,
+    /// The part of [`refusal_in_cluster`](Self::refusal_in_cluster) for database 0.
+    refused_in_cluster: Option<fn(Args<'_>) -> Option<Error>>,
     /// The feature level that brought it. A shard of a lower level does not know it, and neither do its scripts.
     pub level: u16,
     /// Rows of the subcommands.
@@ -371,7 +371,7 @@ impl Command {
     }
 
     /// Sets [`Command::refused_in_cluster`].
-    const fn refused_in_cluster(mut self, check: fn(Args<'_>, u16) -> Option<Error>) -> Command {
+    const fn refused_in_cluster(mut self, check: fn(Args<'_>) -> Option<Error>) -> Command {
         self.refused_in_cluster = Some(check);
         self
     }
@@ -486,6 +486,15 @@ impl Command {
         let may_create = self.flags.has(Flags::DENYOOM) || self.flags.has(Flags::BLOCKING);
         let does_more = self.transaction || self.refused_in_cluster.is_some() || self.is_scripting();
         self.is_write() && !may_create && !self.keys.is_empty() && !does_more
+    }
+
+    /// Why cluster mode rejects the command in database `db`, although all its keys are on this shard. `databases` is
+    /// the number that the client sees.
+    #[inline]
+    pub fn refusal_in_cluster(&self, args: Args<'_>, db: u16, databases: u16) -> Option<Error> {
+        let check = self.refused_in_cluster?;
+        let leaves = || generic::transfer::leaves_database(self, args, db);
+        (databases > 1).then(leaves).flatten().or_else(|| check(args).filter(|_| db == 0))
     }
 
     /// Whether it is SCRIPT KILL or FUNCTION KILL.

@@ -175,10 +175,15 @@ pub fn part(packed: &[u8]) -> Result<Part<'_>, Malformed> {
 }
 
 /// The parts, if all are valid.
-fn parts<'a>(args: Args<'a>, databases: u16) -> Result<impl Iterator<Item = Part<'a>>, Error> {
+fn parts<'a>(args: Args<'a>, reader: &Reader<'_>) -> Result<impl Iterator<Item = Part<'a>> + use<'a>, Error> {
     /// Later parts are unpacked twice, because an unpacked part takes several times its bytes.
     const KEPT: usize = 1024;
-    let valid = move |part: &Part<'_>| !matches!(part, Part::Data(_, db, _) if *db >= databases);
+    // In cluster mode, only the ownership of the transaction's own database was checked.
+    let context = reader.context();
+    let only = (context.owns.is_some() || context.is_pinned).then(|| reader.db());
+    let databases = reader.keyspace().databases();
+    let may_use = move |db: u16| only.map_or(db < databases, |only| db == only);
+    let valid = move |part: &Part<'_>| !matches!(part, Part::Data(_, db, _) if !may_use(*db));
     let part = move |packed: &&'a [u8]| part(packed).ok().filter(valid);
     let (first, later) = args[2..].split_at(KEPT.min(args.len() - 2));
     let first: Vec<_> = first.iter().map(part).collect::<Option<_>>().ok_or(Error::SYNTAX)?;
@@ -296,8 +301,7 @@ fn watch(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 }
 
 fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let databases = reader.keyspace().databases();
-    let parts = parts(args, databases)?;
+    let parts = parts(args, reader)?;
     if !is_unchanged(reader, args[1])? {
         out.null_array();
         return Ok(());
@@ -324,8 +328,7 @@ fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
 }
 
 fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let databases = writer.databases();
-    let parts = parts(args, databases)?;
+    let parts = parts(args, &writer.reader())?;
     if !is_unchanged(&writer.reader(), args[1])? {
         out.null_array();
         return Ok(());

@@ -182,6 +182,14 @@ impl Capture {
         }
     }
 
+    /// The keyspace has grown.
+    pub(super) fn add_databases(&self, keyspace: &Keyspace) {
+        if let Some(state) = &mut *lock(&self.state) {
+            let known = state.identities.len();
+            state.identities.extend(keyspace.databases[known..].iter().map(Database::identity));
+        }
+    }
+
     /// The index of the first slot at or after a position.
     fn slot_index(&self, position: Position) -> usize {
         let start = position.slot_start();

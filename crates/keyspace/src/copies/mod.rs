@@ -156,6 +156,11 @@ impl Keyspace {
         }
     }
 
+    /// Announces new databases, of which the copies have nothing.
+    pub(crate) fn announce_growth(&self) {
+        self.captures.current().iter().for_each(|capture| capture.add_databases(self));
+    }
+
     /// Announces that all keys of these slots are removed; `None` for all slots.
     pub(crate) fn before_clear(&self, db: u16, slots: Option<&[Slot]>) {
         let database = &self.databases[usize::from(db)];

@@ -5,7 +5,7 @@ use super::{
     capture::{Batch, Capture, Kind, Position},
 };
 use crate::{
-    FEATURE_LEVEL, Keyspace, Record, Slot,
+    FEATURE_LEVEL, Keyspace, Record, Slot, home_slot,
     keyspace::{database::Tables, table::Hash},
 };
 use std::{io, sync::Arc};
@@ -43,9 +43,10 @@ impl SlotHead {
                 bytes: totals.bytes_at(FEATURE_LEVEL),
             })
         };
-        match slots {
-            Some(slots) => slots.iter().copied().filter_map(head).collect(),
-            None => tables.slots().filter_map(head).collect(),
+        match (slots, home_slot(db)) {
+            (Some(slots), None) => slots.iter().copied().filter_map(head).collect(),
+            (Some(slots), Some(home)) if !slots.contains(&home) => Vec::new(),
+            _ => tables.slots().filter_map(head).collect(),
         }
     }
 
@@ -55,7 +56,7 @@ impl SlotHead {
 }
 
 impl KeySource {
-    /// The keys of these slots, or of all. With a host, they are streamed from the live tables, and the slots must ascend.
+    /// The keys of these slots and their pinned databases, or all keys. With a host, they are streamed from the live tables, and the slots must ascend.
     pub(crate) fn of(
         keyspace: &Keyspace,
         slots: Option<&[Slot]>,

@@ -172,6 +172,18 @@ impl Keyspace {
         }
     }
 
+    /// Adds empty databases until there are this many.
+    pub fn grow(&mut self, databases: u16) {
+        for db in self.databases()..databases {
+            let mut database = Database::new(self.hash).with_identity(db);
+            if self.rules.level.supports(Feature::WatchTombstones) {
+                database.keep_tombstones();
+            }
+            self.databases.push(database);
+        }
+        self.announce_growth();
+    }
+
     /// Sets whether changes are kept for [`take_effects`](Self::take_effects). They are not part of the replicated state.
     pub fn keep_effects(&mut self, keep: bool) {
         self.effects = keep.then(Vec::new);

@@ -67,6 +67,10 @@ impl Tally {
         if level.supports(Feature::AllocatedSizes) { self.allocated } else { self.nominal }
     }
 
+    pub(crate) fn totals_at(self, level: u16) -> Totals {
+        Totals { keys: self.keys, expiring: self.expiring, bytes: self.bytes_at(level) }
+    }
+
     /// The tally of a slot whose keys have this one.
     #[inline]
     pub fn with_slot(self) -> Tally {

@@ -2,7 +2,7 @@
 //!
 //! The source [exports](export) some slots as they are at one moment, and from then on lists their changes in the [`redo`] stream. The target
 //! runs both into a [second keyspace](staging), which no client sees. Commands travel instead of values, so a large key that changes all the
-//! time is sent once.
+//! time is sent once. A [pinned](crate::pinned) database counts as part of its home slot.
 //!
 //! Left out: who owns a slot, and when that changes.
 
@@ -15,8 +15,10 @@ pub(crate) mod staging;
 use crate::{
     Clients, Command, Flags, Keyspace, Slot, Totals,
     keyspace::{checksum::Change, totals::Tally},
+    pinned_databases,
     value::Rules,
 };
+use smallvec::SmallVec;
 
 /// The kinds of records. Each begins with one text, the head, whose first byte is its kind.
 const KEY: u8 = 1;
@@ -32,23 +34,30 @@ fn is_redone_after_failure(command: &Command, rules: &Rules) -> bool {
 }
 
 impl Keyspace {
-    /// The counts over some slots, in all databases.
+    /// The counts over some slots of database 0, and over the databases that are pinned to them.
     pub fn totals_of(&self, slots: impl Iterator<Item = Slot>) -> Totals {
-        let tally = self.tally_of(slots);
-        Totals { keys: tally.keys, expiring: tally.expiring, bytes: tally.bytes_at(self.rules.level) }
+        self.tally_of(slots).totals_at(self.rules.level)
+    }
+
+    /// The counts over a database.
+    pub fn totals_of_database(&self, db: u16) -> Totals {
+        self.tables(db).tally().totals_at(self.rules.level)
     }
 
     fn tally_of(&self, slots: impl Iterator<Item = Slot>) -> Tally {
+        let pinned: SmallVec<[_; 16]> =
+            pinned_databases(self.databases()).filter(|(db, _)| self.len(*db) > 0).collect();
         let mut totals = Tally::default();
         for slot in slots {
-            for database in &self.databases[..self.touched] {
-                totals.change(Tally::default(), database.tables().totals_of(slot).with_slot());
+            totals.change(Tally::default(), self.tables(0).totals_of(slot).with_slot());
+            if let Some((db, _)) = pinned.iter().find(|(_, home)| *home == slot) {
+                totals.change(Tally::default(), self.tables(*db).tally());
             }
         }
         totals
     }
 
-    /// Removes the keys of these slots, which are ascending, and ends the waits for them. It visits no key.
+    /// Removes the keys of these slots, which are ascending, and the databases that are pinned to them, and ends the waits for them. It visits no key.
     pub fn release(&mut self, slots: &[Slot], clients: &mut dyn Clients) {
         self.clear_slots(slots, "moved-out");
         self.notify(0, "moved-out", b"");
@@ -57,11 +66,18 @@ impl Keyspace {
 
     fn clear_slots(&mut self, slots: &[Slot], event: &'static str) {
         self.sequence += 1;
-        self.touch(self.databases() - 1);
-        for db in 0..self.databases() {
-            self.before_clear(db, Some(slots));
+        self.touch(0);
+        self.before_clear(0, Some(slots));
+        self.databases[0].clear_slots(slots, self.sequence);
+        for (db, _) in
+            pinned_databases(self.databases()).filter(|(_, home)| slots.binary_search(home).is_ok())
+        {
+            self.touch(db);
+            self.before_clear(db, None);
+            let database = &mut self.databases[usize::from(db)];
+            let removed = database.flush(self.sequence);
+            database.discard(removed);
         }
-        self.databases.iter_mut().for_each(|database| database.clear_slots(slots, self.sequence));
         let numbers: Vec<u8> = slots.iter().flat_map(|slot| slot.number().to_le_bytes()).collect();
         self.checksum.note(0, self.sequence, &Change { detail: &[&numbers], ..Change::of(event, b"") });
     }

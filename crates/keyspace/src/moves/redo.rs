@@ -10,7 +10,7 @@ use super::{
     pieces::{Piece, Pieces},
 };
 use crate::{
-    Args, Command, Key, Keyspace, SLOTS, Slot, argv, keyspace::scripts::Known, slot_of,
+    Args, Command, Key, Keyspace, SLOTS, Slot, argv, keyspace::scripts::Known, placement_slot, slot_of,
     snapshot::chunks::Chunks,
 };
 use std::{collections::VecDeque, sync::Arc};
@@ -63,12 +63,16 @@ impl Redo {
         self.interrupted.is_none()
     }
 
+    fn is_exported(&self, db: u16, slot: Slot) -> bool {
+        self.exported[placement_slot(db, slot).index()]
+    }
+
     fn offset(&self) -> u64 {
         self.taken + self.pieces.bytes() as u64
     }
 
     pub(crate) fn expired_fields(&mut self, db: u16, key: Key<'_>, now_ms: u64, limit: usize) {
-        if self.exported[key.at.slot.index()] && self.admit() {
+        if self.is_exported(db, key.at.slot) && self.admit() {
             self.record(EXPIRED_FIELDS, &[db.into(), now_ms, limit as u64], key.bytes);
         }
     }
@@ -165,7 +169,7 @@ impl Keyspace {
     /// Notes a key that has expired or was evicted.
     #[inline]
     pub(crate) fn record_removal(&mut self, db: u16, key: Key<'_>) {
-        if let Some(redo) = self.redo.as_mut().filter(|redo| redo.exported[key.at.slot.index()])
+        if let Some(redo) = self.redo.as_mut().filter(|redo| redo.is_exported(db, key.at.slot))
             && redo.admit()
         {
             redo.record(REMOVAL, &[db.into()], key.bytes);
@@ -192,7 +196,7 @@ impl Keyspace {
         let mut slot = None;
         command.for_each_key(args, &mut |key| _ = slot.get_or_insert_with(|| slot_of(key)));
         match (slot, command.name) {
-            (Some(slot), _) if !redo.exported[slot.index()] => {}
+            (Some(slot), _) if !redo.is_exported(ran.db, slot) => {}
             (Some(_), _) | (None, "flushall" | "flushdb") => redo.command(args, ran),
             (None, "script-add" | "library-add") => {}
             (None, _) if command.is_scripting() => {}

@@ -104,11 +104,14 @@ impl Staging {
         self.keyspace.used_memory() + self.unfinished.iter().map(|bytes| bytes.len() as u64).sum::<u64>()
     }
 
-    /// The databases of `live` that were flushed since the last piece.
-    pub fn flushed_databases(&self, live: &Keyspace) -> Vec<u16> {
-        let is_flushed =
-            |db: &u16| live.flushes_staged_keys() && live.tables(*db).flushed() > self.keyspace.sequence;
-        (0..live.databases()).filter(is_flushed).collect()
+    /// Follows [`Keyspace::grow`].
+    pub fn grow(&mut self, databases: u16) {
+        self.keyspace.grow(databases);
+    }
+
+    /// Whether a database of `live` was flushed since the last piece.
+    pub fn is_flushed(&self, live: &Keyspace, db: u16) -> bool {
+        live.flushes_staged_keys() && live.tables(db).flushed() > self.keyspace.sequence
     }
 
     /// Runs the next piece. The keys get sequences of `live`, so that no WATCH there takes one for unchanged.
@@ -137,9 +140,12 @@ impl Staging {
     /// Makes the keys those of `live`, which has none in these slots. It visits no key.
     /// A flush since the last piece came too late to stop the migration, and removes the keys now.
     pub fn activate(mut self, live: &mut Keyspace, slots: &[Slot]) {
-        for db in self.flushed_databases(live).into_iter().map(usize::from) {
-            self.keyspace.before_clear(db as u16, None);
-            live.databases[db].discard(self.keyspace.databases[db].flush(live.sequence));
+        for db in 0..live.databases() {
+            if self.is_flushed(live, db) {
+                self.keyspace.before_clear(db, None);
+                let flushed = self.keyspace.databases[usize::from(db)].flush(live.sequence);
+                live.databases[usize::from(db)].discard(flushed);
+            }
         }
         // A conflict is with a library that a client has loaded since the last piece, and that one wins.
         let _ = live.incoming.take().unwrap_or_default().install(&self.keyspace.scripts, &mut live.scripts);
@@ -148,6 +154,8 @@ impl Staging {
             live.scripts.absorb_evaluated(&self.keyspace.scripts);
         }
         live.clear_slots(slots, "moved-in");
+        // Absorbing leaves garbage in every database.
+        live.touch(live.databases() - 1);
         live.checksum.take(&self.keyspace.checksum().to_le_bytes());
         live.databases.iter_mut().zip(self.keyspace.databases).for_each(|(own, staged)| own.absorb(staged));
         live.adopt_captures(&mut self.keyspace.captures);
@@ -353,7 +361,10 @@ impl Staging {
         }
         let is_long = command.estimate(&args, || self.keyspace.reader(db, now_ms, now_ms)) > work::SHORT;
         // The source has run it in cluster mode.
-        let context = Context { owns: Some(&|_| true), ..context };
+        let context = match db {
+            0 => Context { owns: Some(&|_| true), ..context },
+            _ => Context { is_pinned: true, ..context },
+        };
         let writer = self.keyspace.writer(db, now_ms, seed?).within(context);
         let mut writer = if serving.is_some() { writer.serving(key) } else { writer };
         let outcome = context.run(is_long, || run(&mut writer, &args, &mut NullSink));

@@ -118,7 +118,11 @@ impl AdminService {
             replicas: if is_default { 0 } else { to_u16("replica count", request.replicas)? },
             mode,
             durability,
-            databases: to_u16("database count", request.databases)?,
+            databases: match mode {
+                // The request says 1, because it may reach a server of 0.3.
+                Mode::Cluster if level.supports(Feature::PinnedDatabases) => kvorum_keyspace::DATABASES,
+                _ => to_u16("database count", request.databases)?,
+            },
             hash_seed: hash_seed(self.node.0.local.environment()),
             id_seed: self.node.0.local.environment().draw(),
             level,

@@ -231,7 +231,7 @@ impl World {
     pub(super) fn finish_migration(&mut self) {
         let Migration { from, to, slots, mut staging } = self.migration.take().unwrap();
         let [(source, kept), (target, owned)] = self.shards.get_disjoint_mut([from, to]).unwrap();
-        assert!(staging.flushed_databases(target).is_empty(), "a flush has aborted the migration");
+        assert!(!staging.is_flushed(target, 0), "a flush has aborted the migration");
         for piece in source.take_redo().unwrap() {
             staging.stage(target, false, &piece.bytes, Context::default()).unwrap();
         }

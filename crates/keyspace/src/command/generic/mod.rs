@@ -5,7 +5,7 @@ mod dump;
 mod object;
 mod scan;
 mod sort;
-mod transfer;
+pub(super) mod transfer;
 
 use super::expiry::Origin;
 use super::{

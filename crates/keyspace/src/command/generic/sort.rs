@@ -108,7 +108,7 @@ impl<'a> Pattern<'a> {
 }
 
 /// Why a cluster refuses the command: it could need keys of other shards.
-pub(super) fn refused(args: Args<'_>, _: u16) -> Option<Error> {
+pub(super) fn refused(args: Args<'_>) -> Option<Error> {
     let options = Options::parse(&args[2..], true).ok()?;
     let strays = |pattern: &&[u8]| !Pattern::parse(pattern).keeps_to_slot_of(args[1]);
     if options.by.as_ref().is_some_and(strays) {

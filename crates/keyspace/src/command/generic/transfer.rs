@@ -4,7 +4,7 @@
 
 use super::number;
 use crate::command::series;
-use crate::{Args, Error, Outcome, Sink, Writer};
+use crate::{Args, Command, DATABASES, Error, Outcome, Sink, Writer, other_database};
 
 const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");
 
@@ -105,30 +105,39 @@ pub(in crate::command) fn swapdb(writer: &mut Writer<'_>, args: Args<'_>, out: &
     Ok(())
 }
 
-/// A cluster with several databases lets keys move between them, as Valkey 9 does.
-pub(super) fn move_refused(_: Args<'_>, databases: u16) -> Option<Error> {
-    (databases == 1).then_some(Error::new("ERR MOVE is not allowed in cluster mode"))
+pub(super) fn move_refused(_: Args<'_>) -> Option<Error> {
+    Some(Error::new("ERR MOVE is not allowed in cluster mode"))
 }
 
-pub(super) fn copy_refused(args: Args<'_>, databases: u16) -> Option<Error> {
-    if databases > 1 {
-        return None;
+pub(super) fn copy_refused(args: Args<'_>) -> Option<Error> {
+    CopyOptions::parse(args.get(3..)?, 1).err()
+}
+
+/// The error of cluster mode if the command reaches a database other than `db`.
+pub(in crate::command) fn leaves_database(command: &Command, args: Args<'_>, db: u16) -> Option<Error> {
+    match command.name {
+        "move" => Some(other_database("MOVE")),
+        "swapdb" => Some(other_database("SWAPDB")),
+        "copy" => {
+            let target = CopyOptions::parse(args.get(3..)?, DATABASES).ok()?.db?;
+            (target != db).then(|| other_database("COPY to another database"))
+        }
+        _ => None,
     }
-    CopyOptions::parse(args.get(3..)?, databases).err()
 }
 
 #[cfg(test)]
 mod tests {
     use crate::lookup;
 
+    fn refused(line: &str, db: u16, databases: u16) -> Option<String> {
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let refused = lookup(args[0]).unwrap().refusal_in_cluster(&args, db, databases);
+        refused.map(|error| String::from_utf8(error.text().to_vec()).unwrap())
+    }
+
     #[test]
     fn a_cluster_with_one_database_keeps_its_keys_there() {
-        let refused = |line: &str, databases: u16| {
-            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let command = lookup(args[0]).unwrap();
-            let refused = command.refused_in_cluster.and_then(|check| check(&args, databases));
-            refused.map(|error| String::from_utf8(error.text().to_vec()).unwrap())
-        };
         let copy = "ERR DB index is out of range";
         for (line, expected) in [
             ("SWAPDB x y", Some("ERR SWAPDB is not allowed in cluster mode")),
@@ -141,10 +150,18 @@ mod tests {
             ("COPY a b DB 1 nonsense", Some(copy)),
             ("RENAME a b", None),
         ] {
-            assert_eq!(refused(line, 1).as_deref(), expected, "{line}");
+            assert_eq!(refused(line, 0, 1).as_deref(), expected, "{line}");
         }
-        assert_eq!(refused("MOVE k 1", 16), None);
-        assert_eq!(refused("COPY a b DB 1", 16), None);
-        assert!(refused("SWAPDB 0 1", 16).is_some());
+    }
+
+    #[test]
+    fn with_pinned_databases_a_command_stays_in_its_own() {
+        for db in [0, 3] {
+            for line in ["SWAPDB 0 1", "MOVE k 1", "COPY a b DB 1", "COPY a b REPLACE db 15"] {
+                assert!(refused(line, db, 16).unwrap().ends_with("stays in one database"), "{line}");
+            }
+            assert_eq!(refused(&format!("COPY a b DB {db}"), db, 16), None);
+            assert_eq!(refused("SORT k BY w_*", db, 16).is_some(), db == 0);
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::checked_inner;
 use crate::command::{generic, server::check_flush_mode};
-use crate::{Args, Command, Error, Flags, Outcome, Reader, SLOTS, Sink, Slot, Writer};
+use crate::{Args, Command, Error, Flags, Outcome, Reader, SLOTS, Sink, Slot, Writer, placement_slot};
 use std::ops::Range;
 
 /// Whether a command finds its keys itself, so that its result on one of several shards is partial.
@@ -81,7 +81,7 @@ fn flush(writer: &mut Writer<'_>, databases: Range<u16>, args: Args<'_>, out: &m
     check_flush_mode(checked_inner(args)?)?;
     let filter = SlotFilter::parse(args[1])?;
     for db in databases {
-        writer.flush_slots(db, &|slot| filter.contains(slot));
+        writer.flush_slots(db, &|slot| filter.contains(placement_slot(db, slot)));
     }
     writer.notify("flushdb", b"");
     out.ok();

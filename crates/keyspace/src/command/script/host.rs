@@ -1,8 +1,9 @@
 //! The data of one call of a script, and the checks of the commands that it calls.
 
 use crate::{
-    Args, Context, Error, Feature, FeatureLevel, Keyspace, Outcome, Reader, Sink, Slot, Writer,
+    Args, Context, DATABASES, Error, Feature, FeatureLevel, Keyspace, Outcome, Reader, Sink, Slot, Writer,
     command::{self, Command, Flags},
+    other_database,
 };
 use kvorum_script::{Flags as Permissions, Level};
 
@@ -134,10 +135,15 @@ impl<'d, 'k> Access<'d, 'k> {
         }
         self.check_slots(command, args)?;
         // Such a command may use keys of other slots, so the target of a move cannot repeat it. Logs of level 1 have scripts that ran it.
-        let keyspace = self.data.keyspace();
-        if self.context.owns.is_some() && keyspace.rules.level.supports(Feature::SlotMigration) {
-            let refusal = command.refused_in_cluster.and_then(|check| check(args, keyspace.databases()));
-            refusal.map_or(Ok(()), Err)?;
+        if self.context.owns.is_some() && self.data.keyspace().rules.level.supports(Feature::SlotMigration) {
+            // The caller may be a client of a data port, which sees one database.
+            command.refusal_in_cluster(args, 0, 1).map_or(Ok(()), Err)?;
+        }
+        if self.context.is_pinned {
+            command.refusal_in_cluster(args, self.db, DATABASES).map_or(Ok(()), Err)?;
+            if command.name == "flushall" {
+                return Err(other_database("FLUSHALL in a script"));
+            }
         }
         self.has_written |= command.is_write();
         Ok(())
@@ -155,7 +161,11 @@ impl<'d, 'k> Access<'d, 'k> {
             return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
         }
         let index = u16::try_from(index).ok().filter(|index| *index < databases);
-        self.db = index.ok_or(Error::DB_OUT_OF_RANGE)?;
+        let index = index.ok_or(Error::DB_OUT_OF_RANGE)?;
+        if self.context.is_pinned && index != self.db {
+            return Err(other_database("SELECT of another database in a script"));
+        }
+        self.db = index;
         Ok(())
     }
 

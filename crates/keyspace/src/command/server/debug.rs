@@ -144,7 +144,7 @@ fn populated(prefix: &[u8], number: u64) -> Vec<u8> {
 }
 
 /// A cluster accepts only a prefix with a hash tag.
-fn populate_refused(args: Args<'_>, _: u16) -> Option<Error> {
+fn populate_refused(args: Args<'_>) -> Option<Error> {
     let refused = !args.get(3).is_some_and(|prefix| keeps_its_slot(prefix));
     refused.then_some(Error::new(
         "ERR DEBUG POPULATE in a cluster needs a prefix with a hash tag, for a shard holds only keys of its own slots",

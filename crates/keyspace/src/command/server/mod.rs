@@ -27,7 +27,7 @@ pub(super) static COMMANDS: &[Command] = &[
     write("swapdb", 3, swapdb)
         .flags("fast audited")
         .categories("dangerous keyspace")
-        .refused_in_cluster(|_, _| Some(Error::new("ERR SWAPDB is not allowed in cluster mode")))
+        .refused_in_cluster(|_| Some(Error::new("ERR SWAPDB is not allowed in cluster mode")))
         .usage("index1 index2")
         .about("server", "4.0.0", "Exchanges the contents of two databases"),
     Command::new("memory", -2, Run::Container).subcommands(&[memory::USAGE]),

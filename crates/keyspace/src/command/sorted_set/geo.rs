@@ -84,7 +84,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .flags("denyoom movablekeys stores_result")
         .keys(&[key(1, "RO access"), after("STORE", 6), after("STOREDIST", 6)])
         .reads_as(|args| (stores(args, 6) == 0).then_some(&GEORADIUS_RO))
-        .refused_in_cluster(|args, _| (stores(args, 6) > 1).then_some(Error::SYNTAX))
+        .refused_in_cluster(|args| (stores(args, 6) > 1).then_some(Error::SYNTAX))
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with the BYRADIUS argument")
         .usage(
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
@@ -95,7 +95,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .flags("denyoom movablekeys stores_result")
         .keys(&[key(1, "RO access"), after("STORE", 5), after("STOREDIST", 5)])
         .reads_as(|args| (stores(args, 5) == 0).then_some(&GEORADIUSBYMEMBER_RO))
-        .refused_in_cluster(|args, _| (stores(args, 5) > 1).then_some(Error::SYNTAX))
+        .refused_in_cluster(|args| (stores(args, 5) > 1).then_some(Error::SYNTAX))
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with the BYRADIUS and FROMMEMBER arguments")
         .usage(
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \

@@ -14,7 +14,7 @@ mod serve;
 use crate::{
     ArgVec, Clients, Command, Feature, FeatureLevel, Flags, Keyspace, RestoreError, Slot, argv,
     command::{series, stream},
-    lookup, read_number, slot_of,
+    lookup, placement_slot, read_number, slot_of,
     snapshot::chunks::{Chunks, read_text},
     value::Encoding,
 };
@@ -376,9 +376,14 @@ impl Keyspace {
 
     /// Ends the waits for keys of these slots, which are ascending.
     pub(crate) fn displace_waiters(&mut self, slots: &[Slot], clients: &mut dyn Clients) {
-        let queues =
-            self.waiters.waiting.by_key.iter().filter(|(key, _)| slots.binary_search(&slot_of(key)).is_ok());
-        let displaced: BTreeSet<u64> = queues.flat_map(|(_, queue)| &queue.waiters).copied().collect();
+        let Waiting { waiters, by_key, .. } = &*self.waiters.waiting;
+        let mut displaced = BTreeSet::new();
+        for (key, queue) in by_key {
+            let slot = slot_of(key);
+            let leaves =
+                |number: &&u64| slots.binary_search(&placement_slot(waiters[*number].db, slot)).is_ok();
+            displaced.extend(queue.waiters.iter().filter(leaves).copied());
+        }
         for number in displaced {
             self.waiters.remove(number);
             clients.displaced(number);

@@ -4,7 +4,7 @@
 use super::entry::{Completion, InFlight};
 use super::eviction::Eviction;
 use super::{Proposer, TICK_LIMIT};
-use kvorum_cluster::{Configure, EntryBuilder, clock_offset};
+use kvorum_cluster::{Configure, EntryBuilder, Feature, FeatureLevel, clock_offset};
 use kvorum_keyspace::{argv, command::blocking};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -146,7 +146,7 @@ impl Proposer {
             && changed()
     }
 
-    /// The configuration that the log of the shard lacks: the first one, or one with other settings.
+    /// The configuration that the log of the shard lacks: the first one, or one with other settings or more databases.
     fn missing_configuration(&self) -> Option<Configure> {
         if self.replica.wrong().is_some() || !self.leads() {
             return None;
@@ -161,10 +161,15 @@ impl Proposer {
         }
         let last = self.replica.with(|machine| machine.configured().cloned())?;
         let (version, settings) = (topology.version, topology.settings_in_shards());
-        if last.settings == settings {
+        let databases = topology.databases.max(last.databases);
+        if databases > last.databases && !self.replica.level().supports(Feature::PinnedDatabases) {
+            // A tick raises the level first.
+            return None;
+        }
+        if last.settings == settings && last.databases == databases {
             self.settled.store(version, Ordering::Relaxed);
             return None;
         }
-        (version > last.version).then_some(Configure { version, settings, ..last })
+        (version > last.version).then_some(Configure { version, databases, settings, ..last })
     }
 }
