@@ -98,7 +98,7 @@ pub struct Command {
     /// Whether the arguments are the commands of a [`transaction`].
     pub transaction: bool,
     /// The part of [`refusal_in_cluster`](Self::refusal_in_cluster) for database 0.
-    refused_in_cluster: Option<fn(Args<'_>) -> Option<Error>>,
+    pub refused_in_cluster: Option<fn(Args<'_>) -> Option<Error>>,
     /// The feature level that brought it. A shard of a lower level does not know it, and neither do its scripts.
     pub level: u16,
     /// Rows of the subcommands.

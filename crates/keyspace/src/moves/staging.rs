@@ -154,10 +154,11 @@ impl Staging {
             live.scripts.absorb_evaluated(&self.keyspace.scripts);
         }
         live.clear_slots(slots, "moved-in");
-        // Absorbing leaves garbage in every database.
-        live.touch(live.databases() - 1);
         live.checksum.take(&self.keyspace.checksum().to_le_bytes());
-        live.databases.iter_mut().zip(self.keyspace.databases).for_each(|(own, staged)| own.absorb(staged));
+        for (db, staged) in (0..).zip(self.keyspace.databases).take(self.keyspace.touched) {
+            live.touch(db);
+            live.databases[usize::from(db)].absorb(staged);
+        }
         live.adopt_captures(&mut self.keyspace.captures);
     }
 
