@@ -338,9 +338,6 @@ async fn damage_and_a_shape_that_cannot_hold_the_data_are_refused_before_anythin
     [place, folder].iter().for_each(|from| refuses(from, "", "no complete backup found"));
 
     let plain = Cluster::start(Shape::standalone(1, "quorum-fsync")).await?;
-    plain.connect(1, 0).await?.pipeline(&[words("SELECT 3"), words("SET a 1")]).await?;
-    succeed(&mut backup(&plain, 1, place))?;
-    refuses(place, "--shards 3", "keys in database 3");
     assert!(refusal(&mut backup(&plain, 1, &file)).contains("Not a directory"));
     Ok(())
 }

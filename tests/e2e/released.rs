@@ -80,6 +80,20 @@ impl Released {
             .parse()?)
     }
 
+    fn endpoint_port(&self) -> Result<u16> {
+        Ok(self.base_port(1)? + 100)
+    }
+
+    /// Leaves one server without data, which has an endpoint.
+    fn replace_servers(&self) -> Result<()> {
+        let ports = format!("base-port = {}\nendpoint-port = {}", self.base_port(1)?, self.endpoint_port()?);
+        for number in self.numbers() {
+            fs::remove_dir_all(self.path(&format!("server-{number}")))?;
+        }
+        fs::create_dir(self.path("server-1"))?;
+        Ok(fs::write(self.path("server-1/kvorum.toml"), ports + "\nsentinel-port = 0\n")?)
+    }
+
     /// Runs a command that must succeed, and returns its output.
     fn run(&self, arguments: &[&str]) -> Result<String> {
         let (code, said) = kvorum(self.root.path(), arguments)?;
@@ -121,7 +135,10 @@ impl Released {
 
     /// Compares all expected replies, and returns their number.
     fn check(&self) -> Result<usize> {
-        let mut client = self.client()?;
+        self.check_with(self.client()?)
+    }
+
+    fn check_with(&self, mut client: Client) -> Result<usize> {
         for (db, command, expected) in &self.expected {
             let reply = client.call(*db, command);
             let reply = reply.with_context(|| fs::read_to_string(self.path("log")).unwrap_or_default())?;
@@ -258,17 +275,31 @@ fn backups_and_log_archives_are_restored_at_the_newest_level() -> Result<()> {
     ];
     for (archive, cluster, source) in clusters {
         let mut released = Released::unpack(archive, cluster)?;
-        let config = format!("base-port = {}\nsentinel-port = 0\n", released.base_port(1)?);
-        for number in released.numbers() {
-            fs::remove_dir_all(released.path(&format!("server-{number}")))?;
-        }
-        fs::create_dir(released.path("server-1"))?;
-        fs::write(released.path("server-1/kvorum.toml"), config)?;
+        released.replace_servers()?;
         let restore = format!("restore --config server-1/kvorum.toml --from {source}");
         released.run(&Vec::from_iter(restore.split(' ')))?;
         released.start(&[1])?;
         ensure!(released.check().context(cluster)? > 0);
         assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
+        let selected = Plain::open(("127.0.0.1", released.endpoint_port()?))?.call(&["SELECT", "1"])?;
+        ensure!(matches!(selected, Reply::Error(_)) != cluster.starts_with("standalone"), "{selected:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_databases_of_a_standalone_backup_are_restored_into_shards() -> Result<()> {
+    for (archive, source) in [("0021cce", "backup"), ("9df63f1", "archive --at latest")] {
+        let mut released = Released::unpack(archive, "standalone-killed")?;
+        released.replace_servers()?;
+        let restore = format!("restore --config server-1/kvorum.toml --shards 3 --from {source}");
+        let restore = Vec::from_iter(restore.split(' '));
+        released.refuses(&[&restore[..], &["--level", "3"]].concat(), "only database 0 below level 4")?;
+        released.run(&restore)?;
+        released.start(&[1])?;
+        let port = released.endpoint_port()?;
+        released.expected.retain(|(db, ..)| *db > 0);
+        ensure!(released.check_with(Client { seeds: vec![port], ..released.client()? })? > 300);
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Restores of unusual states, the choice between clusters, and the setting `restore-from`.
 
+pub(super) mod pinned;
+
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};

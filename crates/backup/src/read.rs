@@ -5,7 +5,7 @@ use crate::restore::rules::CrossSlotRules;
 use crate::store::Store;
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::{Loading, ShardMachine, SlotSet};
-use kvorum_keyspace::{Purpose, SLOTS, Slot, StoredKey, Tally};
+use kvorum_keyspace::{Purpose, SLOTS, StoredKey, Tally, placement_slot};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -23,18 +23,40 @@ pub struct Backup<'a> {
 /// The result of reading all data of a backup.
 #[derive(Clone, Debug)]
 pub struct VerifyReport {
-    /// The accounted bytes of each slot.
+    /// The accounted bytes of each slot. A database above 0 counts as part of its home slot.
     pub(crate) slots: Vec<Tally>,
     /// The highest feature level of the cluster and its shards.
     pub(crate) level: u16,
-    /// The highest database that has a key.
-    pub(crate) last_database: u16,
+    /// The number of databases. The shards differ in it while pinned databases are being enabled.
+    pub(crate) database_count: u16,
+    /// The databases that have keys.
+    pub(crate) databases: BTreeMap<u16, DatabaseSize>,
     /// Each shard without its keys, as snapshot content.
     pub(crate) bare_shards: Vec<Vec<u8>>,
     pub(crate) cross_slot_rules: CrossSlotRules,
 }
 
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct DatabaseSize {
+    keys: u64,
+    pub(crate) tally: Tally,
+}
+
 impl VerifyReport {
+    /// A line with the number of keys in each database; empty if only database 0 has any.
+    pub fn describe_databases(&self) -> String {
+        if self.last_database() == 0 {
+            return String::new();
+        }
+        let counts = self.databases.iter().map(|(db, size)| format!("{} in database {db}", size.keys));
+        format!("Keys: {}.\n", Vec::from_iter(counts).join(", "))
+    }
+
+    /// The highest database that has a key.
+    pub(crate) fn last_database(&self) -> u16 {
+        self.databases.last_key_value().map_or(0, |(db, _)| *db)
+    }
+
     /// The accounted bytes of these slots at a feature level.
     pub(crate) fn bytes_in(&self, slots: &SlotSet, level: u16) -> u64 {
         slots.iter().map(|slot| self.slots[slot.index()].bytes_at(level)).sum()
@@ -81,7 +103,8 @@ impl<'a> Backup<'a> {
         let mut report = VerifyReport {
             slots: vec![Tally::default(); SLOTS.into()],
             level: self.manifest.level,
-            last_database: 0,
+            database_count: 1,
+            databases: BTreeMap::new(),
             bare_shards: Vec::new(),
             cross_slot_rules: CrossSlotRules::default(),
         };
@@ -89,12 +112,9 @@ impl<'a> Backup<'a> {
             let mut keys = 0;
             let mut tables = BTreeMap::<_, Tally>::new();
             let mut count = |key: &StoredKey<'_>| {
-                if file.slots.contains(key.slot) {
-                    tables
-                        .entry((key.db, key.slot.index()))
-                        .or_default()
-                        .change(Tally::default(), key.tally());
-                    report.last_database = report.last_database.max(key.db);
+                if file.slots.contains(placement_slot(key.db, key.slot)) {
+                    tables.entry((key.db, key.slot)).or_default().change(Tally::default(), key.tally());
+                    report.databases.entry(key.db).or_default().keys += 1;
                     report.cross_slot_rules.add(key);
                     keys += 1;
                 }
@@ -104,22 +124,21 @@ impl<'a> Backup<'a> {
             let is_it =
                 keys == file.keys && bare.applied() == Some(file.index) && bare.configured().is_some();
             ensure!(is_it, "{} does not match the manifest", self.store.location(&self.name_of(file)));
-            for ((_, slot), table) in tables {
-                report.slots[slot].change(Tally::default(), table.with_slot());
+            for ((db, slot), table) in tables {
+                report.slots[placement_slot(db, slot).index()].change(Tally::default(), table.with_slot());
+                report.databases.entry(db).or_default().tally.change(Tally::default(), table.with_slot());
             }
             report.level = report.level.max(bare.level());
+            report.database_count = report.database_count.max(bare.keyspace().databases());
             report.bare_shards.push(bare.snapshot().dump());
         }
         Ok(report)
     }
 
-    /// Reads a shard with the keys that `keeps` selects.
-    pub(crate) fn load(
-        &self,
-        file: &ShardFile,
-        keeps: &mut dyn FnMut(u16, Slot, Tally) -> bool,
-    ) -> Result<ShardMachine> {
-        self.load_for(file, Purpose::Select(keeps))
+    /// Reads a shard with the keys of these slots, and with the databases that are pinned to them.
+    pub(crate) fn load(&self, file: &ShardFile, slots: &SlotSet) -> Result<ShardMachine> {
+        let slots = file.slots.within(slots);
+        self.load_for(file, Purpose::Select(&mut |db, slot, _| slots.contains(placement_slot(db, slot))))
     }
 
     pub(crate) fn load_for(&self, file: &ShardFile, purpose: Purpose<'_>) -> Result<ShardMachine> {

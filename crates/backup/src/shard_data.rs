@@ -19,7 +19,7 @@ pub struct ShardData {
 }
 
 impl Backup<'_> {
-    /// Reads the keys of the configuration's slots, whichever shards had them at the time of the backup.
+    /// Reads the keys of the configuration's slots and their pinned databases, whichever shards had them at the time of the backup.
     ///
     /// # Errors
     /// When a file is corrupt, or the backup is of an unrelated cluster.
@@ -30,7 +30,7 @@ impl Backup<'_> {
         files.sort_by_key(|file| file.shard != configuration.shard.0);
         let mut machine = ShardMachine::new().succeeded_by(configuration.clone());
         for (position, file) in files.iter().enumerate() {
-            let mut source = self.load(file, &mut |_, slot, _| slots.contains(slot))?;
+            let mut source = self.load(file, slots)?;
             let fits = |old: &Configure| {
                 old.hash_seed == configuration.hash_seed && old.databases <= configuration.databases
             };

@@ -2,7 +2,7 @@
 
 use crate::{Backup, ShardFile};
 use anyhow::anyhow;
-use kvorum_keyspace::{Purpose, StoredKey};
+use kvorum_keyspace::{Purpose, StoredKey, placement_slot};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -32,7 +32,7 @@ impl Backup<'_> {
         let mut keys = 0;
         let mut failure = None;
         let mut visit_owned = |key: &StoredKey<'_>| {
-            if !file.slots.contains(key.slot) {
+            if !file.slots.contains(placement_slot(key.db, key.slot)) {
                 return Ok(());
             }
             keys += 1;

@@ -160,6 +160,10 @@ fn commands(mut flushes: Vec<Flush>) -> Vec<Vec<Flush>> {
 
 fn may_be_one_command(flushes: &[Flush]) -> bool {
     let first = flushes[0];
+    // Only one shard has such a database, so another shard's flush follows a migration.
+    if matches!(first.scope, FlushScope::Database(1..)) {
+        return false;
+    }
     let mut groups = BTreeSet::new();
     flushes.iter().all(|flush| {
         flush.scope == first.scope && flush.at_ms - first.at_ms <= SAME_FLUSH_MS && groups.insert(flush.group)

@@ -10,6 +10,7 @@ use kvorum_cluster::{
     ClusterSetting, Create, DEFAULT_REPLICAS, Durability, Feature, FeatureLevel, IMPORT_MODE, Layout,
     MetaCommand, MetaMachine, Mode, NewServer, Replica, ServerId, Shard, ShardId, SplitMix64, Topology,
 };
+use kvorum_keyspace::DATABASES;
 use kvorum_node::CreateCluster;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -44,6 +45,11 @@ pub(super) fn topology(
     // The servers apply the others when the level is raised.
     let configured = shape.settings.clone().into_iter();
     settings.extend(configured.filter(|(name, value)| ClusterSetting::level_for(name, value) <= level));
+    let databases = match mode {
+        _ if mode == old.mode => report.database_count,
+        Mode::Cluster if level.supports(Feature::PinnedDatabases) => DATABASES,
+        _ => usual.databases,
+    };
     let inputs = (
         old,
         &shape.servers,
@@ -60,7 +66,7 @@ pub(super) fn topology(
         cluster_id: hex(32, || random.draw()),
         mode,
         durability,
-        databases: if mode == old.mode { first.databases } else { usual.databases },
+        databases,
         shards: usual.shards,
         replicas: replicas.min(servers),
         hash_seed: first.hash_seed,

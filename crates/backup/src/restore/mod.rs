@@ -2,7 +2,7 @@
 //!
 //! The cluster has new IDs, and the old hash seed, settings and users. With the same number of shards it keeps
 //! their IDs and slots. Otherwise the slots are spread evenly, and each shard gets the functions and loaded scripts
-//! of the shards whose slots it takes, and the latest of their clocks.
+//! of the shards whose slots it takes, and the latest of their clocks. A database above 0 goes whole to the owner of its home slot.
 //!
 //! Contract: [`Restoration::plan`] writes nothing, and makes all checks. One backup and one [`Shape`] give the same cluster on every machine, so
 //! each server can restore its own directory. Any other shape gives another cluster id. One new and one old shard are in memory at a time.
@@ -12,13 +12,13 @@ pub(crate) mod rules;
 
 use crate::manifest::{Manifest, ShardFile};
 use crate::read::{Backup, VerifyReport};
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
-    Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, MAX_MEMORY_POLICY, Mode, ServerId,
+    Configure, Durability, FEATURE_LEVEL, Feature, Location, MAX_MEMORY, MAX_MEMORY_POLICY, Mode, ServerId,
     SettingValues, Shard, ShardMachine, Topology,
 };
-use kvorum_keyspace::Policy;
+use kvorum_keyspace::{DATABASES, Policy};
 use kvorum_node::{NewDirectory, NodeConfig};
 use kvorum_raft::Environment;
 use kvorum_raft::disk::{Disk, StdDisk};
@@ -193,14 +193,19 @@ impl<'a> Restoration<'a> {
     }
 
     fn check_databases(&self, report: &VerifyReport) -> Result<()> {
-        ensure!(
-            report.last_database < self.topology.databases,
-            "the backup has keys in database {}, but {} mode has {}; restore with --mode standalone",
-            report.last_database,
-            self.topology.mode,
-            if self.topology.databases == 1 { "only database 0" } else { "fewer databases" }
-        );
-        Ok(())
+        let last = report.last_database();
+        if last < self.topology.databases {
+            return Ok(());
+        }
+        let level = Feature::PinnedDatabases.level();
+        let limit = match self.over_limit {
+            _ if last >= DATABASES => format!("{} mode has fewer databases", self.topology.mode),
+            Some(why) => format!("cluster mode has only database 0 below level {level}, at which {why}"),
+            None => format!("cluster mode has only database 0 below level {level}; omit --level"),
+        };
+        bail!(
+            "the backup has keys in database {last}, but {limit}. Alternatively, restore with --mode standalone"
+        )
     }
 
     /// Cluster mode treats a rule between slots like one whose destination was deleted, so no key has to change.
@@ -211,7 +216,7 @@ impl<'a> Restoration<'a> {
         if becomes_cluster && !rules.is_empty() {
             ensure!(
                 overrides.drop_rules,
-                "cluster mode has no compaction rules between slots; rename these time series to share a hash \
+                "cluster mode has no compaction rules between slots of database 0; rename these time series to share a hash \
                  tag, keep --mode standalone, or use --drop-rules:{rules}"
             );
             self.warnings.push(format!("These compaction rules are dropped:{rules}"));
@@ -229,6 +234,14 @@ impl<'a> Restoration<'a> {
             .filter(|_| has_old_limit)
             .map(|old| report.bytes_in(&old.slots, self.topology.level));
         let most = old.fold(limit, u64::max);
+        for (db, size) in report.databases.range(1..).filter(|_| self.topology.has_pinned_databases()) {
+            let bytes = size.tally.bytes_at(self.topology.level);
+            ensure!(
+                limit == 0 || bytes <= most,
+                "database {db} has {bytes} bytes of data and lives on one shard, but maxmemory is {limit}; \
+                 increase maxmemory"
+            );
+        }
         for shard in &self.topology.shards {
             let bytes = report.bytes_in(&shard.slots, self.topology.level);
             ensure!(
@@ -326,10 +339,7 @@ impl<'a> Restoration<'a> {
             shards.clone().flat_map(|shard| files.iter().filter(move |file| self.inherits(shard, file)));
         let _progress = self.backup.store.reads.show("Restoring", sources.map(|file| file.bytes).sum());
         for shard in shards {
-            let data = self.build(shard, |source| {
-                let slots = files[source].slots.within(&shard.slots);
-                self.backup.load(&files[source], &mut |_, slot, _| slots.contains(slot))
-            })?;
+            let data = self.build(shard, |source| self.backup.load(&files[source], &shard.slots))?;
             for (server, directory) in &directories {
                 runtime.block_on(directory.add_replica(topology, shard, *server, &data))?;
             }

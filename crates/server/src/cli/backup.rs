@@ -80,7 +80,7 @@ pub(crate) struct OverrideArgs {
     /// Give every shard the function libraries of this shard of the backup, and drop all others
     #[arg(long, value_name = "SHARD")]
     functions_from: Option<u16>,
-    /// In cluster mode, drop the compaction rules between time series in different slots
+    /// In cluster mode, drop the compaction rules between time series in different slots of database 0
     #[arg(long)]
     drop_rules: bool,
     /// Restore data that exceeds maxmemory or server-memory; keys may then be evicted or writes rejected
@@ -210,6 +210,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
     }
     let backup = selected.backup();
     let report = backup.verify()?;
+    print(&report.describe_databases())?;
     print("All files and values are intact.\n")?;
     let Some(first) = configs.first() else { return Ok(()) };
     let restoration = Restoration::plan(&backup, &report, &args.shape(first, &servers)?, &servers)
