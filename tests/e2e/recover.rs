@@ -12,6 +12,8 @@ use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Shape, os::binary};
 use serde_json::Value;
 
+use super::restore::pinned;
+
 fn cluster_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(binary::kvorum());
     command.arg("cluster").args(arguments);
@@ -68,7 +70,8 @@ async fn is_whole(cluster: &mut Cluster, servers: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_from_one_directory_of_three() -> Result<()> {
-    let mut cluster = Cluster::start(Shape::default()).await?;
+    let mut cluster = Cluster::start(Shape { leader_ports: true, ..Shape::default() }).await?;
+    pinned::connect(&cluster, 1, 3).await?.call(&["MSET", "a", "1", "b", "1"]).await?;
     let ledger = fill(&mut cluster, "recover").await?;
     cluster.client().call(&["SET", "expires", "v", "EX", "1000"]).await.expect_ok();
     cluster.caught_up().await?;
@@ -86,6 +89,7 @@ async fn a_new_cluster_from_one_directory_of_three() -> Result<()> {
     };
     let said = ask(&dirs[..1])?;
     ensure!(said.contains("Shard 0 may be missing") && said.contains("Nothing was changed"), "{said}");
+    ensure!(said.contains("its slots of database 0, and databases 3,7,11,14,15."), "{said}");
     let said = ask(&dirs)?;
     ensure!(said.contains("resume the existing cluster without data loss"), "{said}");
 
@@ -94,6 +98,7 @@ async fn a_new_cluster_from_one_directory_of_three() -> Result<()> {
     cluster.spawn(1)?;
     cluster.ready().await?;
     audit(&cluster, &[1], &ledger).await;
+    assert_eq!(pinned::connect(&cluster, 1, 3).await?.call(&["EXISTS", "a", "b"]).await?.integer(), Some(2));
     let ttl = cluster.client().call(&["TTL", "expires"]).await.expect_ok().integer();
     ensure!(ttl.is_some_and(|ttl| (900..=1000).contains(&ttl)), "{ttl:?}");
     ensure!(cluster.status_of(1)?["cluster_id"] != old_id, "the new cluster has the old one's id");

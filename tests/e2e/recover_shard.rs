@@ -4,6 +4,8 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, Shape, os::binary};
 
+use super::restore::pinned;
+
 /// Runs a subcommand of `kvorum cluster`. Returns whether it succeeded, and all its output.
 fn ask(cluster: &Cluster, arguments: &str) -> Result<(bool, String)> {
     let server = cluster.peer_addr(*cluster.running().first().context("no server runs")?);
@@ -92,7 +94,12 @@ async fn from_a_backup_with_another_slot_map_when_no_replica_survives() -> Resul
     for key in [&stays, &leaves, &arrives] {
         increment(&cluster, key).await;
     }
+    // Databases 1 and 3 are on shards 1 and 0, whatever the slots of their keys.
+    for db in [1, 3] {
+        pinned::connect(&cluster, 1, db).await?.call(&["MSET", "a", "1", "b", "1"]).await?;
+    }
     back_up(&cluster)?;
+    expect(&mut cluster, "move-slots --slots 1638 --to 1", true, &[]).await?;
     cluster.migrate_key(&leaves, 0).await?;
     cluster.migrate_key(&arrives, 1).await?;
     for key in [&stays, &leaves, &arrives] {
@@ -110,7 +117,12 @@ async fn from_a_backup_with_another_slot_map_when_no_replica_survives() -> Resul
     expect(&mut cluster, "recover-shard --shard 1", false, &["no usable replica", "trust-log"]).await?;
     let (recovered, said) =
         ask(&cluster, "recover-shard --shard 1 --from backups --confirm-stopped 2 --accept-data-loss")?;
-    ensure!(recovered && said.contains("with 3 keys") && said.contains("Lost: all writes"), "{said}");
+    ensure!(recovered && said.contains("with 7 keys") && said.contains("Lost: all writes"), "{said}");
+    ensure!(said.contains("and databases 1,3,4,5,8,12)"), "{said}");
+    for db in [1, 3] {
+        let mut client = pinned::connect(&cluster, 1, db).await?;
+        assert_eq!(client.call(&["EXISTS", "a", "b"]).await?.integer(), Some(2), "database {db}");
+    }
     let mut endpoint = cluster.connect_endpoint(1).await?;
     for (key, expected) in [(&stays, 2), (&arrives, 2), (&leaves, 3)] {
         assert_eq!(endpoint.call(&["INCR", key]).await?.integer(), Some(expected), "{key}");

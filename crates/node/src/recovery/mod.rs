@@ -10,6 +10,7 @@
 //!
 //! A server that was stopped meanwhile is held back by its [fence](crate::local::recovery_fence).
 
+mod databases;
 pub(crate) mod fenced;
 pub(crate) mod founder;
 mod migrations;
@@ -17,6 +18,7 @@ mod plan;
 mod protocol;
 pub(crate) mod upload;
 
+pub(crate) use databases::pinned_to;
 pub(crate) use protocol::RecoveryCall;
 pub use protocol::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
 

@@ -112,6 +112,7 @@ pub(super) fn choose(
     let found = RecoveredShard {
         id: shard.id,
         slots: shard.slots.to_string(),
+        databases: None,
         from,
         reached,
         clock_ms: machine.wall_ms(),

@@ -17,11 +17,12 @@ use crate::data_dir::running::LastNotes;
 use crate::local::config::NodeConfig;
 use crate::local::set_aside::ASIDE;
 use crate::meta::group::MetaImage;
+use crate::recovery::pinned_to;
 use futures::future::BoxFuture;
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
     Address, Configure, Durability, Layout, MetaError, MetaMachine, Mode, NewServer, REPLICAS_PER_SERVER,
-    ServerId, Settlement, ShardId, ShardMachine, Successor, Topology, TopologyError, settle,
+    ServerId, Settlement, ShardId, ShardMachine, SlotSet, Successor, Topology, TopologyError, settle,
 };
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::wal::GroupId;
@@ -117,6 +118,8 @@ pub struct RecoveredShard {
     pub id: ShardId,
     /// The shard's slots, as text.
     pub slots: String,
+    /// The databases that are pinned to them, as text.
+    pub databases: Option<String>,
     /// The directory whose copy is used; `None` when there is no copy, so that the shard starts empty.
     pub from: Option<PathBuf>,
     /// The last entry of that copy.
@@ -173,6 +176,8 @@ pub fn recover<'a>(
         }
         // The new server will hold all of them, too.
         let (mut shards, mut claims, mut machines) = (Vec::new(), BTreeMap::new(), Vec::new());
+        // The topology may be older than a shard that has got the pinned databases.
+        let mut databases = topology.databases;
         for shard in &topology.shards {
             let mut chosen = copies::choose(&old, &topology, shard, cuts);
             if chosen.0.from.is_none() {
@@ -182,26 +187,31 @@ pub fn recover<'a>(
             let (found, machine) = chosen;
             shards.push(found);
             claims.insert(shard.id, machine.claim());
+            databases = databases.max(machine.keyspace().databases());
             machines.extend(target.map(|_| machine));
         }
         let Settlement { topology, incomplete } = settle(&topology, &claims);
+        let topology = Topology::new(Layout { databases, ..topology.layout().clone() })
+            .expect("only the number of databases differs");
+        let pinned_to = |slots: &SlotSet| pinned_to(topology.mode, databases, slots);
         for (found, shard) in shards.iter_mut().zip(&topology.shards) {
             found.slots = shard.slots.to_string();
+            found.databases = pinned_to(&shard.slots);
             if let Some(slots) = incomplete.get(&shard.id) {
                 (found.is_complete, found.loses_writes) = (false, true);
-                found.remarks.insert(
-                    0,
-                    format!(
-                        "keys of slots {slots} are missing: the copy ends before their migration finished"
-                    ),
-                );
+                let also =
+                    pinned_to(slots).map(|databases| format!(" and of {databases}")).unwrap_or_default();
+                found
+                    .remarks
+                    .insert(0, format!("keys of slots {slots}{also} are missing: the copy ends before their migration finished"));
             }
         }
         let mut new = None;
         if let Some(config) = target {
             for ((found, shard), machine) in shards.iter_mut().zip(&topology.shards).zip(&mut machines) {
                 machine.keep_slots(&shard.slots);
-                found.keys = machine.keyspace().totals_of(shard.slots.iter()).keys as u64;
+                let keyspace = machine.keyspace();
+                found.keys = (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum();
             }
             let new = new.insert(NewCluster::begin(config, &topology, &machines).await?);
             for (shard, machine) in topology.shards.iter().zip(machines) {

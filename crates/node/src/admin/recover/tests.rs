@@ -168,6 +168,23 @@ async fn each_shard_is_taken_from_the_copy_that_reaches_farthest() {
 }
 
 #[tokio::test]
+async fn a_shard_that_is_newer_than_the_topology_keeps_the_pinned_databases() {
+    let (one, two, new) =
+        (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let with =
+        |databases| Topology::new(Layout { databases, ..topology("old", 7).layout().clone() }).unwrap();
+    leave(one.path(), &with(16), 1, [Some(&[1]), None, None]).await;
+    leave(two.path(), &with(1), 2, [None, Some(&[1]), None]).await;
+    let mut config = NodeConfig::new(new.path().join("data"), "10.0.0.9", 7100);
+    config.wal.reserve_bytes = 0;
+    // Of equally recent topologies, the last is used.
+    let made = recover(&[one.path().to_owned(), two.path().to_owned()], &[], Some(&config)).await.unwrap();
+    assert_eq!(made.shards[2].databases.as_deref(), Some("databases 2,6,9,10,13"));
+    let (_, new) = OldDirectory::open(&Environment::real(), &config.dir).unwrap().topology().unwrap();
+    assert!(new.has_pinned_databases());
+}
+
+#[tokio::test]
 async fn the_new_cluster_has_the_data_and_none_of_the_old_ids() {
     let (one, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let old = topology("old", 7);

@@ -135,6 +135,9 @@ fn report(found: &Recovery, now_ms: u64) -> String {
         for remark in &shard.remarks {
             let _ = writeln!(text, "  {remark}");
         }
+        if let Some(databases) = shard.databases.as_ref().filter(|_| !shard.is_complete) {
+            let _ = writeln!(text, "  This affects its slots of database 0, and {databases}.");
+        }
     }
     if !absent.is_empty() {
         let servers = absent.iter().map(|(server, address)| format!("server {server} ({address})"));
@@ -227,6 +230,7 @@ mod tests {
         RecoveredShard {
             id: ShardId(id),
             slots: "0-5460".to_owned(),
+            databases: Some(format!("databases {},9", id + 1)),
             from: Some("/old/1".into()),
             reached: None,
             clock_ms: 1_000_000,
@@ -264,8 +268,10 @@ shard  slots   keys  last entry (UTC)         age        term.index  newest copy
 2      0-5460  0     -                        -          -           -
 
 Shard 0 may be missing acknowledged writes: server 2 and server 3 may have had newer data.
+  This affects its slots of database 0, and databases 1,9.
 Shard 1 is complete: a majority of its replicas was found.
 Shard 2 is LOST: no replica was found. It would start empty.
+  This affects its slots of database 0, and databases 3,9.
 
 No data directory was given for server 2 ([::1]:7200) and server 3 (c:7300).
 "

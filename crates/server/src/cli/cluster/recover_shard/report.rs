@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_backup::utc;
-use kvorum_cluster::{RecoverySource, ShardId};
+use kvorum_cluster::{RecoverySource, ShardId, SlotSet};
 use kvorum_node::{RecoveryPlan, ShardPlan, Survivor};
 
 /// What a backup has of a shard.
@@ -21,7 +21,8 @@ pub(super) fn plan(plan: &RecoveryPlan, backups: &BTreeMap<ShardId, FromBackup>)
         let id = shard.decision.shard;
         lines.push(format!(
             "Shard {id} (slots {}) restarts on server {}.",
-            shard.configuration.slots, shard.decision.server
+            with_databases(shard, &shard.configuration.slots),
+            shard.decision.server
         ));
         lines.extend(details(shard, backups.get(&id)).iter().map(|line| format!("  {line}")));
     }
@@ -42,10 +43,12 @@ pub(super) fn plan(plan: &RecoveryPlan, backups: &BTreeMap<ShardId, FromBackup>)
 
 fn details(shard: &ShardPlan, backup: Option<&FromBackup>) -> Vec<String> {
     let uses_replica = shard.decision.source == RecoverySource::Replica;
+    let has_databases = shard.pinned_to(&shard.configuration.slots).is_some();
+    let these = if has_databases { "these slots and databases" } else { "these slots" };
     let mut lines = Vec::new();
     if let Some(FromBackup { time, keys, sources }) = backup {
-        lines.push(format!("Source: the backup, with {keys} keys of these slots."));
-        lines.push(format!("Lost: all writes to these slots after {time}."));
+        lines.push(format!("Source: the backup, with {keys} keys of {these}."));
+        lines.push(format!("Lost: all writes to {these} after {time}."));
         if let [first, _, ..] = sources[..] {
             lines.push(format!(
                 "The keys come from shards {} of the backup, the functions only from shard {first}.",
@@ -57,6 +60,7 @@ fn details(shard: &ShardPlan, backup: Option<&FromBackup>) -> Vec<String> {
         lines.push("May be lost: acknowledged writes after that time.".to_owned());
         let arriving = shard.configuration.slots.without(&survivor.slots.clone().unwrap_or_default());
         if !arriving.is_empty() {
+            let arriving = with_databases(shard, &arriving);
             lines.push(format!(
                 "May be lost: any key of slots {arriving}, whose migration this replica has not finished."
             ));
@@ -71,6 +75,10 @@ fn details(shard: &ShardPlan, backup: Option<&FromBackup>) -> Vec<String> {
         lines.push(format!("Not usable: the replica on server {server}: {reason}."));
     }
     lines
+}
+
+fn with_databases(shard: &ShardPlan, slots: &SlotSet) -> String {
+    shard.pinned_to(slots).map_or_else(|| slots.to_string(), |databases| format!("{slots} and {databases}"))
 }
 
 fn replica(Survivor { server, keys, clock_ms, .. }: &Survivor) -> String {
