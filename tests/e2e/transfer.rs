@@ -54,6 +54,21 @@ fn standalone_mode_takes_databases_and_any_command() -> Result<()> {
 }
 
 #[test]
+fn pinned_databases_are_imported_and_exported() -> Result<()> {
+    run("pinned.files")
+}
+
+#[test]
+fn several_live_databases_go_into_a_sharded_cluster() -> Result<()> {
+    run("pinned.live")
+}
+
+#[test]
+fn an_export_follows_pinned_databases() -> Result<()> {
+    run("pinned.follow")
+}
+
+#[test]
 fn nothing_is_written_before_a_refusal() -> Result<()> {
     run("files.refusals")
 }

@@ -15,8 +15,8 @@ COUNTERS = 50
 class Writer:
     """Increments counters, and changes other keys, in bursts of 100 commands at most 100 times a second."""
 
-    def __init__(self, world: World, port: int, tag: str = "") -> None:
-        self.client, self.tag = connect(port), tag
+    def __init__(self, world: World, port: int, tag: str = "", db: int = 0) -> None:
+        self.client, self.tag = connect(port, db=db), tag
         self.increments = 0
         self.stopping = threading.Event()
         self.failure: Exception | None = None

@@ -238,6 +238,8 @@ pub(crate) enum TargetError {
          flags; repeat those flags to resume it, or give it up with kvorum import --abandon"
     )]
     OtherSelection,
+    #[error("the source has got data in database {0}, which it did not have when the import began")]
+    UnclaimedDatabase(u32),
     #[error("the unfinished import cannot resume, because the target's slots have migrated; {FLUSH_HINT}")]
     SlotsChanged,
     #[error("the target has an unfinished import from another source or --spool ({source_id}); {FLUSH_HINT}")]

@@ -59,7 +59,7 @@ def refusals(world: World) -> None:
     target, good = Kvorum(world, 1, shards=2), DATA / "redis-8.8/dump.rdb"
     world.importer(good, target, "--dry-run").finish("The source has", "Nothing was written")
     unsupported = DATA / "redis-8.8/unsupported.rdb"
-    names = ("module type vectorset: 1", "type array: 2", "XNACK", "database 3", '"elsewhere"')
+    names = ("module type vectorset: 1", "type array: 2", "XNACK")
     for flags in (["--dry-run"], []):
         world.importer(unsupported, target, *flags).finish(*names, code=1)
 
@@ -78,9 +78,9 @@ def refusals(world: World) -> None:
     world.importer(damaged, target).finish("RENAME with cross-slot keys", code=1)
     assert target.keys() == 0
 
-    world.importer(unsupported, target, "--skip-unsupported").finish("Imported 2 keys")
+    world.importer(unsupported, target, "--skip-unsupported").finish("Imported 3 keys")
     assert target.ask("XLEN", "idempotent") == 1
-    world.importer(good, target).finish("the target has 2 keys", code=1)
+    world.importer(good, target).finish("the target has 3 keys", code=1)
     world.importer(f"redis://{target.address}", target, "--flush").finish("is the target", code=1)
     world.importer(good, target, "--flush", "--dry-run").finish("Nothing was written")
     assert target.keys() == 2

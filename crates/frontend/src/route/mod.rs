@@ -4,7 +4,7 @@ pub(crate) mod addressing;
 
 use crate::route::addressing::Addressing;
 use kvorum_cluster::{ExpectedRole, Feature, FeatureLevel, Intent, Mode, ReplicaId, Route, View, route};
-use kvorum_keyspace::{Args, Command, Keyspace, Run, Settings, Sink, Slot, slot_of};
+use kvorum_keyspace::{Args, Command, Keyspace, Run, Settings, Sink, Slot, home_slot, slot_of};
 use smallvec::SmallVec;
 use std::sync::LazyLock;
 
@@ -78,6 +78,29 @@ pub(crate) fn decide(
         // Clients of a cluster send such commands to each node, and a replica of Redis accepts them.
         Route::ReadOnly if is_for_all_nodes(command) => Decision::Run(Destination::Forward),
         Route::ReadOnly => Decision::Refused(READ_ONLY.to_owned()),
+    }
+}
+
+/// Like [`decide`], for a database above 0. A data port has pinned databases only after KVORUM DATABASES.
+#[inline(never)]
+pub(crate) fn decide_in_database(
+    view: &View,
+    (me, db): (ReplicaId, u16),
+    command: &Command,
+    args: Args<'_>,
+    expected_role: ExpectedRole,
+    addressing: Addressing,
+) -> Decision {
+    let Some(home) = home_slot(db).filter(|_| view.topology.mode == Mode::Cluster) else {
+        return decide(view, me, command, args, expected_role, addressing);
+    };
+    match route(view, me, std::iter::once(home), Intent::Write, ExpectedRole::Any) {
+        Route::Local => match command.refusal_in_cluster(args, db, view.topology.databases) {
+            Some(error) => Decision::Refused(String::from_utf8_lossy(error.text()).into_owned()),
+            None => Decision::Run(Destination::Leader),
+        },
+        Route::Hold => Decision::Hold,
+        _ => Decision::Refused(to_leader(view, home, addressing)),
     }
 }
 

@@ -10,9 +10,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use kvorum_resp::client::ErrorCode;
 use parking_lot::{Condvar, Mutex};
 
-use super::Target;
 use super::batch::Request;
 use super::lease::WriteLease;
+use super::marker::Scope;
+use super::{Leader, Target};
 use crate::error::{Context, Error, Result};
 use crate::net::retry::{Retry, lacks_server_memory};
 
@@ -58,15 +59,16 @@ pub(super) struct Lane {
 impl Lane {
     pub(super) fn start(
         target: &Arc<Target>,
-        shard: usize,
+        scope: &Scope,
         lease: Option<WriteLease>,
         backlog: &Arc<Backlog>,
     ) -> Result<Lane> {
         let (requests, receiver) = channel();
         let shared = Arc::clone(backlog);
         let target = Arc::clone(target);
+        let leader = scope.leader(&target);
         let work = move || {
-            if let Err(error) = deliver(&target, shard, lease, &receiver, &shared) {
+            if let Err(error) = deliver(&target, leader, lease, &receiver, &shared) {
                 shared.change(|state| state.failure = Some(Arc::new(error)));
             }
         };
@@ -83,12 +85,11 @@ impl Lane {
 
 fn deliver(
     target: &Target,
-    shard: usize,
+    mut leader: Leader,
     mut lease: Option<WriteLease>,
     requests: &Receiver<Request>,
     backlog: &Backlog,
 ) -> Result<()> {
-    let mut leader = target.leader(shard);
     let (mut window, mut sent, mut retry) = (VecDeque::new(), 0, Retry::default());
     let window_len = if lease.is_some() { 1 } else { WINDOW };
     loop {

@@ -37,7 +37,7 @@ impl WriteLease {
     /// Waits until no write of an earlier export can arrive.
     pub(super) fn acquire(claim: &Claim, shard: usize, stream: usize) -> Result<WriteLease> {
         let lease = WriteLease {
-            marker: claim.markers[shard].clone(),
+            marker: claim.scopes[shard].marker.clone(),
             owner: claim.owner.clone(),
             field: format!("lease:{stream}"),
             holder: unique_id(),

@@ -1,4 +1,4 @@
-//! The state of an import, in one hash in each shard.
+//! The state of an import, in one hash in each shard, and in each pinned database that it may write.
 //!
 //! The marker names the source, the importer that owns the shard, and for each stream of the source the last batch and the position behind it.
 //! A script changes it together with the data. So a batch that is sent twice runs once, and a late batch of a killed importer does not run.
@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kvorum_keyspace::DATABASES;
+
 use super::{Leader, Target, import_mode};
 use crate::error::{Result, TargetError};
 use crate::net::connection::{Connection, integer};
@@ -14,6 +16,7 @@ use crate::net::slots::Slots;
 use crate::selection::Selection;
 
 pub(crate) const PREFIX: &str = "kvorum-import:{";
+const PINNED_MARKER: &str = "kvorum-import:{0}";
 const CLAIM: &str = include_str!("claim.lua");
 const RELEASE: &str = "\
 local owner = redis.call('HGET', KEYS[1], 'owner')
@@ -34,7 +37,39 @@ pub(crate) fn is_marker(key: &[u8]) -> bool {
 pub(crate) fn marker_name(slots: &Slots, shard: usize) -> Result<String> {
     // These tags reach every slot.
     let mut names = (0..1 << 20).map(|tag| format!("{PREFIX}{tag}}}"));
-    Ok(names.find(|name| slots.shard_of(name.as_bytes()) == shard).ok_or(TargetError::NoSlots(shard))?)
+    Ok(names.find(|name| slots.shard_of(0, name.as_bytes()) == shard).ok_or(TargetError::NoSlots(shard))?)
+}
+
+/// The keys that a script beside one marker can reach: a pinned database, or the rest of a shard.
+#[derive(Clone)]
+pub(super) struct Scope {
+    pub(super) shard: usize,
+    /// The database of the marker.
+    pub(super) db: u32,
+    pub(super) marker: String,
+}
+
+impl Scope {
+    /// The scope of each shard, in their order, and then those of the pinned databases.
+    fn all(target: &Target) -> Result<Vec<Scope>> {
+        let mut scopes = Vec::new();
+        for shard in 0..target.slots.shards() {
+            scopes.push(Scope { shard, db: 0, marker: marker_name(&target.slots, shard)? });
+        }
+        let pinned = (1..DATABASES.into()).filter(|_| target.has_pinned_databases()).filter_map(|db| {
+            Some(Scope { shard: target.slots.home_of(db)?, db, marker: PINNED_MARKER.to_owned() })
+        });
+        scopes.extend(pinned);
+        Ok(scopes)
+    }
+
+    pub(super) fn reaches(&self, target: &Target, db: u32) -> bool {
+        db == self.db || !target.has_pinned_databases()
+    }
+
+    pub(super) fn leader(&self, target: &Target) -> Leader {
+        target.leader(self.shard).in_database(self.db)
+    }
 }
 
 /// Whether a transfer into this server is unfinished. False also if the user may not read the marker.
@@ -56,9 +91,13 @@ pub(crate) fn remove_all(target: &Target) -> Result<String> {
         }
         names.extend(fields.element(1).text().split(' ').map(str::to_owned).chain([marker]));
     }
+    for scope in Scope::all(target)?.iter().filter(|scope| scope.db != 0) {
+        scope.leader(target).run(|connection| connection.call(&["DEL", &scope.marker]))?;
+    }
     // Tag 0 goes last. Every slot map has that marker, so a repetition finds the others.
     for name in names.iter().rev().filter(|name| is_marker(name.as_bytes())) {
-        leaders[target.slots.shard_of(name.as_bytes())].run(|connection| connection.call(&["DEL", name]))?;
+        leaders[target.slots.shard_of(0, name.as_bytes())]
+            .run(|connection| connection.call(&["DEL", name]))?;
     }
     Ok(source)
 }
@@ -89,11 +128,11 @@ pub(crate) struct Inspection {
     target: Arc<Target>,
     existing: Existing,
     selection: Selection,
-    shards: Vec<Found>,
+    scopes: Vec<Found>,
 }
 
 struct Found {
-    marker: String,
+    scope: Scope,
     /// Empty without a marker, like `source` and `failure`.
     owner: String,
     source: String,
@@ -106,22 +145,23 @@ struct Found {
 
 impl Inspection {
     pub(crate) fn of(target: &Arc<Target>, existing: Existing, selection: &Selection) -> Result<Inspection> {
-        let mut shards = Vec::new();
-        for (shard, mut leader) in target.leaders().into_iter().enumerate() {
-            let marker = marker_name(&target.slots, shard)?;
-            shards.push(leader.run(|connection| {
-                let fields = connection.call(&["HMGET", &marker, "owner", "source", "failure", "slots"])?;
+        let mut scopes = Vec::new();
+        let is_selected = |scope: &Scope| scope.db == 0 || selection.source_db(scope.db).is_some();
+        for scope in Scope::all(target)?.into_iter().filter(is_selected) {
+            scopes.push(scope.leader(target).run(|connection| {
+                let fields =
+                    connection.call(&["HMGET", &scope.marker, "owner", "source", "failure", "slots"])?;
                 let [owner, source, failure, slots] = [0, 1, 2, 3].map(|index| fields.element(index).text());
-                let keys = selection.count_on_target(connection)?;
-                Ok(Found { marker: marker.clone(), owner, source, failure, slots, keys })
+                let keys = selection.count_on_target(connection, |db| scope.reaches(target, db))?;
+                Ok(Found { scope: scope.clone(), owner, source, failure, slots, keys })
             })?);
         }
-        Ok(Inspection { target: Arc::clone(target), existing, selection: selection.clone(), shards })
+        Ok(Inspection { target: Arc::clone(target), existing, selection: selection.clone(), scopes })
     }
 
     /// The source of the import that this one would continue.
     pub(crate) fn unfinished(&self) -> Option<&str> {
-        let sources = self.shards.iter().map(|found| Selection::unqualified(&found.source));
+        let sources = self.scopes.iter().map(|found| Selection::unqualified(&found.source));
         sources.filter(|_| self.existing != Existing::Flush).find(|source| !source.is_empty())
     }
 
@@ -130,7 +170,7 @@ impl Inspection {
         if self.existing == Existing::Flush {
             return Ok(());
         }
-        for found in self.shards.iter().filter(|found| !found.owner.is_empty()) {
+        for found in self.scopes.iter().filter(|found| !found.owner.is_empty()) {
             if Selection::unqualified(&found.source) != source {
                 return Err(TargetError::OtherImport { source_id: found.source.clone() }.into());
             }
@@ -145,7 +185,7 @@ impl Inspection {
             }
         }
         let keys: u64 =
-            self.shards.iter().filter(|found| found.owner.is_empty()).map(|found| found.keys).sum();
+            self.scopes.iter().filter(|found| found.owner.is_empty()).map(|found| found.keys).sum();
         if keys > 0 && self.existing == Existing::Refuse {
             return Err(match self.selection.is_everything() {
                 true => TargetError::NotEmpty(keys).into(),
@@ -155,25 +195,43 @@ impl Inspection {
         Ok(())
     }
 
-    /// Takes over all shards, for a source with this number of streams. This is the first write.
-    pub(crate) fn claim(self, source: &str, streams: usize) -> Result<Arc<Claim>> {
+    /// Takes over all shards, for a source with this number of streams. This is the first write. Pinned databases
+    /// other than `databases` get no marker, because their clients could delete it.
+    pub(crate) fn claim(
+        mut self,
+        source: &str,
+        streams: usize,
+        databases: &BTreeSet<u32>,
+    ) -> Result<Arc<Claim>> {
         self.admit(source)?;
         self.target.check_slots()?;
         let source: &str = &self.selection.qualify(source);
         let (owner, streams) = (unique_id(), streams.to_string());
-        let flush = if self.existing == Existing::Flush { "flush" } else { "keep" };
-        let markers: Vec<_> = self.shards.iter().map(|found| found.marker.clone()).collect();
+        let flushes = self.existing == Existing::Flush;
+        self.scopes.retain(|Found { scope, owner, .. }| {
+            scope.db == 0 || databases.contains(&scope.db) || !owner.is_empty() && !flushes
+        });
+        let scopes: Vec<_> = self.scopes.iter().map(|found| found.scope.clone()).collect();
+        let of_shards = scopes.iter().filter(|scope| scope.db == 0);
+        let markers: Vec<_> = of_shards.map(|scope| scope.marker.as_str()).collect();
         let layout = ["slots", &self.target.slots.fingerprint().to_string(), "markers", &markers.join(" ")];
         let mut places = Vec::new();
-        for (found, mut leader) in self.shards.into_iter().zip(self.target.leaders()) {
-            let command = ["EVAL", CLAIM, "1", &found.marker, &owner, source, &found.owner, &streams, flush];
+        for Found { scope, owner: seen_owner, .. } in &self.scopes {
+            let (seen_owner, flush) = match (flushes, scope.db) {
+                (false, _) => (seen_owner.as_str(), "keep"),
+                (true, 0) => (seen_owner.as_str(), "flush"),
+                // It was flushed with its shard.
+                (true, _) => ("", "keep"),
+            };
+            let command = ["EVAL", CLAIM, "1", &scope.marker, &owner, source, seen_owner, &streams, flush];
+            let mut leader = scope.leader(&self.target);
             let reply = leader.run(|connection| connection.call(&[&command[..], &layout].concat()))?;
             let of_shard = reply.elements().iter().map(|place| {
                 Ok(Place { position: integer(place.element(0))?, db: integer(place.element(1))? })
             });
             places.push(of_shard.collect::<Result<_>>()?);
         }
-        Ok(Arc::new(Claim { target: self.target, owner, source: source.to_owned(), markers, places }))
+        Ok(Arc::new(Claim { target: self.target, owner, source: source.to_owned(), scopes, places }))
     }
 }
 
@@ -183,8 +241,9 @@ pub(crate) struct Claim {
     pub(crate) target: Arc<Target>,
     pub(super) owner: String,
     pub(super) source: String,
-    pub(super) markers: Vec<String>,
-    /// For each shard and stream, the place up to which earlier importers have come.
+    /// Those of the shards come first.
+    pub(super) scopes: Vec<Scope>,
+    /// For each scope and stream, the place up to which earlier importers have come.
     pub(super) places: Vec<Vec<Place>>,
 }
 
@@ -193,8 +252,8 @@ impl Claim {
     pub(crate) fn renew(&self) -> Result<Arc<Claim>> {
         let owner = unique_id();
         let streams = self.places[0].len().to_string();
-        for (marker, mut leader) in self.markers.iter().zip(self.target.leaders()) {
-            leader.run(|connection| {
+        for scope @ Scope { marker, .. } in &self.scopes {
+            scope.leader(&self.target).run(|connection| {
                 connection.call(&[
                     "EVAL",
                     CLAIM,
@@ -229,20 +288,21 @@ impl Claim {
 
     /// Ends the import and `import-mode`. The markers go last, so that an importer that is killed here can be started again.
     pub(crate) fn release(&self) -> Result<()> {
-        let mut leaders = self.target.leaders();
+        let mut leaders: Vec<_> = self.scopes.iter().map(|scope| scope.leader(&self.target)).collect();
         // A shard without the marker may have been flushed, and another importer still needs the mode.
-        for (shard, leader) in leaders.iter_mut().enumerate() {
-            self.as_owner(leader, shard, &["EXISTS"])?;
+        for (scope, leader) in leaders.iter_mut().enumerate() {
+            self.as_owner(leader, scope, &["EXISTS"])?;
         }
         import_mode::end(&self.target)?;
-        for (marker, leader) in self.markers.iter().zip(&mut leaders) {
+        // Only the markers of the shards tell an export that the import is unfinished.
+        for (Scope { marker, .. }, leader) in self.scopes.iter().zip(&mut leaders).rev() {
             leader.run(|connection| connection.call(&["EVAL", RELEASE, "1", marker, &self.owner]))?;
         }
         Ok(())
     }
 
-    fn as_owner(&self, leader: &mut Leader, shard: usize, command: &[&str]) -> Result<String> {
-        let script: [&str; 5] = ["EVAL", AS_OWNER, "1", &self.markers[shard], &self.owner];
+    fn as_owner(&self, leader: &mut Leader, scope: usize, command: &[&str]) -> Result<String> {
+        let script: [&str; 5] = ["EVAL", AS_OWNER, "1", &self.scopes[scope].marker, &self.owner];
         let words = [&script[..], command].concat();
         Ok(leader.run(|connection| connection.call(&words))?.text())
     }

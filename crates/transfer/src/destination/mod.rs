@@ -1,7 +1,8 @@
 //! The Kvorum cluster at the other end: its shards, their leaders, and the delivery of commands.
 //!
 //! A [`sink::Sink`] gathers the commands of one source into a [`batch`] for each shard, and a [`lane`] sends the batches to the shard's leader
-//! until they are acknowledged. The shard's [`marker`] makes sure that a batch runs once, however often it is sent.
+//! until they are acknowledged. The shard's [`marker`] makes sure that a batch runs once, however often it is sent. A pinned database has
+//! batches, a lane and a marker of its own, because no script can leave it.
 
 mod batch;
 pub(crate) mod import_mode;
@@ -18,6 +19,8 @@ pub(crate) mod slot_client;
 
 use std::sync::Arc;
 
+use kvorum_resp::client::ErrorCode;
+
 use crate::error::{Error, Result, ServerError, TargetError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::Connection;
@@ -33,6 +36,28 @@ pub(crate) struct Target {
     access: Access,
     seed: Address,
     pub(crate) slots: Slots,
+    pub(crate) pinned_databases: PinnedDatabases,
+}
+
+/// Whether a cluster has databases 1 to 15, each on one shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PinnedDatabases {
+    /// Also for Redis, and in standalone mode.
+    Absent,
+    /// The user may not run SELECT.
+    Denied,
+    Usable,
+}
+
+impl PinnedDatabases {
+    fn of(connection: &mut Connection) -> Result<PinnedDatabases> {
+        match connection.select(1) {
+            Ok(()) => Ok(PinnedDatabases::Usable),
+            Err(error) if error.code() == Some(ErrorCode::NoPerm) => Ok(PinnedDatabases::Denied),
+            Err(error) if error.is_permanent_rejection() => Ok(PinnedDatabases::Absent),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 impl Target {
@@ -57,12 +82,27 @@ impl Target {
         };
         if !slots.is_cluster {
             // Each later client can then find the leader, also when the first one has died.
-            let mut leader =
-                Leader { access: access.clone(), nodes: seeds.to_vec(), lookup: None, connection: None };
+            let mut leader = Leader {
+                access: access.clone(),
+                nodes: seeds.to_vec(),
+                lookup: None,
+                db: 0,
+                connection: None,
+            };
             leader.run(|_| Ok(()))?;
             slots.nodes = vec![leader.nodes];
         }
-        Ok(Arc::new(Target { access, seed: seeds[0].clone(), slots }))
+        let mut target =
+            Target { access, seed: seeds[0].clone(), slots, pinned_databases: PinnedDatabases::Absent };
+        if target.slots.pins_databases {
+            // The seed may be a base port without a replica, which has only database 0.
+            target.pinned_databases = target.leader(0).run(PinnedDatabases::of)?;
+        }
+        Ok(Arc::new(target))
+    }
+
+    pub(crate) fn has_pinned_databases(&self) -> bool {
+        self.pinned_databases == PinnedDatabases::Usable
     }
 
     /// A field of INFO server, from each replica that answers.
@@ -106,7 +146,7 @@ impl Target {
             slots: self.slots.fingerprint(),
             shard,
         });
-        Leader { access: self.access.clone(), nodes, lookup, connection: None }
+        Leader { access: self.access.clone(), nodes, lookup, db: 0, connection: None }
     }
 
     pub(crate) fn leaders(&self) -> Vec<Leader> {
@@ -120,6 +160,8 @@ pub(crate) struct Leader {
     /// The known replicas, in the order in which they are tried.
     nodes: Vec<Address>,
     lookup: Option<MasterLookup>,
+    /// The database in which each new connection starts.
+    db: u32,
     connection: Option<Connection>,
 }
 
@@ -139,6 +181,10 @@ impl MasterLookup {
 }
 
 impl Leader {
+    fn in_database(self, db: u32) -> Leader {
+        Leader { db, ..self }
+    }
+
     /// Runs `work` on the leader, again and again while it fails for a reason that passes.
     pub(crate) fn run<T>(&mut self, mut work: impl FnMut(&mut Connection) -> Result<T>) -> Result<T> {
         let mut retry = Retry::default();
@@ -168,7 +214,7 @@ impl Leader {
         let mut failure = ServerError::NoLeader(self.nodes[0].clone()).into();
         for _ in 0..=self.nodes.len() {
             match self.ask_first_node() {
-                Ok(Some(connection)) => return Ok(connection),
+                Ok(Some(mut connection)) => return connection.select(self.db).map(|()| connection),
                 Ok(None) => {}
                 Err(error) if error.is_transient() => {
                     failure = error;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use kvorum_keyspace::FEATURE_LEVEL;
+use kvorum_keyspace::{DATABASES, FEATURE_LEVEL};
 use redis_protocol::redis_keyslot;
 
-use super::Target;
 use super::model::ValueLimits;
 use super::modules::{self, ModuleRequirements, SkippedKeys};
 use super::series::{self, SeriesSupport};
+use super::{PinnedDatabases, Target};
 use crate::error::Result;
 use crate::format::number;
 use crate::format::value::{RdbVersion, Value, kinds};
@@ -58,6 +58,7 @@ pub(crate) struct Router {
     pub(crate) has_hidden_shards: bool,
     slots: Slots,
     databases: u32,
+    pinned_databases: PinnedDatabases,
     commands: HashMap<Vec<u8>, KeyRange>,
     selection: Selection,
     pub(crate) value_limits: ValueLimits,
@@ -81,6 +82,7 @@ impl Router {
         }
         let databases = match leader.run(|connection| connection.call(&["CONFIG", "GET", "databases"])) {
             Err(error) if !error.is_permanent_rejection() => return Err(error),
+            _ if target.has_pinned_databases() => DATABASES.into(),
             _ if slots.is_cluster => 1,
             reply => reply.and_then(|reply| integer(reply.element(1))).unwrap_or(USUAL_DATABASES),
         };
@@ -89,6 +91,7 @@ impl Router {
         Ok(Router {
             slots,
             databases,
+            pinned_databases: target.pinned_databases,
             commands,
             selection: Selection::default(),
             value_limits: ValueLimits::default(),
@@ -128,14 +131,18 @@ impl Router {
         0..self.databases
     }
 
+    pub(crate) fn has_pinned_databases(&self) -> bool {
+        self.pinned_databases == PinnedDatabases::Usable
+    }
+
     /// The positions of a command's keys; none if the target does not know the command.
     pub(crate) fn key_positions(&self, words: &[&[u8]]) -> Vec<usize> {
         let name: &[u8] = if words[0] == b"RESTORE-ASKING" { b"RESTORE" } else { words[0] };
         self.commands.get(name).map_or_else(Vec::new, |range| key_positions(words, *range))
     }
 
-    pub(crate) fn shard_of(&self, target_key: &[u8]) -> usize {
-        self.slots.shard_of(target_key)
+    pub(crate) fn shard_of(&self, target_db: u32, target_key: &[u8]) -> usize {
+        self.slots.shard_of(target_db, target_key)
     }
 
     pub(crate) fn shards(&self) -> usize {
@@ -179,10 +186,17 @@ impl Router {
     }
 
     fn lacks_database(&self, db: u32) -> Option<String> {
-        (db >= self.databases).then(|| match self.slots.is_cluster {
-            true => format!("data in database {db} (requires standalone mode, or a mapping with --db)"),
-            false => format!("data in database {db} (out of range on the target; map it with --db)"),
-        })
+        if db < self.databases {
+            return None;
+        }
+        let remedy = match self.pinned_databases {
+            _ if !self.slots.is_cluster => "out of range on the target; map it with --db",
+            _ if self.redis_version.is_some() => "requires standalone mode, or a mapping with --db",
+            _ if db >= DATABASES.into() => "out of range on the target; map it with --db",
+            PinnedDatabases::Denied => "requires the permission to run SELECT, or a mapping with --db",
+            _ => "requires `kvorum cluster enable-databases`, or a mapping with --db",
+        };
+        Some(format!("data in database {db} ({remedy})"))
     }
 
     /// `words` begins with the name in capitals. The database and the keys are those of the target.
@@ -202,6 +216,9 @@ impl Router {
         let mut databases = [db].into_iter().chain(other_databases(&words));
         if let Some(reason) = databases.find_map(|db| self.lacks_database(db)) {
             return Route::Unsupported(reason);
+        }
+        if self.slots.is_cluster && other_databases(&words).iter().any(|other| *other != db) {
+            return unsupported("between databases (requires standalone mode)");
         }
         let module_kind = modules::kind_of_command(name);
         if let Some(requirement) = module_kind.and_then(|kind| self.modules.unmet(kind)) {
@@ -234,14 +251,14 @@ impl Router {
             [] => return unsupported("commands (cannot be replayed)"),
             [key, ref others @ ..] => {
                 let is_apart = |other: &&[u8]| redis_keyslot(other) != redis_keyslot(key);
-                if self.slots.is_cluster && others.iter().any(is_apart) {
+                if self.slots.is_sharded(db) && others.iter().any(is_apart) {
                     let Some(commands) = by_key(&words) else {
                         return unsupported("with cross-slot keys (requires standalone mode)");
                     };
-                    let routed = commands.into_iter().map(|words| (self.slots.shard_of(words[1]), words));
+                    let routed = commands.into_iter().map(|words| (self.slots.shard_of(db, words[1]), words));
                     return Route::Shards(routed.collect());
                 }
-                self.slots.shard_of(key)
+                self.slots.shard_of(db, key)
             }
         };
         match shortened(words) {
@@ -404,7 +421,7 @@ pub(crate) mod tests {
             ("TS.MADD JSON.MSET", 1, -1, 3),
             ("DEL", 1, -1, 1),
             ("MSET", 1, -1, 2),
-            ("RENAME LMOVE SMOVE", 1, 2, 1),
+            ("RENAME LMOVE SMOVE COPY", 1, 2, 1),
             ("XGROUP MSETEX SWAPDB EVAL", 0, 0, 0),
         ];
         let commands = rows.into_iter().flat_map(|(names, first, last, step)| {
@@ -413,6 +430,7 @@ pub(crate) mod tests {
         Router {
             slots,
             databases: if is_cluster { 1 } else { 16 },
+            pinned_databases: PinnedDatabases::Absent,
             commands: commands.collect(),
             selection: Selection::default(),
             value_limits: ValueLimits::default(),
@@ -426,8 +444,12 @@ pub(crate) mod tests {
     }
 
     fn routed(is_cluster: bool, db: u32, command: &str) -> String {
+        routed_by(&router(is_cluster), db, command)
+    }
+
+    fn routed_by(router: &Router, db: u32, command: &str) -> String {
         let text = |words: Words<'_>| String::from_utf8(words.join(&b' ')).unwrap();
-        match router(is_cluster).route(db, command.split(' ').map(str::as_bytes).collect()) {
+        match router.route(db, command.split(' ').map(str::as_bytes).collect()) {
             Route::Shards(commands) => {
                 let commands = commands.into_iter().map(|(shard, words)| format!("{shard}: {}", text(words)));
                 commands.collect::<Vec<_>>().join("; ")
@@ -466,6 +488,23 @@ pub(crate) mod tests {
         assert!(routed(false, 0, "VADD a VALUES 1 1 e").contains("VADD commands"));
         assert!(routed(false, 0, "EVAL return 0").contains("cannot be replayed"));
         assert_eq!(routed(true, 5, "PING"), "Nowhere");
+    }
+
+    #[test]
+    fn a_pinned_database_takes_all_its_commands_on_one_shard() {
+        assert!(routed(true, 3, "SET a 1").contains("kvorum cluster enable-databases"));
+        let mut router = Router { databases: 16, pinned_databases: PinnedDatabases::Usable, ..router(true) };
+        router.slots.pins_databases = true;
+        for command in ["MSET a 1 b 2", "RENAME a b", "SET b 1", "COPY a b"] {
+            assert_eq!(routed_by(&router, 1, command), format!("1: {command}"));
+            assert_eq!(routed_by(&router, 3, command), format!("0: {command}"));
+        }
+        assert_eq!(routed_by(&router, 3, "COPY a b DB 3"), "0: COPY a b DB 3");
+        for (db, command) in [(0, "MOVE a 1"), (1, "MOVE a 0"), (1, "COPY a a DB 2"), (0, "SWAPDB 1 2")] {
+            assert!(routed_by(&router, db, command).contains("between databases"), "{command}");
+        }
+        assert!(routed_by(&router, 0, "RENAME a b").contains("cross-slot"));
+        assert!(routed_by(&router, 16, "SET a 1").contains("out of range"));
     }
 
     #[test]

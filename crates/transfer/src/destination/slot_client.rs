@@ -59,7 +59,7 @@ impl SlotClient {
             let mut unanswered = BTreeMap::<_, Vec<_>>::new();
             for (command, reply) in commands.iter().zip(&mut replies).filter(|(_, reply)| reply.is_none()) {
                 unanswered
-                    .entry(client.target.slots.shard_of(command.key))
+                    .entry(client.target.slots.shard_of(db, command.key))
                     .or_default()
                     .push((command, reply));
             }
@@ -80,7 +80,10 @@ impl SlotClient {
             let is_stable = self.retrying(|client| {
                 let visited = Arc::clone(&client.target);
                 for (shard, leader) in client.leaders.iter_mut().enumerate() {
-                    leader.attempt(|connection| work(connection, &visited.slots, shard))?;
+                    leader.attempt(|connection| {
+                        connection.select(0)?;
+                        work(connection, &visited.slots, shard)
+                    })?;
                 }
                 client.refresh(Some(client.leaders[0].nodes[0].clone()))?;
                 let slots = &client.target.slots;
@@ -118,7 +121,7 @@ impl SlotClient {
         let server = server.as_ref().unwrap_or(nodes[self.refreshes % nodes.len()]);
         let access = self.target.access.clone();
         let slots = Slots::read(&mut Connection::open(server, &access)?)?;
-        self.target = Arc::new(Target { access, seed: self.target.seed.clone(), slots });
+        self.target = Arc::new(Target { access, seed: self.target.seed.clone(), slots, ..*self.target });
         self.leaders = self.target.leaders();
         Ok(())
     }

@@ -2,6 +2,7 @@
 //!
 //! Each shard's leader sends a snapshot after SYNC. They are asked at the same time, but the snapshots are no consistent cut across shards.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufWriter, Seek, Write};
 use std::path::Path;
@@ -78,6 +79,13 @@ pub(super) fn export(location: &str, args: &Args) -> Result<()> {
                 "It has {values}, so loading it requires {module}; --skip-unsupported leaves them out."
             ));
         }
+    }
+    if cluster.slots.is_cluster && written.databases.last() > Some(&0) {
+        let databases: Vec<_> = written.databases.iter().map(u32::to_string).collect();
+        say(format_args!(
+            "It has keys in database {}, but Redis Cluster has only database 0; see --db.",
+            databases.join(", ")
+        ));
     }
     if args.file.rdb_version.is_none() && version > RdbVersion::Redis6 {
         say("For an older server or Valkey, see --rdb-version.");
@@ -173,6 +181,7 @@ struct Written {
     series: u64,
     module_values: ModuleCounts,
     skipped_keys: u64,
+    databases: BTreeSet<u32>,
 }
 
 impl Snapshots {
@@ -227,6 +236,7 @@ impl Snapshots {
             if let Some(Record::Key(entry)) = survey.version.convert(record)? {
                 written.series += u64::from(entry.value.is_series());
                 written.module_values.add(entry.value.module_kind());
+                written.databases.insert(entry.db);
                 writer.key(entry)?;
                 written.keys += 1;
             } else {

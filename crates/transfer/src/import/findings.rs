@@ -1,6 +1,6 @@
 //! The result of checking a source: its size, and the data that the target cannot take.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::footprint::Footprint;
@@ -22,6 +22,8 @@ pub(super) struct Findings {
     pub(super) keys: u64,
     pub(super) libraries: u64,
     pub(super) commands: u64,
+    /// The databases of the target that get keys.
+    pub(super) databases: BTreeSet<u32>,
     pub(super) footprint: Footprint,
     pub(super) permissions: PermissionCheck,
     pub(super) lost_rules: LostRules,
@@ -62,6 +64,7 @@ impl Findings {
         }
         let Some(entry) = replay::on_target(router, entry) else { return Ok(()) };
         self.keys += 1;
+        self.databases.insert(entry.db);
         let size = match model.measure(&entry)? {
             KeyVerdict::Accepted(size) => size,
             KeyVerdict::Unchecked(size) => {
@@ -80,7 +83,7 @@ impl Findings {
             }
         };
         if !entry.has_expired(router.value_limits.now_ms) {
-            self.footprint.add_key(router.shard_of(&entry.key), &entry, size);
+            self.footprint.add_key(router.shard_of(entry.db, &entry.key), &entry, size);
             self.has_series |= entry.value.is_series();
             self.module_values.add(entry.value.module_kind());
             self.permissions.require_key(router, &entry)?;

@@ -119,7 +119,8 @@ impl<'a> ExportCheck<'a> {
             self.findings.add(reason, libraries::name_of(&record));
         }
         let Record::Key(entry) = &record else { return Ok(()) };
-        let shard = self.router.shard_of(&self.router.selection().target_key(&entry.key));
+        // No Redis pins a database to a shard.
+        let shard = self.router.shard_of(0, &self.router.selection().target_key(&entry.key));
         if self.router.refuses_value(&entry.value).is_none() {
             self.findings.footprint.add(shard, redis::extra_bytes(entry)?);
         }

@@ -166,11 +166,9 @@ impl Replay {
             Route::Nowhere => return Ok(()),
             Route::Unsupported(reason) => return self.skip(reason, subject),
             Route::Function(words) => self.sink.function(&words)?,
-            Route::Flush(db, name) => {
-                (0..self.router.shards()).for_each(|shard| self.sink.command(shard, db, &[name]))
-            }
+            Route::Flush(db, name) => self.sink.flush(db, name),
             Route::Shards(commands) => {
-                commands.iter().for_each(|(shard, words)| self.sink.command(*shard, db, words))
+                commands.iter().try_for_each(|(shard, words)| self.sink.command(*shard, db, words))?;
             }
         }
         self.gauge.commands.add(1);

@@ -21,6 +21,8 @@ pub(crate) struct Connection {
     pub(crate) address: Address,
     pub(crate) client: BlockingClient,
     db: u32,
+    /// The cached result of [`Connection::pins_databases`].
+    pins_databases: Option<bool>,
     access: Access,
     /// The password with which it has last authenticated.
     password: Option<Secret>,
@@ -53,6 +55,7 @@ impl Connection {
             address: address.clone(),
             client: BlockingClient::new(client, runtime),
             db: 0,
+            pins_databases: None,
             access: access.clone(),
             password,
         })
@@ -93,10 +96,25 @@ impl Connection {
     pub(crate) fn select(&mut self, db: u32) -> Result<()> {
         self.renew_login()?;
         if db != self.db {
+            self.pins_databases()?;
             self.call(&["SELECT", &db.to_string()])?;
             self.db = db;
         }
         Ok(())
+    }
+
+    /// Whether this is a data port of Kvorum in cluster mode, whose databases above 0 live whole on one shard. Such a
+    /// port hides them from SELECT and INFO until this has been asked.
+    pub(crate) fn pins_databases(&mut self) -> Result<bool> {
+        if let Some(known) = self.pins_databases {
+            return Ok(known);
+        }
+        let info = Info::read(self, &["server"])?;
+        let is_hidden = info.text("redis_version").is_none();
+        let may_pin =
+            is_hidden || info.text("kvorum_version").is_some() && info.text("redis_mode") == Some("cluster");
+        let pins = may_pin && self.call_if_allowed(&["KVORUM", "DATABASES"])?.is_some();
+        Ok(*self.pins_databases.insert(pins))
     }
 
     /// The value of an INFO field, unless the server hides it.

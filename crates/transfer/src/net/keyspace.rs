@@ -34,6 +34,7 @@ fn count(connection: &mut Connection, of: fn(u64, u64) -> u64) -> Result<BTreeMa
         let keys = of(field("keys=")?, field("expires=").unwrap_or(0));
         Some((db.parse().ok()?, keys)).filter(|_| keys > 0)
     };
+    connection.pins_databases()?;
     Ok(connection.call(&["INFO", "keyspace"])?.text().lines().filter_map(size).collect())
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use kvorum_keyspace::Slot;
+use kvorum_keyspace::{Slot, home_slot};
 use kvorum_resp::client::{ErrorCode, Reply};
 use redis_protocol::redis_keyslot;
 
@@ -15,6 +15,8 @@ const SLOTS: usize = 16_384;
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     pub(crate) is_cluster: bool,
+    /// Whether a database above 0 belongs to the owner of its home slot, whatever the slots of its keys.
+    pub(crate) pins_databases: bool,
     /// The nodes of each shard, the master first. Shards are in the order of their lowest slots, so a failover does not change it.
     pub(crate) nodes: Vec<Vec<Address>>,
     /// The shard of each slot.
@@ -35,7 +37,8 @@ impl Slots {
             if connection.info("cluster", "kvorum_mode")?.as_deref() == Some("cluster") {
                 return Err(ServerError::ClusterEndpoint(asked).into());
             }
-            return Ok(Slots { is_cluster: false, nodes: vec![vec![asked]], owners: vec![0; SLOTS] });
+            let nodes = vec![vec![asked]];
+            return Ok(Slots { is_cluster: false, pins_databases: false, nodes, owners: vec![0; SLOTS] });
         }
         let mut ranges = Vec::new();
         for range in connection.call(&["CLUSTER", "SLOTS"])?.elements() {
@@ -43,12 +46,14 @@ impl Slots {
                 range.elements().iter().skip(2).map(|node| address(node, 0, &asked)).collect();
             ranges.push((integer(range.element(0))?..=integer(range.element(1))?, nodes?));
         }
-        Slots::of_ranges(ranges).on_server("CLUSTER SLOTS", &asked)
+        let slots = Slots::of_ranges(ranges).on_server("CLUSTER SLOTS", &asked)?;
+        Ok(Slots { pins_databases: connection.pins_databases()?, ..slots })
     }
 
     pub(crate) fn of_ranges(mut ranges: Vec<(RangeInclusive<u16>, Vec<Address>)>) -> Result<Slots> {
         ranges.sort_by_key(|(range, _)| *range.start());
-        let mut slots = Slots { is_cluster: true, nodes: Vec::new(), owners: Vec::new() };
+        let mut slots =
+            Slots { is_cluster: true, pins_databases: false, nodes: Vec::new(), owners: Vec::new() };
         for (range, nodes) in ranges {
             let follows = usize::from(*range.start()) == slots.owners.len();
             if !follows || range.is_empty() || nodes.is_empty() {
@@ -70,16 +75,31 @@ impl Slots {
         self.nodes.len()
     }
 
-    pub(crate) fn shard_of(&self, key: &[u8]) -> usize {
-        if self.shards() == 1 { 0 } else { self.owners[usize::from(redis_keyslot(key))].into() }
+    pub(crate) fn shard_of(&self, db: u32, key: &[u8]) -> usize {
+        if self.shards() == 1 {
+            return 0;
+        }
+        self.home_of(db).unwrap_or_else(|| self.owners[usize::from(redis_keyslot(key))].into())
     }
 
-    pub(crate) fn owner(&self, slot: Slot) -> usize {
-        self.owners[slot.index()].into()
+    /// The shard that has the keys of a slot in a database.
+    pub(crate) fn owner(&self, db: u32, slot: Slot) -> usize {
+        self.home_of(db).unwrap_or_else(|| self.owners[slot.index()].into())
+    }
+
+    /// The shard that has all keys of a pinned database.
+    pub(crate) fn home_of(&self, db: u32) -> Option<usize> {
+        let home = home_slot(u16::try_from(db).ok()?).filter(|_| self.pins_databases)?;
+        Some(self.owners[home.index()].into())
+    }
+
+    /// Whether a command or a compaction rule in this database must stay within one slot.
+    pub(crate) fn is_sharded(&self, db: u32) -> bool {
+        self.is_cluster && self.home_of(db).is_none()
     }
 
     pub(crate) fn owned_by(&self, shard: usize) -> impl Iterator<Item = Slot> {
-        (0..).map_while(Slot::new).filter(move |slot| self.owner(*slot) == shard)
+        (0..).map_while(Slot::new).filter(move |slot| self.owner(0, *slot) == shard)
     }
 
     /// A number that changes when a slot gets another shard.

@@ -194,10 +194,14 @@ impl Selection {
         name.rsplit_once(QUALIFIER).map_or(name, |(source_name, _)| source_name)
     }
 
-    /// Counts the keys of a target server that lie inside the selection. Leaves the connection in database 0.
-    pub(crate) fn count_on_target(&self, connection: &mut Connection) -> Result<u64> {
+    /// Counts the keys of a target server that lie inside the selection, in the databases that `counts` accepts.
+    pub(crate) fn count_on_target(
+        &self,
+        connection: &mut Connection,
+        counts: impl Fn(u32) -> bool,
+    ) -> Result<u64> {
         let mut sizes = keyspace::sizes(connection)?;
-        sizes.retain(|db, _| self.source_db(*db).is_some());
+        sizes.retain(|db, _| counts(*db) && self.source_db(*db).is_some());
         if self.has_whole_databases() {
             return Ok(sizes.values().sum());
         }
@@ -208,7 +212,6 @@ impl Selection {
                 count += keys.iter().filter(|key| self.to_source(db, key).is_some()).count() as u64;
             }
         }
-        connection.select(0)?;
         Ok(count)
     }
 

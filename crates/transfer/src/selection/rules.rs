@@ -1,4 +1,4 @@
-//! Finds the compaction rules that cannot work on the target, which needs both of their time series in one slot.
+//! Finds the compaction rules that cannot work on the target, which needs both of their time series in one slot of database 0.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,6 +20,7 @@ const BOTH_KEYS: u8 = 2;
 #[derive(Clone, Copy)]
 pub(crate) struct RuleFilter<'a> {
     pub(crate) selection: &'a Selection,
+    /// Whether the target's database 0 is sharded. Its other databases never are.
     pub(crate) has_slots: bool,
 }
 
@@ -27,9 +28,10 @@ impl RuleFilter<'_> {
     /// Why the rule between two keys of the source is lost, in the plural. `None` also if neither key is selected.
     pub(crate) fn refusal(self, db: u32, keys: [&[u8]; 2]) -> Option<&'static str> {
         let slot = |key| slot_of(&self.selection.target_key(key));
+        let has_slots = self.has_slots && self.selection.target_db(db) == Some(0);
         match keys.map(|key| self.selection.contains(db, key)) {
             [false, false] => None,
-            [true, true] => (self.has_slots && slot(keys[0]) != slot(keys[1])).then_some(CROSS_SLOT),
+            [true, true] => (has_slots && slot(keys[0]) != slot(keys[1])).then_some(CROSS_SLOT),
             _ => Some(NOT_SELECTED),
         }
     }

@@ -1,6 +1,6 @@
-//! The KVORUM container, for commands that only `kvorum proxy` sends, and its subcommand LINK.
+//! The KVORUM container, for commands that only `kvorum proxy`, import and export send, and its subcommand LINK.
 
-use super::{attach, clients, feed, for_proxy};
+use super::{attach, clients, databases, feed, for_proxy};
 use crate::command::session::{NO_AUTH, Transfer};
 use crate::command::{Answer, Call, Next, at_once, help, in_order, integer, serve};
 use kvorum_endpoint::LINK_VERSION;
@@ -14,6 +14,7 @@ static SUBCOMMANDS: &[Command] = &[
     attach::ATTACH,
     clients::FOR,
     clients::REPORT,
+    databases::DATABASES,
     feed::FEED,
     feed::PROPAGATION,
     for_proxy::CHECK,

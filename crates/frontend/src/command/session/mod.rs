@@ -56,6 +56,8 @@ pub(crate) struct Session {
     pub(super) run_context: RunContext,
     /// Its last SELECT has failed.
     pub(super) has_rejected_select: bool,
+    /// It has sent KVORUM DATABASES.
+    pub(super) sees_pinned_databases: bool,
     /// The shards that it has written over links, in ascending order.
     pub(crate) written_shards: Vec<ShardId>,
     pub(crate) replies: Replies,
@@ -164,6 +166,7 @@ impl Session {
             multi: None,
             checkpoint: None,
             has_rejected_select: false,
+            sees_pinned_databases: false,
             watches: Watches::default(),
             export: Default::default(),
             debugging: Debugging::default(),
@@ -513,6 +516,7 @@ impl Session {
         self.multi = None;
         self.forget_watched();
         self.has_rejected_select = false;
+        self.sees_pinned_databases = false;
         // An empty name is never refused.
         let _ = self.set_name(b"", port);
         let client = &self.client;

@@ -84,7 +84,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Role::DataPort(role) => {
                 let replica = self.replica.as_ref()?.id();
                 let expected = data_port::expected_role(role, options);
-                route::decide(self.view.as_ref()?, replica, command, args, expected, self.session.addressing)
+                let view = self.view.as_ref()?;
+                let addressing = self.session.addressing;
+                match options.db {
+                    0 => route::decide(view, replica, command, args, expected, addressing),
+                    db => route::decide_in_database(view, (replica, db), command, args, expected, addressing),
+                }
             }
             Role::Endpoint(_) => self.decide_at_endpoint(command, args),
             Role::Proxy(_) => Decision::Run(Destination::Forward),

@@ -267,7 +267,7 @@ impl<'a> BackupImport<'a> {
     }
 
     fn mapping(&mut self) -> Result<KeyMapping<'a>> {
-        let now_ms = target_time_ms(&mut self.client, b"")?;
+        let now_ms = target_time_ms(&mut self.client, 0, b"")?;
         let age_ms = now_ms.saturating_sub(self.backup.manifest.at_ms);
         Ok(KeyMapping {
             router: self.router,
@@ -345,8 +345,8 @@ fn replaces_libraries(args: &Args) -> bool {
 }
 
 /// The time on the shard of a key, in milliseconds since the Unix epoch.
-fn target_time_ms(client: &mut SlotClient, key: &[u8]) -> Result<u64> {
-    let time = &client.call_all(0, &[KeyedCommand { key, words: vec![b"TIME"] }])?[0];
+fn target_time_ms(client: &mut SlotClient, db: u32, key: &[u8]) -> Result<u64> {
+    let time = &client.call_all(db, &[KeyedCommand { key, words: vec![b"TIME"] }])?[0];
     let seconds: u64 = integer(time.element(0))?;
     let microseconds: u64 = integer(time.element(1))?;
     Ok(seconds.saturating_mul(1000).saturating_add(microseconds / 1000))

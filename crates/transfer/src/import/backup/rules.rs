@@ -1,4 +1,4 @@
-//! Tracks the compaction rules of time series, which are active only while two keys of one slot name each other.
+//! Tracks the compaction rules of time series, which are active only while two keys name each other. In a sharded database, they need one slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -63,7 +63,9 @@ impl CompactionRules {
         for rule in self.affected() {
             let unwritten =
                 [&rule.source, &rule.destination].into_iter().find(|name| !self.is_written(rule.db, name));
-            if client.target().slots.is_cluster && slot_of(&rule.source) != slot_of(&rule.destination) {
+            if client.target().slots.is_sharded(rule.db)
+                && slot_of(&rule.source) != slot_of(&rule.destination)
+            {
                 broken
                     .0
                     .push((rule.clone(), "the keys are in different slots; use a --prefix with a hash tag"));

@@ -114,8 +114,8 @@ impl<'a> Survey<'a> {
     /// The additional memory that each shard needs.
     pub(super) fn footprint(&self, slots: &Slots) -> Footprint {
         let mut shards = BTreeMap::<usize, Growth>::new();
-        for ((_, slot), growth) in &self.growth {
-            let sum = shards.entry(slots.owner(*slot)).or_default();
+        for ((db, slot), growth) in &self.growth {
+            let sum = shards.entry(slots.owner(*db, *slot)).or_default();
             let is_slot_in_use = growth.replaced_bytes > 0;
             sum.added.change(
                 Tally::default(),

@@ -77,7 +77,7 @@ impl<'a> KeyWriter<'a> {
         if db != self.batch.db || self.batch.keys >= self.batch_keys || self.batch.bytes >= STEP_BYTES {
             self.send_batch()?;
         }
-        let shard = self.client.target().slots.owner(key.slot);
+        let shard = self.client.target().slots.owner(db, key.slot);
         let mut ticket = self.batch.open.remove(&shard).unwrap_or_else(|| Ticket::new(key.slot));
         match short_string(key) {
             Some(value) => {
@@ -104,7 +104,7 @@ impl<'a> KeyWriter<'a> {
     }
 
     fn write_large(&mut self, db: u32, key: &StoredKey<'_>) -> Result<()> {
-        let now_ms = super::target_time_ms(self.client, key.name)?;
+        let now_ms = super::target_time_ms(self.client, db, key.name)?;
         if key.expires_at_ms().is_some_and(|at| at <= now_ms) {
             self.outcomes.expired += 1;
             return Ok(());

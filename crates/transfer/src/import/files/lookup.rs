@@ -71,7 +71,7 @@ impl KeyLookup<'_> {
                 Value::Text(text) => *text = Vec::new(),
                 Value::Unsupported(_) => {}
             }
-            let shard = self.router.shard_of(&entry.key);
+            let shard = self.router.shard_of(entry.db, &entry.key);
             let page = &mut pages[shard];
             if page.len() == PAGE_KEYS || page.first().is_some_and(|first| first.db != entry.db) {
                 look_up(shard, std::mem::take(page))?;

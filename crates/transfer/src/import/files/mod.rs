@@ -65,7 +65,10 @@ pub(super) fn import(args: &Args) -> Result<()> {
     // With --ignore-memory, eviction waits for the end if the servers have room, so that it spares the markers.
     let is_near_limit =
         merge == Merge::Exclusive && matches!(fit, Ok(Fit::Tight) | Err(CapacityError::Shard { .. }));
-    let claim = plan.inspection.claim(&source, 1)?;
+    if has_commands {
+        findings.databases.extend(router.databases());
+    }
+    let claim = plan.inspection.claim(&source, 1, &findings.databases)?;
 
     progress.enter(Phase::Copying);
     let copy = || -> Result<(Copied, Capacity)> {

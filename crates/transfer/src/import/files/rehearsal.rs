@@ -50,7 +50,8 @@ impl Rehearsal<'_> {
         match unit {
             Unit::Record(Record::Key(entry)) => {
                 let Some(entry) = on_target(self.router, entry) else { return Ok(()) };
-                let verdict = self.shards[self.router.shard_of(&entry.key)].insert(entry.db, &entry)?;
+                let verdict =
+                    self.shards[self.router.shard_of(entry.db, &entry.key)].insert(entry.db, &entry)?;
                 self.is_complete &= !matches!(verdict, KeyVerdict::Unchecked(_));
                 Ok(())
             }
@@ -94,6 +95,9 @@ impl Rehearsal<'_> {
                 commands.iter().try_for_each(|(shard, words)| self.run(*shard, db, words))
             }
             Route::Flush(db, name) => {
+                if self.router.has_pinned_databases() {
+                    self.permissions.require(self.router, 0, &[b"FLUSHDB"])?;
+                }
                 (0..self.shards.len()).try_for_each(|shard| self.run(shard, db, &[name]))
             }
             // As in the import, a library that is missing need not be deleted.

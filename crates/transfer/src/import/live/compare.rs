@@ -208,6 +208,7 @@ impl<'a> Comparison<'a> {
         }
         let markers = self.leaders.len() as u64;
         let mut expected = Sizes::from([(0, markers)]);
+        expected.extend(self.migration.pinned_databases.iter().map(|db| (*db, 1)));
         for connection in &mut self.masters {
             let sizes = match keyspace::lasting_sizes(connection) {
                 Err(error) if error.is_permanent_rejection() => return Ok(false),
@@ -344,16 +345,18 @@ impl<'a> Comparison<'a> {
         mut work: impl FnMut(&mut Connection, &[usize], &[Vec<u8>]) -> Result<()>,
     ) -> Result<()> {
         let selection = self.migration.router.selection();
+        let db = selection.target_db(db).unwrap_or(db);
         let mut by_shard = BTreeMap::<usize, (Vec<usize>, Vec<Vec<u8>>)>::new();
         for (index, key) in keys.iter().enumerate() {
             let name = selection.target_key(key);
-            let (indexes, names) = by_shard.entry(self.migration.target.slots.shard_of(&name)).or_default();
+            let (indexes, names) =
+                by_shard.entry(self.migration.target.slots.shard_of(db, &name)).or_default();
             indexes.push(index);
             names.push(name);
         }
         for (shard, (indexes, names)) in by_shard {
             self.leaders[shard].run(|connection| {
-                connection.select(selection.target_db(db).unwrap_or(db))?;
+                connection.select(db)?;
                 work(connection, &indexes, &names)
             })?;
         }
@@ -369,7 +372,7 @@ impl<'a> Comparison<'a> {
         while let Some(keys) = self.leaders[shard].run(|connection| scan.page(connection))? {
             let mut by_master = BTreeMap::<usize, Vec<Vec<u8>>>::new();
             for (_, key) in keys.iter().filter_map(|key| selection.to_source(target_db, key)) {
-                by_master.entry(migration.source.slots.shard_of(key)).or_default().push(key.to_vec());
+                by_master.entry(migration.source.slots.shard_of(db, key)).or_default().push(key.to_vec());
             }
             for (master, keys) in by_master {
                 let missing = missing_keys(&mut self.masters[master], db, keys)?;

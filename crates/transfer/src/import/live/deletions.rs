@@ -91,8 +91,9 @@ impl DeletionAudit {
         }
         state.lookups_left -= 1;
         let key = selection.target_key(key);
-        let deadline_ms = state.leaders[self.target.slots.shard_of(&key)].run(|connection| {
-            connection.select(selection.target_db(db).unwrap_or(db))?;
+        let db = selection.target_db(db).unwrap_or(db);
+        let deadline_ms = state.leaders[self.target.slots.shard_of(db, &key)].run(|connection| {
+            connection.select(db)?;
             self.deadline_ms(connection, &key, field)
         })?;
         if deadline_ms == -1 || deadline_ms > self.source.now_ms() + CLOCK_SLACK_MS {

@@ -23,6 +23,7 @@ mod spool;
 mod threads;
 mod touched;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -59,6 +60,8 @@ struct Migration {
     source: Arc<Source>,
     target: Arc<Target>,
     target_deadlines: Deadlines,
+    /// The pinned databases of the target that may get writes.
+    pinned_databases: BTreeSet<u32>,
     router: Arc<Router>,
     progress: Arc<Progress>,
     deletions: DeletionAudit,
@@ -117,6 +120,7 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
     let migration = Arc::new(Migration {
         target: Arc::clone(&plan.target),
         target_deadlines,
+        pinned_databases: pinned_databases(&source, &plan.router)?,
         router: Arc::clone(&plan.router),
         progress: Progress::start(source.masters(), Phase::Receiving),
         deletions: DeletionAudit::new(&source, &plan.target, &plan.router, target_deadlines),
@@ -172,7 +176,7 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
             spool.end_replay()?;
         }
     }
-    let claim = plan.inspection.claim(&name, migration.source.masters())?;
+    let claim = plan.inspection.claim(&name, migration.source.masters(), &migration.pinned_databases)?;
 
     migration.progress.enter(Phase::Copying);
     migration.follow(&feed, claim, args, requests).map_err(|error| Error::Unfinished(error.into()))?;
@@ -180,6 +184,15 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
         spool.discard();
     }
     Ok(())
+}
+
+fn pinned_databases(source: &Source, router: &Router) -> Result<BTreeSet<u32>> {
+    if !router.has_pinned_databases() {
+        return Ok(BTreeSet::new());
+    }
+    let has_databases = retrying(|| source.has_databases())?;
+    let is_written = |db: &u32| router.selection().source_db(*db).is_some_and(|db| db == 0 || has_databases);
+    Ok(router.databases().skip(1).filter(is_written).collect())
 }
 
 impl Migration {

@@ -312,7 +312,7 @@ impl Stream {
         let is_deletion = deletions.observe(*db, &words)?;
         Ok(match touched::touched(router, db, &words) {
             Touched::Keys(mut keys) => {
-                keys.retain(|(db, key)| selection.contains(*db, key) && self.owns(key));
+                keys.retain(|(db, key)| selection.contains(*db, key) && self.owns(*db, key));
                 for (db, key) in &keys {
                     changes.add(*db, key);
                 }
@@ -331,8 +331,8 @@ impl Stream {
     }
 
     /// False for an argument of an unknown command that cannot be a key of this master.
-    fn owns(&self, key: &[u8]) -> bool {
-        self.migration.source.slots.shard_of(key) == self.master
+    fn owns(&self, db: u32, key: &[u8]) -> bool {
+        self.migration.source.slots.shard_of(db, key) == self.master
     }
 
     fn check_slot_migration(&self, name: &[u8]) -> Result<()> {

@@ -264,7 +264,7 @@ impl Copier {
                 while let Some(page) = leader.run(|connection| scan.page(connection))? {
                     let selected = page.iter().filter_map(|key| selection.to_source(target_db, key));
                     let mut keys: Vec<_> = selected.map(|(_, key)| key.to_vec()).collect();
-                    keys.retain(|key| migration.source.slots.shard_of(key) == self.master);
+                    keys.retain(|key| migration.source.slots.shard_of(db, key) == self.master);
                     visit(self, db, keys)?;
                 }
             }

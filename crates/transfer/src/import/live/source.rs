@@ -104,6 +104,17 @@ impl Source {
         self.masters[master].nodes.lock()[0].clone()
     }
 
+    /// Whether it may have keys outside database 0.
+    pub(super) fn has_databases(&self) -> Result<bool> {
+        if !self.slots.is_cluster {
+            return Ok(true);
+        }
+        match self.connect(0)?.select(1) {
+            Err(error) if error.is_permanent_rejection() => Ok(false),
+            selected => selected.map(|()| true),
+        }
+    }
+
     /// The time on the source, in milliseconds since 1970.
     pub(super) fn now_ms(&self) -> i64 {
         local_time_ms().saturating_add(self.clock_skew_ms)
@@ -320,11 +331,18 @@ pub(super) fn database_sizes(connection: &mut Connection) -> Result<BTreeMap<u32
         match connection.select(db) {
             Err(error) if error.is_permanent_rejection() => {
                 sizes.retain(|_, keys| *keys > 0);
+                if connection.pins_databases()? {
+                    connection.select(0)?;
+                }
                 return Ok(sizes);
             }
             selected => selected?,
         }
-        sizes.insert(db, integer::<u64>(&connection.call(&["DBSIZE"])?)?);
+        match connection.call(&["DBSIZE"]) {
+            // The database is pinned to another shard.
+            Err(error) if db > 0 && error.code() == Some(ErrorCode::Moved) => {}
+            reply => _ = sizes.insert(db, integer::<u64>(&reply?)?),
+        }
     }
     Err(SourceError::TooManyDatabases(MAX_PROBED_DATABASES).into())
 }
