@@ -1,6 +1,7 @@
 //! What an endpoint knows about its cluster. Proxies receive it as JSON, so it must contain no secrets.
 
 use kvorum_cluster::{ADAPTIVE_HOLD, Address, Mode, ServerId, Shard, ShardId, SlotSet, View};
+use kvorum_keyspace::DATABASES;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -19,8 +20,11 @@ pub struct ClusterView {
     pub mode: Mode,
     /// The feature level of the cluster.
     pub level: u16,
-    /// The number of databases.
+    /// The number of databases, without the pinned ones: a proxy of version 0.3 would route those by key.
     pub databases: u16,
+    /// Whether databases 1 to 15 exist as [pinned](kvorum_keyspace::home_slot) ones.
+    #[serde(default)]
+    pub has_pinned_databases: bool,
     /// All shards.
     pub shards: Vec<ShardView>,
     /// The base port of each server.
@@ -73,7 +77,8 @@ impl ClusterView {
             version: topology.version,
             mode: topology.mode,
             level: topology.level,
-            databases: topology.databases,
+            databases: if topology.has_pinned_databases() { 1 } else { topology.databases },
+            has_pinned_databases: topology.has_pinned_databases(),
             shards: shards.collect(),
             servers: servers.collect(),
             adaptive_hold: topology.setting(ADAPTIVE_HOLD) == 1,
@@ -98,6 +103,11 @@ impl ClusterView {
             }
         }
         merged
+    }
+
+    /// The number of databases, with the pinned ones.
+    pub(crate) fn all_databases(&self) -> u16 {
+        if self.has_pinned_databases { DATABASES } else { self.databases }
     }
 
     pub(crate) fn shard(&self, id: ShardId) -> Option<&ShardView> {

@@ -127,7 +127,7 @@ fn consequence(name: &str, value: &str) -> Option<&'static str> {
         "daemonize" if flag(value) == Some(true) => "the server stays in the foreground",
         "logfile" if !value.is_empty() => "the log goes to standard error",
         "appendonly" | "appendfsync" | "save" => "persistence is controlled by `bootstrap-durability`",
-        "databases" if value != "16" => "standalone mode has 16 databases, and cluster mode has one",
+        "databases" if value != "16" => "the number of databases is fixed at 16",
         _ => return None,
     })
 }

@@ -1,11 +1,13 @@
 //! The slot rules of cluster mode, and which commands are signals.
+//!
+//! In a pinned database, the home slot stands for the slots of all keys.
 
 use super::job::JobKind;
 use super::{CROSS_SLOT, split};
 use crate::Routes;
 use kvorum_cluster::{Mode, ShardId};
 use kvorum_keyspace::command::routed;
-use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, slot_of};
+use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, other_database, slot_of};
 
 /// The slot of commands without keys.
 pub(super) const KEYLESS_SLOT: Slot = Slot::new(0).expect("0 is a slot");
@@ -35,36 +37,47 @@ impl KeySlots {
 }
 
 /// Whether a command gets [`CROSS_SLOT`] in cluster mode, whichever shards own its slots.
-pub fn crosses_slots(command: &Command, args: Args<'_>, in_multi: bool) -> bool {
-    !command.flags.has(Flags::PUBSUB)
+pub fn crosses_slots(command: &Command, db: u16, args: Args<'_>, in_multi: bool) -> bool {
+    db == 0
+        && !command.flags.has(Flags::PUBSUB)
         && KeySlots::of(command, args) == KeySlots::Several
         && (in_multi || split::Layout::of(command, args).is_none())
 }
 
 /// Checks a keyspace command that is to be queued in a transaction.
-pub fn check_queued(routes: &Routes, command: &Command, args: Args<'_>) -> Result<(), Error> {
+pub fn check_queued(routes: &Routes, command: &Command, db: u16, args: Args<'_>) -> Result<(), Error> {
     if routes.mode != Mode::Cluster {
         return Ok(());
     }
-    if crosses_slots(command, args, true) {
+    if crosses_slots(command, db, args, true) {
         return Err(CROSS_SLOT);
     }
-    check_cluster_mode(routes, command, args)?;
-    if needs_all_slots(command) && !has_one_owner(routes) { Err(routed::SPANS_SHARDS) } else { Ok(()) }
+    check_cluster_mode(routes, command, db, args)?;
+    if db != 0 && JobKind::of(command) == Some(JobKind::FlushAll) {
+        return Err(other_database("FLUSHALL in a transaction"));
+    }
+    if needs_all_slots(command, db) && !has_one_owner(routes) { Err(routed::SPANS_SHARDS) } else { Ok(()) }
 }
 
 /// Rejects what an endpoint does not run in cluster mode, apart from CROSSSLOT.
-pub(super) fn check_cluster_mode(routes: &Routes, command: &Command, args: Args<'_>) -> Result<(), Error> {
-    if command.name.starts_with("debug|") {
+pub(super) fn check_cluster_mode(
+    routes: &Routes,
+    command: &Command,
+    db: u16,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    // The digest covers all databases of one shard. The other subcommands stay in their database.
+    if command.name.starts_with("debug|") && (db == 0 || command.name == "debug|digest") {
         return Err(Error::new("ERR DEBUG is not allowed on the endpoint in cluster mode; use a data port"));
     }
-    command.refusal_in_cluster(args, 0, routes.databases).map_or(Ok(()), Err)
+    command.refusal_in_cluster(args, db, routes.databases).map_or(Ok(()), Err)
 }
 
 /// Whether a command in a transaction would have a partial result on one of several shards. Other shards find
 /// a script that only one has loaded.
-pub(super) fn needs_all_slots(command: &Command) -> bool {
-    routed::covers_all_keys(command) || JobKind::of(command).is_some_and(|kind| kind != JobKind::LoadScript)
+pub(super) fn needs_all_slots(command: &Command, db: u16) -> bool {
+    db == 0 && routed::covers_all_keys(command)
+        || JobKind::in_database(command, db).is_some_and(|kind| kind != JobKind::LoadScript)
 }
 
 /// The shard for a part. In standalone mode, parts have no slot.

@@ -15,7 +15,7 @@ use crate::stats::{PortStats, Tally, clock, count_error};
 use futures::FutureExt;
 use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_keyspace::{ArgVec, Command, Error, Flags, Run, Sink};
+use kvorum_keyspace::{ArgVec, Command, Error, Flags, Run, Sink, other_database};
 use kvorum_resp::{Protocol, RespSink};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +76,11 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         out.null_array();
         return DONE;
     };
+    if session.role.checks_slots() && watched.iter().any(|watched| watched.db != session.client.db()) {
+        let error = other_database("EXEC with keys watched in another database");
+        let reason = error.text().strip_prefix(b"ERR ").unwrap_or_default();
+        return Err(Error::owned([b"EXECABORT Transaction discarded because of: ", reason].concat()));
+    }
     let mut reply_bytes = 0;
     let mut transaction = Transaction::default();
     watched.iter().for_each(|watched| transaction.watch(watched));

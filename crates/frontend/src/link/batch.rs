@@ -17,14 +17,18 @@ use kvorum_cluster::Mode;
 use kvorum_endpoint::Outcome;
 use kvorum_endpoint::wire::{BatchRequest, Frame, Request, Status};
 use kvorum_keyspace::command::{routed, transaction};
-use kvorum_keyspace::{Command, Error, Sink};
+use kvorum_keyspace::{Command, DATABASES, Error, Keyspace, Sink};
 use kvorum_node::{Batch, Served, Shard, ShardSession, Waiter};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 const UNKNOWN_USER: Error = Error::new("NOPERM the user of this connection no longer exists");
 /// The interval between attempts to end a wait, for example while a script keeps the shard busy.
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a batch waits for the shard to get the pinned databases, and how often it looks.
+const ENABLING_TIMEOUT: Duration = Duration::from_secs(5);
+const ENABLING_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A batch and the link that it arrived on.
 pub(super) struct Job<'a> {
@@ -41,6 +45,12 @@ pub(super) async fn run(link: Arc<Link>, session: Weak<ShardSession>, frame: Fra
         return Status::NotRun;
     };
     let job = Job { link: &link, request: &request, shard: &link.shard, session };
+    if request.databases.iter().any(|db| (link.databases()..DATABASES).contains(db))
+        && link.mode == Mode::Cluster
+        && let Err(stop) = Box::pin(job.await_databases()).await
+    {
+        return stop.into();
+    }
     let ended = if request.is_call { Box::pin(call::run(&job)).await } else { job.run().await };
     ended.map_or_else(Status::from, Status::Done)
 }
@@ -100,6 +110,23 @@ impl<'a> Job<'a> {
         }
     }
 
+    /// Waits until the shard has the pinned databases, because an endpoint may learn of them before the shard's log
+    /// does. If it never gets them, validation rejects the batch.
+    async fn await_databases(&self) -> Result<(), Stop> {
+        let deadline = tokio::time::Instant::now() + ENABLING_TIMEOUT;
+        loop {
+            let databases = self.shard.with_keyspace(Keyspace::databases);
+            self.link.databases.store(databases, Ordering::Relaxed);
+            if databases > 1 || tokio::time::Instant::now() >= deadline {
+                return Ok(());
+            }
+            if self.session.strong_count() == 0 {
+                return Err(Stop::NotRun);
+            }
+            tokio::time::sleep(ENABLING_INTERVAL).await;
+        }
+    }
+
     pub(super) async fn origin(&self) -> Result<Origin<'a>, Stop> {
         let find = || Origin::new(self.link.port(), self.request, self.link.client.as_deref());
         if let Some(origin) = find() {
@@ -137,7 +164,7 @@ impl<'a> Job<'a> {
     fn check(&self, origin: &Origin<'_>) -> Result<Checked, Stop> {
         let session = self.session.upgrade();
         let slots = session.as_deref().filter(|_| self.link.mode == Mode::Cluster).map(ShardSession::slots);
-        Validator { origin, databases: self.link.databases, slots }.check().map_err(Stop::Refused)
+        Validator { origin, databases: self.link.databases(), slots }.check().map_err(Stop::Refused)
     }
 
     fn reject(&self, origin: &Origin<'_>, rejections: Vec<(&'static Command, Rejection)>) -> Outcome {

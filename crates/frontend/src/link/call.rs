@@ -26,7 +26,7 @@ pub(super) async fn run(job: &Job<'_>) -> Result<Outcome, Stop> {
     let mut rest = &job.request.packed[..];
     let args = unpack(&mut rest, request_limit(port)).map_err(Stop::Refused)?;
     let db = match job.request.databases[..] {
-        [db] if db >= job.link.databases => return Err(Stop::Refused(BAD_DATABASE)),
+        [db] if db >= job.link.databases() => return Err(Stop::Refused(BAD_DATABASE)),
         [db] if rest.is_empty() => db,
         _ => return Err(Stop::Refused(NOT_CALLABLE)),
     };

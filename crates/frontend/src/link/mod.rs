@@ -24,6 +24,7 @@ use kvorum_endpoint::LinkStream;
 use kvorum_node::{Node, Shard};
 pub(crate) use node::PEER_KEEPALIVE;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 /// What the handler of a link shares with its batches.
 struct Link {
@@ -31,7 +32,8 @@ struct Link {
     node: Node,
     shard: Shard,
     mode: Mode,
-    databases: u16,
+    /// The databases that the shard is known to have. In cluster mode, it may get more while the link is open.
+    databases: AtomicU16,
     /// The connection of a proxy; `None` for a server.
     client: Option<Arc<Client>>,
     feed: Arc<TrackingFeed>,
@@ -50,6 +52,10 @@ impl Drop for Link {
 impl Link {
     fn port(&self) -> &Port {
         self.open.port()
+    }
+
+    fn databases(&self) -> u16 {
+        self.databases.load(Ordering::Relaxed)
     }
 
     /// Whether the replica that the link started with is still behind the port.
@@ -73,7 +79,7 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
             node,
             shard,
             mode: context.mode(),
-            databases: context.databases(),
+            databases: context.databases().into(),
             open: Arc::clone(&open),
             client,
             feed: TrackingFeed::new(),

@@ -13,7 +13,9 @@ use kvorum_cluster::SlotSet;
 use kvorum_endpoint::{MAX_BATCH_BYTES, reply_len};
 use kvorum_keyspace::command::routed;
 use kvorum_keyspace::command::transaction::{self, Part};
-use kvorum_keyspace::{ArgVec, Args, Command, Error, Flags, Watched, argv, slot_of, unknown_command};
+use kvorum_keyspace::{
+    ArgVec, Args, Command, Error, Flags, Watched, argv, home_slot, slot_of, unknown_command,
+};
 use kvorum_node::Batch;
 
 const MALFORMED: Error = Error::new("ERR Protocol error: malformed command in a link batch");
@@ -87,7 +89,7 @@ impl Validator<'_> {
             {
                 return Err(NOT_ALONE);
             }
-            match verdict.and_then(|()| self.check_slots(command, &args)) {
+            match verdict.and_then(|()| self.check_slots(command, db, &args)) {
                 Err(Fault::Malformed(error)) => return Err(error),
                 Ok(()) if checked.batch.len() == index => {
                     checked.batch.push_packed(command, db, &start[..start.len() - rest.len()]);
@@ -109,24 +111,30 @@ impl Validator<'_> {
         }
         if let Some(top) = command::lookup(args[0]) {
             let command = data_command(top, args)?;
-            return Ok((command, self.check_command(top, command, args, Context::Request)));
+            return Ok((command, self.check_command(top, command, db, args, Context::Request)));
         }
         match kvorum_keyspace::lookup(args[0]) {
-            Some(row) if row.transaction => Ok((row, self.check_transaction(row, args))),
+            Some(row) if row.transaction => Ok((row, self.check_transaction(row, db, args))),
             Some(row) if row.flags.has(Flags::ROUTED) => {
-                Ok((row, self.check_nested(routed::inner(row, args).ok_or(MALFORMED)?, Context::Request)))
+                Ok((row, self.check_nested(db, routed::inner(row, args).ok_or(MALFORMED)?, Context::Request)))
             }
             _ => Err(unknown_command(args)),
         }
     }
 
-    fn check_transaction(&self, row: &Command, args: Args<'_>) -> Result<(), Fault> {
+    fn check_transaction(&self, row: &Command, db: u16, args: Args<'_>) -> Result<(), Fault> {
         let [_, watched, parts @ ..] = args else { return Err(BAD_TRANSACTION.into()) };
+        // In cluster mode, the shard may not own another database.
+        let is_elsewhere = |other: u16| other != db && self.slots.is_some();
         let mut watched = *watched;
         while !watched.is_empty() {
-            let key = Watched::unpack(&mut watched).map_err(|_| BAD_TRANSACTION)?.key;
+            let Watched { db: key_db, key, .. } =
+                Watched::unpack(&mut watched).map_err(|_| BAD_TRANSACTION)?;
+            if is_elsewhere(key_db) {
+                return Err(BAD_TRANSACTION.into());
+            }
             // Otherwise the outcome of EXEC would tell whether any key exists.
-            self.check_nested(&[b"watch", &key], Context::Queue)?;
+            self.check_nested(db, &[b"watch", &key], Context::Queue)?;
         }
         let limit = request_limit(self.origin.port);
         let mut writes = false;
@@ -137,13 +145,14 @@ impl Validator<'_> {
             }
             match transaction::part(part).map_err(|_| BAD_TRANSACTION)? {
                 Part::Data(_, db, _) if db >= self.databases => return Err(BAD_DATABASE.into()),
+                Part::Data(_, db, _) if is_elsewhere(db) => return Err(BAD_TRANSACTION.into()),
                 Part::Data(command, ..)
                     if command.flags.has(Flags::NO_MULTI) || command.flags.has(Flags::WATCHES) =>
                 {
                     return Err(NOT_INSIDE_MULTI.into());
                 }
                 Part::Data(command, _, args) => {
-                    self.check_nested(&args, Context::Queue)?;
+                    self.check_nested(db, &args, Context::Queue)?;
                     writes |= command.is_write();
                     grows |= command.is_write() && command.flags.has(Flags::DENYOOM);
                 }
@@ -152,7 +161,7 @@ impl Validator<'_> {
                 Part::Message(message, sharded) => {
                     let name: &[u8] = if sharded { b"spublish" } else { b"publish" };
                     let top = command::lookup(name).ok_or(BAD_TRANSACTION)?;
-                    self.check_command(top, top, &[name, message[0], message[1]], Context::Queue)?;
+                    self.check_command(top, top, db, &[name, message[0], message[1]], Context::Queue)?;
                 }
             }
         }
@@ -161,15 +170,16 @@ impl Validator<'_> {
         if fits_name { Ok(()) } else { Err(BAD_TRANSACTION.into()) }
     }
 
-    fn check_nested(&self, args: Args<'_>, context: Context) -> Result<(), Fault> {
+    fn check_nested(&self, db: u16, args: Args<'_>, context: Context) -> Result<(), Fault> {
         let top = command::lookup(args[0]).ok_or_else(|| unknown_command(args))?;
-        self.check_command(top, data_command(top, args)?, args, context)
+        self.check_command(top, data_command(top, args)?, db, args, context)
     }
 
     fn check_command(
         &self,
         top: &'static Command,
         command: &Command,
+        db: u16,
         args: Args<'_>,
         context: Context,
     ) -> Result<(), Fault> {
@@ -195,20 +205,22 @@ impl Validator<'_> {
                 })));
             }
         }
-        if let Some(error) = self.slots.and_then(|_| command.refusal_in_cluster(args, 0, self.databases)) {
+        if let Some(error) = self.slots.and_then(|_| command.refusal_in_cluster(args, db, self.databases)) {
             return Err(rejected(error));
         }
         check_offset(command, args, bulk_limit).map_err(rejected)
     }
 
-    fn check_slots(&self, command: &Command, args: Args<'_>) -> Result<(), Fault> {
+    fn check_slots(&self, command: &Command, db: u16, args: Args<'_>) -> Result<(), Fault> {
         let Some(owned) = self.slots else { return Ok(()) };
-        let mut first = None;
+        let mut first = home_slot(db);
         let mut is_cross_slot = false;
-        command.for_each_key(args, &mut |key| {
-            let slot = slot_of(key);
-            is_cross_slot |= *first.get_or_insert(slot) != slot;
-        });
+        if db == 0 {
+            command.for_each_key(args, &mut |key| {
+                let slot = slot_of(key);
+                is_cross_slot |= *first.get_or_insert(slot) != slot;
+            });
+        }
         match first {
             _ if is_cross_slot => Err(rejected(Error::new(route::CROSS_SLOT))),
             Some(slot) if !owned.contains(slot) => Err(rejected(Error::new(route::NOT_SERVED))),

@@ -336,8 +336,13 @@ impl PortContext<'_> {
         self.layout().map_or(Mode::Cluster, |(mode, _)| mode)
     }
 
-    /// Number of databases.
+    /// Number of databases. A data port hides the pinned ones, because a cluster client would route them by key.
     pub(crate) fn databases(&self) -> u16 {
+        if self.shown_mode() == Mode::Cluster { 1 } else { self.all_databases() }
+    }
+
+    /// Number of databases, with the pinned ones.
+    pub(crate) fn all_databases(&self) -> u16 {
         self.layout().map_or(1, |(_, databases)| databases)
     }
 

@@ -247,6 +247,7 @@ async fn observe(
     loop {
         let status = &connection.status;
         shared.layout.get_or_init(|| (status.mode, status.databases));
+        shared.record_features(status);
         let is_current = shared.servers.view().is_none_or(|view| status.version >= view.version);
         if !status.needs_login && is_current && shared.accounts.get(DEFAULT).is_none() {
             shared.open_account(DEFAULT, None, status)?;

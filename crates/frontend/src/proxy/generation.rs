@@ -79,6 +79,7 @@ impl Generation {
             contact: Mutex::new(Err(Failures::default())),
             refusals: Mutex::default(),
             layout: OnceLock::new(),
+            has_pinned_databases: Flag::default(),
             resends: Flag::default(),
             counters: Counters::default(),
             stopping: blueprint.stopping.clone(),

@@ -148,8 +148,10 @@ struct Shared {
     contact: Mutex<Result<Status, Failures>>,
     /// Why the proxy does not switch to the other clusters that answer in place of its own.
     refusals: Mutex<Vec<String>>,
-    /// The cluster's mode and number of databases.
+    /// The cluster's mode and number of databases, without the pinned ones.
     layout: OnceLock<(Mode, u16)>,
+    /// Whether a server has reported pinned databases, which a running cluster may get.
+    has_pinned_databases: Flag,
     /// Whether a server has reported a feature level that has feeds and resends messages.
     resends: Flag,
     counters: Counters,
@@ -178,7 +180,7 @@ impl Shared {
         status: &Status,
     ) -> Result<Arc<Account>, UpstreamError> {
         let access = status.access.as_ref().ok_or(UpstreamError::Stale)?;
-        self.record_level(status);
+        self.record_features(status);
         // The account's tasks need the members.
         self.servers.record(&access.view);
         let account = self.accounts.open(self, name, password, &access.user, status.version);
@@ -186,7 +188,10 @@ impl Shared {
         Ok(account)
     }
 
-    fn record_level(&self, status: &Status) {
+    fn record_features(&self, status: &Status) {
+        if status.has_pinned_databases {
+            self.has_pinned_databases.set(true);
+        }
         if status.level.supports(Feature::ResentMessages) && !self.resends.is_on() {
             self.resends.set(true);
             self.port.server.allowance.set(shares(&self.port.settings.start, true));
@@ -195,7 +200,7 @@ impl Shared {
 
     /// Applies the status of one of an account's connections.
     fn record(&self, account: &Account, status: &Status) {
-        self.record_level(status);
+        self.record_features(status);
         if let Some(access) = &status.access {
             self.servers.record(&access.view);
             self.accounts.record(&account.name, &access.user, status.version);

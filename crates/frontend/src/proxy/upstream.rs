@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use kvorum_cluster::{Feature, FeatureLevel, Mode};
 use kvorum_endpoint::Router;
-use kvorum_keyspace::{Args, Command, Error, Outcome};
+use kvorum_keyspace::{Args, Command, DATABASES, Error, Outcome};
 use kvorum_node::Publication;
 use kvorum_resp::client::Reply;
 use parking_lot::Mutex;
@@ -136,7 +136,8 @@ impl Routers for ClusterUpstream {
     }
 
     fn layout(&self) -> Option<(Mode, u16)> {
-        self.shared.layout.get().copied()
+        let (mode, databases) = *self.shared.layout.get()?;
+        Some((mode, if self.shared.has_pinned_databases.is_on() { DATABASES } else { databases }))
     }
 }
 
@@ -274,8 +275,10 @@ impl Shared {
                 retries.after(error).await?;
                 continue;
             }
+            // The status of an idle connection may be old, and without a claim the server hides the pinned databases.
             let has_claim = !matches!(purpose, Purpose::Notice)
-                && connection.status.level.supports(Feature::ProxyClients);
+                && (connection.status.level.supports(Feature::ProxyClients)
+                    || self.has_pinned_databases.is_on());
             let prefix = if has_claim { claim_prefix(client) } else { vec![b"KVORUM".into()] };
             connection.resp.queue(&Vec::from_iter(prefix.iter().chain(request)));
             match account.while_home_is(&address, connection.next_reply()).await {

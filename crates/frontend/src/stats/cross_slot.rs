@@ -5,15 +5,17 @@ use kvorum_keyspace::Command;
 use tracing::warn;
 
 impl PortStats {
-    /// Counts a rejection, and logs the 1st, 10th, 100th and so on of each command.
-    pub(crate) fn record_cross_slot(&self, command: &'static Command) {
+    /// Counts a rejection, and logs the 1st, 10th, 100th and so on of each command. `databases` is asked for
+    /// the number of databases only then.
+    pub(crate) fn record_cross_slot(&self, command: &'static Command, databases: impl FnOnce() -> u16) {
         let count = *self.cross_slot.lock().entry(command.name).and_modify(|count| *count += 1).or_insert(1);
         if 10_u64.pow(count.ilog10()) == count {
+            let condition = if databases() > 1 { "" } else { " after `kvorum cluster enable-databases`" };
             warn!(
                 command = command.name,
                 count,
-                "rejected a command with CROSSSLOT; give its keys the same hash tag, such as {{app}}, or use \
-                 standalone mode"
+                "rejected a command with CROSSSLOT; add a database number, such as /1, to the URL of the endpoint \
+                 or proxy{condition}, or give the keys the same hash tag, such as {{app}}"
             );
         }
     }

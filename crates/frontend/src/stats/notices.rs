@@ -3,6 +3,7 @@
 
 use super::clock;
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
@@ -11,6 +12,9 @@ const SHOWN_FOR: Duration = Duration::from_secs(600);
 
 /// A longer description of a client is cut.
 const MAX_BYTES: usize = 256;
+
+/// The most clients with a rejected SELECT that are remembered.
+const MAX_SELECTING: usize = 32;
 
 /// What is wrong with a client.
 #[derive(Clone, Copy, Debug)]
@@ -55,29 +59,61 @@ impl Notice {
 
 /// The time and the client of the last notice of each kind.
 #[derive(Debug, Default)]
-pub(crate) struct Notices([Mutex<Option<(Instant, String)>>; 2]);
+pub(crate) struct Notices {
+    last: [Mutex<Option<(Instant, String)>>; 2],
+    /// The distinct clients whose SELECT was rejected, oldest first. They never expire, because a connection selects
+    /// only once.
+    selecting: Mutex<VecDeque<String>>,
+}
 
 impl Notices {
-    /// Logs a notice, unless another one of its kind was just logged. Returns whether it did.
+    /// Logs a notice, unless another one of its kind was just logged. Returns whether it did, or has learned of
+    /// another client.
     pub(crate) fn record(&self, notice: Notice, client: &[u8]) -> bool {
-        let mut last = self.0[notice as usize].lock();
-        if last.as_ref().is_some_and(|(at, _)| clock::since(*at) < notice.interval()) {
-            return false;
-        }
         let client = client[..client.len().min(MAX_BYTES)].escape_ascii().to_string();
+        let is_new = matches!(notice, Notice::RejectedSelect) && self.add_selecting(&client);
+        let mut last = self.last[notice as usize].lock();
+        if last.as_ref().is_some_and(|(at, _)| clock::since(*at) < notice.interval()) {
+            return is_new;
+        }
         notice.log(&client);
         *last = Some((clock::now(), client));
         true
     }
 
+    /// Returns whether the list has grown. A full one drops its oldest client.
+    fn add_selecting(&self, client: &str) -> bool {
+        let mut known = self.selecting.lock();
+        if known.iter().any(|other| without_port(other) == without_port(client)) {
+            return false;
+        }
+        let is_full = known.len() == MAX_SELECTING;
+        if is_full {
+            known.pop_front();
+        }
+        known.push_back(client.to_owned());
+        !is_full
+    }
+
+    /// The distinct clients whose SELECT was rejected, oldest first.
+    pub(crate) fn rejected_selects(&self) -> Vec<String> {
+        self.selecting.lock().iter().cloned().collect()
+    }
+
     /// The client of the last notice of this kind, if that is recent.
     pub(crate) fn recent(&self, notice: Notice) -> Option<String> {
-        self.0[notice as usize]
+        self.last[notice as usize]
             .lock()
             .as_ref()
             .filter(|(at, _)| clock::since(*at) < SHOWN_FOR)
             .map(|(_, client)| client.clone())
     }
+}
+
+/// The parts of a client's description around its port, which each of its connections changes.
+fn without_port(client: &str) -> (&str, &str) {
+    let (address, rest) = client.split_once(" user=").unwrap_or((client, ""));
+    (address.rsplit_once(':').map_or(address, |(host, _)| host), rest)
 }
 
 #[cfg(test)]
@@ -99,5 +135,18 @@ mod tests {
         assert_eq!(notices.recent(Notice::RejectedSelect), None);
         advance(Duration::from_secs(1)).await;
         assert_eq!(notices.recent(Notice::SlowOrdering), None);
+        assert_eq!(notices.rejected_selects(), ["other"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_client_with_a_rejected_select_is_listed_once() {
+        let notices = Notices::default();
+        let record = |client: &str| notices.record(Notice::RejectedSelect, client.as_bytes());
+        assert!(record("addr=[::1]:1 user=a") && record("addr=[::1]:2 user=b"));
+        assert!(!record("addr=[::1]:3 user=a"));
+        assert_eq!(notices.rejected_selects(), ["addr=[::1]:1 user=a", "addr=[::1]:2 user=b"]);
+        let reported = (0..100).filter(|user| record(&format!("addr=[::1]:4 user={user}"))).count();
+        assert_eq!(reported, MAX_SELECTING - 2);
+        assert_eq!(notices.rejected_selects()[MAX_SELECTING - 1..], ["addr=[::1]:4 user=99"]);
     }
 }

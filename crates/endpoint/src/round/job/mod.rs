@@ -58,6 +58,13 @@ impl JobKind {
             _ => return None,
         })
     }
+
+    /// Like [`of`](Self::of), in cluster mode. One shard has all keys of a pinned database.
+    pub(super) fn in_database(command: &Command, db: u16) -> Option<JobKind> {
+        use JobKind::{DbSize, FlushDb, Keys, RandomKey, Scan};
+        JobKind::of(command)
+            .filter(|kind| db == 0 || !matches!(kind, DbSize | Keys | Scan | RandomKey | FlushDb))
+    }
 }
 
 pub(super) enum JobResult {
@@ -141,7 +148,9 @@ impl<S: Shards> Job<S> {
     }
 
     async fn resolve_ids(&self, args: Args<'_>) -> JobResult {
-        let (_, reply) = self.on_owner(self.routed_batch(&routed::RESOLVE_IDS, b"", args)).await;
+        let mut batch = ShardBatch::new(self.options().clone());
+        batch.push(&routed::RESOLVE_IDS.row, self.command().db, &routed::RESOLVE_IDS.args(b"", args), None);
+        let (_, reply) = self.on_owner(batch).await;
         let resolved: Option<Vec<Vec<u8>>> = reply::elements(&reply.encoded)
             .and_then(|elements| elements.map(|element| Some(reply::bulk(element)?.to_vec())).collect());
         match resolved.filter(|resolved| resolved.len() == args.len()) {
@@ -167,9 +176,10 @@ impl<S: Shards> Job<S> {
         self.batch_of(&routed.row, &routed.args(parameter, inner))
     }
 
+    /// The batch is in database 0, the only one that every shard serves.
     fn batch_of(&self, command: &'static Command, args: Args<'_>) -> ShardBatch {
         let mut batch = ShardBatch::new(self.options().clone());
-        batch.push(command, self.command().db, args, None);
+        batch.push(command, 0, args, None);
         batch
     }
 

@@ -9,7 +9,7 @@ use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Routes};
 use kvorum_cluster::{Mode, ShardId};
 use kvorum_keyspace::command::routed;
 use kvorum_keyspace::command::transaction::{self, Transaction};
-use kvorum_keyspace::{Args, Command, Error, Flags, Slot};
+use kvorum_keyspace::{Args, Command, Error, Flags, Slot, home_slot};
 
 /// Room for this many more parts, of at most this size, is reserved with the second one.
 const RESERVED_PARTS: usize = 15;
@@ -31,7 +31,12 @@ impl Queue {
             self.push_part(part, command, db, args, None);
             return Ok(Merge::Whole);
         };
-        let slot = match KeySlots::of(command, args) {
+        let slots = match home_slot(db) {
+            None => KeySlots::of(command, args),
+            Some(home) if JobKind::in_database(command, db).is_none() => KeySlots::One(home),
+            Some(_) => KeySlots::None,
+        };
+        let slot = match slots {
             KeySlots::One(slot) => slot,
             KeySlots::Several => {
                 let layout = Layout::of(command, args).ok_or(CROSS_SLOT)?;
@@ -47,7 +52,7 @@ impl Queue {
                 (_, None) => self.keyless_slot(routes),
             },
         };
-        classify::check_cluster_mode(routes, command, args)?;
+        classify::check_cluster_mode(routes, command, db, args)?;
         part.is_signal = classify::is_signal(command);
         routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
         self.push_part(part, command, db, args, Some(slot));
@@ -61,7 +66,7 @@ impl Queue {
         watched_on: &[ShardId],
     ) {
         let (command, args) = transaction.redacted_command();
-        let merge = match self.route_transaction(transaction, command, &args) {
+        let merge = match self.route_transaction(transaction, command, db, &args) {
             Err(error) => self.push_reply(command, Reply::error(error.text())),
             // The slot has migrated between two WATCH commands.
             Ok(_) if watched_on.windows(2).any(|pair| pair[0] != pair[1]) => {
@@ -102,21 +107,22 @@ impl Queue {
         &self,
         transaction: &Transaction,
         command: &Command,
+        db: u16,
         args: Args<'_>,
     ) -> Result<(Part, Option<Slot>), Error> {
         let Some(routes) = self.cluster_routes()? else { return Ok((Part::default(), None)) };
-        let slot =
-            match transaction.watched_keys().fold(KeySlots::of(command, args), |slots, key| slots.with(&key))
-            {
-                KeySlots::None => self.keyless_slot(routes),
-                KeySlots::One(slot) => slot,
-                KeySlots::Several => return Err(CROSS_SLOT),
-            };
+        let of_keys =
+            || transaction.watched_keys().fold(KeySlots::of(command, args), |slots, key| slots.with(&key));
+        let slot = match home_slot(db).map_or_else(of_keys, KeySlots::One) {
+            KeySlots::None => self.keyless_slot(routes),
+            KeySlots::One(slot) => slot,
+            KeySlots::Several => return Err(CROSS_SLOT),
+        };
         let mut part = Part { is_signal: transaction.publishes(), ..Part::default() };
         transaction::for_each_command(args, &mut |command, args| {
             part.is_signal |= classify::is_signal(command);
             part.needs_all_slots |=
-                classify::needs_all_slots(command) && self.options.keyless_shard.is_none();
+                classify::needs_all_slots(command, db) && self.options.keyless_shard.is_none();
             routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
         });
         Ok((part, Some(slot)))

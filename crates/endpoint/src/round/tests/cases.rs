@@ -23,8 +23,8 @@ fn only_cluster_mode_has_slot_limits() {
     for line in lines {
         assert!(cluster().call(line).starts_with("-CROSSSLOT"), "{line}");
     }
-    assert!(parsed("MGET b f", |command, args| crosses_slots(command, args, true)));
-    assert!(!parsed("MGET b f", |command, args| crosses_slots(command, args, false)));
+    assert!(parsed("MGET b f", |command, args| crosses_slots(command, 0, args, true)));
+    assert!(!parsed("MGET b f", |command, args| crosses_slots(command, 0, args, false)));
     assert_eq!(cluster().call("SWAPDB 0 0"), "-ERR SWAPDB is not allowed in cluster mode");
     assert!(cluster().call("GET b; DBSIZE").contains("covers all shards"));
 

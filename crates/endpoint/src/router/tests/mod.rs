@@ -93,6 +93,7 @@ fn view() -> ClusterView {
         mode: Mode::Cluster,
         level: FEATURE_LEVEL,
         databases: 1,
+        has_pinned_databases: false,
         shards: vec![shard(0, "0-99", 1), shard(1, "100-16383", 1)],
         servers: Vec::new(),
         adaptive_hold: true,

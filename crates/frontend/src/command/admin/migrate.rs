@@ -3,6 +3,7 @@
 //! Redis serves nobody meanwhile. Here other clients go on, so a key is removed only if it has not changed since it was read. A key that has
 //! changed is sent again. So no write is lost, and after any error a key is here, or there, or in both places.
 
+use crate::command::endpoint::{leaders, pinned_slot};
 use crate::command::{Answer, Call, DeferredReply, in_order, integer, lookup, reply, serve};
 use crate::port::backend::{Failure, own};
 use crate::port::outcome::BatchOutcome;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &in_order(migrate).using_keys().on_standalone_leader())
+pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &in_order(migrate).using_keys().at_endpoint(leaders::database_owner))
     .flags("write movablekeys callable")
     .keys(&[
         key(3, "RW access delete"),
@@ -100,7 +101,9 @@ struct Migration {
     replaces: bool,
 }
 
-fn migrate(Call { session, args, context, .. }: Call<'_>) -> Answer {
+fn migrate(call: Call<'_>) -> Answer {
+    let is_pinned = pinned_slot(&call).is_some();
+    let Call { session, args, context, .. } = call;
     let (mut copies, mut replaces, mut login) = (false, false, None);
     let owned = |args: &[&[u8]]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect::<Vec<_>>();
     for option in options(args) {
@@ -121,7 +124,9 @@ fn migrate(Call { session, args, context, .. }: Call<'_>) -> Answer {
     let (timeout_ms, _) = (integer(args[5])?, integer(args[4])?);
     let keys: BTreeSet<Bytes> = owned(&args[keys(args)]).into_iter().collect();
     let replica = context.replica.ok_or_else(|| Error::owned(route::NOT_SERVED.to_owned()))?;
-    let removal = [&[b"del".as_slice()], &args[self::keys(args)]].concat();
+    // A pinned database is reached only over a link, and its keys may have any slots.
+    let routed_keys = if is_pinned { &[] } else { &args[self::keys(args)] };
+    let removal = [&[b"del".as_slice()], routed_keys].concat();
     match route::decide(
         &replica.view(),
         replica.id(),

@@ -99,22 +99,14 @@ fn quit(Call { out, .. }: Call<'_>) -> Answer {
 }
 
 fn select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let db = database(args[1], context).inspect_err(|_| session.reject_select(args, context.port))?;
+    // It passed this check when it was queued, but the cluster may have got its databases since.
+    let permitted = if session.is_in_exec() { session.check_queued_select(args[1], context) } else { Ok(()) };
+    let db = permitted.and_then(|()| session.database(args[1], context));
+    let db = db.inspect_err(|_| session.reject_select(args, context.port))?;
     session.client.select(db);
     session.has_rejected_select = false;
     out.ok();
     DONE
-}
-
-fn database(index: &[u8], context: crate::command::PortContext<'_>) -> Result<u16, Error> {
-    const RANGE: Error =
-        Error::new("ERR value is out of range, value must between -2147483648 and 2147483647");
-    let index = i32::try_from(integer(index)?).map_err(|_| RANGE)?;
-    let databases = context.databases();
-    if context.mode() == Mode::Cluster && databases == 1 && index != 0 {
-        return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
-    }
-    u16::try_from(index).ok().filter(|db| *db < databases).ok_or(Error::new("ERR DB index is out of range"))
 }
 
 /// Some libraries select the current database again in transactions, which must not stall their pipeline.

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(in crate::command) static COMMANDS: &[Command] = &[serve(
     "info",
     -1,
-    &timed(info, timing).using_counters().on_servers(Ports::EndpointAndLeaders, endpoint::info::totals),
+    &timed(info, timing).using_counters().in_parts(Ports::EndpointAndLeaders, part, endpoint::info::totals),
 )
 .flags("loading stale shows_role callable")
 .categories("dangerous")
@@ -61,6 +61,8 @@ const SECTIONS: [(&str, bool, Section); 17] = [
 struct Facts<'a> {
     context: PortContext<'a>,
     keyspace: KeyspaceStats,
+    /// The number of databases that are listed.
+    databases: u16,
     counts: KeyspaceCounts,
     raft_status: RaftStatus,
     level: u16,
@@ -92,6 +94,7 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, level: u16, sentinel: &st
     let facts = Facts {
         context: PortContext { port, replica: None, node: None },
         keyspace: KeyspaceStats::default(),
+        databases: 0,
         counts: KeyspaceCounts::default(),
         raft_status: RaftStatus::default(),
         level,
@@ -127,12 +130,24 @@ fn timing(args: Args<'_>) -> Timing {
 }
 
 /// INFO [section …]
-pub(in crate::command) fn info(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+pub(in crate::command) fn info(call: Call<'_>) -> Answer {
+    // A script runs on a data port even in a pinned database.
+    let databases = call.session.databases(call.context).max(call.session.client.db() + 1);
+    describe(call, databases)
+}
+
+/// A port's part of an endpoint's INFO, which includes the pinned databases.
+fn part(call: Call<'_>) -> Answer {
+    describe(call, u16::MAX)
+}
+
+fn describe(Call { session, args, context, out, .. }: Call<'_>, databases: u16) -> Answer {
     let keyspace = context.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
     let facts = Facts {
         context,
         counts: context.port.stats.since_reset(keyspace.counts),
         keyspace,
+        databases,
         raft_status: context.replica.map(|replica| replica.admin().raft_status()).unwrap_or_default(),
         level: context.level(),
         mode: match context.shown_mode() {
@@ -681,7 +696,9 @@ pub(in crate::command) const SIZE_UNITS: [&str; 7] = ["", "K", "M", "G", "T", "P
 fn keysizes(facts: &Facts<'_>) -> String {
     let histograms = facts.context.shard().map(|shard| shard.with_keyspace(|keyspace| keyspace.key_sizes()));
     let mut text = "# Keysizes\r\n".to_owned();
-    for KeySizeHistogram { db, name, keys } in histograms.unwrap_or_default() {
+    for KeySizeHistogram { db, name, keys } in
+        histograms.into_iter().flatten().filter(|it| it.db < facts.databases)
+    {
         let bins = keys.iter().map(|(&length, count)| {
             let unit = length.max(1).ilog(1024) as usize;
             format!("{}{}={count}", length >> (10 * unit), SIZE_UNITS[unit])
@@ -695,7 +712,8 @@ fn keysizes(facts: &Facts<'_>) -> String {
 fn keyspace(facts: &Facts<'_>) -> String {
     let mut text = "# Keyspace\r\n".to_owned();
     let now_ms = wall_time().as_millis();
-    for (db, facts) in facts.keyspace.databases.iter().enumerate().filter(|(_, facts)| facts.keys > 0) {
+    for (db, facts) in (0..facts.databases).zip(&facts.keyspace.databases).filter(|(_, facts)| facts.keys > 0)
+    {
         let ttl_ms = u128::from(facts.mean_deadline_ms).saturating_sub(now_ms);
         write!(
             text,

@@ -27,6 +27,7 @@ pub(in crate::command) fn totals(call: Call<'_>) -> Answer {
     let Some(view) = call.context.replica.filter(|_| needs_totals).map(|replica| replica.view()) else {
         return info::info(call);
     };
+    let databases = call.session.databases(call.context);
     let mut broadcast = Broadcast::new(&call);
     broadcast.origin.resp3 = false;
     let gathering = async move {
@@ -47,7 +48,7 @@ pub(in crate::command) fn totals(call: Call<'_>) -> Answer {
             PortId::Endpoint(server) => peers.contains(server),
         });
         let own: String = own.into_iter().map(|(_, reply)| text(reply)).collect();
-        let text = render(&own, &cache, &fresh, &view);
+        let text = render(&own, &cache, &fresh, &view, databases);
         reply(move |out| out.verbatim("txt", text.as_bytes()))
     };
     DeferredReply::remote(gathering).answer()
@@ -94,10 +95,11 @@ fn store(cache: &mut InfoCache, (port, reply): (PortId, bytes::Bytes)) -> PortId
     port
 }
 
-fn render(own: &str, cache: &InfoCache, fresh: &BTreeSet<PortId>, view: &View) -> String {
+fn render(own: &str, cache: &InfoCache, fresh: &BTreeSet<PortId>, view: &View, databases: u16) -> String {
     let section = |(title, own): (&str, &str)| {
         let others = cache.ports.iter().filter_map(|(port, it)| Some((*port, it.get(title)?.as_str())));
         let mut fields = merge(title, own, others, view.topology.mode);
+        fields.retain(|(name, _)| database_of(name).is_none_or(|(db, _)| db < databases));
         if title == "Stats" {
             let stale = view.topology.shards.iter().filter(|it| !fresh.contains(&PortId::Shard(it.id)));
             fields.push(("endpoint_stale_shards", stale.count().to_string()));
@@ -178,16 +180,24 @@ fn merge<'a>(
     }
     match title {
         "Memory" => derive_memory_fields(&mut fields),
+        "Keyspace" => fields.sort_by_key(|(field, _)| database_of(field)),
         "Keysizes" if mode == Mode::Cluster => sort_histograms(&mut fields),
         _ => {}
     }
     fields
 }
 
-/// Restores the order of types and bins in the one database of a cluster, because each shard may lack some.
+/// The database of a field such as `db3` or `db3_distrib_sets_items`, and the type in the second.
+fn database_of(field: &str) -> Option<(u16, &str)> {
+    let rest = field.strip_prefix("db")?;
+    let (number, name) = rest.split_once("_distrib_").unwrap_or((rest, ""));
+    Some((number.parse().ok()?, name))
+}
+
+/// Restores the order of databases, types and bins in a cluster, because each shard may lack some.
 fn sort_histograms(fields: &mut [(&str, String)]) {
     fields.sort_by_key(|(field, _)| {
-        KeySizeHistogram::NAMES.iter().position(|name| field.strip_prefix("db0_distrib_") == Some(*name))
+        database_of(field).map(|(db, name)| (db, KeySizeHistogram::NAMES.iter().position(|it| *it == name)))
     });
     for (_, histogram) in fields {
         let mut bins: Vec<&str> = histogram.split(',').collect();

@@ -3,7 +3,7 @@
 //! A call waits for an election. If a leader fails during one, only a command that is safe to repeat is sent
 //! again; the others get `UNKNOWN`.
 
-use super::{error_of, needs_data_port, topology};
+use super::{error_of, needs_data_port, pinned_slot, topology};
 use crate::command::{Answer, Call, DeferredReply, integer, reply};
 use crate::route::{CLUSTER_DOWN, UNKNOWN};
 use bytes::Bytes;
@@ -96,6 +96,14 @@ pub(in crate::command) fn standalone_only(call: Call<'_>) -> Answer {
     forward_as_is(&call, None)
 }
 
+/// A command on keys that runs only where one shard has the whole database.
+pub(in crate::command) fn database_owner(call: Call<'_>) -> Answer {
+    match pinned_slot(&call) {
+        Some(home) => forward_as_is(&call, Some(home)),
+        None => standalone_only(call),
+    }
+}
+
 /// Forwards any command. After a failover, it is repeated only if it has no effects.
 pub(in crate::command) fn forward_as_is(call: &Call<'_>, slot: Option<Slot>) -> Answer {
     let flags = call.command.flags;
@@ -130,7 +138,7 @@ pub(in crate::command) fn all(call: Call<'_>) -> Answer {
 pub(in crate::command) fn slot_owner(call: Call<'_>) -> Answer {
     topology::require_slots(&call)?;
     let slot = u16::try_from(integer(call.args[2])?).ok().and_then(Slot::new);
-    forward(&call, slot.or(Slot::new(0)), Retry::Always)
+    forward(&call, pinned_slot(&call).or(slot).or(Slot::new(0)), Retry::Always)
 }
 
 fn integers(replies: &[(ShardId, Reply)]) -> impl Iterator<Item = i64> {

@@ -11,7 +11,7 @@ pub(super) mod topology;
 use self::servers::Ports;
 use super::{Answer, Call, Service, cluster, service};
 use kvorum_cluster::Mode;
-use kvorum_keyspace::{Command, Error};
+use kvorum_keyspace::{Command, Error, Slot, home_slot};
 
 type Handler = fn(Call<'_>) -> Answer;
 
@@ -87,6 +87,11 @@ pub(crate) fn is_upstream(command: &Command) -> bool {
 /// Whether a server's endpoint answers this command by itself.
 pub(super) fn is_immediate(command: &Command) -> bool {
     service(command).is_some_and(|service| !service.is_remote())
+}
+
+/// The home slot of the client's database, if that is pinned.
+pub(super) fn pinned_slot(call: &Call<'_>) -> Option<Slot> {
+    home_slot(call.session.client.db()).filter(|_| call.context.mode() == Mode::Cluster)
 }
 
 /// The error for a command that is about a single shard or node.

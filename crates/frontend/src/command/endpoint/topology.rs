@@ -2,7 +2,7 @@
 //!
 //! The replies need no server, so a proxy gives them itself. They never change during a failover.
 
-use super::display_name;
+use super::{display_name, pinned_slot};
 use crate::command::{Answer, Call, DONE, cluster};
 use crate::route::addressing::Addressing;
 use kvorum_cluster::{Address, Mode, describe};
@@ -30,6 +30,11 @@ fn require(call: &Call<'_>, needed: EndpointTopology) -> Outcome {
 
 pub(in crate::command) fn require_slots(call: &Call<'_>) -> Outcome {
     require(call, EndpointTopology::Slots)
+}
+
+/// A client that got the slots in a pinned database would reject commands across slots by itself.
+fn require_sharded_database(call: &Call<'_>) -> Outcome {
+    if pinned_slot(call).is_some() { Err(cluster::DISABLED) } else { Ok(()) }
 }
 
 /// `endpoint-announce`, or the address that the client connected to. Internal clients get `peer-host`.
@@ -82,6 +87,7 @@ pub(in crate::command) fn info(call: Call<'_>) -> Answer {
 }
 
 pub(in crate::command) fn slots(call: Call<'_>) -> Answer {
+    require_sharded_database(&call)?;
     require_slots(&call)?;
     let address = address(&call);
     let out = call.out;
@@ -108,6 +114,7 @@ pub(in crate::command) fn nodes(call: Call<'_>) -> Answer {
 }
 
 pub(in crate::command) fn shards(call: Call<'_>) -> Answer {
+    require_sharded_database(&call)?;
     require(&call, EndpointTopology::Full)?;
     let address = address(&call);
     let out = call.out;

@@ -109,7 +109,10 @@ pub(crate) struct Status {
     /// The version of the topology, which contains the users.
     pub(crate) version: u64,
     pub(crate) mode: Mode,
+    /// See [`ClusterView::databases`].
     pub(crate) databases: u16,
+    #[serde(default)]
+    pub(crate) has_pinned_databases: bool,
     pub(crate) needs_login: bool,
     /// The server reaches no majority, or has left the cluster.
     pub(crate) is_partitioned: bool,
@@ -138,6 +141,7 @@ impl Status {
         let login = client.login();
         let user = users.get(login.name()).filter(|_| login.proof.is_some() || !needs_login);
         let mut serving = topology.shards.iter().filter(|shard| !shard.slots.is_empty());
+        let shown = ClusterView::of(&view);
         Some(Status {
             cluster_id: topology.cluster_id.clone(),
             lineage: topology.lineage.clone(),
@@ -145,12 +149,13 @@ impl Status {
             level: topology.level,
             version: topology.version,
             mode: topology.mode,
-            databases: topology.databases,
+            databases: shown.databases,
+            has_pinned_databases: shown.has_pinned_databases,
             needs_login,
             is_partitioned: !is_member || 2 * view.outage.servers.len() >= topology.servers.len(),
             lacks_leader: serving
                 .any(|shard| view.is_leaderless(shard.id) || view.leaders.last(shard.id).is_none()),
-            access: user.map(|user| Access { view: ClusterView::of(&view), user: user.without_hashes() }),
+            access: user.map(|user| Access { view: shown, user: user.without_hashes() }),
         })
     }
 

@@ -95,7 +95,8 @@ impl Role {
         context: Context,
     ) -> bool {
         self.checks_slots()
-            && client.if_restricted(|_| crosses_slots(command, args, context == Context::Queue)) == Some(true)
+            && client.if_restricted(|_| crosses_slots(command, client.db(), args, context == Context::Queue))
+                == Some(true)
     }
 
     /// Whether the replies to the server commands of a transaction enter the log, where they must show no secret.

@@ -11,7 +11,8 @@ impl Session {
     pub(crate) fn report(&self, notice: Notice, port: &Port) {
         let client = &self.client;
         let address = format!("addr={} user=", client.peer);
-        let description = [address.as_bytes(), client.login().name(), b" name=", &client.name()].concat();
+        let mut description = [address.as_bytes(), client.login().name(), b" name=", &client.name()].concat();
+        client.with_profile(|profile| description.extend(b" lib-name=".iter().chain(&profile.lib_name)));
         if port.server.notices.record(notice, &description)
             && let Role::Proxy(proxy) = &self.role
         {

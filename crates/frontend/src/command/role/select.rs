@@ -1,18 +1,58 @@
-//! Keeps a client that has ignored a rejected SELECT from flushing the database that it is still in.
+//! The databases that a client may select. A client that has ignored a rejected SELECT must not flush the database
+//! that it is still in.
 
 use super::Role;
 use crate::command::session::Session;
-use crate::port::Port;
+use crate::port::{Port, PortContext};
 use crate::stats::notices::Notice;
+use kvorum_cluster::Mode;
 use kvorum_keyspace::command::integer;
-use kvorum_keyspace::{Args, Command, Error, Flags, Outcome};
+use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, other_database};
+use std::sync::atomic::Ordering;
 
 const WRONG_DATABASE: Error = Error::new(
     "ERR the last SELECT of this connection was rejected, so this command would use another database; select a \
-     database that exists (cluster mode has only database 0)",
+     database that exists",
+);
+const NOT_IN_CLUSTER: Error = Error::new("ERR SELECT is not allowed in cluster mode");
+const NOT_ENABLED: Error = Error::new(
+    "ERR SELECT is not allowed in cluster mode until `kvorum cluster enable-databases` adds databases 1 to 15",
 );
 
 impl Session {
+    /// The number of databases that the client sees. Cluster clients and the proxies of version 0.3 would route a
+    /// pinned database by key.
+    pub(crate) fn databases(&self, context: PortContext<'_>) -> u16 {
+        // Later proxies name the client of a forwarded command.
+        let is_old_proxy =
+            || self.client.acts_for.load(Ordering::Relaxed) != 0 && self.client.claim().is_none();
+        let routes_by_key = context.mode() == Mode::Cluster && (self.role.is_seed_node() || is_old_proxy());
+        if routes_by_key { 1 } else { context.databases() }
+    }
+
+    /// The database that SELECT with this argument chooses.
+    pub(in crate::command) fn database(&self, index: &[u8], context: PortContext<'_>) -> Result<u16, Error> {
+        const RANGE: Error =
+            Error::new("ERR value is out of range, value must between -2147483648 and 2147483647");
+        let index = i32::try_from(integer(index)?).map_err(|_| RANGE)?;
+        let databases = self.databases(context);
+        if context.mode() == Mode::Cluster && databases == 1 && index != 0 {
+            let may_get_more = self.role.checks_slots() && !self.role.is_seed_node();
+            return Err(if may_get_more { NOT_ENABLED } else { NOT_IN_CLUSTER });
+        }
+        let db = u16::try_from(index).ok().filter(|db| *db < databases);
+        db.ok_or(Error::new("ERR DB index is out of range"))
+    }
+
+    /// Rejects a SELECT in a transaction if it would lead to a database that may be on another shard.
+    pub(crate) fn check_queued_select(&self, index: &[u8], context: PortContext<'_>) -> Outcome {
+        let leaves = || self.database(index, context).is_ok_and(|db| db != self.client.db());
+        if self.role.checks_slots() && leaves() {
+            return Err(other_database("SELECT of another database in a transaction"));
+        }
+        Ok(())
+    }
+
     /// A SELECT has failed. A data port ignores that, as Redis does.
     #[cold]
     pub(crate) fn reject_select(&mut self, args: Args<'_>, port: &Port) {

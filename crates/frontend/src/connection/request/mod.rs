@@ -35,14 +35,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let action = match action {
             Action::Run(command) if command.flags.has(Flags::WATCHES) => {
-                let is_told =
-                    self.is_in_cluster() && !self.session.is_muted() && crosses_slots(command, args, false);
+                let is_told = self.is_in_cluster()
+                    && !self.session.is_muted()
+                    && crosses_slots(command, self.client.db(), args, false);
                 match self.session.watches.ask(self.client.db(), &args[1..], is_told) {
                     Ok(()) => action,
                     Err(error) => Action::Refuse { command: Some(command), error },
                 }
             }
-            Action::Run(command) if command.flags.has(Flags::SEARCHES) && self.is_in_cluster() => {
+            Action::Run(command)
+                if command.flags.has(Flags::SEARCHES) && self.is_in_cluster() && self.client.db() == 0 =>
+            {
                 Action::Serve { command, timing: Timing::InOrder }
             }
             action => action,
@@ -220,7 +223,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let stats = &self.shared.port.stats;
         let is_cross_slot = error.starts_with(b"CROSSSLOT ");
         if is_cross_slot {
-            stats.record_cross_slot(command);
+            stats.record_cross_slot(command, || context(&self.shared, &self.replica).all_databases());
         }
         stats.report_rejection(command, is_cross_slot);
     }

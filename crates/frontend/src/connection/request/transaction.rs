@@ -46,6 +46,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if is_data && let Some(error) = self.rejected_in_transaction(command, args) {
             return self.refuse_request(Some(command), &error);
         }
+        if command.name == "select"
+            && let Err(error) =
+                self.session.check_queued_select(args[1], context(&self.shared, &self.replica))
+        {
+            return self.refuse_request(Some(command), &error);
+        }
         let refusal = match is_data.then(|| self.decide(command, args, self.options())).flatten() {
             _ if waiting as u64 > self.request_limit() => {
                 let by_setting = self.request_limit() < self.shared.port.server.allowance.request_bytes();

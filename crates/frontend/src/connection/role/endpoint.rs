@@ -126,9 +126,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !self.session.role.checks_slots() || self.session.role.is_seed_node() {
             return None;
         }
-        if crosses_slots(command, args, true) {
+        let db = self.client.db();
+        if crosses_slots(command, db, args, true) {
             return Some(CROSS_SLOT);
         }
-        check_queued(&*self.router()?.routes()?, command, args).err()
+        check_queued(&*self.router()?.routes()?, command, db, args).err()
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::command::scripting::script_debug::DebugRequest;
 use crate::connection::*;
-use kvorum_keyspace::{ArgVec, DebugConsole, Error, slot_of};
+use kvorum_keyspace::{ArgVec, DebugConsole, Error, home_slot, slot_of};
 use kvorum_node::{DebugError, Shard};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -91,12 +91,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         ))?;
         let view = self.view.as_deref().ok_or(Error::new(route::NOT_SERVED))?;
         let args: ArgVec<'_> = request.args.iter().map(Vec::as_slice).collect();
-        if self.is_in_cluster() && kvorum_endpoint::round::crosses_slots(request.command, &args, true) {
+        let db = self.client.db();
+        if self.is_in_cluster() && kvorum_endpoint::round::crosses_slots(request.command, db, &args, true) {
             return Err(Error::new(route::CROSS_SLOT));
         }
         let own = context(&self.shared, &self.replica).shard().map(|shard| shard.id());
         let mut owner = view.topology.shards.iter().find(|shard| own.is_none_or(|own| own == shard.id));
         request.command.for_each_key(&args, &mut |key| owner = view.topology.shard_of_slot(slot_of(key)));
+        if let Some(home) = home_slot(db).filter(|_| self.is_in_cluster()) {
+            owner = view.topology.shard_of_slot(home);
+        }
         let owner = owner.ok_or(Error::new(route::NOT_SERVED))?;
         if let Some(shard) = node.shard(owner.id)
             && let Some(port) = self.shared.port.server.all_ports.of(shard.replica())

@@ -43,6 +43,7 @@ async fn endpoint(adaptive_hold: bool) -> (Server, Arc<PortState<PortBackend>>) 
         mode: Mode::Standalone,
         level: FEATURE_LEVEL,
         databases: 1,
+        has_pinned_databases: false,
         shards: vec![ShardView { id: ShardId(0), slots: SlotSet::all(), term: 1, leader: None }],
         servers: Vec::new(),
         adaptive_hold,

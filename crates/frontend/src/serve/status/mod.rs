@@ -62,6 +62,12 @@ impl ServerStatus {
         self.server.notices.recent(Notice::RejectedSelect)
     }
 
+    /// The distinct clients of this server's endpoint or proxies whose SELECT was rejected since the start, oldest
+    /// first. Only the last 32 are kept.
+    pub fn rejected_selects(&self) -> Vec<String> {
+        self.server.notices.rejected_selects()
+    }
+
     /// The last client of this server's endpoint or proxies whose signals cost many round trips in the last ten
     /// minutes.
     pub fn slow_ordering(&self) -> Option<String> {

@@ -479,7 +479,7 @@ fn how_to_connect(
     if *mode == Mode::Cluster {
         let _ = writeln!(
             text,
-            "  keys      transactions and scripts need a common hash tag, such as {{app}}, or --mode standalone"
+            "  keys      transactions and scripts need a database number in the URL, such as /1, or a common hash tag"
         );
         let _ = writeln!(text, "  nodes     {cli} cluster nodes");
     }

@@ -49,7 +49,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("config", -2
     ])];
 
 fn get(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    parameters::get(context, &args[2..], !session.replies_are_logged, out);
+    parameters::get(context, session.databases(context), &args[2..], !session.replies_are_logged, out);
     DONE
 }
 

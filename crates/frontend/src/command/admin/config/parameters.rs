@@ -96,7 +96,7 @@ fn value_in_cluster(context: PortContext<'_>, setting: &ClusterSetting) -> Setti
 }
 
 impl Parameter {
-    fn value(self, context: PortContext<'_>) -> Vec<u8> {
+    fn value(self, context: PortContext<'_>, databases: u16) -> Vec<u8> {
         match self {
             Parameter::Own(row) if row.name() == "requirepass" => {
                 context.port.server.users.shown_password().reveal().to_vec()
@@ -105,7 +105,9 @@ impl Parameter {
             Parameter::Cluster(setting) => {
                 show_cluster_value(setting, &value_in_cluster(context, setting)).into_bytes()
             }
-            Parameter::Redis(row) => with_properties(context, |port| row.value(port)).into_bytes(),
+            Parameter::Redis(row) => {
+                with_properties(context, |port| row.value(PortProperties { databases, ..port })).into_bytes()
+            }
         }
     }
 
@@ -191,7 +193,13 @@ fn with_properties<T>(context: PortContext<'_>, read: impl FnOnce(PortProperties
 
 /// CONFIG GET: names and values of the settings that match one of the patterns. A setting that was named
 /// without wildcards is shown as the client wrote it.
-pub(crate) fn get(context: PortContext<'_>, patterns: &[&[u8]], shows_secrets: bool, out: &mut dyn Sink) {
+pub(crate) fn get(
+    context: PortContext<'_>,
+    databases: u16,
+    patterns: &[&[u8]],
+    shows_secrets: bool,
+    out: &mut dyn Sink,
+) {
     let mut shown: Vec<(Vec<u8>, Parameter)> = Vec::new();
     let mut seen = BTreeSet::new();
     for pattern in patterns {
@@ -212,7 +220,7 @@ pub(crate) fn get(context: PortContext<'_>, patterns: &[&[u8]], shows_secrets: b
     out.map(shown.len());
     for (name, setting) in shown {
         out.bulk(&name);
-        let value = setting.value(context);
+        let value = setting.value(context, databases);
         out.bulk(if shows_secrets || value.is_empty() || !is_secret_setting(&name) {
             &value
         } else {
