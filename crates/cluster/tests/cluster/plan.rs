@@ -6,7 +6,7 @@ use kvorum_cluster::{
     IMPORT_MODE, MetaCommand, MetaRefusal, Mode, MoveEnd, MoveRefusal, ShardId, SlotSet, SplitMix64,
     Topology, Transfer,
 };
-use kvorum_keyspace::{SLOTS, Slot};
+use kvorum_keyspace::{SLOTS, Slot, home_slot};
 
 fn slots(text: &str) -> SlotSet {
     text.parse().unwrap()
@@ -216,6 +216,78 @@ fn heavy_slots_of_one_shard_are_spread() {
     let (even, _) = planned(&growing(3, 3), &heavy, Goal::Even);
     assert!(even.shards.iter().all(|shard| shard.slots.within(&slots("0-2")).len() == 1));
     assert_even(&even, &heavy, 2);
+}
+
+/// Three shards with pinned databases. Shard 0 has databases 3 and 7, shard 1 has 1 and 4, and shard 2 has 2 and 6.
+fn pinning() -> Topology {
+    after(&growing(3, 3), &MetaCommand::EnableDatabases)
+}
+
+/// The weights of an evenly spread database 0 and of pinned databases, by their sizes in megabytes.
+fn with_databases(sharded_mb: u64, pinned_mb: &[(u16, u64)]) -> Vec<u64> {
+    let mut bytes = weights(|_| (sharded_mb << 20) / u64::from(SLOTS));
+    for &(db, size) in pinned_mb {
+        bytes[home_slot(db).unwrap().index()] += size << 20;
+    }
+    pad(&mut bytes, 1024);
+    bytes
+}
+
+/// The shard of a database, and its number of slots.
+fn home_of(topology: &Topology, db: u16) -> (u16, usize) {
+    let shard = topology.shard_of_slot(home_slot(db).unwrap()).unwrap();
+    (shard.id.0, shard.slots.len())
+}
+
+#[test]
+fn a_large_database_stays_and_the_other_load_leaves_its_shard() {
+    let grown = with_next_shard(&pinning());
+    for sharded_mb in [0, 3000, 25_000] {
+        let bytes = with_databases(sharded_mb, &[(1, 10_000)]);
+        for goal in [Goal::Fill(&[ShardId(3)]), Goal::Even] {
+            let (shard, slots) = home_of(&planned(&grown, &bytes, goal).0, 1);
+            assert!(
+                shard == 1 && slots < 10,
+                "{goal:?} beside {sharded_mb} MB: {slots} slots on shard {shard}"
+            );
+        }
+    }
+    let bytes = with_databases(35_000, &[(1, 5_000)]);
+    assert_even(&planned(&grown, &bytes, Goal::Fill(&[ShardId(3)])).0, &bytes, 5);
+}
+
+#[test]
+fn large_databases_of_one_shard_are_parted_in_one_plan() {
+    for (first, second) in [(3, 7), (1, 4), (2, 6)] {
+        for sharded_mb in [0, 3000, 25_000] {
+            let bytes = with_databases(sharded_mb, &[(first, 10_000), (second, 9_000)]);
+            let (even, _) = planned(&pinning(), &bytes, Goal::Even);
+            let (filled, _) = planned(&with_next_shard(&pinning()), &bytes, Goal::Fill(&[ShardId(3)]));
+            for after in [&even, &filled] {
+                assert_eq!(home_of(after, first).0, home_of(&pinning(), first).0, "the larger one stays");
+                assert_ne!(home_of(after, first).0, home_of(after, second).0, "beside {sharded_mb} MB");
+            }
+            assert_eq!(plan(&even, &bytes, Goal::Even), [], "beside {sharded_mb} MB");
+        }
+    }
+}
+
+#[test]
+fn small_databases_do_not_decide_how_many_slots_a_new_shard_gets() {
+    let mut bytes = weights(|_| 0);
+    for db in 1..16 {
+        bytes[home_slot(db).unwrap().index()] = 10_000;
+    }
+    pad(&mut bytes, 1024);
+    let (filled, _) = planned(&with_next_shard(&pinning()), &bytes, Goal::Fill(&[ShardId(3)]));
+    assert!(filled.shards.iter().all(|shard| shard.slots.len().abs_diff(4096) < 100));
+}
+
+#[test]
+fn the_database_of_a_removed_shard_avoids_another_one_and_comes_alone() {
+    let bytes = with_databases(3000, &[(3, 10_000), (1, 8_000)]);
+    let (emptied, _) = planned(&pinning(), &bytes, Goal::Empty(ShardId(0)));
+    assert_eq!(home_of(&emptied, 3), (2, home_of(&pinning(), 2).1 + 1));
 }
 
 #[test]
