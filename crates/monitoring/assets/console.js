@@ -8,6 +8,7 @@ import { byId as $, command, h, update } from "./lib/dom.js"
 import { bytes, count, few, millis, percent, span } from "./lib/format.js"
 import { publishOverview } from "./lib/overview.js"
 import { backupAge, backupProgress, migrationProgress } from "./lib/progress.js"
+import { showDatabases } from "./databases.js"
 import { showShards } from "./shards.js"
 
 const MINUTES = 10
@@ -101,6 +102,7 @@ function showFigures() {
 function showOverview() {
   if (!now || !isOverviewOpen()) return
   showShards(now)
+  showDatabases(now)
   showFigures()
   showEvents()
 }

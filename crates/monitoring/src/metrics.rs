@@ -72,6 +72,9 @@ pub(crate) fn render(node: &Node, status: &ServerStatus, health: impl FnOnce(&mu
         if view.as_ref().is_none_or(|view| !view.topology.has_removed(id)) {
             let label = id.0.to_string();
             port(&label, &data_port, &mut out);
+            if let Some(shard) = node.shard(id) {
+                database_sizes(&label, &shard, &mut out);
+            }
             rejection_metrics(&label, node.shard(id), &data_port, &mut out);
         }
     }
@@ -223,6 +226,22 @@ fn port(shard: &str, port: &PortStatus, out: &mut Exposition) {
             "Number of keys with a TTL, by database.",
             &labels,
             facts.expiring as f64,
+        );
+    }
+}
+
+/// The size of database 0 in a replica, and of each other database that has keys.
+fn database_sizes(id: &str, shard: &Shard, out: &mut dyn Metrics) {
+    let totals: Vec<_> = shard.with_keyspace(|keyspace| {
+        (0..keyspace.databases()).map(|db| keyspace.totals_of_database(db)).collect()
+    });
+    for (db, totals) in totals.iter().enumerate().filter(|(db, totals)| *db == 0 || totals.keys > 0) {
+        let help = "Accounted size of the data in bytes, by database.";
+        out.gauge(
+            "kvorum_db_used_bytes",
+            help,
+            &[("shard", id), ("db", &db.to_string())],
+            totals.bytes as f64,
         );
     }
 }

@@ -57,7 +57,7 @@ pub use control::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
 pub use control::version::{Build, IncompatibleVersion};
 pub use control::{
     ControlError, Indefinite, LeaderTransferError, NoRoom, PlanError, RecoveryRejection, Rejection,
-    Unavailable,
+    Shortfall, Unavailable,
 };
 pub use data_dir::applying::Interrupted;
 pub use data_dir::identity::IdentityError;
@@ -102,6 +102,7 @@ pub use recovery::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survi
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Revoker, Served, Waiter};
 pub use shard::copy::{CopyError, ReplayPoint, ShardCut};
+pub use shard::databases::{DatabaseStatus, Databases};
 pub use shard::debug::{DebugCopy, DebugError};
 pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::load::Load;

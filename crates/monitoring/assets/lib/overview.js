@@ -26,6 +26,7 @@
  * @property {{ keys: number, bytes: number, share: number | null, is_full: boolean } | null} data
  * @property {Replica[]} replicas
  */
+/** @typedef {{ db: number, shard: number, keys: number | null, bytes: number | null }} Database */
 /** @typedef {{ copied_bytes: number, total_bytes: number | null, bytes_per_second: number | null, remaining_ms: number | null }} Progress */
 /**
  * @typedef {object} Migration
@@ -33,6 +34,7 @@
  * @property {number} source
  * @property {number} target
  * @property {number} slot_count
+ * @property {number[]} databases
  * @property {string} state
  * @property {number | null} copied_bytes
  * @property {number | null} total_bytes
@@ -44,6 +46,7 @@
  * @property {{ id: string } | null} cluster
  * @property {Server[]} servers
  * @property {Shard[]} shards
+ * @property {Database[]} databases
  * @property {(Progress & { running: number, queued: number, finished: number }) | null} migration
  * @property {Migration[]} migrations
  * @property {(Progress & { server: number, shards: number, finished_shards: number })[]} running_backups

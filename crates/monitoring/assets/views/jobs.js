@@ -20,6 +20,7 @@ const MIGRATION_COLUMNS = [
   { title: "Progress", classes: ".wide", value: ({ copied_bytes, total_bytes }) => total_bytes && (copied_bytes ?? 0) / total_bytes,
     cell: ({ id, state, copied_bytes, total_bytes }) => state === "running" && bar(`Migration ${id}`, copied_bytes ?? 0, total_bytes) },
   numberColumn("Slots", migration => migration.slot_count, count),
+  { title: "Databases", classes: ".wide", value: ({ databases }) => databases[0] ?? null, cell: ({ databases }) => databases.join(", ") || "–" },
   numberColumn("Copied", migration => migration.copied_bytes, bytes),
   numberColumn("Total", migration => migration.total_bytes, bytes),
 ]

@@ -14,7 +14,7 @@ use kvorum_cluster::ServerId;
 use kvorum_frontend::Permissions;
 use kvorum_node::AnswersConsole;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tracing::debug;
@@ -307,5 +307,10 @@ impl AnswersConsole for ConsoleRpcHandler {
             console.ask_others(FRESH_FOR_STATUS).await;
             console.problems().iter().map(|problem| serde_json::to_value(problem).ok()).collect()
         })
+    }
+
+    fn rejected_selects(&self) -> Vec<String> {
+        let reports = self.0.upgrade().map(|console| console.reports()).unwrap_or_default();
+        Vec::from_iter(BTreeSet::from_iter(reports.into_values().flat_map(|report| report.rejected_selects)))
     }
 }

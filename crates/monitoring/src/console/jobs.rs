@@ -27,7 +27,7 @@ impl Console {
         let reported = reports.values().flat_map(|report| report.migrations.clone()).collect();
         let mut tracker = self.migrations.lock();
         overview.migration = tracker.update(moves, &reported, overview.now_ms);
-        overview.migrations = tracker.rows(moves);
+        overview.migrations = tracker.rows(moves, &overview.databases);
         let memory: Vec<u64> =
             overview.shards.iter().map(|it| it.data.map_or(0, |data| data.bytes)).collect();
         for (server, report) in reports {

@@ -10,12 +10,13 @@ use crate::health::machine;
 use crate::health::overview::{self, ClusterRow, Overview, Report};
 use crate::health::problems::{self, Observations};
 use crate::health::quorum::InPlaceRecovery;
-use crate::health::{balance, launcher, redundancy};
+use crate::health::{balance, databases, launcher, redundancy};
 use crate::history::Span;
 use crate::samples;
 use bytes::Bytes;
 use kvorum_cluster::{ServerId, View};
 use kvorum_frontend::process_start;
+use kvorum_node::Databases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -95,7 +96,14 @@ impl Console {
             .iter()
             .filter_map(|shard| Some((shard.id, *reports.get(&shard.leader?)?.shares.get(&shard.id)?)));
         let peer = self.node.config().peer_addr();
-        let uneven = &balance::uneven(&view.topology, &shares.collect(), &peer);
+        let sizes = Vec::from_iter(reports.values().flat_map(|report| report.databases.iter().copied()));
+        let pinned = Databases::of(&view.topology, &sizes);
+        let advice = &[
+            balance::uneven(&view.topology, &shares.collect(), &peer),
+            databases::outgrowing(&pinned, &servers, &shards, &peer),
+            databases::clients(&view.topology, &reports, &peer),
+        ]
+        .concat();
         let missing = self.node.shortages();
         let shortages = &[
             redundancy::problems(&missing, &servers, &peer),
@@ -113,7 +121,7 @@ impl Console {
             stopped: &stopped,
             crowded,
             import,
-            uneven,
+            advice,
             shortages,
         };
         let mut problems = {
@@ -154,7 +162,8 @@ impl Console {
             problems,
             servers,
             shards,
-            moves: moves.chain(balance::moves(topology, &reports)).collect(),
+            moves: moves.chain(balance::moves(topology, &pinned, &reports)).collect(),
+            databases: pinned,
             migration: None,
             migrations: Vec::new(),
             running_backups: Vec::new(),
@@ -189,7 +198,7 @@ impl Console {
     }
 
     /// The reports of all servers that answered the last question, this one included.
-    fn reports(&self) -> BTreeMap<u64, Report> {
+    pub(super) fn reports(&self) -> BTreeMap<u64, Report> {
         let others = self.others.lock();
         let answered = others.iter().filter_map(|(id, other)| Some((*id, other.report.clone()?)));
         answered.chain([(self.me(), self.report())]).collect()
@@ -269,6 +278,7 @@ impl Console {
             problems: vec![problem],
             servers: Vec::new(),
             shards: Vec::new(),
+            databases: Databases::default(),
             moves: Vec::new(),
             migration: None,
             migrations: Vec::new(),

@@ -3,11 +3,12 @@
 use super::{Console, wall_ms};
 use crate::details;
 use crate::events::watch;
+use crate::health::databases::CrossSlotWatch;
 use crate::health::rejections::{ClientRejection, RejectionTracker};
 use crate::health::{balance, proofs};
 use crate::history::{History, News};
 use crate::samples::{SAMPLES, STEP_MS, Sample, Sampler};
-use kvorum_node::next_turn;
+use kvorum_node::{DatabaseStatus, Shard, next_turn};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,6 +38,10 @@ pub(super) struct LocalState {
     pub(super) unconfirmed: Vec<u64>,
     /// See `Report::rejections`.
     pub(super) rejections: Vec<ClientRejection>,
+    /// See `Report::has_cross_slot_errors`.
+    pub(super) has_cross_slot_errors: bool,
+    /// See `Report::databases`.
+    pub(super) databases: Vec<DatabaseStatus>,
     /// See `Report::shares`.
     pub(super) shares: BTreeMap<u16, balance::Shares>,
     /// See `Report::rejected_peers`.
@@ -100,6 +105,7 @@ impl Console {
         let mut scales = balance::Scales::default();
         let mut confirmations = proofs::Confirmations::default();
         let mut rejections = RejectionTracker::default();
+        let mut cross_slot = CrossSlotWatch::default();
         let mut turn = tokio::time::interval(LOOK);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut leaks_step, mut step, mut exchange_at) = (0, 0, Instant::now() + EXCHANGE);
@@ -128,6 +134,8 @@ impl Console {
             watch.look_inside(&self.node, now_ms, &self.journal);
             self.sample(&mut sampler, now_ms);
             self.own.lock().rejections = rejections.poll(&self.status, self.node.config());
+            let has_cross_slot_errors = cross_slot.poll(self.status.endpoint().map(|port| port.snapshot()));
+            self.own.lock().has_cross_slot_errors = has_cross_slot_errors;
             if Instant::now() >= exchange_at {
                 exchange_at = Instant::now() + EXCHANGE;
                 let shares = self.node.view().map(|view| scales.look(&self.node, &view.topology, now_ms));
@@ -207,7 +215,10 @@ impl Console {
     fn sample(&self, sampler: &mut Sampler, now_ms: u64) {
         let ports = self.status.data_ports();
         let sample = sampler.sample(now_ms, ports, self.status.endpoint(), &self.node);
+        let led = self.node.shards_here().into_iter().filter(Shard::serves_for_sure);
+        let databases = led.flat_map(|shard| shard.databases()).collect();
         let mut own = self.own.lock();
+        own.databases = databases;
         keep(&mut own.samples, sample);
         own.rates.clone_from(&sampler.rates);
     }

@@ -1,11 +1,11 @@
-//! Moves of slots on the page, and the shards and slots that are far larger or busier than the others.
+//! Moves of slots on the page, and the shards, slots and databases that are far larger or busier than the others.
 
 use super::kind::ProblemKind;
 use super::overview::Report;
 use super::problems::{Found, Level, found, remedy};
 use kvorum_cluster::{MoveEnd, ShardId, Topology, Transfer};
-use kvorum_keyspace::SLOTS;
-use kvorum_node::Node;
+use kvorum_keyspace::{SLOTS, pinned_databases};
+use kvorum_node::{Databases, Node};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -20,6 +20,9 @@ pub(crate) struct Share {
     all: u64,
     slot: u16,
     of_slot: u64,
+    /// The part of `all` in the home slots of pinned databases.
+    #[serde(default)]
+    pinned: u64,
 }
 
 /// The figures of a shard between two looks of its leader.
@@ -37,11 +40,23 @@ pub(crate) struct Scales {
 }
 
 impl Share {
-    fn of(slots: impl Iterator<Item = (u16, u64)>) -> Share {
-        slots.fold(Share::default(), |share, (slot, figure)| match figure > share.of_slot {
-            true => Share { all: share.all + figure, slot, of_slot: figure },
-            false => Share { all: share.all + figure, ..share },
-        })
+    fn of(slots: impl Iterator<Item = (u16, u64)>, topology: &Topology) -> Share {
+        let homes = Vec::from_iter(pinned_databases(topology.databases).map(|(_, home)| home.number()));
+        let mut share = Share::default();
+        for (slot, figure) in slots.filter(|(_, figure)| *figure > 0) {
+            share.all += figure;
+            share.pinned += if homes.contains(&slot) { figure } else { 0 };
+            if figure > share.of_slot {
+                (share.slot, share.of_slot) = (slot, figure);
+            }
+        }
+        share
+    }
+
+    /// Whether a rebalance takes much from a shard that is mostly pinned databases: its part of database 0, or a
+    /// second database for which the `lightest` shard has room.
+    fn can_shed(self, least: u64, lightest: u64) -> bool {
+        self.all - self.pinned >= least || self.all - self.of_slot >= least && 2 * lightest < self.of_slot
     }
 }
 
@@ -61,8 +76,8 @@ impl Scales {
                     (slot.number(), load.commands.saturating_sub(counts[slot.index()]) * 1000 / elapsed_ms)
                 })
             });
-            let bytes = Share::of(loads.iter().map(|(slot, load)| (slot.number(), load.bytes)));
-            all.insert(shard.id.0, Shares { bytes, commands_per_second: Share::of(rates) });
+            let bytes = Share::of(loads.iter().map(|(slot, load)| (slot.number(), load.bytes)), topology);
+            all.insert(shard.id.0, Shares { bytes, commands_per_second: Share::of(rates, topology) });
             self.last.insert(shard.id, (now_ms, counts));
         }
         all
@@ -70,11 +85,15 @@ impl Scales {
 }
 
 /// A line for each move that runs, for those that wait, and for the last one if it has failed.
-pub(crate) fn moves(topology: &Topology, reports: &BTreeMap<u64, Report>) -> Vec<String> {
+pub(crate) fn moves(
+    topology: &Topology,
+    databases: &Databases,
+    reports: &BTreeMap<u64, Report>,
+) -> Vec<String> {
     let moves = &topology.moves;
     let named = |Transfer { slots, source, target }: &Transfer| match slots.len() {
-        1 => format!("slot {slots} from shard {source} to shard {target}"),
-        count => format!("{count} slots from shard {source} to shard {target}"),
+        1 => format!("slot {slots}{} from shard {source} to shard {target}", databases.remark(slots)),
+        count => format!("{count} slots{} from shard {source} to shard {target}", databases.remark(slots)),
     };
     let running = moves.running().map(|it| {
         let replicas = reports.values().flat_map(|report| &report.replicas);
@@ -133,6 +152,17 @@ pub(crate) fn uneven(topology: &Topology, shares: &BTreeMap<u16, Shares>, peer: 
             continue;
         }
         let means = format!("Shard {id} has {}; the other shards average {}.", show(most.all), show(others));
+        let database = pinned_databases(topology.databases).find(|(_, home)| home.number() == most.slot);
+        if let Some((db, _)) = database.filter(|_| 2 * most.pinned > most.all) {
+            let lightest = shares.values().map(|shares| figure(shares).all).min().unwrap_or(0);
+            if most.can_shed(least, lightest) {
+                let title = format!("Database {db} makes shard {id} far {word} than the others");
+                let means = format!("{means} Database {db} alone has {}.", show(most.of_slot));
+                let remedies = vec![remedy("Migrate the shard's other slots:", rebalance(flag))];
+                all.push(found(ProblemKind::ShardsUnbalanced, Level::Advice, title, None, means, remedies));
+            }
+            continue;
+        }
         all.push(if 2 * most.of_slot > most.all {
             let means = format!(
                 "{means} Slot {} alone has {}, and a slot cannot be split.",
@@ -175,14 +205,15 @@ mod tests {
     use kvorum_cluster::{
         Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerId,
     };
+    use std::sync::Arc;
 
-    fn advice(figures: [[(u64, u64); 2]; 3]) -> Vec<(String, String)> {
+    fn topology() -> Arc<Topology> {
         let server = NewServer { id: ServerId(1), host: "a".into(), base_port: 7100, peer: None, zone: None };
         let create = Create {
             cluster_id: "c".into(),
             mode: Mode::Cluster,
             durability: Durability::None,
-            databases: 1,
+            databases: 16,
             shards: 3,
             replicas: 1,
             hash_seed: [0; 16],
@@ -192,16 +223,38 @@ mod tests {
         };
         let mut meta = MetaMachine::new();
         meta.apply(0, &MetaCommand::Create(create).encode()).unwrap();
-        let share = |(all, of_slot)| Share { all, slot: 7, of_slot };
+        meta.topology().unwrap()
+    }
+
+    fn advice(figures: [[(u64, u64); 2]; 3]) -> Vec<(String, String)> {
+        let share = |(all, of_slot)| Share { all, slot: 7, of_slot, pinned: 0 };
         let shares =
             (0..).zip(figures.map(|[bytes, commands]| Shares {
                 bytes: share(bytes),
                 commands_per_second: share(commands),
             }));
-        let found = uneven(&meta.topology().unwrap(), &shares.collect(), "a:7198").into_iter();
+        let found = uneven(&topology(), &shares.collect(), "a:7198").into_iter();
         found
             .map(|(problem, _)| (problem.title, problem.remedies.last().unwrap().command.clone().unwrap()))
             .collect()
+    }
+
+    #[test]
+    fn a_large_database_is_named_only_while_a_rebalance_would_help() {
+        // Megabytes in database 0, in database 1 and in database 4 on shard 1, and on each other shard.
+        let titles = |[sharded, first, second, others]: [u64; 4]| {
+            let shares = |slots: &[(u16, u64)]| Shares {
+                bytes: Share::of(slots.iter().map(|(slot, size)| (*slot, size << 20)), &topology()),
+                ..Shares::default()
+            };
+            let large = shares(&[(6000, sharded), (9284, first), (6007, second)]);
+            let all = [(0, shares(&[(7, others)])), (1, large), (2, shares(&[(7, others)]))];
+            Vec::from_iter(uneven(&topology(), &all.into(), "a:7198").into_iter().map(|(it, _)| it.title))
+        };
+        for helped in [[100, 900, 0, 100], [0, 900, 800, 100]] {
+            assert_eq!(titles(helped), ["Database 1 makes shard 1 far larger than the others"]);
+        }
+        assert!(titles([0, 900, 0, 100]).is_empty() && titles([0, 900, 900, 900]).is_empty());
     }
 
     #[test]

@@ -63,6 +63,8 @@ kinds! {
     OomRejections = "oom-rejections",
     /// A shard uses 90% of its limit and can evict few or no keys.
     ShardMemoryLow = "shard-memory-low",
+    /// A pinned database has most of the data of a shard that uses 75% of its limit and can evict few or no keys.
+    DatabaseOutgrowing = "database-outgrowing",
     /// A machine or container is almost out of memory.
     ServerMemoryLow = "server-memory-low",
     /// A port uses at least 90% of its connections.
@@ -71,6 +73,8 @@ kinds! {
     ConnectionLeak = "connection-leak",
     /// An endpoint or proxy rejected a SELECT in the last ten minutes.
     SelectRejected = "select-rejected",
+    /// An endpoint or proxy returned CROSSSLOT in the last ten minutes.
+    CrossSlot = "cross-slot",
     /// A client's signals cost many round trips in the last ten minutes.
     SlowOrdering = "slow-ordering",
     /// A limit refused connections in the last ten seconds.
@@ -121,6 +125,6 @@ kinds! {
     NodeCrowded = "node-crowded",
     /// No server can take the replicas of a leaving server.
     LeaveBlocked = "leave-blocked",
-    /// A shard has no slots, or a shard or slot is far larger or busier than the others.
+    /// A shard has no slots, or a shard, slot or database is far larger or busier than the others.
     ShardsUnbalanced = "shards-unbalanced",
 }

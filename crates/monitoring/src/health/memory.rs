@@ -112,7 +112,10 @@ fn rejections(cause: OomCause, servers: &[ServerRow], shards: &[ShardRow]) -> Op
 }
 
 /// How to raise the limits that hold these shards back. The tightest server may be a follower.
-fn higher_limits<'a>(shards: impl Iterator<Item = &'a ShardRow>, servers: &[ServerRow]) -> Vec<Remedy> {
+pub(super) fn higher_limits<'a>(
+    shards: impl Iterator<Item = &'a ShardRow>,
+    servers: &[ServerRow],
+) -> Vec<Remedy> {
     let free = |server: &ServerRow| {
         let memory = server.memory.filter(|memory| memory.data_limit > 0)?;
         Some(memory.data_limit.saturating_sub(memory.data))

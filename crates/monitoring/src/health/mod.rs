@@ -4,6 +4,7 @@
 pub(crate) mod balance;
 pub(crate) mod certificates;
 pub(crate) mod credentials;
+pub(crate) mod databases;
 pub(crate) mod deployment;
 mod foreign;
 pub(crate) mod import;

@@ -12,7 +12,7 @@ use crate::jobs::migrations::{MigrationProgress, MigrationRow};
 use crate::samples::Row;
 use kvorum_cluster::{ServerId, SettingValues, View};
 use kvorum_frontend::{MemoryReport, OomCause};
-use kvorum_node::{BackupProgress, Occupancy, Progress, ReplicaStatus};
+use kvorum_node::{BackupProgress, DatabaseStatus, Databases, Occupancy, Progress, ReplicaStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -47,6 +47,10 @@ pub(crate) struct Report {
     pub(crate) rejections: Vec<ClientRejection>,
     /// A client whose SELECT was rejected lately.
     pub(crate) rejected_select: Option<String>,
+    /// All such clients since it started.
+    pub(crate) rejected_selects: Vec<String>,
+    /// Whether its endpoint or proxies have returned CROSSSLOT lately.
+    pub(crate) has_cross_slot_errors: bool,
     /// A client whose signals cost many round trips lately.
     pub(crate) slow_ordering: Option<String>,
     /// See [`has_slow_disk`](super::machine::has_slow_disk).
@@ -99,6 +103,8 @@ pub(crate) struct Report {
     pub(crate) unconfirmed: Vec<u64>,
     /// The figures of the shards that it leads.
     pub(crate) shares: BTreeMap<u16, super::balance::Shares>,
+    /// The pinned databases of the shards that it leads.
+    pub(crate) databases: Vec<DatabaseStatus>,
     /// The slot migrations from the shards that it leads, by ID.
     pub(crate) migrations: BTreeMap<u64, Progress>,
     /// The backups that it coordinates.
@@ -165,6 +171,8 @@ pub struct Overview {
     pub servers: Vec<ServerRow>,
     /// All shards.
     pub shards: Vec<ShardRow>,
+    /// The pinned databases, including empty ones.
+    pub databases: Databases,
     /// Replicas and slots that move or have to move, as text.
     pub moves: Vec<String>,
     /// The progress of slot migrations; `null` when there are none.
@@ -239,9 +247,6 @@ pub struct ServerRow {
     /// See [`Report::rejections`].
     #[serde(skip)]
     pub(crate) rejections: Vec<ClientRejection>,
-    /// See [`Report::rejected_select`].
-    #[serde(skip)]
-    pub(crate) rejected_select: Option<String>,
     /// See [`Report::slow_ordering`].
     #[serde(skip)]
     pub(crate) slow_ordering: Option<String>,
@@ -432,7 +437,6 @@ pub(crate) fn join(
                 memory: report.and_then(|report| report.memory),
                 rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
                 rejections: report.map(|report| report.rejections.clone()).unwrap_or_default(),
-                rejected_select: report.and_then(|report| report.rejected_select.clone()),
                 slow_ordering: report.and_then(|report| report.slow_ordering.clone()),
                 has_slow_disk: report.is_some_and(|report| report.has_slow_disk),
                 clock_skew_ms: 0,

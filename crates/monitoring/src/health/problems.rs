@@ -76,8 +76,8 @@ pub(crate) struct Observations<'a> {
     /// See [`crowded_zones`].
     pub(crate) crowded: &'a BTreeMap<String, Vec<String>>,
     pub(crate) import: ImportState,
-    /// See [`uneven`](super::balance::uneven).
-    pub(crate) uneven: &'a [Found],
+    /// See [`uneven`](super::balance::uneven) and [`databases`](super::databases).
+    pub(crate) advice: &'a [Found],
     /// See [`redundancy`](super::redundancy) and [`clocks_ahead`](super::machine::clocks_ahead).
     pub(crate) shortages: &'a [Found],
 }
@@ -112,7 +112,6 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     let lost_zones = super::placement::lost_zones(scene.servers);
     found.extend(super::trust::problem(scene.servers));
     found.extend(down(scene, &lost_zones));
-    found.extend(scene.servers.iter().find_map(rejected_select));
     found.extend(scene.servers.iter().find_map(slow_ordering));
     found.extend(super::machine::problems(scene.servers, scene.shards));
     found.extend(servers(scene));
@@ -136,7 +135,7 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     let unexplained = scene.crowded.iter().filter(|(zone, _)| lost_zones.is_empty() && !is_node(zone));
     found.extend(unexplained.map(|(zone, groups)| crowded(zone, groups)));
     found.extend_from_slice(scene.shortages);
-    found.extend_from_slice(scene.uneven);
+    found.extend_from_slice(scene.advice);
     let has_outage = found.iter().any(|(problem, _)| problem.level == Level::Bad);
     found.extend(super::rejections::problems(scene.servers, has_outage));
     found.sort_by_key(|(problem, _)| problem.level);
@@ -147,18 +146,6 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
         Problem { since_ms: since.unwrap_or(first), ..problem }
     });
     dated.collect()
-}
-
-fn rejected_select(server: &ServerRow) -> Option<Found> {
-    let means = format!(
-        "The client ({}) may have ignored the error, and now mixes its keys with those of another database. Its \
-         FLUSHDB is rejected.",
-        server.rejected_select.as_ref()?
-    );
-    let text = "Configure database 0 and a key prefix in the client, or use a cluster in standalone mode. \
-                endpoint-strict-select rejects all data commands of such clients.";
-    let title = "A client's SELECT was rejected".to_owned();
-    Some(found(ProblemKind::SelectRejected, Level::Advice, title, None, means, vec![remedy(text, None)]))
 }
 
 fn slow_ordering(server: &ServerRow) -> Option<Found> {
@@ -653,7 +640,7 @@ mod tests {
             stopped: &stopped,
             crowded: &BTreeMap::new(),
             import: ImportState::Off,
-            uneven: &[],
+            advice: &[],
             shortages: &[],
         };
         problems(&scene, 9_000, &mut FirstSeen::new())
@@ -765,7 +752,7 @@ mod tests {
                 stopped: &stopped,
                 crowded: &BTreeMap::new(),
                 import: ImportState::Off,
-                uneven: &[],
+                advice: &[],
                 shortages: &[],
             };
             problems(&scene, now, &mut seen)

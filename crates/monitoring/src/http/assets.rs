@@ -12,6 +12,7 @@ const ASSETS: &[(&str, &str)] = &[
     ("/", include_str!("../../assets/console.html")),
     asset!("/console.css"),
     asset!("/console.js"),
+    asset!("/databases.js"),
     asset!("/lib/api.js"),
     asset!("/lib/chart.js"),
     asset!("/lib/dom.js"),

@@ -1,7 +1,7 @@
 //! The progress of slot migrations.
 
 use kvorum_cluster::{MoveEnd, Moves, Transfer};
-use kvorum_node::Progress;
+use kvorum_node::{Databases, Progress};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -39,6 +39,8 @@ pub(crate) struct MigrationRow {
     source: u16,
     target: u16,
     slot_count: usize,
+    /// The pinned databases with keys that migrate with the slots.
+    databases: Vec<u16>,
     /// `running`, `queued`, `cancelling`, `finished`, `cancelled` or `failed`.
     state: String,
     copied_bytes: Option<u64>,
@@ -47,12 +49,13 @@ pub(crate) struct MigrationRow {
 }
 
 impl MigrationRow {
-    fn new(id: u64, transfer: &Transfer, state: &str) -> MigrationRow {
+    fn new(id: u64, transfer: &Transfer, databases: &Databases, state: &str) -> MigrationRow {
         MigrationRow {
             id,
             source: transfer.source.0,
             target: transfer.target.0,
             slot_count: transfer.slots.len(),
+            databases: databases.moving_with(&transfer.slots).map(|it| it.db).collect(),
             state: state.to_owned(),
             ..MigrationRow::default()
         }
@@ -132,7 +135,7 @@ impl MigrationTracker {
     }
 
     /// Running migrations, then queued ones, then those that ended most recently.
-    pub(crate) fn rows(&self, moves: &Moves) -> Vec<MigrationRow> {
+    pub(crate) fn rows(&self, moves: &Moves, databases: &Databases) -> Vec<MigrationRow> {
         let running: BTreeSet<u64> = moves.running().map(|running| running.id).collect();
         let waiting = moves.queue.iter().filter(|queued| !running.contains(&queued.id));
         let pending = moves.running().chain(waiting).map(|queued| {
@@ -145,7 +148,7 @@ impl MigrationTracker {
             MigrationRow {
                 copied_bytes: progress.map(|progress| progress.copied),
                 total_bytes: progress.map(|progress| progress.total),
-                ..MigrationRow::new(queued.id, &queued.transfer, state)
+                ..MigrationRow::new(queued.id, &queued.transfer, databases, state)
             }
         });
         let ended = moves.ended.iter().rev().map(|ended| {
@@ -154,7 +157,7 @@ impl MigrationTracker {
                 MoveEnd::Cancelled => ("cancelled", None),
                 MoveEnd::Failed(why) => ("failed", Some(why.clone())),
             };
-            MigrationRow { error, ..MigrationRow::new(ended.id, &ended.transfer, state) }
+            MigrationRow { error, ..MigrationRow::new(ended.id, &ended.transfer, databases, state) }
         });
         pending.take(MAX_PENDING_ROWS).chain(ended).collect()
     }

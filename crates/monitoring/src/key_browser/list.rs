@@ -7,7 +7,7 @@ use super::summary::{KeySummary, summarize};
 use super::text::escape;
 use kvorum_cluster::{ShardId, View};
 use kvorum_keyspace::command::routed::cursor_slot;
-use kvorum_keyspace::{SLOTS, Slot};
+use kvorum_keyspace::{SLOTS, Slot, home_slot};
 use kvorum_resp::client::{ErrorCode, Reply};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ pub(crate) async fn list_keys(
                 keys.extend(summarize(session, &names).await?);
             }
             Err(error) if error.code() == Some(ErrorCode::ClusterDown) => {
-                let (shard, last_slot) = range_at(view, cursor).ok_or(error)?;
+                let (shard, last_slot) = range_at(view, query.db, cursor).ok_or(error)?;
                 unavailable_shards.insert(shard.0);
                 cursor = cursor_after(last_slot);
             }
@@ -101,8 +101,11 @@ fn slot_at(cursor: u64) -> Option<Slot> {
     cursor_slot(cursor.to_string().as_bytes())
 }
 
-/// The shard that a cursor points into, and the last of its consecutive slots.
-fn range_at(view: &View, cursor: u64) -> Option<(ShardId, Slot)> {
+/// The shard that a cursor points into, and the last of its consecutive slots. One shard has all of a pinned database.
+fn range_at(view: &View, db: u16, cursor: u64) -> Option<(ShardId, Slot)> {
+    if let Some(home) = home_slot(db) {
+        return Some((view.topology.shard_of_slot(home)?.id, Slot::new(SLOTS - 1)?));
+    }
     let slot = slot_at(cursor)?;
     let shard = view.topology.shard_of_slot(slot)?;
     let range = shard.slots.ranges().find(|range| range.contains(&slot))?;

@@ -336,6 +336,14 @@ impl AdminClient {
         Box::pin(self.ask_moves(MigrationRequest::Status { cancels }))
     }
 
+    /// Gives a cluster in cluster mode the databases 1 to 15, unless it has them. The shards serve them soon afterwards.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn enable_databases(&mut self) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(self.ask_moves(MigrationRequest::EnableDatabases))
+    }
+
     async fn ask_moves<T: serde::de::DeserializeOwned>(
         &mut self,
         request: MigrationRequest,

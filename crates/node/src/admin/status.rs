@@ -2,6 +2,7 @@
 
 use crate::control::version::{Build, level_from};
 use crate::local::set_aside::FormerPlace;
+use crate::shard::databases::Databases;
 use kvorum_cluster::level::base_level;
 use kvorum_cluster::{
     Address, BASE_LEVEL, Durability, Location, Mode, NewServer, ParseAddressError, ServerId, ServerState,
@@ -190,6 +191,9 @@ pub struct ClusterStatus {
     pub servers: Vec<ServerStatus>,
     /// All shards.
     pub shards: Vec<ShardStatus>,
+    /// The pinned databases; none unless they are enabled.
+    #[serde(default)]
+    pub databases: Databases,
     /// Replicas that are moving or still have to move, and servers that wait to be taken in again, as text.
     #[serde(default)]
     pub to_do: Vec<String>,
@@ -207,6 +211,9 @@ pub struct ClusterStatus {
     /// The problems that the console names, in its JSON; `None` unless they were asked for.
     #[serde(default)]
     pub problems: Option<Vec<serde_json::Value>>,
+    /// The clients whose SELECT was rejected by a server that answers, or by its proxies. Comes with `problems`.
+    #[serde(default)]
+    pub rejected_selects: Vec<String>,
 }
 
 /// One server in a [`ClusterStatus`].

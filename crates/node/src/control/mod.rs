@@ -15,7 +15,7 @@ mod transfer;
 pub(crate) mod version;
 pub(crate) mod wire;
 
-pub use plan::{NoRoom, PlanError};
+pub use plan::{NoRoom, PlanError, Shortfall};
 pub use recovery::RecoveryRejection;
 pub use rejection::Rejection;
 pub use transfer::LeaderTransferError;

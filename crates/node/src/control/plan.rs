@@ -1,6 +1,7 @@
 //! Why slots cannot be migrated as requested.
 
 use kvorum_cluster::{MetaRefusal, ServerId, ShardId};
+use std::fmt;
 
 /// Why a resharding request has no valid plan.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -11,9 +12,26 @@ pub enum PlanError {
     #[error("only {0} more shards fit; beyond that, {1}")]
     TooManyShards(usize, MetaRefusal),
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
+    NoRoom(#[from] Shortfall),
     #[error("{0}. To evict keys instead, repeat the command with --allow-eviction")]
-    WouldEvict(NoRoom),
+    WouldEvict(Shortfall),
+}
+
+/// Why slots do not fit, and the largest pinned database among them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub struct Shortfall {
+    pub(crate) why: NoRoom,
+    /// Its number and its bytes.
+    pub(crate) database: Option<(u16, u64)>,
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.why)?;
+        self.database.map_or(Ok(()), |(db, bytes)| {
+            write!(f, ". The slots include database {db}, which has {bytes} bytes and cannot be split")
+        })
+    }
 }
 
 /// Why slots do not fit.

@@ -61,7 +61,7 @@ impl MetaChanges {
             }
             rpc::ChangeReply { refused, .. } if !refused.is_empty() => Err(UsersError::Refused(refused)),
             rpc::ChangeReply { version, .. } => {
-                tokio::join!(self.await_version(version), self.await_others(version));
+                self.await_everywhere(version).await;
                 Ok(())
             }
         }
@@ -127,6 +127,11 @@ impl MetaChanges {
         let has_it =
             |view: &Option<Arc<View>>| view.as_ref().is_some_and(|view| view.topology.version >= version);
         let _ = timeout(SPREAD_TIMEOUT, self.views.subscribe().wait_for(has_it)).await;
+    }
+
+    /// Waits until all servers that are up have a version of the topology.
+    pub(crate) async fn await_everywhere(&self, version: u64) {
+        tokio::join!(self.await_version(version), self.await_others(version));
     }
 
     async fn await_others(&self, version: u64) {

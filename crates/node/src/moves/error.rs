@@ -1,6 +1,6 @@
 //! Why an attempt at a slot migration ends early, and how the source's leader recovers.
 
-use crate::control::{ControlError, NoRoom, Rejection, wire};
+use crate::control::{ControlError, Rejection, Shortfall, wire};
 use crate::shard::proposer::steps::StepError;
 use kvorum_cluster::MoveState;
 use std::io;
@@ -9,7 +9,7 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AttemptError {
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
+    NoRoom(#[from] Shortfall),
     #[error(
         "the clocks of the two shards differ by {0} s, so keys would expire early; see `kvorum cluster status`"
     )]

@@ -5,12 +5,13 @@
 //! from their announcements, so it misses what was written there since the last one.
 
 use super::error::AttemptError;
-use super::room::Room;
+use super::room::{Room, shortfall};
 use super::{Moves, TURN};
-use crate::control::NoRoom;
+use crate::control::{NoRoom, Shortfall};
 use crate::shard::Shard;
 use crate::shard::clock::MAX_AHEAD_MS;
-use kvorum_cluster::{Feature, FeatureLevel, SlotMove};
+use crate::shard::databases::Databases;
+use kvorum_cluster::{Feature, FeatureLevel, SlotMove, Topology};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -21,13 +22,14 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Moves {
     /// Waits until an attempt may begin.
-    pub(super) async fn await_room(&self, source: &Shard, wanted: &SlotMove) -> Result<(), NoRoom> {
+    pub(super) async fn await_room(&self, source: &Shard, wanted: &SlotMove) -> Result<(), Shortfall> {
         let evicts = wanted.may_evict && self.views.evicts();
         let deadline = Instant::now() + if evicts { EVICTION_TIMEOUT } else { ANNOUNCEMENT_TIMEOUT };
         loop {
             let outcome = match self.views.current().filter(|_| evicts) {
                 Some(view) => Room::new(&view.topology, &self.placement.usage(), [].into())
-                    .check_evicted(wanted.transfer.target),
+                    .check_evicted(wanted.transfer.target)
+                    .map_err(|why| explain(why, &view.topology, source, wanted)),
                 None => self.check_room(source, wanted),
             };
             if outcome.is_ok() || Instant::now() >= deadline {
@@ -69,7 +71,7 @@ impl Moves {
     }
 
     /// Checks that the slots fit at their present size, unless eviction may make room.
-    pub(super) fn check_room(&self, source: &Shard, wanted: &SlotMove) -> Result<(), NoRoom> {
+    pub(super) fn check_room(&self, source: &Shard, wanted: &SlotMove) -> Result<(), Shortfall> {
         let Some(view) = self.views.current() else { return Ok(()) };
         let topology = &view.topology;
         // Earlier levels cannot record the operator's consent, so only the plan is checked.
@@ -81,6 +83,12 @@ impl Moves {
         let others = topology.moves.running().filter(|it| it.id != wanted.id);
         let others: Vec<_> = others.map(|it| &it.transfer).collect();
         let sizes = [(source.id(), source.used_bytes())].into();
-        Room::new(topology, &self.placement.usage(), sizes).check_move(&wanted.transfer, bytes, &others)
+        Room::new(topology, &self.placement.usage(), sizes)
+            .check_move(&wanted.transfer, bytes, &others)
+            .map_err(|why| explain(why, topology, source, wanted))
     }
+}
+
+fn explain(why: NoRoom, topology: &Topology, source: &Shard, wanted: &SlotMove) -> Shortfall {
+    shortfall(why, topology, std::slice::from_ref(&wanted.transfer), &Databases(source.databases()))
 }

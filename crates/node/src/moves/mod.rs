@@ -4,6 +4,7 @@
 //! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
 
 mod backlog;
+mod databases;
 mod error;
 mod export;
 mod guard;

@@ -5,6 +5,7 @@
 use super::planner::{Draft, Loads, Planner};
 use super::{Moves, Progress, RETRY_PAUSE};
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
+use crate::shard::databases::Databases;
 use crate::shard::load::Load;
 use futures::future::{join_all, try_join_all};
 use kvorum_cluster::{
@@ -113,6 +114,9 @@ pub struct ReshardPlan {
     pub heavy: Option<(u16, u64)>,
     /// Whether the moves evict keys; `None` from Kvorum 0.2, which does not check that.
     pub evicts: Option<bool>,
+    /// The pinned databases before the moves.
+    #[serde(default)]
+    pub databases: Databases,
 }
 
 /// A move of a plan.
@@ -155,8 +159,11 @@ impl Moves {
     async fn plan_and_queue(self: &Arc<Self>, request: ReshardRequest) -> Result<ReshardPlan, ControlError> {
         let now = Arc::clone(&self.view()?.topology);
         check(&now, &request.reshard)?;
-        let loads = self.measure(&now, &measured_slots(&now, &request), request.window()).await?;
-        let planner = Planner { now: &now, request: &request, loads: &loads, usage: &self.placement.usage() };
+        let slots = measured_slots(&now, &request);
+        let loads = &self.measure(&now, &slots, request.window()).await?;
+        let databases = &self.databases(&now, &slots).await;
+        let planner =
+            Planner { now: &now, request: &request, loads, databases, usage: &self.placement.usage() };
         let Draft { additions, topology, mut plan } =
             planner.plan(&|| self.local.environment().draw()).map_err(Rejection::Plan)?;
         let leaving = if let Reshard::RemoveShard(id) = request.reshard { Some(id) } else { None };

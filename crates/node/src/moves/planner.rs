@@ -1,9 +1,10 @@
 //! Turns the request of an operator into new shards and moves that fit. Pure.
 
-use super::room::Room;
+use super::room::{Room, shortfall};
 use super::{PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
-use crate::control::{NoRoom, PlanError};
+use crate::control::{NoRoom, PlanError, Shortfall};
 use crate::health::placement::Usage;
+use crate::shard::databases::Databases;
 use crate::shard::load::Load;
 use kvorum_cluster::plan::{self, Goal};
 use kvorum_cluster::{MetaCommand, MetaRefusal, MoveRefusal, ServerId, ShardId, SlotSet, Topology, Transfer};
@@ -20,6 +21,7 @@ pub(super) struct Planner<'a> {
     pub(super) now: &'a Topology,
     pub(super) request: &'a ReshardRequest,
     pub(super) loads: &'a Loads,
+    pub(super) databases: &'a Databases,
     pub(super) usage: &'a Usage,
 }
 
@@ -49,11 +51,13 @@ impl Planner<'_> {
         let mut excluded = Vec::new();
         let mut draft = self.add_shards(&excluded, draw)?;
         while let Err(error) = self.add_moves(&mut draft, evicts) {
-            let PlanError::NoRoom(why) = error else { return Err(error) };
-            excluded.push(why.server().filter(|server| !excluded.contains(server)).ok_or(why)?);
-            draft = self.add_shards(&excluded, draw).map_err(|_| why)?;
+            let PlanError::NoRoom(shortfall) = error else { return Err(error) };
+            excluded
+                .push(shortfall.why.server().filter(|server| !excluded.contains(server)).ok_or(shortfall)?);
+            draft = self.add_shards(&excluded, draw).map_err(|_| shortfall)?;
         }
         draft.plan.evicts = Some(evicts);
+        draft.plan.databases.clone_from(self.databases);
         Ok(draft)
     }
 
@@ -78,7 +82,10 @@ impl Planner<'_> {
     fn add_moves(&self, Draft { topology, plan, .. }: &mut Draft, evicts: bool) -> Result<(), PlanError> {
         let room = Room::new(topology, self.usage, BTreeMap::new());
         let added: Vec<ShardId> = plan.added.iter().map(|(id, _)| *id).collect();
-        added.iter().try_for_each(|shard| room.check_new_shard(*shard))?;
+        added
+            .iter()
+            .try_for_each(|shard| room.check_new_shard(*shard))
+            .map_err(|why| Shortfall { why, database: None })?;
         let mut transfers = match &self.request.reshard {
             Reshard::AddShards { fills: false, .. } => return Ok(()),
             Reshard::MoveSlots(given) => given_transfers(topology, given)?,
@@ -89,7 +96,8 @@ impl Planner<'_> {
         let is_given = matches!(self.request.reshard, Reshard::MoveSlots(_));
         if !is_given || self.check(topology, &transfers, false).is_err() {
             transfers = self.cut(&transfers, room.move_bytes(&transfers));
-            self.check(topology, &transfers, evicts)?;
+            self.check(topology, &transfers, evicts)
+                .map_err(|why| shortfall(why, topology, &transfers, self.databases))?;
         }
         let planned =
             |transfer: Transfer| PlannedMove { id: 0, load: self.loads.of(&transfer.slots), transfer };

@@ -5,6 +5,7 @@
 use super::{Moves, Progress, ReshardRequest};
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::shard::Shard;
+use crate::shard::databases::DatabaseStatus;
 use crate::shard::load::Load;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -38,6 +39,10 @@ pub(crate) enum MigrationRequest {
     Progress { shard: ShardId },
     /// To the leader of a shard without slots, which returns whether it has unresolved sessions. From level 3 on.
     Sessions { shard: ShardId },
+    /// To a leader, which returns the [`DatabaseStatus`] of each pinned database that it serves. From level 4 on.
+    Databases { shard: ShardId },
+    /// From an operator. Enables the pinned databases, and returns nothing.
+    EnableDatabases,
     /// From an operator. Returns a [`ReshardPlan`](super::ReshardPlan).
     Reshard(ReshardRequest),
     /// From an operator. Returns a [`MovesStatus`](super::MovesStatus).
@@ -100,6 +105,13 @@ impl Moves {
         self.call_leader(source, MigrationRequest::Progress { shard: source }, Bytes::new()).await
     }
 
+    pub(super) async fn fetch_databases(
+        self: &Arc<Self>,
+        shard: ShardId,
+    ) -> Result<Vec<DatabaseStatus>, ControlError> {
+        self.call_leader(shard, MigrationRequest::Databases { shard }, Bytes::new()).await
+    }
+
     /// Returns whether an endpoint may still ask `shard` about a batch.
     pub(crate) async fn has_unresolved_sessions(
         self: &Arc<Self>,
@@ -157,6 +169,8 @@ impl Moves {
                     leader.confirm_leadership().await.map_err(|_| Unavailable::NoShardLeader(shard))?;
                     to_json(&leader.has_unresolved_sessions())
                 }
+                MigrationRequest::Databases { shard } => to_json(&led(shard)?.databases()),
+                MigrationRequest::EnableDatabases => to_json(&self.enable_databases().await?),
                 MigrationRequest::Reshard(request) => to_json(&self.reshard(request).await?),
                 MigrationRequest::Status { cancels } => to_json(&self.status(cancels).await?),
             };

@@ -3,9 +3,10 @@
 //! A server that also holds the source has the same data afterwards, so it may be full. It only needs room for
 //! the [staged keys](crate::memory::staging).
 
-use crate::control::NoRoom;
+use crate::control::{NoRoom, Shortfall};
 use crate::health::placement::Usage;
 use crate::memory::{budget, staging};
+use crate::shard::databases::Databases;
 use kvorum_cluster::{MAX_MEMORY, ServerId, ShardId, Topology, Transfer};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -148,6 +149,24 @@ impl<'a> Room<'a> {
     fn holds(&self, server: ServerId, shard: ShardId) -> bool {
         self.servers(shard).any(|holder| holder == server)
     }
+}
+
+/// Adds the largest database that these moves take to the shard or server without room.
+pub(super) fn shortfall(
+    why: NoRoom,
+    topology: &Topology,
+    transfers: &[Transfer],
+    databases: &Databases,
+) -> Shortfall {
+    let is_affected = |transfer: &&Transfer| match why {
+        NoRoom::Shard { shard, .. } => shard == transfer.target,
+        NoRoom::Memory { server, .. } | NoRoom::Disk { server, .. } => {
+            topology.shard(transfer.target).is_some_and(|shard| shard.replica_on(server).is_some())
+        }
+        NoRoom::Exhausted { .. } => false,
+    };
+    let arriving = transfers.iter().filter(is_affected).flat_map(|it| databases.moving_with(&it.slots));
+    Shortfall { why, database: arriving.max_by_key(|it| it.bytes).and_then(|it| Some((it.db, it.bytes?))) }
 }
 
 #[cfg(test)]

@@ -271,7 +271,8 @@ impl Admin for AdminService {
             }
         };
         let (status, problems) = tokio::join!(cluster_status(&self.node, self.connector()), problems);
-        let status = ClusterStatus { problems, ..status? };
+        let rejected_selects = problems.iter().flat_map(|_| self.node.0.console.rejected_selects()).collect();
+        let status = ClusterStatus { problems, rejected_selects, ..status? };
         let json = serde_json::to_string(&status).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(rpc::StatusReply { json }))
     }

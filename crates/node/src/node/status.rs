@@ -5,7 +5,8 @@ use crate::admin::{AdminClient, ClusterStatus, Description, ReplicaStatus, Serve
 use crate::control::version::upgrade_notice;
 use crate::local::REMOVED;
 use crate::local::set_aside::FormerPlace;
-use kvorum_cluster::{Address, BASE_LEVEL, Location, ServerId, ServerState, Stage, Topology};
+use crate::shard::databases::Databases;
+use kvorum_cluster::{Address, BASE_LEVEL, Location, ServerId, ServerState, SlotSet, Stage, Topology};
 use kvorum_raft::{Connector, Role};
 use std::time::Duration;
 use tonic::Status;
@@ -93,7 +94,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
     if node.is_removed() && me.is_some_and(|me| topology.server(me).is_some()) {
         return Err(Status::failed_precondition(REMOVED));
     }
-    let described = futures::future::join_all(topology.servers.values().map(|server| {
+    let describing = futures::future::join_all(topology.servers.values().map(|server| {
         let (addr, connector) = (node.config().address_of(server), &connector);
         async move {
             if Some(server.id) == me {
@@ -104,8 +105,10 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
             // Another cluster uses the same server and replica IDs.
             found.cluster_id.as_ref().is_none_or(|id| *id == topology.cluster_id).then_some(found)
         }
-    }))
-    .await;
+    }));
+    let slots = SlotSet::all();
+    let (described, databases) =
+        futures::future::join(describing, node.0.moves.databases(topology, &slots)).await;
     let waiting = topology.servers.values().zip(&described).filter_map(|(server, description)| {
         let description = description.as_ref().filter(|it| it.cluster_id.is_none())?;
         let why = description.was.as_ref().map_or("it has no data", |was| was.why.as_str());
@@ -174,17 +177,19 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         durability: topology.durability,
         servers: servers.collect(),
         shards: shards.collect(),
-        to_do: to_do(topology).into_iter().chain(waiting).chain(rebalancing).collect(),
+        to_do: to_do(topology, &databases).into_iter().chain(waiting).chain(rebalancing).collect(),
+        databases,
         choices: topology.choices.clone(),
         wanted_replicas: Some(topology.replica_target()),
         level: topology.level,
         upgrade: upgrade_notice(topology, build_of),
         problems: None,
+        rejected_selects: Vec::new(),
     })
 }
 
 /// Replicas and slots that are moving or still have to move.
-fn to_do(topology: &Topology) -> Vec<String> {
+fn to_do(topology: &Topology, databases: &Databases) -> Vec<String> {
     let on_the_way = topology.all_replicas().filter_map(|(shard, replica)| {
         let (id, server, shard) = (replica.id, replica.server, shard.id);
         Some(match replica.stage {
@@ -201,7 +206,8 @@ fn to_do(topology: &Topology) -> Vec<String> {
     });
     let moves = topology.moves.queue.iter().map(|it| {
         let kvorum_cluster::Transfer { slots, source, target } = &it.transfer;
-        format!("{} slots are migrating from shard {source} to shard {target}", slots.len())
+        let remark = databases.remark(slots);
+        format!("{} slots are migrating from shard {source} to shard {target}{remark}", slots.len())
     });
     on_the_way.chain(moves).collect()
 }

@@ -17,6 +17,9 @@ pub trait AnswersConsole: Send + Sync {
 
     /// The present problems of the cluster; `None` when they are not known.
     fn problems(&self) -> BoxFuture<'_, Option<Vec<serde_json::Value>>>;
+
+    /// The clients whose SELECT was rejected, by the reports that [`problems`](Self::problems) has collected.
+    fn rejected_selects(&self) -> Vec<String>;
 }
 
 /// Asks the consoles of the other servers, and answers them.
@@ -40,6 +43,11 @@ impl Console {
     /// The problems that this server's console names.
     pub(crate) async fn problems(&self) -> Option<Vec<serde_json::Value>> {
         self.handler.get()?.problems().await
+    }
+
+    /// See [`AnswersConsole::rejected_selects`].
+    pub(crate) fn rejected_selects(&self) -> Vec<String> {
+        self.handler.get().map(|handler| handler.rejected_selects()).unwrap_or_default()
     }
 
     /// Asks the console of another server.

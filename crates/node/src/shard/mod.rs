@@ -5,6 +5,7 @@ mod batch_buffer;
 pub(crate) mod blocked;
 pub(crate) mod clock;
 pub(crate) mod copy;
+pub(crate) mod databases;
 pub(crate) mod debug;
 pub(crate) mod follower_reads;
 pub(crate) mod load;

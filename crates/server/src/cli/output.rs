@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use kvorum_node::Databases;
 
 /// Writes to standard output. Unlike `print!`, it returns an error if the pipe is closed.
 pub(super) fn print(text: &str) -> Result<()> {
@@ -27,6 +28,21 @@ pub(super) fn columns(text: &mut String, headings: &[&str], rows: Vec<Vec<String
         }
         text.push_str(line.trim_end());
         text.push('\n');
+    }
+}
+
+/// Formats the pinned databases that may have keys as a table after an empty line, if there are any.
+pub(super) fn databases(text: &mut String, databases: &Databases) {
+    let rows = databases.used().map(|it| {
+        let keys = it.keys.map_or("-".to_owned(), |keys| keys.to_string());
+        let size = it.bytes.map_or("-".to_owned(), kvorum_progress::bytes);
+        vec![it.db.to_string(), it.shard.to_string(), keys, size]
+    });
+    let rows: Vec<_> = rows.collect();
+    if !rows.is_empty() {
+        text.truncate(text.trim_end().len());
+        text.push_str("\n\n");
+        columns(text, &["database", "shard", "keys", "data"], rows);
     }
 }
 

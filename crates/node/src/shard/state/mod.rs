@@ -37,6 +37,7 @@ use kvorum_keyspace::{Budget, Command, DefragCounts, DefragStep, Effect, Keyspac
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -218,6 +219,15 @@ impl ShardState {
     /// Reads the state under its lock. `look` must be short. While a long write has the lock, other tasks run.
     pub(crate) fn with<R>(&self, look: impl FnOnce(&ShardMachine) -> R) -> R {
         look(&self.machine.read())
+    }
+
+    /// Like [`with`](Self::with); `None` if a write keeps the lock for longer than `timeout`.
+    pub(crate) fn with_within<R>(
+        &self,
+        timeout: Duration,
+        look: impl FnOnce(&ShardMachine) -> R,
+    ) -> Option<R> {
+        self.machine.try_read().or_else(|| self.machine.read_within(timeout)).map(|machine| look(&machine))
     }
 
     /// Commands on this thread reserve their temporary memory until the result is dropped.

@@ -2,6 +2,7 @@
 
 mod args;
 mod create;
+mod databases;
 mod events;
 mod health;
 mod load_sample;
@@ -58,6 +59,8 @@ pub(crate) enum Command {
     RemoveShard(reshard::RemoveArgs),
     /// Migrate slots and their keys to another shard
     MoveSlots(reshard::SlotsArgs),
+    /// Migrate one of the databases 1 to 15 to another shard
+    MoveDb(reshard::DatabaseArgs),
     /// Show, wait for or cancel slot migrations
     Moves(reshard::WatchArgs),
     /// Set the number of replicas per shard
@@ -68,6 +71,8 @@ pub(crate) enum Command {
     PreferZone(placement::ZoneArgs),
     /// Show server versions, or finish a rolling upgrade
     Upgrade(upgrade::Args),
+    /// Add databases 1 to 15 to an upgraded cluster in cluster mode
+    EnableDatabases(databases::EnableArgs),
     /// Require TLS between servers; all of them must already have the cluster secret
     Secure(ServerArgs),
     /// Make absolute times follow the servers' clocks again, after those were ahead; they must be right now
@@ -104,6 +109,8 @@ impl Command {
             Command::AddShard(args) => &mut args.plan.moves.server,
             Command::RemoveShard(args) => &mut args.plan.moves.server,
             Command::MoveSlots(args) => &mut args.moves.server,
+            Command::MoveDb(args) => &mut args.moves.server,
+            Command::EnableDatabases(args) => &mut args.cluster.server,
         };
         Some((server, Scope::Cluster))
     }
@@ -128,6 +135,8 @@ pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) ->
             Command::AddShard(args) => reshard::add(admin, args).await,
             Command::RemoveShard(args) => reshard::remove(admin, args).await,
             Command::MoveSlots(args) => reshard::move_slots(admin, args).await,
+            Command::MoveDb(args) => reshard::move_database(admin, args).await,
+            Command::EnableDatabases(args) => databases::enable(admin, &args).await,
             Command::Moves(args) => reshard::moves(admin, args).await,
             Command::Replicas(args) => members::set_replicas(admin, &args).await,
             Command::Prefer(args) => members::prefer(admin, &args).await,

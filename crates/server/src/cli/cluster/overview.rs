@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result};
 use kvorum_cluster::{Address, ServerState};
-use kvorum_node::{Build, ClusterStatus, ShardStatus};
+use kvorum_node::{Build, ClusterStatus, Databases, ShardStatus};
 use serde::Serialize;
 
 use super::health::Health;
@@ -25,6 +25,8 @@ pub(crate) struct Overview {
     pub(crate) servers: Vec<ServerRow>,
     /// The shards, by id.
     pub(crate) shards: Vec<ShardRow>,
+    /// The pinned databases, including empty ones.
+    pub(crate) databases: Databases,
     /// Descriptions of the pending replica changes.
     pub(crate) to_do: Vec<String>,
     /// The operator's choices of placement.
@@ -193,6 +195,7 @@ impl From<ClusterStatus> for Overview {
             topology_version: status.topology_version,
             servers,
             shards,
+            databases: status.databases,
             to_do: status.to_do,
             choices: status.choices,
             wanted_replicas: status.wanted_replicas.unwrap_or(kvorum_cluster::DEFAULT_REPLICAS).into(),

@@ -1,14 +1,17 @@
-//! `kvorum cluster add-shard`, `remove-shard`, `move-slots`, `rebalance --slots` and `moves`.
+//! `kvorum cluster add-shard`, `remove-shard`, `move-slots`, `move-db`, `rebalance --slots` and `moves`.
 //!
 //! The servers plan and do the work. These commands only ask for it and watch it, so they may be ended at any time.
 
 use super::load_sample;
 use crate::cli::access::Admin;
 use crate::cli::output::{columns, print};
-use anyhow::{Context, Result, bail};
-use kvorum_cluster::{MoveEnd, ShardId, SlotSet, Transfer};
+use anyhow::{Context, Result, bail, ensure};
+use kvorum_cluster::{Mode, MoveEnd, ShardId, SlotSet, Transfer};
 use kvorum_config::Bytes;
-use kvorum_node::{FailoverClient, Load, MovesStatus, Reshard, ReshardPlan, ReshardRequest, Weight};
+use kvorum_node::{
+    DatabaseStatus, Databases, FailoverClient, Load, MovesStatus, Reshard, ReshardPlan, ReshardRequest,
+    Weight,
+};
 use kvorum_progress::{Progress, Reading, Unit, bytes};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -87,6 +90,19 @@ pub(crate) struct SlotsArgs {
     pub(super) moves: MoveArgs,
 }
 
+/// Arguments of `kvorum cluster move-db`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DatabaseArgs {
+    /// Database number, from 1 to 15
+    #[arg(value_name = "DB", value_parser = database)]
+    database: (u16, SlotSet),
+    /// ID of the target shard
+    #[arg(long, value_name = "N")]
+    to: u16,
+    #[command(flatten)]
+    pub(super) moves: MoveArgs,
+}
+
 /// Arguments of `kvorum cluster rebalance`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("plan").args(["by", "bandwidth", "allow_eviction", "dry_run", "no_wait", "yes"]).multiple(true).requires("slots"))]
@@ -148,6 +164,14 @@ fn slots(text: &str) -> Result<SlotSet, String> {
     if slots.is_empty() { Err("expected at least one slot".to_owned()) } else { Ok(slots) }
 }
 
+/// Parses the number of a pinned database, and adds its home slot.
+fn database(text: &str) -> Result<(u16, SlotSet), &'static str> {
+    const EXPECTED: &str =
+        "expected a database from 1 to 15; database 0 is sharded, so use move-slots for it";
+    let db = text.parse().map_err(|_| EXPECTED)?;
+    Ok((db, Databases::slots_of(db).ok_or(EXPECTED)?))
+}
+
 pub(super) async fn add(admin: &Admin, args: AddArgs) -> Result<()> {
     let mut client = admin.connect(&args.plan.moves.server).await?;
     print(&super::shard_ports::preview(&mut client, args.count).await?)?;
@@ -165,6 +189,19 @@ pub(super) async fn move_slots(admin: &Admin, args: SlotsArgs) -> Result<()> {
         PlanArgs { by: None, moves: args.moves },
     )
     .await
+}
+
+pub(super) async fn move_database(admin: &Admin, args: DatabaseArgs) -> Result<()> {
+    let DatabaseArgs { database: (db, slots), to, moves } = args;
+    let status = admin.connect(&moves.server).await?.status().await?;
+    ensure!(status.mode == Mode::Cluster, "in standalone mode, one shard has all databases");
+    ensure!(
+        !status.databases.0.is_empty(),
+        "the cluster has only database 0; add the others with `kvorum cluster enable-databases`"
+    );
+    let waits = !moves.dry_run && !moves.no_wait;
+    move_slots(admin, SlotsArgs { slots, to, moves }).await?;
+    if waits { print(&format!("database {db} is on shard {to}\n")) } else { Ok(()) }
 }
 
 pub(super) async fn rebalance(
@@ -226,7 +263,11 @@ async fn run(admin: &Admin, reshard: Reshard, plan_args: PlanArgs) -> Result<()>
 pub(super) async fn moves(admin: &Admin, args: WatchArgs) -> Result<()> {
     let mut watch = Watch::new(admin, &args.server).await?;
     let status = watch.client.current().moves(false).await?;
-    print(&list(&status))?;
+    let databases = match status.moves.last {
+        0 => Databases::default(),
+        _ => watch.client.current().status().await?.databases,
+    };
+    print(&list(&status, &databases))?;
     let bytes_of = |id: u64| status.progress.get(&id).map_or(0, |progress| progress.total);
     let queued = status.moves.queue.iter();
     watch.moves = queued
@@ -243,11 +284,12 @@ pub(super) async fn moves(admin: &Admin, args: WatchArgs) -> Result<()> {
     watch.report(&status, args.cancel)
 }
 
-/// Slots as the flag `--slots` takes them, shortened.
-fn shown(slots: &SlotSet) -> String {
+/// Slots as the flag `--slots` takes them, shortened, and the databases that migrate with them.
+fn shown(slots: &SlotSet, databases: &Databases) -> String {
     let text = slots.to_string();
     let ranges: Vec<&str> = text.split(' ').collect();
-    ranges[..ranges.len().min(RANGES)].join(",") + if ranges.len() > RANGES { ",…" } else { "" }
+    let more = if ranges.len() > RANGES { ",…" } else { "" };
+    ranges[..ranges.len().min(RANGES)].join(",") + more + &databases.remark(slots)
 }
 
 fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) -> String {
@@ -257,10 +299,17 @@ fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) ->
         let _ = writeln!(text, "new shard {id} on servers {}", servers.join(", "));
     }
     if let Some((slot, percent)) = plan.heavy {
+        let is_there = |it: &&DatabaseStatus| {
+            Databases::slots_of(it.db).is_some_and(|home| home.iter().any(|home| home.number() == slot))
+        };
+        let what = plan
+            .databases
+            .used()
+            .find(is_there)
+            .map_or(format!("slot {slot}"), |it| format!("database {}", it.db));
         let _ = writeln!(
             text,
-            "the shards will remain unbalanced: slot {slot} accounts for {percent}% of the total and cannot \
-             be split"
+            "the shards will remain unbalanced: {what} accounts for {percent}% of the total and cannot be split"
         );
     }
     if plan.moves.is_empty() {
@@ -271,7 +320,7 @@ fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) ->
         vec![
             source.to_string(),
             target.to_string(),
-            shown(slots),
+            shown(slots, &plan.databases),
             it.load.keys.to_string(),
             bytes(it.load.bytes),
         ]
@@ -308,9 +357,9 @@ fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) ->
     }
 }
 
-fn list(status: &MovesStatus) -> String {
+fn list(status: &MovesStatus, databases: &Databases) -> String {
     let row = |id: u64, Transfer { slots, source, target }: &Transfer, state: String| {
-        vec![id.to_string(), source.to_string(), target.to_string(), shown(slots), state]
+        vec![id.to_string(), source.to_string(), target.to_string(), shown(slots, databases), state]
     };
     let last = status.moves.ended.last().map(|it| it.id);
     let ended = status.moves.ended.iter().filter_map(|it| match &it.end {

@@ -11,7 +11,7 @@ use super::args::StatusArgs;
 use super::health::{self, Health};
 use super::overview::Overview;
 use crate::cli::access::Admin;
-use crate::cli::output::{columns, print};
+use crate::cli::output::{columns, databases, print};
 
 pub(super) async fn run(admin: &Admin, args: &StatusArgs) -> Result<()> {
     let status = admin.connect(&args.server).await?.status_with_problems().await?;
@@ -75,6 +75,7 @@ fn table(overview: &Overview) -> String {
         }
     }
     columns(&mut text, &["shard", "slots", "term", "replica", "role", "applied", "lag"], rows);
+    databases(&mut text, &overview.databases);
     text.push_str(&super::placement::describe(&overview.choices));
     for line in to_do.iter().chain(upgrade) {
         let _ = write!(text, "\n{line}");
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
     use crate::cli::cluster::overview::ShardRow;
     use kvorum_cluster::{Durability, Mode};
-    use kvorum_node::{ClusterStatus, ReplicaStatus, ShardStatus};
+    use kvorum_node::{ClusterStatus, DatabaseStatus, Databases, ReplicaStatus, ShardStatus};
 
     fn replica(replica: u64, role: &str, applied: u64) -> ReplicaStatus {
         ReplicaStatus {
@@ -148,12 +149,14 @@ mod tests {
                     replica(3, "unreachable", 0),
                 ],
             }],
+            databases: Databases::default(),
             to_do: Vec::new(),
             choices: Default::default(),
             wanted_replicas: None,
             level: 2,
             upgrade: None,
             problems: None,
+            rejected_selects: Vec::new(),
         }
     }
 
@@ -196,6 +199,17 @@ shard  slots       term  replica        role         applied  lag
         assert!(text.contains("1       10.0.0.1:7100  up, leaving  "), "{text}");
         assert!(text.contains("2       10.0.0.2:7100  up, disk full  "), "{text}");
         assert!(text.ends_with("\n\nreplica 1 of shard 1 is waiting to leave server 1\n"), "{text}");
+    }
+
+    #[test]
+    fn the_table_shows_the_databases_that_may_have_keys() {
+        let database =
+            |db, keys: Option<u64>| DatabaseStatus { db, shard: 1, keys, bytes: keys.map(|n| n * 100) };
+        let databases = Databases(vec![database(1, Some(120_000)), database(2, Some(0)), database(3, None)]);
+        let text = table(&Overview::from(ClusterStatus { databases, ..status() }));
+        let expected =
+            "\n\ndatabase  shard  keys    data\n1         1      120000  12 MB\n3         1      -       -\n";
+        assert!(text.ends_with(expected), "{text}");
     }
 
     #[test]

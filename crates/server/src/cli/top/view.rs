@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use kvorum_monitoring::{IncidentKind, MigrationProgress, Overview, Problem, ProblemLevel, ReplicaRow};
 use kvorum_progress::{bytes, time_left};
 
-use crate::cli::output::columns;
+use crate::cli::output::{self, columns};
 use crate::cli::terminal::{COMMAND_INDENT, sanitized};
 
 /// The maximum number of events shown.
@@ -58,7 +58,7 @@ pub(super) fn view(overview: &Overview, has_colours: bool) -> String {
         let _ = writeln!(out, "  {}", migration(progress));
     }
     if overview.cluster.is_some() {
-        for section in [metrics, servers, shards, moves, events] {
+        for section in [metrics, servers, shards, databases, moves, events] {
             if !out.ends_with("\n\n") {
                 out.push('\n');
             }
@@ -126,6 +126,10 @@ fn shards(overview: &Overview, out: &mut String) {
         &["shard", "leader", "other replicas, by server", "commands/s", "keys", "data"],
         rows.collect(),
     );
+}
+
+fn databases(overview: &Overview, out: &mut String) {
+    output::databases(out, &overview.databases);
 }
 
 fn migration(progress: &MigrationProgress) -> String {

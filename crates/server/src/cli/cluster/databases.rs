@@ -1,0 +1,96 @@
+//! `kvorum cluster enable-databases`: adds the pinned databases to a cluster that was created without them.
+//!
+//! A client that has ignored a rejected SELECT keeps its keys in database 0, and would no longer find them. So the
+//! command names such clients before it changes anything.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use kvorum_cluster::{Feature, FeatureLevel, Mode};
+use kvorum_node::{AdminClient, ClusterStatus, Rejection};
+use tokio::time::{Instant, sleep};
+
+use super::args::ServerArgs;
+use super::prompt;
+use crate::cli::access::Admin;
+use crate::cli::output::print;
+use crate::cli::terminal::sanitized;
+
+/// Time that the shards get to serve the databases, and the pause between two looks at them.
+const SHARDS_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Arguments of `kvorum cluster enable-databases`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct EnableArgs {
+    #[command(flatten)]
+    pub(super) cluster: ServerArgs,
+    /// Only list the clients whose SELECT was rejected
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation; required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) async fn enable(admin: &Admin, args: &EnableArgs) -> Result<()> {
+    let mut client = admin.connect_with_failover(&args.cluster.server).await?;
+    let before = client.current().status_with_problems().await?;
+    if before.mode == Mode::Standalone {
+        return print("a cluster in standalone mode already has all its databases\n");
+    }
+    let is_new = before.databases.0.is_empty();
+    if is_new {
+        print(&affected_clients(&before))?;
+        let level = Feature::PinnedDatabases.level();
+        ensure!(before.level.supports(Feature::PinnedDatabases), Rejection::NeedsUpgrade { level });
+        if args.dry_run {
+            return print("dry run: no changes made\n");
+        }
+        if !args.yes {
+            ensure!(prompt::is_interactive(), "no changes made; to enable the databases, add --yes");
+            prompt::confirm("Enable databases 1 to 15? This cannot be undone.")?;
+        }
+        client.current().enable_databases().await?;
+    }
+    let deadline = Instant::now() + SHARDS_TIMEOUT;
+    loop {
+        let databases = client.query(AdminClient::status).await?.databases.0;
+        let waits_for = match databases.iter().find(|database| database.keys.is_none()) {
+            Some(database) => format!("shard {}", database.shard),
+            None if databases.is_empty() => "a server".to_owned(),
+            None if is_new => return print("databases 1 to 15 are enabled\n"),
+            None => return print("databases 1 to 15 are already enabled\n"),
+        };
+        ensure!(
+            Instant::now() < deadline,
+            "the databases are enabled, but {waits_for} does not serve them yet; see `kvorum cluster status`"
+        );
+        sleep(POLL).await;
+    }
+}
+
+fn affected_clients(status: &ClusterStatus) -> String {
+    let mut text = String::new();
+    if status.rejected_selects.is_empty() {
+        text.push_str("No SELECT was rejected since the servers started.\n");
+    } else {
+        text.push_str("The SELECT of these clients was rejected since the servers started:\n\n");
+        for client in &status.rejected_selects {
+            let _ = writeln!(text, "  {}", sanitized(client));
+        }
+        text.push_str(
+            "\nA client that ignored the error has its keys in database 0. After its next SELECT, usually when it\n\
+             reconnects, it will use an empty database instead. To keep its keys, configure it for database 0 first.\n",
+        );
+    }
+    for server in status.servers.iter().filter(|server| server.read_mode.is_none()) {
+        let _ = writeln!(
+            text,
+            "The clients of server {} are unknown, because it did not report them.",
+            server.id
+        );
+    }
+    text
+}
