@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::cargo::{in_workspace, output};
+use crate::cargo::{in_workspace, output, workspace};
 use crate::pgo::profdata::rustc_llvm_major;
-use crate::tools::{self, Tool};
+use crate::tools::{self, PythonEnvironment, Tool};
 
 /// Whether missing tools are installed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
@@ -30,7 +30,7 @@ pub enum Install {
 /// One change to this machine.
 enum InstallStep {
     DebianPackages(Vec<&'static str>),
-    PythonEnvironment,
+    PythonEnvironment(PythonEnvironment),
     CondaPackages { conda: PathBuf, packages: &'static str, prefix: PathBuf },
     LlvmTools { debian_package: Option<String> },
     StartDocker,
@@ -72,7 +72,9 @@ pub(crate) fn needs(missing: impl IntoIterator<Item = Tool>) -> String {
 }
 
 fn missing_packages(tools: &BTreeSet<Tool>) -> Vec<&'static str> {
-    tools.iter().flat_map(|tool| tool.missing_packages()).collect()
+    let mut packages: Vec<_> = tools.iter().flat_map(|tool| tool.missing_packages()).collect();
+    packages.dedup();
+    packages
 }
 
 /// The steps that this user can take on this machine.
@@ -85,8 +87,10 @@ fn plan(missing: &BTreeSet<Tool>) -> Vec<InstallStep> {
     if has_apt && !packages.is_empty() {
         steps.push(InstallStep::DebianPackages(packages));
     }
-    if can_set_up(Tool::Python) {
-        steps.push(InstallStep::PythonEnvironment);
+    for (tool, environment) in [(Tool::Python, tools::PYTHON), (Tool::Arq, tools::ARQ)] {
+        if can_set_up(tool) {
+            steps.push(InstallStep::PythonEnvironment(environment));
+        }
     }
     for (tool, packages, prefix) in [
         (Tool::Actionlint, "actionlint=1.7", tools::conda_environment()),
@@ -138,16 +142,15 @@ impl InstallStep {
                     output(in_workspace("rustup".as_ref()).args(["component", "add", "llvm-tools"]))?;
                 }
             }
-            InstallStep::PythonEnvironment => {
+            InstallStep::PythonEnvironment(environment) => {
+                let requirements = workspace().join(environment.requirements);
+                output(Command::new("python3").args(["-m", "venv", "--clear"]).arg(environment.dir()))?;
                 output(
-                    Command::new("python3").args(["-m", "venv", "--clear"]).arg(tools::python_environment()),
-                )?;
-                output(
-                    Command::new(tools::python())
+                    Command::new(environment.interpreter())
                         .args(["-m", "pip", "install", "-r"])
-                        .arg(tools::requirements()),
+                        .arg(&requirements),
                 )?;
-                std::fs::copy(tools::requirements(), tools::installed_requirements())?;
+                std::fs::copy(requirements, environment.installed_requirements())?;
             }
             InstallStep::CondaPackages { conda, packages, prefix } => {
                 let create = ["create", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"];
@@ -180,12 +183,8 @@ impl fmt::Display for InstallStep {
             InstallStep::DebianPackages(packages) => {
                 write!(f, "install system-wide with apt-get: {}", packages.join(" "))
             }
-            InstallStep::PythonEnvironment => {
-                write!(
-                    f,
-                    "install tests/compat/requirements.txt into {}",
-                    tools::python_environment().display()
-                )
+            InstallStep::PythonEnvironment(environment) => {
+                write!(f, "install {} into {}", environment.requirements, environment.dir().display())
             }
             InstallStep::CondaPackages { packages, prefix, .. } => {
                 write!(f, "install {packages} from conda-forge into {}", prefix.display())

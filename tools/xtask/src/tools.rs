@@ -19,6 +19,8 @@ pub enum Tool {
     Redis8,
     /// A virtual environment with the pinned clients and linters.
     Python,
+    /// A second virtual environment, for a job queue that needs an older redis-py.
+    Arq,
     /// The commands that create network namespaces and partition them.
     Firewall,
     /// The process list, which `kvorum dev` uses on systems other than Linux.
@@ -29,6 +31,8 @@ pub enum Tool {
     Browser,
     /// The cache store of Rails.
     Rails,
+    /// The job queue of Ruby.
+    Sidekiq,
     /// The command that creates and converts certificates.
     Openssl,
     /// The evaluator of alert rules.
@@ -59,11 +63,13 @@ impl Tool {
             Tool::Redis6 => "Redis 6.2 (its redis-server in REDIS6, or micromamba or conda, to install it)",
             Tool::Redis8 => "Redis 8.6 (its redis-server in REDIS8, or micromamba or conda, to install it)",
             Tool::Python => "Python with the packages of tests/compat/requirements.txt",
+            Tool::Arq => "Python with the packages of tests/compat/programs/pinned/requirements-arq.txt",
             Tool::Firewall => "ip, iptables and nsenter",
             Tool::Ps => "ps",
             Tool::Hiredis => "hiredis",
             Tool::Browser => "Chromium",
             Tool::Rails => "Ruby with Active Support and redis-rb",
+            Tool::Sidekiq => "Ruby with Sidekiq",
             Tool::Openssl => "openssl",
             Tool::Promtool => "promtool",
             Tool::Haproxy => "HAProxy",
@@ -86,10 +92,8 @@ impl Tool {
             Tool::Redis => is_redis("redis-server".into(), "7.0") && self.missing_packages().is_empty(),
             Tool::Redis6 => is_redis(redis6(), "6.2"),
             Tool::Redis8 => is_redis(redis8(), "8.6"),
-            Tool::Python => {
-                let installed = std::fs::read(installed_requirements()).ok();
-                python().exists() && installed.is_some() && installed == std::fs::read(requirements()).ok()
-            }
+            Tool::Python => PYTHON.is_installed(),
+            Tool::Arq => ARQ.is_installed(),
             Tool::LlvmProfdata => LlvmProfdata::find().is_ok(),
             Tool::Actionlint => find("actionlint").is_some(),
             Tool::Mdbook => {
@@ -121,7 +125,9 @@ impl Tool {
                 ("redis-server", has("redis-server")),
                 ("redis-tools", has("redis-cli") && has("redis-benchmark")),
             ],
-            Tool::Python => vec![("python3-venv", succeeds("python3", &["-c", "import venv, ensurepip"]))],
+            Tool::Python | Tool::Arq => {
+                vec![("python3-venv", succeeds("python3", &["-c", "import venv, ensurepip"]))]
+            }
             Tool::Firewall => vec![
                 ("iproute2", has("ip")),
                 ("iptables", has("iptables-restore")),
@@ -141,6 +147,7 @@ impl Tool {
                 let loads = succeeds("ruby", &load);
                 vec![("ruby-activesupport", loads), ("ruby-redis", loads)]
             }
+            Tool::Sidekiq => vec![("ruby-sidekiq", has("sidekiq"))],
             Tool::Openssl => vec![("openssl", has("openssl"))],
             Tool::Promtool => vec![("prometheus", has("promtool"))],
             Tool::Haproxy => vec![("haproxy", has("haproxy"))],
@@ -161,22 +168,49 @@ impl Tool {
     }
 }
 
+/// A virtual environment in the target directory.
+pub(crate) struct PythonEnvironment {
+    name: &'static str,
+    /// The file with its packages, relative to the workspace.
+    pub(crate) requirements: &'static str,
+}
+
+pub(crate) const PYTHON: PythonEnvironment =
+    PythonEnvironment { name: "python", requirements: "tests/compat/requirements.txt" };
+pub(crate) const ARQ: PythonEnvironment = PythonEnvironment {
+    name: "python-arq",
+    requirements: "tests/compat/programs/pinned/requirements-arq.txt",
+};
+
+impl PythonEnvironment {
+    pub(crate) fn dir(&self) -> PathBuf {
+        target_dir().join(self.name)
+    }
+
+    pub(crate) fn interpreter(&self) -> PathBuf {
+        self.dir().join("bin/python")
+    }
+
+    /// A copy of the requirements, written after a successful installation.
+    pub(crate) fn installed_requirements(&self) -> PathBuf {
+        self.dir().join("requirements.txt")
+    }
+
+    fn is_installed(&self) -> bool {
+        let installed = std::fs::read(self.installed_requirements()).ok();
+        let wanted = std::fs::read(workspace().join(self.requirements)).ok();
+        self.interpreter().exists() && installed.is_some() && installed == wanted
+    }
+}
+
 /// The interpreter of [`Tool::Python`].
 pub fn python() -> PathBuf {
-    python_environment().join("bin/python")
+    PYTHON.interpreter()
 }
 
-pub(crate) fn python_environment() -> PathBuf {
-    target_dir().join("python")
-}
-
-pub(crate) fn requirements() -> PathBuf {
-    workspace().join("tests/compat/requirements.txt")
-}
-
-/// A copy of [`requirements`], written after a successful installation.
-pub(crate) fn installed_requirements() -> PathBuf {
-    python_environment().join("requirements.txt")
+/// The interpreter of [`Tool::Arq`].
+pub fn arq_python() -> PathBuf {
+    ARQ.interpreter()
 }
 
 /// The server of [`Tool::Redis6`].

@@ -6,8 +6,8 @@ use super::Kind::{self, Concurrent, Exclusive, Quick, Rustdoc, Shipped, Simulati
 use super::Stage::{self, Full, Gate, GateExcept, GateSmaller};
 use super::Suite;
 use crate::tools::Tool::{
-    self, Browser, Docker, Firewall, Haproxy, Hiredis, Kubernetes, Openssl, Packaging, Promtool, Python,
-    Rails, Redis, Redis6, Redis8, Root,
+    self, Arq, Browser, Docker, Firewall, Haproxy, Hiredis, Kubernetes, Openssl, Packaging, Promtool, Python,
+    Rails, Redis, Redis6, Redis8, Root, Sidekiq,
 };
 
 /// Every suite covers these.
@@ -173,10 +173,24 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "programs",
         Concurrent,
-        GateExcept(60, &["a_backlog_of", "a_plain_url", "celery_and_rq", "the_cache_of_rails"]),
-        130,
+        GateExcept(
+            70,
+            &[
+                "a_backlog_of",
+                "a_plain_url",
+                "celery_and_rq",
+                "pinned::arq",
+                "pinned::celery",
+                "pinned::channels",
+                "pinned::dramatiq",
+                "pinned::rq",
+                "pinned::sidekiq",
+                "the_cache_of_rails",
+            ],
+        ),
+        180,
         &[Python],
-        &[SERVER, CLIENTS, DATA, PYTHON, "deploy/haproxy/ examples/"],
+        &[SERVER, CLIENTS, DATA, PYTHON, "deploy/haproxy/ examples/ tests/e2e/reshard.rs"],
     ),
     suite(
         "scripts",
@@ -405,6 +419,8 @@ pub(super) const DEMANDING_TESTS: &[(&str, &[Tool])] = &[
     ("partition::in_namespaces", &[Root, Firewall]),
     ("pgo::builds_apply", &[Tool::LlvmProfdata]),
     ("programs::a_plain_url", &[Haproxy]),
+    ("programs::pinned::arq", &[Arq]),
+    ("programs::pinned::sidekiq", &[Sidekiq]),
     ("programs::the_cache_of_rails", &[Rails]),
     ("tls::common_certificate_forms", &[Openssl]),
     ("compose::the_recipes_and_runbooks", &[Openssl]),

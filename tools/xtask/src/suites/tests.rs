@@ -3,7 +3,7 @@
 use super::*;
 use crate::cargo::{self, workspace};
 use Kind::{Concurrent, Exclusive, Simulation, Target};
-use Tool::{Haproxy, Kubernetes, Python, Rails};
+use Tool::{Arq, Haproxy, Kubernetes, Python, Rails, Sidekiq};
 
 impl Selection {
     fn names(&self, kind: Kind) -> Vec<&'static str> {
@@ -113,7 +113,7 @@ fn a_missing_tool_excludes_only_what_needs_it() {
 fn only_the_tools_of_the_named_suites_are_wanted() {
     let tools = |name: &str| Selection::of(&[name.to_owned()]).map(|selection| selection.tools());
     assert_eq!(tools("quick").unwrap(), [].into());
-    assert_eq!(tools("programs").unwrap(), [Python, Rails, Haproxy].into());
+    assert_eq!(tools("programs").unwrap(), [Python, Arq, Rails, Sidekiq, Haproxy].into());
     assert!(tools("nothing").unwrap_err().to_string().starts_with("unknown suite nothing"));
 }
 

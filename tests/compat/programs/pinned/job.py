@@ -1,0 +1,33 @@
+"""What the programs of `pinned.rs` share. Each is a producer of jobs, or with the argument `worker` runs them.
+
+The variable REDIS_URL is their only setting, apart from two jobs at a time. `with_sidekiq.rb` follows the same protocol.
+"""
+
+import os
+import sys
+import time
+
+from waiting import wait
+
+URL = os.environ["REDIS_URL"]
+IS_WORKER = sys.argv[1:] == ["worker"]
+
+
+def run(name):
+    """The job. It appends its name to the file RAN, and then lasts while the file `RAN.name` exists."""
+    with open(os.environ["RAN"], "a", encoding="ascii") as ran:
+        ran.write(f"{name}\n")
+    while os.path.exists(f"{os.environ['RAN']}.{name}"):
+        time.sleep(0.02)
+
+
+def produce(send, unfinished):
+    """Sends a job for each line of standard input. Any error ends the program.
+
+    `unfinished` gets the results of `send`, and returns how many jobs the framework has not recorded as done.
+    """
+    sent = []
+    for line in sys.stdin:
+        sent.append(send(line.strip()))
+        print(f"sent {line.strip()}", flush=True)
+    wait("the framework's record of all jobs", lambda: unfinished(sent) == 0)
