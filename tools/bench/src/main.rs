@@ -93,6 +93,8 @@ enum Bench {
     Multiplexed(scenario::multiplexed::Args),
     /// CPU time through an endpoint and a proxy, relative to a data port in the same run; fails above fixed limits
     Endpoint(scenario::endpoint::Args),
+    /// CPU time through a proxy: a pinned database relative to standalone mode, and database 0 relative to a baseline
+    Pinned(scenario::endpoint::Args),
     /// Hit rates of a cache before and after a failover, and the cost of eviction, compared with a redis-server in the same run
     Cache(scenario::cache::Args),
     /// The cost of a read on a follower in each mode, compared with a Redis replica in the same run
@@ -105,6 +107,8 @@ enum Bench {
     Backup(scenario::backup::Args),
     /// Time and longest stall of a move of 1,000 slots, compared with Valkey 9 (`KVORUM_VALKEY`) in the same run
     Reshard(scenario::reshard::Args),
+    /// CPU time per byte of moving a pinned database, relative to moving slots in the same run
+    MoveDb(scenario::move_db::Args),
     /// SET latency, bulk writes and slot migration with a delay between the servers; fails below 25 MB/s at round trips up to 30 ms
     Distance(scenario::distance::Args),
     /// Bytes of a sample, TS.ADD beside SET, and a range of a small and of a large time series
@@ -181,12 +185,14 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Archive(args)) => block_on(scenario::archive::run(&args)),
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
+        Task::Bench(Bench::MoveDb(args)) => block_on(scenario::move_db::run(&args)),
         Task::Bench(Bench::Distance(args)) => block_on(scenario::distance::run(&args)),
         Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),
         Task::Bench(Bench::Modules(args)) => block_on(scenario::modules::run(&args)),
         Task::Bench(Bench::Growth(args)) => block_on(scenario::growth::run(&args)),
         Task::Bench(Bench::Followers(args)) => block_on(scenario::followers::run(&args)),
         Task::Bench(Bench::Endpoint(args)) => block_on(scenario::endpoint::run(&args)),
+        Task::Bench(Bench::Pinned(args)) => block_on(scenario::endpoint::pinned::run(&args)),
         Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),
         Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),

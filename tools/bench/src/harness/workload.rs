@@ -50,6 +50,8 @@ pub(crate) struct Subject {
     pub(crate) addr: SocketAddr,
     /// Whether it is a cluster with slots.
     cluster: bool,
+    /// The database that the load uses.
+    database: u16,
     /// The process ids of its servers.
     pids: Vec<u32>,
 }
@@ -85,7 +87,7 @@ impl Subject {
     /// A single redis-server.
     pub(crate) fn redis(name: &str, redis: &Redis) -> Result<Subject> {
         let pids = vec![redis.pid()];
-        Ok(Subject { name: name.to_owned(), addr: redis.addr().parse()?, cluster: false, pids })
+        Ok(Subject { name: name.to_owned(), addr: redis.addr().parse()?, cluster: false, database: 0, pids })
     }
 
     /// A Redis Cluster.
@@ -99,7 +101,13 @@ impl Subject {
     pub(crate) fn ours(name: &str, cluster: &Cluster) -> Result<Subject> {
         let standalone = cluster.shape().mode == "standalone";
         let pids = cluster.numbers().filter_map(|number| cluster.pid(number)).collect();
-        Ok(Subject { name: name.to_owned(), addr: cluster.addr(1, 0).parse()?, cluster: !standalone, pids })
+        Ok(Subject {
+            name: name.to_owned(),
+            addr: cluster.addr(1, 0).parse()?,
+            cluster: !standalone,
+            database: 0,
+            pids,
+        })
     }
 
     /// A Kvorum cluster whose requests all go to the current leader of shard 0.
@@ -118,10 +126,16 @@ impl Subject {
         Ok(Subject { addr: addr.parse()?, cluster: false, ..self })
     }
 
+    /// Sends the load to this database.
+    pub(crate) fn in_database(self, database: u16) -> Subject {
+        Subject { database, ..self }
+    }
+
     /// The current leaders, with the keys among `0..count` that belong to each.
     async fn targets(&self, prefix: &str, count: u32, connections: usize) -> Result<Vec<Target>> {
         if !self.cluster {
-            return Ok(single(self.addr, count, connections));
+            let targets = single(self.addr, count, connections).into_iter();
+            return Ok(targets.map(|target| Target { database: self.database, ..target }).collect());
         }
         let ranges = cluster_slots(&mut Connection::open(&self.addr.to_string()).await?).await?;
         let leaders = ranges.iter().map(|range| &range.leader).collect::<BTreeSet<_>>().len();
@@ -153,7 +167,7 @@ impl Subject {
     }
 
     /// Processor time of all servers so far.
-    pub(super) fn cpu_time(&self) -> Result<Duration> {
+    pub(crate) fn cpu_time(&self) -> Result<Duration> {
         self.pids.iter().map(|pid| cpu_time(*pid)).sum()
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod endpoint;
 pub(crate) mod followers;
 pub(crate) mod growth;
 pub(crate) mod modules;
+pub(crate) mod move_db;
 pub(crate) mod multiplexed;
 pub(crate) mod reshard;
 pub(crate) mod series;

@@ -16,7 +16,7 @@ use crate::harness::Run;
 use crate::harness::figures::Rounds;
 use crate::harness::report::Table;
 
-const SLOTS: u16 = 1000;
+pub(super) const SLOTS: u16 = 1000;
 /// A move may make the longest wait longer by this many milliseconds.
 const STALL_MS: f64 = 20.0;
 const LIMIT: Duration = Duration::from_secs(120);
@@ -53,7 +53,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         Case {
             name: "keys",
             slots: (0, SLOTS - 1),
-            writes: tags.iter().map(|tag| format!("INCR {{{tag}}}n")).collect(),
+            writes: tags.iter().map(|tag| format!("INCR {tag}n")).collect(),
         },
         Case {
             name: "sorted set",
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         },
     ];
     for addr in &systems {
-        fill(addr, &tags, args.keys).await?;
+        fill(&mut Connection::open(&leaders(addr, 0).await?.0).await?, &tags, args.keys, 100).await?;
         add_members(&leaders(addr, ranking).await?.0, args.keys).await?;
     }
     // For each case and system: the time of the move, and the longest wait during it and without it.
@@ -108,10 +108,10 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// A hash tag for each of the slots.
-fn tags() -> Vec<String> {
+/// A hash tag for each of the slots, with its braces.
+pub(super) fn tags() -> Vec<String> {
     let mut tags = BTreeMap::new();
-    for tag in (0u32..).map(|n| n.to_string()).filter(|tag| slot_of(tag.as_bytes()) < SLOTS) {
+    for tag in (0u32..).map(|n| format!("{{{n}}}")).filter(|tag| slot_of(tag.as_bytes()) < SLOTS) {
         tags.entry(slot_of(tag.as_bytes())).or_insert(tag);
         if tags.len() == usize::from(SLOTS) {
             break;
@@ -120,11 +120,17 @@ fn tags() -> Vec<String> {
     tags.into_values().collect()
 }
 
-async fn fill(addr: &str, tags: &[String], keys: u64) -> Result<()> {
-    let (mut leader, value) = (Connection::open(&leaders(addr, 0).await?.0).await?, "x".repeat(100));
-    for tag in tags {
-        let pairs = (0..keys / u64::from(SLOTS)).flat_map(|n| [format!("{{{tag}}}{n}"), value.clone()]);
-        let reply = leader.call(&["MSET".to_owned()].into_iter().chain(pairs).collect::<Vec<_>>()).await?;
+/// Sets an equal share of the keys under each of the [`SLOTS`] prefixes.
+pub(super) async fn fill(
+    client: &mut Connection,
+    prefixes: &[String],
+    keys: u64,
+    value_bytes: usize,
+) -> Result<()> {
+    let value = "x".repeat(value_bytes);
+    for prefix in prefixes {
+        let pairs = (0..keys / u64::from(SLOTS)).flat_map(|n| [format!("{prefix}{n}"), value.clone()]);
+        let reply = client.call(&["MSET".to_owned()].into_iter().chain(pairs).collect::<Vec<_>>()).await?;
         ensure!(reply == Value::ok(), "MSET: {reply}");
     }
     Ok(())

@@ -71,6 +71,8 @@ pub struct Plan {
 pub struct Target {
     /// Its address.
     pub addr: SocketAddr,
+    /// The database that its connections select.
+    pub database: u16,
     /// Connections to it.
     pub connections: usize,
     /// The numbers of the keys in its requests.
@@ -142,7 +144,7 @@ impl Measured {
 
 /// One target for keys `0..count`.
 pub fn single(addr: SocketAddr, count: u32, connections: usize) -> Vec<Target> {
-    vec![Target { addr, connections, keys: (0..count).collect() }]
+    vec![Target { addr, database: 0, connections, keys: (0..count).collect() }]
 }
 
 /// One target for each leader, with an equal share of the connections. Each target gets the keys among `0..count` with this prefix that
@@ -169,7 +171,7 @@ pub fn spread(ranges: &[SlotRange], prefix: &str, count: u32, connections: usize
     let targets = leaders.iter().zip(keys).enumerate().map(|(n, (leader, keys))| {
         ensure!(!keys.is_empty(), "{leader} has none of {count} keys");
         let addr = leader.parse().with_context(|| format!("the address {leader}"))?;
-        Ok(Target { addr, connections: share + usize::from(n < rest), keys: keys.into() })
+        Ok(Target { addr, database: 0, connections: share + usize::from(n < rest), keys: keys.into() })
     });
     targets.collect()
 }
@@ -272,6 +274,9 @@ impl Line {
         let socket = TcpStream::connect_timeout(&target.addr, CONNECT_TIMEOUT)
             .with_context(|| format!("connecting to {}", target.addr))?;
         socket.set_nodelay(true)?;
+        if target.database != 0 {
+            select(&socket, target.database)?;
+        }
         socket.set_nonblocking(true)?;
         Ok(Line {
             socket: mio::net::TcpStream::from_std(socket),
@@ -298,6 +303,15 @@ impl Line {
             }
         }
     }
+}
+
+fn select(mut socket: &TcpStream, database: u16) -> Result<()> {
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.write_all(format!("SELECT {database}\r\n").as_bytes())?;
+    let mut reply = [0; 5];
+    socket.read_exact(&mut reply)?;
+    ensure!(&reply == b"+OK\r\n", "SELECT {database} was rejected");
+    Ok(())
 }
 
 /// A thread.
@@ -595,7 +609,7 @@ mod tests {
     fn connections_share_the_keys_of_a_target() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
-        let target = Target { addr, connections: 3, keys: (0..10).collect() };
+        let target = Target { addr, database: 0, connections: 3, keys: (0..10).collect() };
         let mut seen = BTreeMap::new();
         for n in 0..3 {
             let mut line = Line::open(&target, n, Pace::Once, 0).unwrap();
@@ -646,7 +660,7 @@ mod tests {
         let template = Template::set("k:", 1 << 20);
         let request = template.repeat(1).fill(1, || 3).to_vec();
         let (addr, thread) = server(request.len(), |_| Some(b"+OK\r\n".to_vec()));
-        let targets = vec![Target { addr, connections: 1, keys: [3].into() }];
+        let targets = vec![Target { addr, database: 0, connections: 1, keys: [3].into() }];
         let pace = Pace::Closed { warm_up: Duration::ZERO, length: Duration::from_millis(200) };
         let measured = run(&Plan { depth: 16, targets, ..plan(addr, template, pace) }).unwrap();
         let requests = thread.join().unwrap();

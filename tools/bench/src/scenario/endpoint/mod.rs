@@ -3,6 +3,7 @@
 //! One standalone cluster serves all paths in alternating rounds. A ratio is the median of the rounds' ratios.
 
 mod overheads;
+pub(crate) mod pinned;
 mod proxied;
 
 use std::path::{Path, PathBuf};
@@ -27,6 +28,7 @@ const REMOTE: usize = 2;
 const BASELINE_LIMIT: f64 = 1.02;
 
 /// A row of the result.
+#[derive(Clone, Copy)]
 struct Case {
     name: &'static str,
     request: &'static str,
@@ -44,7 +46,7 @@ const CASES: [Case; 5] = [
     Case { name: "GET and SET, pipeline 16", request: "GET @key: ; SET =key: #3", depth: 8, limits: None },
 ];
 
-/// Arguments of `cargo xtask bench endpoint`.
+/// Arguments of `cargo xtask bench endpoint` and `bench pinned`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Number of rounds; the result is their median
@@ -52,7 +54,7 @@ pub(crate) struct Args {
     rounds: u32,
     #[command(flatten)]
     length: RoundLength,
-    /// Also compare the data port and the proxy with those of this earlier binary
+    /// Also compare with this earlier binary
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
     #[command(flatten)]
