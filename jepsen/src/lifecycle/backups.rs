@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::client::Outcome;
+use kvorum_testkit::client::{Outcome, connection::words};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Client, Cluster, Shape, Value};
 use serde_json::{Value as Json, json};
@@ -14,6 +14,9 @@ use super::Violation;
 
 /// Keys that are written before each backup. They never change, so every later backup has them too.
 const KEYS_PER_BACKUP: u64 = 16;
+/// Each of these pinned databases gets the same keys, with values of its own.
+const DATABASES: [u16; 3] = [1, 2, 3];
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(40);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -40,6 +43,10 @@ impl BackupCheck {
             written.map_err(violation("an accepted command never stops a serving group"))?;
             self.written_keys += 1;
         }
+        for db in DATABASES {
+            let written = call_in(cluster, db, &format!("MSET {}", self.pairs(db).concat().join(" "))).await;
+            written.map_err(violation("an accepted command never stops a serving group"))?;
+        }
         let began = Instant::now();
         let folder = match take(cluster).await {
             Ok(folder) => folder,
@@ -53,11 +60,17 @@ impl BackupCheck {
         Ok(format!("a backup took {:.1?}, its restore and comparison {:.1?}", taken - began, taken.elapsed()))
     }
 
+    /// The keys and values of a pinned database.
+    fn pairs(&self, db: u16) -> Vec<[String; 2]> {
+        (0..self.written_keys).map(|n| [format!("backup:{n}"), format!("{db}:{n}")]).collect()
+    }
+
     async fn restore_and_compare(&self, original: &Cluster, folder: &Path) -> Result<()> {
         let manifest = read_manifest(folder)?;
         let servers =
             manifest["placement"].as_object().context("the manifest has no placement")?.len() as u16;
-        let shape = Shape { servers, memory: original.shape().memory, ..Shape::default() };
+        let shape =
+            Shape { servers, memory: original.shape().memory, leader_ports: true, ..Shape::default() };
         let mut restored = Cluster::prepare(&self.program, shape)?;
         let mut restore = restored.kvorum(&["restore", "--from"]);
         restore.arg(folder);
@@ -72,6 +85,12 @@ impl BackupCheck {
         for key in (0..self.written_keys).map(|n| format!("backup:{n}")) {
             let value = call(&mut client, &["GET", &key]).await?;
             ensure!(value == Value::bulk(key.clone()), "{key} is {value}");
+        }
+        for db in DATABASES {
+            let (keys, values): (Vec<_>, Vec<_>) =
+                self.pairs(db).into_iter().map(|[key, value]| (key, Value::bulk(value))).unzip();
+            let found = call_in(&restored, db, &format!("MGET {}", keys.join(" "))).await?;
+            ensure!(found.items() == Some(&values), "database {db} has {found}");
         }
         let expected = outline(&manifest);
         let found = outline(&read_manifest(&take(&restored).await?)?);
@@ -119,6 +138,26 @@ async fn call(client: &mut Client, command: &[&str]) -> Result<Value> {
             Outcome::Ok(reply) if reply.error().is_none() => return Ok(reply),
             outcome if Instant::now() > deadline => bail!("{command:?}: {outcome}"),
             _ => sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// Repeats an idempotent command in a database, at the endpoints of the running servers in turn, until it succeeds.
+pub(super) async fn call_in(cluster: &Cluster, db: u16, line: &str) -> Result<Value> {
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
+    let requests = [words(&format!("SELECT {db}")), words(line)];
+    loop {
+        for number in cluster.running() {
+            let attempt = async {
+                let mut endpoint = cluster.connect_endpoint(number).await?;
+                let mut replies = endpoint.pipeline_within(ATTEMPT_TIMEOUT, &requests).await?;
+                ensure!(replies.iter().all(|reply| reply.error().is_none()), "{replies:?}");
+                replies.pop().context("no reply")
+            };
+            match attempt.await {
+                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                outcome => return outcome.with_context(|| format!("{line:.40} in database {db}")),
+            }
         }
     }
 }

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::fault::Fault;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Client, Cluster, Nemesis, Network, Shape};
 use serde_json::Value;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, block_in_place};
 use tokio::time::Instant;
 
-use super::backups::BackupCheck;
+use super::backups::{BackupCheck, call_in};
 use super::large_commands::LargeCommands;
 use super::sessions::SessionLoad;
 use super::{
@@ -27,8 +28,14 @@ const STANDALONE: &str = "standalone = true\n";
 pub async fn on_processes(program: &Path, seed: u64, length: Length, memory: Option<u64>) -> Verdict {
     println!("\nlife cycle, seed {seed}\n");
     let testing = async {
-        let shape =
-            Shape { spares: MACHINES - 3, shards: 2, network: Network::Proxied, memory, ..Shape::default() };
+        let shape = Shape {
+            spares: MACHINES - 3,
+            shards: 2,
+            leader_ports: true,
+            network: Network::Proxied,
+            memory,
+            ..Shape::default()
+        };
         let cluster = Cluster::start_program(program, shape).await?;
         let mut processes = Processes {
             cluster,
@@ -73,12 +80,36 @@ impl Processes {
         if let Some(sessions) = self.sessions.take() {
             sessions.finish(self.client()).await?;
         }
-        if self.backups.restored == 0 {
-            self.set_round_trip(Duration::ZERO)?;
-            self.check_backup().await?;
-        }
-        ensure!(self.backups.restored > 0, "no backup succeeded");
+        self.set_round_trip(Duration::ZERO)?;
+        self.check_backup_during_migration().await?;
         Ok(summary)
+    }
+
+    /// Backs up the healthy cluster while database 1 migrates too slowly to arrive.
+    async fn check_backup_during_migration(&mut self) -> Result<()> {
+        let member = |machine: u16| Some((machine, self.status(machine)?));
+        let (machine, status) = self.cluster.running().into_iter().find_map(member).context("no status")?;
+        let operate = |cluster: &Cluster, line: &str| {
+            let mut command = cluster.kvorum(&["cluster"]);
+            succeed(command.args(line.split(' ')).args(["--server", &cluster.peer_addr(machine)]))
+        };
+        if status.shards.len() == 1 {
+            block_in_place(|| operate(&self.cluster, "add-shard"))?;
+        }
+        // At the lowest bandwidth, this takes longer than a backup may.
+        call_in(&self.cluster, 1, "SETRANGE ballast 600000 x").await?;
+        let status = self.cluster.status_of(machine)?;
+        let databases = status["databases"].as_array().context("the status has no databases")?;
+        let owner = &databases.iter().find(|row| row["db"] == 1).context("no database 1")?["shard"];
+        let mut shards = status["shards"].as_array().into_iter().flatten().map(|shard| &shard["id"]);
+        let target = shards.find(|id| *id != owner).context("no other shard")?;
+        block_in_place(|| {
+            operate(&self.cluster, &format!("move-db 1 --to {target} --no-wait --bandwidth 10k"))
+        })?;
+        let before = self.backups.restored;
+        self.check_backup().await?;
+        ensure!(self.backups.restored > before, "no backup succeeded");
+        Ok(())
     }
 
     fn check(&mut self) -> Result<()> {

@@ -51,8 +51,16 @@ async fn simulate(seed: u64) -> Result<Seen, String> {
         ..NetworkFaults::default()
     };
     let (durability, restless, read_mode) = (Durability::QuorumFsync, Restless::Not, ReadMode::Lease);
-    let shape =
-        Shape { servers: 3, shards: 1, durability, restless, read_mode, long_promises: false, weather };
+    let shape = Shape {
+        servers: 3,
+        shards: 1,
+        durability,
+        restless,
+        read_mode,
+        long_promises: false,
+        databases: 1,
+        weather,
+    };
     let World { mut nemesis, judge, town, clients, .. } =
         World::begin(seed, shape, &trace, &mut random).await;
     // The usual clients expect that their keys stay.

@@ -52,6 +52,7 @@ async fn simulate(seed: u64) -> Result<u64> {
         restless: Restless::Not,
         read_mode: ReadMode::Lease,
         long_promises: false,
+        databases: 1,
         weather: NetworkFaults { shortest: Duration::from_micros(50), longest, ..NetworkFaults::default() },
     };
     let (mut nemesis, town) =

@@ -28,6 +28,7 @@ struct Facts {
     /// The slots that each shard owns after the last entry that any of its replicas has applied.
     owned: BTreeMap<ShardId, SlotSet>,
     snapshots_loaded: u64,
+    migrations: crate::pinned::Migrations,
 }
 
 #[derive(Default)]
@@ -52,6 +53,11 @@ struct Applied {
 impl Checker {
     pub(crate) fn new(durability: Durability) -> Checker {
         Checker { facts: Mutex::default(), steps: broadcast::Sender::new(1024), durability }
+    }
+
+    /// The keys of pinned databases that were compared after a migration.
+    pub(crate) fn migrated_database_keys(&self) -> usize {
+        self.facts.lock().migrations.compared_keys
     }
 
     /// The first violation, if any.
@@ -123,7 +129,7 @@ impl Observer for Checker {
             clock_ms: machine.clock_ms(),
         };
         let mut facts = self.facts.lock();
-        let Facts { shards, owned, violation, .. } = &mut *facts;
+        let Facts { shards, owned, violation, migrations, .. } = &mut *facts;
         let shard_facts = shards.entry(shard).or_default();
         let outcome =
             invariant_committed_prefix_never_changes(&shard_facts.applied, shard, replica, index, now)
@@ -157,6 +163,7 @@ impl Observer for Checker {
             }
             _ => Ok(()),
         });
+        let outcome = outcome.and_then(|()| if is_newest { migrations.observe(machine) } else { Ok(()) });
         if let Err(text) = outcome {
             let part = entry.and_then(|entry| Entry::decode(entry).ok()).map(|entry| entry.parts().count());
             violation.get_or_insert(format!("{text} (parts: {part:?})"));

@@ -35,6 +35,7 @@ pub(crate) fn run(seed: u64, keep_trace: bool) -> Report {
             restless: Restless::Not,
             read_mode: ReadMode::Lease,
             long_promises: false,
+            databases: 1,
             weather: NetworkFaults::default(),
         };
         let (mut nemesis, town) = assemble(seed, &shape, MACHINES.into(), &trace, &mut random);

@@ -22,6 +22,7 @@ mod loads;
 mod moves;
 mod nemesis;
 mod operator;
+mod pinned;
 mod run;
 mod scale;
 mod server;
@@ -125,6 +126,9 @@ struct Variant {
     /// Run clients of the endpoint instead, with faults that are aimed at their sessions
     #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle"])]
     endpoint: bool,
+    /// Spread the keys of these clients over pinned databases, and compare backups of each one that migrates
+    #[arg(long, requires = "endpoint")]
+    databases: bool,
     /// Run publishers and subscribers at the endpoints instead, while one server at a time fails
     #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint"])]
     messages: bool,
@@ -145,7 +149,7 @@ fn main() -> Result<ExitCode> {
             let report = if variant.lifecycle {
                 lifecycle::run(seed, trace)
             } else if variant.endpoint {
-                endpoint::run(seed, trace)
+                endpoint::run(seed, trace, variant.databases)
             } else if variant.messages {
                 endpoint::messages::run(seed, trace)
             } else {
@@ -226,6 +230,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     command.args(variant.long_promises.then_some("--long-promises"));
     command.args(variant.lifecycle.then_some("--lifecycle"));
     command.args(variant.endpoint.then_some("--endpoint"));
+    command.args(variant.databases.then_some("--databases"));
     command.args(variant.messages.then_some("--messages"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);

@@ -73,6 +73,7 @@ pub(crate) struct Shape {
     pub(crate) restless: Restless,
     pub(crate) read_mode: ReadMode,
     pub(crate) long_promises: bool,
+    pub(crate) databases: u16,
     pub(crate) weather: NetworkFaults,
 }
 
@@ -185,7 +186,8 @@ async fn simulate(seed: u64, keep_trace: bool, moves: bool, long_promises: bool)
         garbled_permille: random.below(300),
     };
     let read_mode = if random.below(10) == 0 { ReadMode::Quorum } else { ReadMode::Lease };
-    let shape = Shape { servers, shards, durability, restless, read_mode, long_promises, weather };
+    let shape =
+        Shape { servers, shards, durability, restless, read_mode, long_promises, databases: 1, weather };
     let World { mut nemesis, judge, town, clients, sampler } =
         World::begin(seed, shape, &trace, &mut random).await;
     let loads = Loads::start(&town, &mut random);
@@ -269,13 +271,13 @@ pub(crate) fn founding_requests(
     replicas: u16,
     random: &mut Random,
 ) -> Vec<rpc::AdoptRequest> {
-    let Shape { shards, durability, .. } = *shape;
+    let Shape { shards, durability, databases, .. } = *shape;
     let founders = || (1..).zip(machines.iter().copied());
     let create = MetaCommand::Create(Create {
         cluster_id: cluster_id.to_owned(),
         mode: Mode::Cluster,
         durability,
-        databases: 1,
+        databases,
         shards,
         replicas,
         hash_seed: [7; 16],

@@ -41,6 +41,7 @@ async fn measure(servers: u16) -> Result<Idle> {
         restless: Restless::Not,
         read_mode: ReadMode::Lease,
         long_promises: false,
+        databases: 1,
         weather: NetworkFaults::default(),
     };
     let world = World::begin(1, shape, &Trace::new(Instant::now(), false), &mut Random::new(1)).await;

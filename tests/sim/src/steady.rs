@@ -66,6 +66,7 @@ async fn bear(seed: u64, trouble: Trouble) -> Result<Vec<Duration>, String> {
         restless: Restless::Not,
         read_mode: ReadMode::Lease,
         long_promises: false,
+        databases: 1,
         weather,
     };
     let mut world = World::begin(seed, shape, &trace, &mut random).await;

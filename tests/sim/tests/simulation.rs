@@ -75,6 +75,20 @@ fn endpoints_run_every_write_once_and_hide_faults() {
     assert_passes(&simulator(&["check", "--endpoint", "--first", &first_seed(), "--seeds", seeds]));
 }
 
+#[test]
+fn pinned_databases_migrate_whole_and_hide_faults() {
+    let seeds = repetitions(by_stage("3", "6"), "200");
+    assert_passes(&simulator(&[
+        "check",
+        "--endpoint",
+        "--databases",
+        "--first",
+        &first_seed(),
+        "--seeds",
+        seeds,
+    ]));
+}
+
 /// Every seed injects all single faults. Six seeds combine both cluster sizes with and without random faults.
 #[test]
 fn subscribers_get_every_message_once_and_in_order() {

@@ -383,7 +383,7 @@ fn faults_that_stop_a_replica() {
         (3, 1, command(0, "SETT k v"), UnknownCommand("SETT".to_owned())),
         (3, 1, command(0, "CLUSTER NOPE"), UnknownCommand("CLUSTER".to_owned())),
         (3, 1, command(0, "SET k"), WrongArity("SET".to_owned())),
-        (3, 1, command(1, "SET k w"), UnknownDatabase(1)),
+        (3, 1, command(16, "SET k w"), UnknownDatabase(16)),
         (2, 1, command(0, "SET k w"), IndexGap { expected: 3, got: 2 }),
         (4, 1, command(0, "SET k w"), IndexGap { expected: 3, got: 4 }),
         (3, 0, command(0, "SET k w"), TermWentBack { term: 1, got: 0 }),

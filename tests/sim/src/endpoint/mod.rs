@@ -16,6 +16,7 @@ use crate::nemesis::{Nemesis, Restless};
 use crate::run::{Report, Shape, assemble, found, runtime};
 use crate::trace::Trace;
 use kvorum_cluster::Durability;
+use kvorum_keyspace::DATABASES;
 use kvorum_node::ReadMode;
 use kvorum_raft::NetworkFaults;
 use kvorum_testkit::random::Random;
@@ -28,15 +29,15 @@ const HOME: u64 = 1;
 const RANDOM_FAULTS: Duration = Duration::from_secs(6);
 
 /// Runs one seed on its own runtime.
-pub(crate) fn run(seed: u64, keep_trace: bool) -> Report {
-    run_on(seed, keep_trace, SERVERS, simulate)
+pub(crate) fn run(seed: u64, keep_trace: bool, pins_databases: bool) -> Report {
+    run_on(seed, keep_trace, (SERVERS, if pins_databases { DATABASES } else { 1 }), simulate)
 }
 
 /// Assembles the machines of a cluster with two shards. `simulate` starts them, and returns a summary or a violation.
 fn run_on(
     seed: u64,
     keep_trace: bool,
-    servers: u64,
+    (servers, databases): (u64, u16),
     simulate: impl AsyncFnOnce(&mut Nemesis, &Shape, u64, Random) -> Result<String, String>,
 ) -> Report {
     runtime().block_on(async {
@@ -50,6 +51,7 @@ fn run_on(
             restless: Restless::Not,
             read_mode: if random.chance(10) { ReadMode::Quorum } else { ReadMode::Lease },
             long_promises: false,
+            databases,
             weather: NetworkFaults { shortest: longest / 10, longest, ..NetworkFaults::default() },
         };
         let (mut nemesis, _) = assemble(seed, &shape, servers, &trace, &mut random);
@@ -71,8 +73,11 @@ async fn simulate(
         machine.settings.hold_ms = 300;
     }
     let wires = start_cluster(nemesis, shape, seed, &mut random).await?;
-    let workload = Workload::start(nemesis, &mut random);
+    let workload = Workload::start(nemesis, shape.databases > 1, &mut random);
     faults::strike_all(nemesis, &wires, &workload, &mut random).await?;
+    if shape.databases > 1 && nemesis.judge.migrated_database_keys() == 0 {
+        return Err("the run is meaningful: no pinned database has migrated with keys".to_owned());
+    }
     workload.allow_errors();
     if seed.is_multiple_of(2) {
         nemesis.rage(Instant::now() + RANDOM_FAULTS, true).await;

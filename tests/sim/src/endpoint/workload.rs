@@ -22,6 +22,9 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest pause between two pipelines of a client.
 const PACE: Duration = Duration::from_millis(160);
 const LOGS: usize = 8;
+/// With pinned databases: that of each log, and that of the queue. Databases 1 and 2 begin on shard 1.
+const LOG_DATABASES: [u16; LOGS] = [0, 0, 1, 1, 2, 3, 3, 4];
+const QUEUE_DATABASE: u16 = 1;
 const ID_BYTES: usize = 6;
 /// The machine of each client.
 const PRODUCERS: [u64; 6] = [HOME, HOME, HOME, HOME, 2, 3];
@@ -37,10 +40,11 @@ pub(super) struct Workload {
     history: Arc<Mutex<Vec<Operation>>>,
     allows_errors: Arc<AtomicBool>,
     is_closing: Arc<AtomicBool>,
+    pins_databases: bool,
 }
 
 impl Workload {
-    pub(super) fn start(nemesis: &Nemesis, random: &mut Random) -> Workload {
+    pub(super) fn start(nemesis: &Nemesis, pins_databases: bool, random: &mut Random) -> Workload {
         let workload = Workload {
             directory: nemesis.directory.clone(),
             judge: Arc::clone(&nemesis.judge),
@@ -48,6 +52,7 @@ impl Workload {
             history: Arc::default(),
             allows_errors: Arc::default(),
             is_closing: Arc::default(),
+            pins_databases,
         };
         for (n, machine) in PRODUCERS.into_iter().chain(CONSUMERS).enumerate() {
             let client =
@@ -92,22 +97,36 @@ impl Workload {
         Ok(format!("{} operations ({unknown} unknown), {} entries", history.len(), self.judge.entries()))
     }
 
+    /// The key of the queue, and the prefix of the lists that get its elements.
+    fn queue(&self) -> &'static str {
+        if self.pins_databases { "queue" } else { "{queue}" }
+    }
+
+    fn in_database(&self, db: u16, lines: Vec<String>) -> Vec<String> {
+        self.pins_databases.then(|| format!("SELECT {db}")).into_iter().chain(lines).collect()
+    }
+
     async fn read_state(&self, machine: u64, history: &[Operation]) -> Option<FinalState> {
         let pops = || (0..history.len()).filter(|id| history[*id].action == Action::Pop);
-        let mut lines: Vec<_> = (0..LOGS).map(|log| format!("GETRANGE log{log} 0 -1")).collect();
+        let read_log =
+            |log: usize| self.in_database(LOG_DATABASES[log], vec![format!("GETRANGE log{log} 0 -1")]);
+        let mut lines: Vec<_> = (0..LOGS).flat_map(read_log).collect();
+        let (lines_per_log, queue) = (lines.len() / LOGS, self.queue());
         // The transaction reads all lists at one moment.
-        lines.extend(["MULTI", "LRANGE {queue} 0 -1"].map(str::to_owned));
-        lines.extend(pops().map(|id| format!("LRANGE {{queue}}{id} 0 -1")));
+        lines.extend(
+            self.in_database(QUEUE_DATABASE, vec!["MULTI".to_owned(), format!("LRANGE {queue} 0 -1")]),
+        );
+        lines.extend(pops().map(|id| format!("LRANGE {queue}{id} 0 -1")));
         lines.push("EXEC".to_owned());
         let replies = exchange(&mut connect(&self.directory, machine)?, &lines).await.ok()?;
-        let log = |reply: &Value| match reply {
+        let log = |replies: &[Value]| match replies.last()? {
             Value::Bulk(ids) => ids.chunks(ID_BYTES).map(parse_id).collect(),
             _ => None,
         };
         let list = |reply: &Value| reply.items()?.iter().map(|id| parse_id(id.text()?.as_bytes())).collect();
         let mut lists: Vec<Vec<usize>> = replies.last()?.items()?.iter().map(list).collect::<Option<_>>()?;
         Some(FinalState {
-            logs: replies[..LOGS].iter().map(log).collect::<Option<_>>()?,
+            logs: replies.chunks(lines_per_log).take(LOGS).map(log).collect::<Option<_>>()?,
             queue: lists.remove(0),
             popped: pops().zip(lists).collect(),
         })
@@ -168,18 +187,27 @@ impl Client {
 
     /// The commands of an operation. The last reply is its result.
     fn commands(&mut self, id: usize, action: Action) -> Vec<String> {
-        let (command, key, argument) = match action {
-            Action::Pop => return vec![format!("BLMOVE {{queue}} {{queue}}{id} LEFT RIGHT 0.4")],
-            Action::Push => return vec![format!("RPUSH {{queue}} {id}")],
-            Action::Read { log, .. } => ("STRLEN", format!("log{log}"), String::new()),
-            Action::Append { log } => ("APPEND", format!("log{log}"), format!("{id:0ID_BYTES$}")),
+        let queue = self.workload.queue();
+        let on_queue = |line: String| self.workload.in_database(QUEUE_DATABASE, vec![line]);
+        let (command, log, argument) = match action {
+            Action::Pop => return on_queue(format!("BLMOVE {queue} {queue}{id} LEFT RIGHT 0.4")),
+            Action::Push => return on_queue(format!("RPUSH {queue} {id}")),
+            Action::Read { log, .. } => ("STRLEN", log, String::new()),
+            Action::Append { log } => ("APPEND", log, format!("{id:0ID_BYTES$}")),
         };
+        let (db, key) = (LOG_DATABASES[log], format!("log{log}"));
         let plain = format!("{command} {key} {argument}");
-        match self.random.below(6) {
-            0 => vec![format!("EVAL return(redis.call(unpack(ARGV))) 1 {key} {plain}")],
-            1 => vec!["MULTI".to_owned(), format!("EXISTS {key}"), plain, "EXEC".to_owned()],
+        // Only a pinned database allows undeclared keys, and keys of other slots.
+        let (declared, other) = match self.workload.pins_databases && db > 0 {
+            true => ("0".to_owned(), queue),
+            false => (format!("1 {key}"), &*key),
+        };
+        let lines = match self.random.below(6) {
+            0 => vec![format!("EVAL return(redis.call(unpack(ARGV))) {declared} {plain}")],
+            1 => vec!["MULTI".to_owned(), format!("EXISTS {other}"), plain, "EXEC".to_owned()],
             _ => vec![plain],
-        }
+        };
+        self.workload.in_database(db, lines)
     }
 
     /// Sends a pipeline, and returns the ending of its last operation; `None` while the server is down.

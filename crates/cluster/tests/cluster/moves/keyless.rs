@@ -7,13 +7,17 @@ use std::ops::Range;
 impl Shard {
     /// Runs a command that needs a trial.
     fn run_lua(&mut self, words: &[&str]) -> String {
+        self.run_lua_in(0, words)
+    }
+
+    pub(super) fn run_lua_in(&mut self, db: u16, words: &[&str]) -> String {
         let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let command = lookup(args[0]).unwrap().resolve(&args).unwrap();
         let index = self.next_index();
         let mut replies = Rendered::default();
         let mut fork = self.machine.fork();
         let mut trial = fork.trial(self.header, |work| work());
-        trial.script((command, 0, &args), &halting(2000, Halt::Time), &mut replies).unwrap();
+        trial.script((command, db, &args), &halting(2000, Halt::Time), &mut replies).unwrap();
         let parts = trial.finish();
         self.apply(|entry| _ = entry.guard(index, 0).extend(parts.parts()));
         replies.0.concat()
@@ -101,7 +105,7 @@ fn a_flush_of_the_target_fails_the_migration_for_all_attempts() {
 fn a_flush_of_the_target_after_the_last_piece_removes_the_arriving_keys() {
     for (flush, left) in [("FLUSHALL", [0, 0]), ("FLUSHDB", [0, 1])] {
         let (mut source, mut target) = pair();
-        source.run(&["COPY {b}n {b}n DB 1"]);
+        source.run_in(MOVING_DB, &["SET n 1"]);
         let mut attempt = Attempt::open(1, &mut source, &mut target);
         attempt.catch_up(&mut source, &mut target);
         target.run(&[flush]);
@@ -109,7 +113,7 @@ fn a_flush_of_the_target_after_the_last_piece_removes_the_arriving_keys() {
         target.assert_ignores_repetitions();
         target.step(attempt.activate(&source), b"");
         target.reload_follower();
-        assert_eq!([0, 1].map(|db| target.machine.keyspace().len(db)), left);
+        assert_eq!([0, MOVING_DB].map(|db| target.machine.keyspace().len(db)), left);
         assert_eq!(target.run(&["INCR {b}n"]), [":1"]);
     }
 }

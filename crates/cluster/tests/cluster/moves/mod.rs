@@ -1,5 +1,6 @@
 //! Moves of slots in the logs of two shards: the stream, steps that come twice or late, WATCH, and the owners that a recovery finds.
 
+mod databases;
 mod keyless;
 mod streams;
 
@@ -10,11 +11,15 @@ use kvorum_cluster::{
     MoveEnd, Phase, ReadTerms, ShardId, ShardMachine, SlotSet, Step, Transfer, Unobserved, settle,
 };
 use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_keyspace::{Budget, Evictor, Halt, POLICIES, Seen, Slot, Watched, argv, lookup, slot_of};
+use kvorum_keyspace::{
+    Budget, DATABASES, Evictor, Halt, POLICIES, Seen, Slot, Watched, argv, lookup, pinned_databases, slot_of,
+};
 use std::collections::{BTreeMap, VecDeque};
 
 const SEEDS: u64 = 8;
-const DATABASES: u16 = 3;
+/// Pinned databases of shard 0. The first has its home among the slots that move.
+const MOVING_DB: u16 = 4;
+const STAYING_DB: u16 = 3;
 /// Hash tags of shard 0. The first four are in the slots that move.
 const TAGS: [&str; 6] = ["f", "b", "j", "g", "c", "k"];
 
@@ -40,10 +45,14 @@ impl Shard {
     }
 
     fn at_level(number: usize, feature_level: u16) -> Shard {
+        Shard::with_databases(number, feature_level, if feature_level >= 4 { DATABASES } else { 1 })
+    }
+
+    fn with_databases(number: usize, feature_level: u16, databases: u16) -> Shard {
         let topology = growing(3, 2);
         let policy = POLICIES.iter().position(|name| *name == "allkeys-random").unwrap();
         let configure = Configure {
-            databases: DATABASES,
+            databases,
             settings: [(MAX_MEMORY_POLICY.to_owned(), i64::try_from(policy).unwrap().into())].into(),
             ..Configure::of(&topology, &topology.shards[number])
         };
@@ -81,7 +90,11 @@ impl Shard {
     }
 
     fn run(&mut self, commands: &[&str]) -> Vec<String> {
-        self.apply(|entry| commands.iter().for_each(|words| _ = entry.command(0, &support::pack(words))))
+        self.run_in(0, commands)
+    }
+
+    fn run_in(&mut self, db: u16, commands: &[&str]) -> Vec<String> {
+        self.apply(|entry| commands.iter().for_each(|words| _ = entry.command(db, &support::pack(words))))
     }
 
     /// Applies a step. Returns the index of its entry.
@@ -144,11 +157,15 @@ fn restored(machine: &ShardMachine) -> ShardMachine {
     ShardMachine::restore(&mut machine.snapshot().dump().as_slice()).unwrap()
 }
 
-/// The value, deadline and encoding of each key in these slots.
+/// The value, deadline and encoding of each key in these slots, and in the databases that are pinned to them.
 fn contents(machine: &ShardMachine, slots: &SlotSet) -> BTreeMap<(u16, String), Vec<String>> {
     let (terms, mut all) =
         (ReadTerms { touches: false, ..machine.terms(machine.clock_ms()) }, BTreeMap::new());
-    for (db, slot) in (0..DATABASES).flat_map(|db| slots.iter().map(move |slot| (db, slot))) {
+    let (keyspace, every_slot) = (machine.keyspace(), SlotSet::all());
+    let pinned = pinned_databases(keyspace.databases())
+        .filter(|(db, home)| slots.contains(*home) && keyspace.len(*db) > 0);
+    let pinned = pinned.flat_map(|(db, _)| every_slot.iter().map(move |slot| (db, slot)));
+    for (db, slot) in slots.iter().map(|slot| (0, slot)).chain(pinned) {
         for key in machine.keyspace().keys_in_slot(db, slot, usize::MAX) {
             let mut replies = Rendered::default();
             for words in [&["dump"][..], &["pexpiretime"], &["object", "encoding"]] {
@@ -254,13 +271,16 @@ fn not_owner() -> [String; 1] {
     [format!("-NotOwner({:?})", slot_of(b"b"))]
 }
 
-/// A random command that a cluster accepts. Its keys get this hash tag, and are few, so that commands meet.
-fn command(log: &mut Generator, mut tag: &'static str) -> Vec<Vec<u8>> {
-    let mut words = std::iter::repeat_with(|| log.command()).find(|words| words[0] != b"SWAPDB").unwrap();
+/// A random command that a cluster accepts. Its keys are few, so that commands meet. In database 0, they get this hash tag.
+fn command(log: &mut Generator, db: u16, mut tag: &'static str) -> Vec<Vec<u8>> {
+    let stays = |words: &Vec<Vec<u8>>| {
+        !matches!(&words[0][..], b"SWAPDB" | b"MOVE") && !words.contains(&b"DB".to_vec())
+    };
+    let mut words = std::iter::repeat_with(|| log.command()).find(stays).unwrap();
     let is_script = words[0].starts_with(b"eval");
     for word in words.iter_mut().filter(|word| word.contains(&b':') && !word.starts_with(b"#!lua")) {
         // A script may use any slot of its shard.
-        if is_script && log.chance(4) {
+        if db > 0 || is_script && log.chance(4) {
             tag = any_tag(log);
         }
         let kind = word.split(|byte| *byte == b':').next().unwrap();
@@ -274,17 +294,17 @@ fn any_tag(log: &mut Generator) -> &'static str {
 }
 
 /// A random command or transaction.
-fn write(log: &mut Generator) -> Vec<u8> {
+fn write(log: &mut Generator, db: u16) -> Vec<u8> {
     let (tag, mut transaction) = (any_tag(log), Transaction::default());
     if log.chance(1500) {
         return pack(&[if log.chance(3) { "FLUSHALL" } else { "FLUSHDB" }]);
     } else if !log.chance(10) {
-        return pack(&command(log, tag));
+        return pack(&command(log, db, tag));
     }
     loop {
-        let words = command(log, tag);
+        let words = command(log, db, tag);
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        transaction.push(lookup(args[0]).unwrap().resolve(&args).unwrap(), log.db(), &args);
+        transaction.push(lookup(args[0]).unwrap().resolve(&args).unwrap(), db, &args);
         let (row, args) = transaction.command();
         if row.is_write() && log.chance(3) {
             return pack(&args);
@@ -302,7 +322,9 @@ fn work(log: &mut Generator, source: &mut Shard, twin: &mut Shard) {
         Header { clock_ms: log.clock_ms, seed, out_of_memory: log.chance(30), budget, ..source.header };
     let mut trial = source.machine.trial(header, |work| work());
     for _ in 0..log.below(30) {
-        let (db, packed) = (log.db(), write(log));
+        let has_pinned = trial.machine().keyspace().databases() > 1;
+        let db = if has_pinned { [0, 0, MOVING_DB, MOVING_DB, STAYING_DB][log.below(5) as usize] } else { 0 };
+        let packed = write(log, db);
         let args = argv::unpack(&mut packed.as_slice()).unwrap();
         let row = lookup(args[0]).unwrap().resolve(&args).unwrap();
         match row.runs_lua(&args) {
@@ -329,6 +351,7 @@ fn work(log: &mut Generator, source: &mut Shard, twin: &mut Shard) {
 
 #[test]
 fn invariant_moved_keys_equal_those_of_a_shard_that_kept_them() {
+    let mut pinned_keys = 0;
     let (mut keys, mut evicted, mut expired, mut restarts) = (0, 0, 0, 0);
     for seed in 0..SEEDS {
         let mut log = Generator::new(seed, 12);
@@ -380,7 +403,9 @@ fn invariant_moved_keys_equal_those_of_a_shard_that_kept_them() {
         assert_same(&source.machine, &twin.machine, &staying, &format!("stays, seed {seed}"));
         assert_same(&target.machine, &twin.machine, &moving(), &format!("has moved, seed {seed}"));
         assert_eq!(target.run(&["INCR {a}own"]), [":2"]);
-        keys += contents(&target.machine, &moving()).len();
+        let arrived = contents(&target.machine, &moving());
+        keys += arrived.len();
+        pinned_keys += arrived.keys().filter(|(db, _)| *db == MOVING_DB).count();
         // The deadlines have arrived in the target's index, too.
         for shard in [&mut source, &mut target, &mut twin] {
             shard.header.clock_ms = log.clock_ms + 100_000;
@@ -393,8 +418,8 @@ fn invariant_moved_keys_equal_those_of_a_shard_that_kept_them() {
     }
     // The test is meaningful only if all of this happened.
     assert!(
-        keys > 150 && evicted > 10 && expired > 10 && restarts > 0,
-        "{keys} {evicted} {expired} {restarts}"
+        keys > 150 && pinned_keys > 30 && evicted > 10 && expired > 10 && restarts > 0,
+        "{keys} {pinned_keys} {evicted} {expired} {restarts}"
     );
 }
 
@@ -408,7 +433,7 @@ fn a_script_cannot_call_what_a_cluster_refuses() {
         ("'sort', '{b}list', 'by', '{c}*', 'store', '{b}out'", "-ERR BY option of SORT denied"),
         ("'swapdb', 0, 1", "-ERR SWAPDB is not allowed in cluster mode"),
         ("'sort', '{b}list', 'alpha', 'get', '{b}*', 'store', '{b}out'", ":1"),
-        ("'move', '{b}list', 1", ":1"),
+        ("'move', '{b}list', 1", "-ERR MOVE is not allowed in cluster mode"),
     ] {
         let (script, mut replies) = (format!("return redis.pcall({call})"), Rendered::default());
         let args: [&[u8]; 3] = [b"eval", script.as_bytes(), b"0"];

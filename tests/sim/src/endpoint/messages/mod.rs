@@ -45,7 +45,7 @@ enum Fault {
 
 /// Runs one seed on its own runtime. With four servers, a subscriber's server may have no replica of a shard.
 pub(crate) fn run(seed: u64, keep_trace: bool) -> Report {
-    super::run_on(seed, keep_trace, if seed.is_multiple_of(3) { 4 } else { 3 }, simulate)
+    super::run_on(seed, keep_trace, (if seed.is_multiple_of(3) { 4 } else { 3 }, 1), simulate)
 }
 
 async fn simulate(
