@@ -92,6 +92,7 @@ pub(super) const SUITES: &[Suite] = &[
                 "lost_replies",
                 "padded_compressed",
                 "reading_a_nearly_full",
+                "several_live_databases",
                 "the_export_of_a_full",
             ],
         ),

@@ -27,7 +27,11 @@ impl Session {
         let is_old_proxy =
             || self.client.acts_for.load(Ordering::Relaxed) != 0 && self.client.claim().is_none();
         let routes_by_key = context.mode() == Mode::Cluster && (self.role.is_seed_node() || is_old_proxy());
-        if routes_by_key { 1 } else { context.databases() }
+        match routes_by_key {
+            true => 1,
+            false if self.sees_pinned_databases => context.all_databases(),
+            false => context.databases(),
+        }
     }
 
     /// The database that SELECT with this argument chooses.
