@@ -606,12 +606,12 @@ impl ReplySink for BatchOutcome {
         self.measured_until.is_some()
     }
 
-    fn record_cost(&mut self, command: &'static Command, args: Args<'_>, took: Duration) {
+    fn record_cost(&mut self, db: u16, command: &'static Command, args: Args<'_>, took: Duration) {
         if let Some(reply_bytes) = self.take_reply_bytes()
             && let Some(port) = self.port().filter(|_| command.is_read() || command.is_write())
         {
             let metrics = port.settings.cluster_slot_stats_enabled.get();
-            port.costs.record(metrics, command, args, CommandCost::of(args, took, reply_bytes));
+            port.costs.record(metrics, db, command, args, CommandCost::of(args, took, reply_bytes));
         }
     }
 }

@@ -68,7 +68,7 @@ pub trait ReplySink: Sink + Any + Send {
         false
     }
     /// Reports the running time of the command that has written the last reply.
-    fn record_cost(&mut self, _command: &'static Command, _args: Args<'_>, _took: Duration) {}
+    fn record_cost(&mut self, _db: u16, _command: &'static Command, _args: Args<'_>, _took: Duration) {}
 }
 
 /// Discards replies.

@@ -62,7 +62,7 @@ impl Stopwatch {
         for item in (n - together..=n).map(|n| batch.item(n)) {
             let argv = item.argv().expect("a batch holds what it packed itself");
             if measures_costs {
-                out.record_cost(item.command, &argv, took);
+                out.record_cost(item.db, item.command, &argv, took);
             }
             if is_slow {
                 out.slow(item.command, &argv, took);

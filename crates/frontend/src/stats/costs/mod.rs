@@ -8,7 +8,7 @@ mod ranking;
 use self::hot_keys::HotKeys;
 use kvorum_cluster::SlotSet;
 use kvorum_config::SlotMetrics;
-use kvorum_keyspace::{Args, Command, Slot, slot_of};
+use kvorum_keyspace::{Args, Command, Slot, placement_slot, slot_of};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -62,9 +62,17 @@ impl PortCosts {
         metrics.has_cpu() || metrics.has_network() || self.hot_keys.may_be_active()
     }
 
-    pub(crate) fn record(&self, metrics: SlotMetrics, command: &Command, args: Args<'_>, cost: CommandCost) {
+    /// The commands of a pinned database count under its home slot.
+    pub(crate) fn record(
+        &self,
+        metrics: SlotMetrics,
+        db: u16,
+        command: &Command,
+        args: Args<'_>,
+        cost: CommandCost,
+    ) {
         let mut slot = None;
-        command.for_each_key(args, &mut |key| slot = slot.or_else(|| Some(slot_of(key))));
+        command.for_each_key(args, &mut |key| slot = slot.or_else(|| Some(placement_slot(db, slot_of(key)))));
         if let Some(slot) = slot.filter(|_| metrics.has_cpu() || metrics.has_network()) {
             *self.slots.lock().entry(slot).or_default() += cost;
         }
