@@ -1,5 +1,7 @@
 //! Slots move and shards come and go, while clients work.
 
+mod databases;
+
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};

@@ -200,3 +200,20 @@ async fn snippets_have_the_settings_that_only_a_client_can_make() -> Result<()> 
     }
     shows(page, VISIBLE, "TryNextAfter").await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pinned_database_is_shown_with_its_shard_and_leads_to_its_keys() -> Result<()> {
+    let cluster =
+        Cluster::start(Shape { servers: 1, durability: "none", ..Shape::default() }.with_leader_endpoints())
+            .await?;
+    run(&mut cluster.connect_endpoint(1).await?, ["SET sharded v", "SELECT 2", "MSET a 1 b pinned"]).await?;
+    let page = &mut open(&cluster, "overview")?;
+    shows(page, "document.getElementById('databases').innerText", r"Data\s+2\s+2\s+2\s+\d").await?;
+    check_rendering(page)?;
+    click(page, "#databases td a")?;
+    shows(page, LISTED, "^a,b$").await?;
+    click(page, "a[data-key='b']")?;
+    shows(page, VALUE, "pinned").await?;
+    enter(page, "#key-list [name=db]", "0")?;
+    shows(page, LISTED, "^sharded$").await
+}

@@ -76,7 +76,7 @@ impl Console {
             rejected_ms: rejected.collect(),
             rejections: own.rejections.clone(),
             rejected_select: self.status.rejected_select(),
-            rejected_selects: Vec::from_iter(self.status.rejected_select()),
+            rejected_selects: self.status.rejected_selects(),
             has_cross_slot_errors: own.has_cross_slot_errors,
             slow_ordering: self.status.slow_ordering(),
             has_slow_disk: machine::has_slow_disk(&own.samples),
