@@ -16,29 +16,36 @@ const COMMANDS: u64 = 20_000;
 async fn random_commands_are_answered_as_redis_does() -> Result<()> {
     let cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
     let runtime = tokio::runtime::Handle::current();
-    compare_commands(COMMANDS, || tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0))))
+    compare_commands(COMMANDS, false, || tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0))))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_commands_go_through_an_endpoint_and_the_proxy() -> Result<()> {
     let cluster = super::with_steady_endpoints().await?;
-    let proxy = Proxy::start(&cluster, &[]).await?;
-    for (name, addr) in
-        [("endpoint", cluster.leader_port(cluster.follower_of(0).await?)), ("proxy", proxy.addr())]
-    {
+    compare_at_endpoints(&cluster, cluster.follower_of(0).await?, false).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_commands_go_through_an_endpoint_and_the_proxy_in_a_pinned_database() -> Result<()> {
+    compare_at_endpoints(&super::with_steady_shards().await?, 1, true).await
+}
+
+async fn compare_at_endpoints(cluster: &Cluster, server: u16, is_pinned: bool) -> Result<()> {
+    let proxy = Proxy::start(cluster, &[]).await?;
+    for (name, addr) in [("endpoint", cluster.leader_port(server)), ("proxy", proxy.addr())] {
         // A second lookup means that an error has revealed a failover.
         let mut addr = Some(addr);
         let find = || addr.take().context("a command found no leader").context(Fatal);
-        compare_commands(repetitions(COMMANDS / 2, COMMANDS), find).context(name)?;
+        compare_commands(repetitions(COMMANDS / 2, COMMANDS), is_pinned, find).context(name)?;
     }
     Ok(())
 }
 
 /// `leader` returns the address to test, at first and after each failover.
-fn compare_commands(count: u64, mut leader: impl FnMut() -> Result<String>) -> Result<()> {
+fn compare_commands(count: u64, is_pinned: bool, mut leader: impl FnMut() -> Result<String>) -> Result<()> {
     let (_, seed) = Random::for_run("differential");
     let redis = Redis::reference(&[])?;
-    let pair = Pair { ours: leader()?, redis: redis.addr() };
+    let pair = Pair { ours: leader()?, redis: redis.addr(), is_pinned };
     let found = tokio::task::block_in_place(|| differential::run(pair, seed, count, 5, leader))?;
     eprintln!(
         "{} commands, {} exchanged dumps, {} interrupted",
@@ -63,7 +70,7 @@ fn converse_on(endpoints: &[String], leader: Option<&str>, default_count: u64) -
     };
     let redis = Redis::reference(&[])?;
     for (seed, endpoint) in (first_seed..).zip(endpoints) {
-        let pair = Pair { ours: endpoint.clone(), redis: redis.addr() };
+        let pair = Pair::new(endpoint.clone(), redis.addr());
         let differences = tokio::task::block_in_place(|| differential::converse(&pair, leader, seed, count))
             .map_err(|error| error.context(format!("{endpoint}, seed {first_seed}")))?;
         ensure!(differences.is_empty(), "{endpoint}, seed {first_seed}\n\n{}", differences.join("\n\n"));

@@ -68,7 +68,7 @@ async fn random_rules_and_commands_get_the_verdicts_of_redis() -> Result<()> {
         Redis::reference(&["--enable-debug-command", "local", "--enable-module-command", "local"])?,
     );
     let (differences, denials) =
-        compare_rights(&Pair { ours: cluster.addr(1, 0), redis: redis.addr() }, seed, pairs).await?;
+        compare_rights(&Pair::new(cluster.addr(1, 0), redis.addr()), seed, pairs).await?;
     ensure!(differences.is_empty(), "seed {seed}\n{}", differences.join("\n"));
     ensure!((pairs / 2..3 * pairs).contains(&denials), "{denials} denials");
     Ok(())

@@ -84,6 +84,11 @@ async fn with_steady_endpoints() -> anyhow::Result<Cluster> {
     Cluster::start(steady_endpoints()).await
 }
 
+/// One server in cluster mode with three shards and an endpoint.
+async fn with_steady_shards() -> anyhow::Result<Cluster> {
+    Cluster::start(Shape { mode: "cluster", servers: 1, shards: 3, ..steady_endpoints() }).await
+}
+
 /// Three servers in standalone mode with endpoints and unix sockets, whose leader stays.
 fn steady_endpoints() -> Shape {
     // A proxy's clients are never local.

@@ -250,6 +250,8 @@ async fn malformed_batches_run_nothing(cluster: &Cluster, admin: &mut Connection
     assert_has(link.run("SWAPDB 0 0").await?, "cluster mode");
     link.send(false, 99, &[packed("SET a 1")]).await?;
     assert_has(link.status().await?, "out of range");
+    link.send(false, 3, &[transaction("exec-writes", [0, 0], "DEL a")]).await?;
+    assert_has(link.status().await?, "malformed transaction");
     assert_eq!(call(admin, "DBSIZE").await?, Value::Integer(0));
     assert_has(link.run("DECR a").await?, ":-1");
     assert_has(call(admin, "INFO commandstats").await?, "cmdstat_decr:calls=1,");

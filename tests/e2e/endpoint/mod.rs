@@ -4,6 +4,7 @@
 
 mod caches;
 mod connections;
+mod databases;
 mod events;
 mod failover;
 mod large_replies;

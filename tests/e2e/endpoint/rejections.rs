@@ -24,7 +24,7 @@ async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
         expect(
             &mut client,
             &[
-                ("CLIENT SETNAME cache; SET session 1; SELECT 1", "(error)"),
+                ("CLIENT SETNAME cache; SET session 1; SELECT 16", "(error)"),
                 ("FLUSHDB", "the last SELECT"),
                 ("MULTI; FLUSHDB; EXEC", "EXECABORT"),
                 ("EXISTS session", "(integer) 1"),
@@ -44,7 +44,7 @@ async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
     expect(
         &mut strict.connect().await?,
         &[
-            ("SELECT 1; GET k", "the last SELECT"),
+            ("SELECT 16; GET k", "the last SELECT"),
             ("EVAL return 0", "the last SELECT"),
             ("PING", "PONG"),
             ("SELECT 0; SET k v", "OK"),

@@ -50,7 +50,7 @@ pub(crate) async fn differential(args: &Differential) -> Result<()> {
 async fn compare_conversations(args: &Differential, program: &Path) -> Result<()> {
     let cluster = Cluster::start_program(program, Shape::standalone(1, "quorum-memory")).await?;
     let redis = Redis::reference(&[])?;
-    let pair = Pair { ours: cluster.leader(0).await?, redis: redis.addr() };
+    let pair = Pair::new(cluster.leader(0).await?, redis.addr());
     let converse = || differential::converse(&pair, None, args.seed, args.conversations);
     let differences = tokio::task::block_in_place(converse)?;
     ensure!(differences.is_empty(), "{} conversations differ", differences.len());
@@ -61,7 +61,7 @@ async fn compare_conversations(args: &Differential, program: &Path) -> Result<()
 async fn compare_commands(args: &Differential, program: &Path) -> Result<()> {
     let cluster = Cluster::start_program(program, Shape::standalone(args.servers, "quorum-memory")).await?;
     let redis = Redis::reference(&[])?;
-    let pair = Pair { ours: cluster.leader(0).await?, redis: redis.addr() };
+    let pair = Pair::new(cluster.leader(0).await?, redis.addr());
     let runtime = tokio::runtime::Handle::current();
     let leader = || tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0)));
     let run = || differential::run(pair, args.seed, args.commands, args.most, leader);

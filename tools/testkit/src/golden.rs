@@ -13,6 +13,7 @@
 //! @silent b                    the server sends nothing on that connection
 //! @blocked b                   waits until CLIENT LIST shows that connection as blocked
 //! @resp2                       the script does not work on a connection that was switched to RESP3 before
+//! @standalone <reason>         the script is not played in a pinned database
 //! ```
 //!
 //! These lines apply to the next command or reply:
@@ -28,6 +29,7 @@
 //! @differs <id>                does not compare the reply with Redis; docs/reference/compatibility.md has the reason with this name
 //! @cached                      through an endpoint or proxy, which may reply from a cache, repeats until the reply fits
 //! @except proxy: <reason>      accepts any reply through a proxy; `endpoint` also covers the servers' endpoints
+//! @except pinned: <reason>     accepts any reply in a pinned database
 //! ```
 //!
 //! Expected TTLs and idle times assume that only `@clock` advances the time. On a real clock, they may differ by the
@@ -62,6 +64,9 @@ pub struct Script {
     text: String,
     steps: Vec<Step>,
     resp2_only: bool,
+    needs_standalone: bool,
+    /// Each connection begins in the pinned database 1.
+    is_pinned: bool,
     /// It is played through an endpoint or a proxy.
     is_indirect: bool,
 }
@@ -89,6 +94,7 @@ struct Exchange {
     rule: Rule,
     differs: bool,
     except: Option<Via>,
+    except_pinned: bool,
     is_cached: bool,
 }
 
@@ -177,10 +183,13 @@ impl Script {
             text: text.to_owned(),
             steps: Vec::new(),
             resp2_only: false,
+            needs_standalone: false,
+            is_pinned: false,
             is_indirect: false,
         };
         let (mut raw, mut replies, mut rule, mut differs) = (false, true, Rule::Equal, false);
         let mut except = None;
+        let mut except_pinned = false;
         let mut is_cached = false;
         let mut lines = text.lines().enumerate().peekable();
         while let Some((line, content)) = lines.next() {
@@ -196,6 +205,7 @@ impl Script {
                     ("silent", _) => script.steps.push(Step::Silent(rest.to_owned())),
                     ("blocked", _) => script.steps.push(Step::Blocked(rest.to_owned())),
                     ("resp2", "") => script.resp2_only = true,
+                    ("standalone", _) if !rest.is_empty() => script.needs_standalone = true,
                     ("send", "") => replies = false,
                     ("cached", "") => is_cached = true,
                     ("raw", "") => raw = true,
@@ -209,6 +219,7 @@ impl Script {
                     ("x86", "") => differs |= !cfg!(target_arch = "x86_64"),
                     ("except", _) if rest.starts_with("endpoint: ") => except = Some(Via::Endpoint),
                     ("except", _) if rest.starts_with("proxy: ") => except = Some(Via::Proxy),
+                    ("except", _) if rest.starts_with("pinned: ") => except_pinned = true,
                     ("differs", _) => {
                         let id = rest.split([' ', ':']).next().unwrap_or_default();
                         ensure!(
@@ -240,6 +251,7 @@ impl Script {
                     rule: std::mem::replace(&mut rule, Rule::Equal),
                     differs: std::mem::take(&mut differs),
                     except: except.take(),
+                    except_pinned: std::mem::take(&mut except_pinned),
                     is_cached: std::mem::take(&mut is_cached),
                 }));
             } else {
@@ -294,7 +306,8 @@ impl Script {
         let mut script = Script { is_indirect: true, ..self.clone() };
         for step in &mut script.steps {
             if let Step::Exchange(exchange) = step
-                && exchange.except.is_some_and(|except| except == via || except == Via::Endpoint)
+                && (exchange.except.is_some_and(|except| except == via || except == Via::Endpoint)
+                    || exchange.except_pinned && self.is_pinned)
             {
                 exchange.rule = Rule::Like;
                 exchange.expected = vec!["*".to_owned()];
@@ -302,6 +315,16 @@ impl Script {
             }
         }
         script
+    }
+
+    /// The script with database 1 in the place of database 0.
+    fn pinned(&self) -> Result<Script> {
+        // Each shard would send an invalidation for FLUSHALL.
+        let mut text = self.text.replace("> FLUSHALL", "> FLUSHDB");
+        for name in ["@0__", " db=0", " [0 ", "db0", "SELECT 0"] {
+            text = text.replace(name, &name.replace('0', "1"));
+        }
+        Ok(Script { is_pinned: true, ..Script::parse(&self.name, &text)? })
     }
 
     /// Plays the script. `oracle` says whether the subject is Redis itself; then `@differs` replies are not compared.
@@ -609,13 +632,14 @@ pub fn words(line: &str) -> Result<Vec<Vec<u8>>> {
 pub struct Clients {
     addr: String,
     resp3: bool,
+    is_pinned: bool,
     open: BTreeMap<String, Plain>,
 }
 
 impl Clients {
     /// Starts without connections. With `resp3`, each connection begins with `HELLO 3`.
     pub fn new(addr: &str, resp3: bool) -> Clients {
-        Clients { addr: addr.to_owned(), resp3, open: BTreeMap::new() }
+        Clients { addr: addr.to_owned(), resp3, is_pinned: false, open: BTreeMap::new() }
     }
 
     fn connection(&mut self, name: &str) -> Result<&mut Plain> {
@@ -625,6 +649,10 @@ impl Clients {
             if self.resp3 {
                 let hello = connection.call(&["HELLO", "3"])?;
                 ensure!(matches!(hello, Reply::Map(_)), "HELLO 3 answers {hello:?}");
+            }
+            if self.is_pinned {
+                let selected = connection.call(&["SELECT", "1"])?.render();
+                ensure!(selected == "OK", "SELECT 1 answers {selected}");
             }
             self.open.insert(name.to_owned(), connection);
         }
@@ -705,13 +733,13 @@ fn below(folder: &str) -> Result<Vec<(PathBuf, Script)>> {
     Ok(all.into_iter().map(named).filter(|(path, _)| path.to_string_lossy().contains(&wanted)).collect())
 }
 
-/// New connections to a server, after removing what an aborted script left there.
-fn clean(addr: &str, resp3: bool) -> Result<Clients> {
+/// New connections for a script, after removing what an aborted one left on the server.
+fn clean(script: &Script, addr: &str, resp3: bool) -> Result<Clients> {
     let mut broom = Plain::open_endpoint(addr)?;
     for command in ["AUTH secret", "CLIENT UNPAUSE", "CONFIG SET requirepass \"\"", "FLUSHALL"] {
         broom.call(&words(command)?)?;
     }
-    Ok(Clients::new(addr, resp3))
+    Ok(Clients { is_pinned: script.is_pinned, ..Clients::new(addr, resp3) })
 }
 
 /// Plays a script on both servers; returns the violations.
@@ -719,17 +747,17 @@ fn compare(path: &Path, script: &Script, ours: &str, redis: &str) -> Result<Vec<
     let label = |who: &'static str| move |fault: String| format!("{who}: {fault}");
     let mut faults = Vec::new();
     if std::env::var_os("UPDATE_SCRIPTS").is_some() {
-        let played = script.play(&mut clean(redis, false)?, true);
+        let played = script.play(&mut clean(script, redis, false)?, true);
         std::fs::write(path, &played.updated)?;
         eprintln!("{}", played.faults.join("\n"));
         return Ok(faults);
     }
     // Scripts mostly wait, so both servers run them at the same time.
     let play_both = |resp3| {
-        let mut oracle = clean(redis, resp3)?;
+        let mut oracle = clean(script, redis, resp3)?;
         std::thread::scope(|scope| {
             let theirs = scope.spawn(|| script.play(&mut oracle, true));
-            let played = script.play(&mut clean(ours, resp3)?, false);
+            let played = script.play(&mut clean(script, ours, resp3)?, false);
             anyhow::Ok((played, theirs.join().expect("scripts do not panic")))
         })
     };
@@ -762,7 +790,7 @@ pub fn play_on_both(folders: &[&str], ours: &str, redis: &str) -> Result<()> {
 /// # Errors
 /// With all replies that differ from the scripts.
 pub fn play_on(folders: &[&str], addr: &str) -> Result<()> {
-    play_each(folders, |_, script| Ok(script.play(&mut clean(addr, false)?, false).faults))
+    play_each(folders, |_, script| Ok(script.play(&mut clean(script, addr, false)?, false).faults))
 }
 
 /// Like [`play_on_both`], or without `redis` like [`play_on`], for an endpoint or a proxy.
@@ -770,13 +798,27 @@ pub fn play_on(folders: &[&str], addr: &str) -> Result<()> {
 /// # Errors
 /// With all violations, apart from the replies marked `@except`.
 pub fn play_through(via: Via, folders: &[&str], addr: &str, redis: Option<&str>) -> Result<()> {
+    play_each(folders, |path, script| play_indirectly(path, &script.through(via), addr, redis))
+}
+
+/// Like [`play_through`], in database 1 of a cluster in cluster mode. It skips the scripts marked `@standalone`.
+///
+/// # Errors
+/// With all violations, apart from the replies marked `@except`.
+pub fn play_pinned(via: Via, folders: &[&str], addr: &str, redis: Option<&str>) -> Result<()> {
     play_each(folders, |path, script| {
-        let script = script.through(via);
-        match redis.filter(|_| std::env::var_os("UPDATE_SCRIPTS").is_none()) {
-            Some(redis) => compare(path, &script, addr, redis),
-            None => Ok(script.play(&mut clean(addr, false)?, false).faults),
+        if script.needs_standalone {
+            return Ok(Vec::new());
         }
+        play_indirectly(path, &script.pinned()?.through(via), addr, redis)
     })
+}
+
+fn play_indirectly(path: &Path, script: &Script, addr: &str, redis: Option<&str>) -> Result<Vec<String>> {
+    match redis.filter(|_| std::env::var_os("UPDATE_SCRIPTS").is_none()) {
+        Some(redis) => compare(path, script, addr, redis),
+        None => Ok(script.play(&mut clean(script, addr, false)?, false).faults),
+    }
 }
 
 fn play_each(folders: &[&str], play: impl Fn(&Path, &Script) -> Result<Vec<String>>) -> Result<()> {

@@ -67,7 +67,6 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         state: "Database",
-        modes: Modes::Standalone,
         before: &[Call("SELECT 3", "OK"), Call("SET $KEY three", "OK")],
         during: &[Call("GET $KEY", "three"), Other("GET $KEY", "_")],
         ..ROW
@@ -75,7 +74,7 @@ pub(super) const ROWS: &[Row] = &[
     Row {
         state: "Rejected SELECT",
         modes: Modes::Cluster,
-        before: &[Call("SELECT 3", "-ERR*")],
+        before: &[Call("SELECT 16", "-ERR*")],
         after: &[Call("FLUSHDB", "-*SELECT*")],
         ..ROW
     },

@@ -418,6 +418,8 @@ pub struct Commands {
     payloads: Vec<Vec<u8>>,
     /// The milliseconds in the newest id of a stream's entry.
     newest_ms: u64,
+    /// Whether the commands must work in a pinned database.
+    pub(super) is_pinned: bool,
 }
 
 /// The forms of all commands.
@@ -439,7 +441,7 @@ impl Commands {
     /// Creates commands from `random`, without those whose name is in `missing`.
     pub fn new(random: Random, missing: &[&'static str]) -> Commands {
         let forms = all().filter(|form| !missing.contains(&form.name)).collect();
-        Commands { random, forms, keys: KEYS, payloads: Vec::new(), newest_ms: 1 }
+        Commands { random, forms, keys: KEYS, payloads: Vec::new(), newest_ms: 1, is_pinned: false }
     }
 
     /// Creates commands on collections and streams under these keys.
@@ -482,7 +484,8 @@ impl Commands {
     pub fn command(&mut self) -> Vec<Vec<u8>> {
         loop {
             let argv = self.candidate();
-            if !is_exception(&argv) {
+            let is_excluded = is_exception(&argv) || self.is_pinned && super::needs_standalone(&argv);
+            if !is_excluded {
                 return argv;
             }
         }

@@ -60,6 +60,20 @@ pub struct Pair {
     pub ours: String,
     /// `host:port` of Redis.
     pub redis: String,
+    /// Whether [`run`] stays in database 1 of a cluster in cluster mode.
+    pub is_pinned: bool,
+}
+
+impl Pair {
+    /// Servers that can run all commands.
+    pub fn new(ours: String, redis: String) -> Pair {
+        Pair { ours, redis, is_pinned: false }
+    }
+
+    /// New connections to our server and to Redis, with empty databases and default settings.
+    fn clean(&self) -> Result<(Side, Side)> {
+        Ok((Side::clean(&self.ours, self.is_pinned)?, Side::clean(&self.redis, self.is_pinned)?))
+    }
 }
 
 /// The result of a run.
@@ -111,6 +125,7 @@ pub fn run(
     let mut seen = BTreeSet::new();
     while findings.commands < wanted && findings.differences.len() < most {
         let mut commands = Commands::new(random.fork(), &findings.missing);
+        commands.is_pinned = pair.is_pinned;
         let mut history = Vec::new();
         match episode(&pair, &mut commands, &mut random, &mut history, &mut findings)? {
             None => {}
@@ -156,8 +171,7 @@ fn missing(pair: &Pair) -> Result<Vec<&'static str>> {
 struct Side([Plain; 2]);
 
 impl Side {
-    /// New connections, empty databases and default settings.
-    fn clean(addr: &str) -> Result<Side> {
+    fn clean(addr: &str, is_pinned: bool) -> Result<Side> {
         let mut first = Plain::open(addr).with_context(|| format!("connecting to {addr}"))?;
         let defaults =
             "CONFIG SET slowlog-max-len 128 slowlog-log-slower-than 10000 latency-monitor-threshold 0";
@@ -165,6 +179,11 @@ impl Side {
         first.call(&["FLUSHALL"])?;
         let mut second = Plain::open(addr)?;
         second.call(&["HELLO", "3"])?;
+        if is_pinned {
+            for connection in [&mut first, &mut second] {
+                ensure!(connection.call(&["SELECT", "1"])?.render() == "OK", "{addr} has no database 1");
+            }
+        }
         Ok(Side([first, second]))
     }
 }
@@ -176,7 +195,7 @@ fn episode(
     history: &mut Vec<Sent>,
     findings: &mut Findings,
 ) -> Result<Option<Stop>> {
-    let (mut ours, mut redis) = (Side::clean(&pair.ours)?, Side::clean(&pair.redis)?);
+    let (mut ours, mut redis) = pair.clean()?;
     let mut comparators = <[Comparator; 2]>::default();
     let is_first = findings.commands == 0;
     let mut dumps = Vec::new();
@@ -310,7 +329,7 @@ fn compare_keys(pair: &Pair, at: usize) -> Result<Option<Stop>> {
 
 /// Tests keys that expire on both servers.
 fn expiry(pair: &Pair, history: &mut Vec<Sent>) -> Result<Option<Stop>> {
-    let (mut ours, mut redis) = (Side::clean(&pair.ours)?, Side::clean(&pair.redis)?);
+    let (mut ours, mut redis) = pair.clean()?;
     let lines = [
         "SET a 1 PX 150",
         "SET b 1",
@@ -365,6 +384,9 @@ fn expiry(pair: &Pair, history: &mut Vec<Sent>) -> Result<Option<Stop>> {
         }
         for line in lines.iter().filter(|line| !line.starts_with("DBSIZE")) {
             let argv: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+            if pair.is_pinned && needs_standalone(&argv) {
+                continue;
+            }
             let (ours, theirs) = (ours.0[0].call(&argv)?, redis.0[0].call(&argv)?);
             history.push((0, argv));
             if leads_no_more(&ours) {
@@ -386,6 +408,17 @@ fn expiry(pair: &Pair, history: &mut Vec<Sent>) -> Result<Option<Stop>> {
         }
     }
     Ok(None)
+}
+
+/// Whether a command leaves its database, or is a server command that differs in cluster mode.
+fn needs_standalone(argv: &[Vec<u8>]) -> bool {
+    let has = |word: &str| argv.iter().any(|other| other.eq_ignore_ascii_case(word.as_bytes()));
+    ["MOVE", "SWAPDB", "SELECT", "RESET", "FLUSHALL", "READONLY", "READWRITE", "ASKING"]
+        .iter()
+        .any(|name| is(argv, name))
+        || is(argv, "COPY") && has("DB")
+        || is(argv, "CLIENT") && (has("PAUSE") || has("UNPAUSE"))
+        || is(argv, "DEBUG") && !has("DIGEST-VALUE")
 }
 
 fn is(argv: &[Vec<u8>], name: &str) -> bool {
@@ -521,7 +554,7 @@ fn replay(pair: &Pair, history: &[Sent]) -> Result<Option<Difference>> {
     if history.is_empty() {
         return Ok(None);
     }
-    let (mut ours, mut redis) = (Side::clean(&pair.ours)?, Side::clean(&pair.redis)?);
+    let (mut ours, mut redis) = pair.clean()?;
     let mut comparators = <[Comparator; 2]>::default();
     let mut replies = Vec::new();
     for (at, (connection, _)) in history.iter().enumerate() {
