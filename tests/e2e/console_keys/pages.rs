@@ -241,6 +241,8 @@ async fn remote_shards_are_listed_and_a_lost_one_is_named() -> Result<()> {
     let pages = wait::until("the scan completes", async || api.pages("keys?").await).await?;
     assert_eq!(names(&pages), keys.iter().filter(|key| !lost.contains(key)).collect::<Vec<_>>());
     assert_eq!(items(&pages, "unavailable_shards").collect::<Vec<_>>(), [&json!(1)]);
+    let pinned = wait::until("database 1 is skipped", async || api.pages("keys?db=1").await).await?;
+    assert_eq!(items(&pinned, "unavailable_shards").collect::<Vec<_>>(), [&json!(1)]);
     api.expect(&format!("value?key={}", lost[0]), 503, "CLUSTERDOWN").await.map(drop)
 }
 
