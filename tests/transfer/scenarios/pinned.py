@@ -101,13 +101,14 @@ def live(world: World) -> None:
     send(source.client, "FLUSHALL")
     fill(source)
     writers = [Writer(world, source.port, db=db) for db in (0, 1, 3)]
-    for disturb in (target.kill_leader, importer.kill):
-        writers[1].write_more()
-        disturb()
-    importer = world.importer(source.url, target)
-    importer.expect(IN_STEP)
+    writers[1].write_more()
+    target.kill_leader()
+    writers[1].write_more()
+    importer.kill()
     for writer in writers:
         writer.stop()
+    importer = world.importer(source.url, target)
+    importer.expect(IN_STEP)
     send(connect(source.port, db=2), "RENAME a renamed", "MULTI", "INCR n", "SELECT 15", "FLUSHDB", "INCR n", "EXEC")
     importer.press_enter()
     assert "copying changed keys" not in importer.finish("Resuming", EQUAL)
