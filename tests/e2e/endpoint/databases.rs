@@ -204,6 +204,8 @@ struct Clients {
     caching: Connection,
     listening: Connection,
     working: Connection,
+    /// It watches a key that stays absent.
+    enqueuing: Connection,
     sha: String,
     cursor: String,
     scanned: BTreeSet<String>,
@@ -219,6 +221,7 @@ impl Clients {
             caching: connect(&addr, 1).await?,
             listening: connect(&addr, 1).await?,
             working: connect(&addr, 1).await?,
+            enqueuing: connect(&addr, 1).await?,
             sha: String::new(),
             cursor: "0".to_owned(),
             scanned: BTreeSet::new(),
@@ -228,6 +231,7 @@ impl Clients {
         let loaded = call(&mut clients.working, &format!("EVAL {source} 0 {source}")).await?;
         clients.sha = loaded.text().context("a SHA-1")?;
         expect(&mut clients.working, &format!("DEL {name}:b; WATCH {name}:watched => OK")).await?;
+        expect(&mut clients.enqueuing, &format!("WATCH {name}:new => OK")).await?;
         clients.scan().await?;
         clients.caching.hello3().await?;
         expect(&mut clients.caching, &format!("CLIENT TRACKING ON; GET {name}:cached => (nil)")).await?;
@@ -270,6 +274,7 @@ impl Clients {
         assert!(next(&mut self.caching).await?.contains(&format!("{name}:cached")));
         expect(&mut self.listening, "PING => pong").await?;
         expect(&mut self.working, "MULTI; MSET a 1 b 1; EXEC => (nil)").await?;
+        expect(&mut self.enqueuing, &format!("MULTI; SET {name}:new 1; EXEC => [OK]")).await?;
         while self.cursor != "0" {
             self.scan().await?;
         }

@@ -8,8 +8,8 @@ const SEQUENCE_GAP: u64 = 1 << 36;
 
 impl ShardMachine {
     /// Continues in `term` of a new group, with the keys of the configuration's slots. Sessions end, and every
-    /// WATCH from before fails. `earlier` counts the shard's previous recoveries, which may have started from the
-    /// same backup. `None` if this is the data of another shard.
+    /// WATCH from before fails. `earlier` counts the previous recoveries that the lost change sequences may
+    /// stem from. `None` if this is the data of another shard.
     pub fn recovered(mut self, configuration: Configure, term: u64, earlier: u64) -> Option<ShardMachine> {
         if self.configured().is_some_and(|old| !configuration.may_follow(old)) {
             return None;

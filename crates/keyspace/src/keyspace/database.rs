@@ -463,6 +463,15 @@ impl Database {
         }
     }
 
+    /// Takes over what another shard remembers: its last flush, its tombstones, and the last deletion of each slot.
+    pub(crate) fn inherit_deletions(&mut self, flushed: u64, tombstones: Tombstones, slots: &[(Slot, u64)]) {
+        self.tables.flushed = flushed;
+        self.tables.tombstones = Some(Arc::new(tombstones));
+        for &(slot, deleted) in slots {
+            self.tables.slot_mut(slot).deleted = deleted;
+        }
+    }
+
     /// Takes back the tombstone of the last removal.
     pub(crate) fn restore_tombstone(&mut self, displaced: Displaced) {
         if let Some(tombstones) = &mut self.tables.tombstones {

@@ -6,6 +6,7 @@
 //!
 //! Left out: who owns a slot, and when that changes.
 
+mod deletions;
 pub(crate) mod export;
 pub(crate) mod libraries;
 pub(crate) mod pieces;
@@ -27,6 +28,8 @@ const REMOVAL: u8 = 3;
 const EXPIRED_FIELDS: u8 = 4;
 const SCRIPTS: u8 = 5;
 const TOTALS: u8 = 6;
+const SEQUENCE: u8 = 7;
+const DELETIONS: u8 = 8;
 
 /// Whether a command is in the stream even if it has failed. LSET may convert its list first, and fails alike on both shards.
 fn is_redone_after_failure(command: &Command, rules: &Rules) -> bool {

@@ -4,14 +4,14 @@
 //! seed, or a removal that no command explains. A change that no record can express interrupts the stream.
 
 use super::{
-    COMMAND, EXPIRED_FIELDS, REMOVAL, SCRIPTS, TOTALS,
+    COMMAND, DELETIONS, EXPIRED_FIELDS, REMOVAL, SCRIPTS, SEQUENCE, TOTALS, deletions,
     export::Export,
     is_redone_after_failure,
     pieces::{Piece, Pieces},
 };
 use crate::{
-    Args, Command, Key, Keyspace, SLOTS, Slot, argv, keyspace::scripts::Known, placement_slot, slot_of,
-    snapshot::chunks::Chunks,
+    Args, Command, Key, Keyspace, SLOTS, Slot, argv, keyspace::scripts::Known, pinned_databases,
+    placement_slot, slot_of, snapshot::chunks::Chunks,
 };
 use std::{collections::VecDeque, sync::Arc};
 
@@ -161,9 +161,28 @@ impl Keyspace {
             redo.record(SCRIPTS, &[], &bytes);
         }
         redo.record(TOTALS, &[totals.keys as u64, totals.expiring as u64, totals.nominal], b"");
-        let pieces = redo.pieces.take_all();
+        let mut pieces = redo.pieces.take_all();
+        if self.databases.len() > 1 {
+            // First, so that no key of the target seems older than its last change here.
+            redo.record(SEQUENCE, &[self.sequence], b"");
+            redo.pieces.take_all().into_iter().rev().for_each(|piece| pieces.push_front(piece));
+        }
         redo.taken += pieces.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
         Ok(pieces)
+    }
+
+    /// Like [`take_redo`](Self::take_redo), for the records that the release of the slots follows.
+    pub fn take_last_redo(&mut self) -> Result<VecDeque<Piece>, &'static str> {
+        for (db, home) in pinned_databases(self.databases()) {
+            if let Some(redo) = self.redo.as_mut().filter(|redo| redo.exported[home.index()]) {
+                redo.record(
+                    DELETIONS,
+                    &[db.into()],
+                    &deletions::encode(self.databases[usize::from(db)].tables()),
+                );
+            }
+        }
+        self.take_redo()
     }
 
     /// Notes a key that has expired or was evicted.

@@ -4,8 +4,8 @@
 //! time for its own bytes, however large the value that it belongs to. Any bytes give keys or an error.
 
 use super::{
-    COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE, is_redone_after_failure,
-    libraries::IncomingLibraries,
+    COMMAND, DELETIONS, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, SEQUENCE, TOTALS, deletions,
+    export::HAS_DEADLINE, is_redone_after_failure, libraries::IncomingLibraries,
 };
 use crate::{
     Context, CopyHost, EncodingLimits, Error, Feature, FeatureLevel, Key, Keyspace, NullSink, Purpose,
@@ -13,7 +13,7 @@ use crate::{
     command::work,
     copies::Mutation,
     keyspace::{scripts::Scripts, table::NewRecord},
-    lookup, read_number,
+    lookup, pinned_databases, read_number,
     snapshot::chunks::{Chunks, read_text},
     value::{Builder, Encoding, NewValue},
 };
@@ -27,6 +27,8 @@ use std::{
 const TEXT_BYTES_MAX: u64 = (1 << 30) + (128 << 20);
 /// Copying a longer text takes long.
 const LONG_BYTES: usize = 1 << 20;
+/// Half of what a record can hold.
+const SEQUENCE_MAX: u64 = 1 << 47;
 const MALFORMED: &str = "the stream of the source is malformed";
 /// The start of the reason for which a target rejects the libraries of its source. Persisted and frozen.
 pub const LIBRARY_CONFLICT: &str = "the shards have different functions";
@@ -155,10 +157,16 @@ impl Staging {
         }
         live.clear_slots(slots, "moved-in");
         live.checksum.take(&self.keyspace.checksum().to_le_bytes());
-        for (db, staged) in (0..).zip(self.keyspace.databases).take(self.keyspace.touched) {
-            live.touch(db);
-            live.databases[usize::from(db)].absorb(staged);
+        for (db, _) in
+            pinned_databases(live.databases()).filter(|(_, home)| slots.binary_search(home).is_ok())
+        {
+            // With what it remembers of deleted keys.
+            let own = &mut live.databases[usize::from(db)];
+            let staged = &mut self.keyspace.databases[usize::from(db)];
+            std::mem::swap(own, staged);
+            own.adopt_garbage(staged);
         }
+        live.databases[0].absorb(self.keyspace.databases.swap_remove(0));
         live.adopt_captures(&mut self.keyspace.captures);
     }
 
@@ -280,6 +288,12 @@ impl Staging {
                 format!("{LIBRARY_CONFLICT} ({})", text.trim_start_matches("ERR "))
             });
         }
+        let has_pinned = self.keyspace.databases() > 1;
+        if kind == SEQUENCE && has_pinned {
+            let sequence = Some(number(&mut rest)?).filter(|it| *it <= SEQUENCE_MAX).ok_or(MALFORMED)?;
+            self.keyspace.sequence = self.keyspace.sequence.max(sequence);
+            return Ok(());
+        }
         if kind == TOTALS {
             let theirs = [number(&mut rest)?, number(&mut rest)?, number(&mut rest)?];
             let tables = self.keyspace.databases.iter().map(|database| database.tables());
@@ -304,6 +318,10 @@ impl Staging {
                 let at = self.keyspace.locate(rest);
                 self.keyspace.before_change(db, Key { bytes: rest, at }, Mutation::Replace);
                 self.keyspace.databases[usize::from(db)].remove(rest, at, sequence);
+            }
+            DELETIONS if db > 0 => {
+                let database = &mut self.keyspace.databases[usize::from(db)];
+                deletions::load(rest, database, sequence).map_err(|_| MALFORMED)?;
             }
             EXPIRED_FIELDS => {
                 let (now_ms, limit) = (number(&mut rest)?, number(&mut rest)?);

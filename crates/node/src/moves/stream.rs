@@ -155,7 +155,8 @@ impl Stream<'_> {
     /// Sends the last changes, and proposes the release. That counts only if no other change has come since.
     async fn release(&mut self) -> Result<(), AttemptError> {
         let Pipeline { shard, attempt, .. } = *self.pipeline;
-        let (changes, sequence) = shard.with_outlet(|keyspace| (keyspace.take_redo(), keyspace.sequence()));
+        let (changes, sequence) =
+            shard.with_outlet(|keyspace| (keyspace.take_last_redo(), keyspace.sequence()));
         self.add_changes(changes).await?;
         self.flush().await;
         let pieces = self.position.pieces;

@@ -56,7 +56,10 @@ pub(crate) async fn found(
         let local = Arc::clone(local);
         let recovery = recovery.clone();
         let configuration = Configure::of(topology, shard);
-        let earlier = topology.recoveries_of(shard.id).count() as u64 - 1;
+        // With pinned databases, a migration passes the change sequence of a recovered shard on to its target.
+        let counts = |it: &&ShardRecovery| it.decision.shard == shard.id || topology.has_pinned_databases();
+        let earlier =
+            topology.recoveries.iter().filter(counts).take_while(|it| **it != recovery).count() as u64;
         move || {
             let data = load(&local, &recovery)?;
             let first = data.recovered(configuration, recovery.decision.term, earlier);

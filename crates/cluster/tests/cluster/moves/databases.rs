@@ -123,21 +123,55 @@ fn a_flush_of_slots_covers_the_databases_that_are_pinned_to_them() {
     assert_eq!([0, MOVING_DB, STAYING_DB].map(|db| source.machine.keyspace().len(db)), [1, 0, 1]);
 }
 
+/// A transaction that watches a key of the moving database from now on.
+fn watching(shard: &Shard, key: &str) -> Vec<u8> {
+    let (keyspace, mut transaction) = (shard.machine.keyspace(), Transaction::default());
+    let seen = if keyspace.has_record(MOVING_DB, key.as_bytes()) { Seen::Present } else { Seen::Absent };
+    transaction.watch(&Watched { db: MOVING_DB, key: key.into(), seen: seen(keyspace.sequence()) });
+    transaction.push(lookup(b"set").unwrap(), MOVING_DB, &[b"SET", b"x", b"mine"]);
+    pack(&transaction.command().1)
+}
+
+/// Each command runs before the copy, during it, on the target, or after the database has come back.
 #[test]
-fn a_watch_sees_changes_while_its_database_was_away() {
-    for (key, commands) in CHANGES {
+fn a_watch_holds_wherever_its_database_migrates() {
+    let changes: [(&str, &[&str], bool); 7] = [
+        ("absent", &["SET other 1", "DEL other"], true),
+        ("absent", &["SET absent 1", "PING"], false),
+        ("absent", &["SET absent 1", "DEL absent"], false),
+        ("absent", &["SET absent 1", "FLUSHDB"], false),
+        ("n", &["INCR n", "PING"], false),
+        ("n", &["DEL n", "PING"], false),
+        ("n", &["DEL n", "SET n 1"], false),
+    ];
+    let times = [[0, 0], [0, 1], [0, 2], [1, 1], [1, 2], [2, 2], [0, 3], [2, 3]];
+    for ((key, commands, runs), at) in changes.into_iter().flat_map(|change| times.map(|at| (change, at))) {
         let (mut home, mut away) = pair();
-        home.run_in(MOVING_DB, &["INCR {b}n"; 100]);
-        let (keyspace, mut transaction) = (home.machine.keyspace(), Transaction::default());
-        let seen = if keyspace.has_record(MOVING_DB, key.as_bytes()) { Seen::Present } else { Seen::Absent };
-        transaction.watch(&Watched { db: MOVING_DB, key: key.into(), seen: seen(keyspace.sequence()) });
-        transaction.push(lookup(b"set").unwrap(), MOVING_DB, &[b"SET", b"x", b"mine"]);
-        Attempt::open(1, &mut home, &mut away).finish(&mut home, &mut away);
-        away.run_in(MOVING_DB, commands);
-        Attempt::open(2, &mut away, &mut home).finish(&mut away, &mut home);
-        home.reload_follower();
-        let packed = pack(&transaction.command().1);
-        assert_eq!(home.apply(|entry| _ = entry.command(MOVING_DB, &packed)), ["_"], "{commands:?}");
+        home.run_in(MOVING_DB, &["SET absent 1", "DEL absent"]);
+        // The sequences of the other shard are below the one that WATCH sees.
+        home.run_in(MOVING_DB, &["INCR n"; 100]);
+        let transaction = watching(&home, key);
+        let change = |shard: &mut Shard, now: usize| {
+            let due = commands.iter().zip(at).filter(|(command, at)| *at == now && **command != "PING");
+            shard.run_in(MOVING_DB, &Vec::from_iter(due.map(|(command, _)| *command)));
+        };
+        change(&mut home, 0);
+        let mut attempt = Attempt::open(1, &mut home, &mut away);
+        attempt.catch_up(&mut home, &mut away);
+        change(&mut home, 1);
+        attempt.catch_up(&mut home, &mut away);
+        away.reload_follower();
+        home.step(attempt.release(), b"");
+        away.step(attempt.activate(&home), b"");
+        change(&mut away, 2);
+        let mut owner = away;
+        if at[1] == 3 {
+            Attempt::open(2, &mut owner, &mut home).finish(&mut owner, &mut home);
+            owner = home;
+            change(&mut owner, 3);
+        }
+        let reply = owner.apply(|entry| _ = entry.command(MOVING_DB, &transaction));
+        assert_eq!(reply[0], if runs { "*1" } else { "_" }, "{commands:?} at {at:?}");
     }
 }
 

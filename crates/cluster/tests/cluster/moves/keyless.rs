@@ -172,7 +172,8 @@ fn other_code_on_the_target_is_a_conflict_only_if_the_target_has_slots() {
     empty.deploy("1");
     let mut attempt = Attempt::open(1, &mut source, &mut target);
     attempt.export(&mut source, 0);
-    target.step(Step::Stage { id: 1, attempt: attempt.number, piece: 0 }, &attempt.unsent[0]);
+    let piece = attempt.unsent.make_contiguous().concat();
+    target.step(Step::Stage { id: 1, attempt: attempt.number, piece: 0 }, &piece);
     let why = "the shards have different functions (Library 'lib' already exists)";
     assert_eq!(*target.phase(), Phase::Refused(why.to_owned()));
     Attempt::open(2, &mut source, &mut empty).finish(&mut source, &mut empty);

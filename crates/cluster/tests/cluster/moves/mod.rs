@@ -211,7 +211,8 @@ impl Attempt {
     /// Takes the changes so far, and then exports at most so many slots.
     fn export(&mut self, source: &mut Shard, slots: usize) {
         let keyspace = source.machine.outlet();
-        self.unsent.extend(keyspace.take_redo().unwrap().into_iter().map(|piece| piece.bytes));
+        let changes = if self.rest.is_empty() { keyspace.take_last_redo() } else { keyspace.take_redo() };
+        self.unsent.extend(changes.unwrap().into_iter().map(|piece| piece.bytes));
         self.sequence = keyspace.sequence();
         let group: Vec<Slot> = self.rest.drain(..slots.min(self.rest.len())).collect();
         let written = keyspace.export(&group).write(&mut |piece| {

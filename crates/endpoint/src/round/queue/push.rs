@@ -66,6 +66,8 @@ impl Queue {
         watched_on: &[ShardId],
     ) {
         let (command, args) = transaction.redacted_command();
+        // The versions of a pinned database migrate with it.
+        let watched_on = if db == 0 { watched_on } else { &[] };
         let merge = match self.route_transaction(transaction, command, db, &args) {
             Err(error) => self.push_reply(command, Reply::error(error.text())),
             // The slot has migrated between two WATCH commands.
