@@ -90,6 +90,7 @@ async fn databases_are_shown_and_moved() -> Result<()> {
     assert_has(&refusal(&cluster, "move-db 0 --to 1"), "database 0 is sharded");
     assert_has(&refusal(&cluster, "move-db 16 --to 1"), "from 1 to 15");
     assert_has(&refusal(&cluster, "move-db 1 --to 9"), "no shard 9");
+    assert_has(&refusal(&cluster, "move-db 1 --to 9"), "moving database 1");
 
     assert_has(&operate(&cluster, "move-db 1 --to 0 --bandwidth 10k --no-wait")?, "9284 with database 1 8");
     assert_has(&operate(&cluster, "moves")?, "1 0 9284 with database 1");

@@ -52,8 +52,8 @@ fn rejected_select(client: &str, enable: Option<Remedy>) -> Found {
         "The client ({client}) may have ignored the error, and now mixes its keys with those of another database. Its \
          FLUSHDB is rejected."
     );
-    let range = "Configure a database from 0 to 15 in the client. In cluster mode, a proxy of version 0.3 has only \
-                 database 0.";
+    let range = "Configure a database from 0 to 15 in the client, and allow its user +select. In cluster mode, a proxy \
+                 of version 0.3 has only database 0.";
     let remedies = vec![
         enable.unwrap_or_else(|| remedy(range, None)),
         remedy("endpoint-strict-select rejects all data commands of such clients.", None),
@@ -84,12 +84,13 @@ pub(crate) fn outgrowing(
         let data = shard.data.filter(|data| !data.can_evict)?;
         let limit = data.limit.filter(|limit| data.bytes >= limit - limit / 4)?;
         let bytes = bytes.filter(|bytes| 2 * bytes >= data.bytes)?;
+        let (unit, name) = if limit < 10 * MIB { (1024, "KiB") } else { (MIB, "MiB") };
         let means = format!(
-            "It has {} MiB, and shard {id} uses {} of {} MiB. A database cannot be split over shards. At the \
+            "It has {} {name}, and shard {id} uses {} of {} {name}. A database cannot be split over shards. At the \
              limit, its writes fail with OOM.",
-            bytes / MIB,
-            data.bytes / MIB,
-            limit / MIB
+            bytes / unit,
+            data.bytes / unit,
+            limit / unit
         );
         let mut remedies = Vec::new();
         // A migration frees no memory on servers that host every shard.

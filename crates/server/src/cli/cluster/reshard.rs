@@ -200,7 +200,9 @@ pub(super) async fn move_database(admin: &Admin, args: DatabaseArgs) -> Result<(
         "the cluster has only database 0; add the others with `kvorum cluster enable-databases`"
     );
     let waits = !moves.dry_run && !moves.no_wait;
-    move_slots(admin, SlotsArgs { slots, to, moves }).await?;
+    move_slots(admin, SlotsArgs { slots, to, moves })
+        .await
+        .with_context(|| format!("moving database {db}"))?;
     if waits { print(&format!("database {db} is on shard {to}\n")) } else { Ok(()) }
 }
 
