@@ -80,7 +80,7 @@ struct Service {
     timing: fn(Args<'_>) -> Timing,
     in_cluster: bool,
     names_leaders: bool,
-    needs_databases: bool,
+    selects_database: bool,
     uses_keys: bool,
     uses_counters: bool,
     is_uncounted: bool,
@@ -109,7 +109,7 @@ const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> S
         timing,
         in_cluster: false,
         names_leaders: false,
-        needs_databases: false,
+        selects_database: false,
         uses_keys: false,
         uses_counters: false,
         is_uncounted: false,
@@ -143,9 +143,9 @@ impl Service {
         Service { proxy_step: Some(step), ..self }
     }
 
-    /// Its reply depends on the cluster's number of databases.
-    const fn needing_databases(self) -> Service {
-        Service { needs_databases: true, ..self }
+    /// It changes the connection's database, so its reply depends on the cluster's number of databases.
+    const fn selecting_database(self) -> Service {
+        Service { selects_database: true, ..self }
     }
 
     /// It reads or changes keys of the selected database.
@@ -229,7 +229,12 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
 
 /// Whether an endpoint cannot answer this command before it belongs to a cluster.
 pub(crate) fn needs_cluster(command: &Command) -> bool {
-    command.is_read() || command.is_write() || service(command).is_some_and(|service| service.needs_databases)
+    command.is_read() || command.is_write() || selects_database(command)
+}
+
+/// Whether the command is SELECT.
+pub(crate) fn selects_database(command: &Command) -> bool {
+    service(command).is_some_and(|service| service.selects_database)
 }
 
 /// Whether clients route by the reply of this command.

@@ -99,6 +99,8 @@ pub struct Command {
     pub transaction: bool,
     /// The part of [`refusal_in_cluster`](Self::refusal_in_cluster) for database 0.
     pub refused_in_cluster: Option<fn(Args<'_>) -> Option<Error>>,
+    /// Names the command if it reaches a database other than the given one. Needs `refused_in_cluster`.
+    pub leaves_database: fn(Args<'_>, u16) -> Option<&'static str>,
     /// The feature level that brought it. A shard of a lower level does not know it, and neither do its scripts.
     pub level: u16,
     /// Rows of the subcommands.
@@ -257,6 +259,7 @@ impl Command {
             work: Work::Values,
             transaction: false,
             refused_in_cluster: None,
+            leaves_database: |_, _| None,
             level: BASE_LEVEL,
             subcommands: &[],
             opaque: false,
@@ -373,6 +376,12 @@ impl Command {
     /// Sets [`Command::refused_in_cluster`].
     const fn refused_in_cluster(mut self, check: fn(Args<'_>) -> Option<Error>) -> Command {
         self.refused_in_cluster = Some(check);
+        self
+    }
+
+    /// Sets [`Command::leaves_database`].
+    const fn leaves_database(mut self, check: fn(Args<'_>, u16) -> Option<&'static str>) -> Command {
+        self.leaves_database = check;
         self
     }
 
@@ -493,8 +502,13 @@ impl Command {
     #[inline]
     pub fn refusal_in_cluster(&self, args: Args<'_>, db: u16, databases: u16) -> Option<Error> {
         let check = self.refused_in_cluster?;
-        let leaves = || generic::transfer::leaves_database(self, args, db);
-        (databases > 1).then(leaves).flatten().or_else(|| check(args).filter(|_| db == 0))
+        let leaving = (self.leaves_database)(args, db).filter(|_| databases > 1);
+        leaving.map(crate::other_database).or_else(|| check(args).filter(|_| db == 0))
+    }
+
+    /// Whether it is FLUSHALL.
+    pub(crate) fn flushes_all_databases(&self) -> bool {
+        self.is_write() && self.flags.has(Flags::ALL_KEYS) && !self.flags.has(Flags::FLUSHES_DATABASE)
     }
 
     /// Whether it is SCRIPT KILL or FUNCTION KILL.

@@ -30,7 +30,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
         .about("connection", "1.0.0", "Authenticates with a password"),
-    serve("select", 2, &at_once(select).stateful_if(selects_other_database).needing_databases())
+    serve("select", 2, &at_once(select).stateful_if(selects_other_database).selecting_database())
         .flags("loading stale fast")
         .usage("index")
         .about("connection", "1.0.0", "Selects the database of the connection"),

@@ -46,7 +46,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if is_data && let Some(error) = self.rejected_in_transaction(command, args) {
             return self.refuse_request(Some(command), &error);
         }
-        if command.name == "select"
+        if crate::command::selects_database(command)
             && let Err(error) =
                 self.session.check_queued_select(args[1], context(&self.shared, &self.replica))
         {

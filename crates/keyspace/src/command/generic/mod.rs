@@ -5,7 +5,7 @@ mod dump;
 mod object;
 mod scan;
 mod sort;
-pub(super) mod transfer;
+mod transfer;
 
 use super::expiry::Origin;
 use super::{
@@ -109,13 +109,14 @@ pub(super) static COMMANDS: &[Command] =
         write("copy", -3, transfer::copy)
             .flags("denyoom")
             .keys(&[key(1, "RO access"), key(2, "OW update")])
-            .refused_in_cluster(transfer::copy_refused).work(Work::Constant)
+            .refused_in_cluster(transfer::copy_refused).leaves_database(transfer::copy_leaves).work(Work::Constant)
             .usage("source destination [DB destination-db] [REPLACE]")
             .about("generic", "6.2.0", "Copies a value to another key"),
         write("move", 3, transfer::move_to)
             .flags("fast")
             .keys(&[key(1, "RW access update")])
             .refused_in_cluster(transfer::move_refused)
+            .leaves_database(|_, _| Some("MOVE"))
             .usage("key db")
             .about("generic", "1.0.0", "Transfers a key between databases"),
         read("dump", 2, dump::dump)

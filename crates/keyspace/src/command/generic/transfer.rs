@@ -4,7 +4,7 @@
 
 use super::number;
 use crate::command::series;
-use crate::{Args, Command, DATABASES, Error, Outcome, Sink, Writer, other_database};
+use crate::{Args, DATABASES, Error, Outcome, Sink, Writer};
 
 const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");
 
@@ -113,17 +113,9 @@ pub(super) fn copy_refused(args: Args<'_>) -> Option<Error> {
     CopyOptions::parse(args.get(3..)?, 1).err()
 }
 
-/// The error of cluster mode if the command reaches a database other than `db`.
-pub(in crate::command) fn leaves_database(command: &Command, args: Args<'_>, db: u16) -> Option<Error> {
-    match command.name {
-        "move" => Some(other_database("MOVE")),
-        "swapdb" => Some(other_database("SWAPDB")),
-        "copy" => {
-            let target = CopyOptions::parse(args.get(3..)?, DATABASES).ok()?.db?;
-            (target != db).then(|| other_database("COPY to another database"))
-        }
-        _ => None,
-    }
+pub(super) fn copy_leaves(args: Args<'_>, db: u16) -> Option<&'static str> {
+    let target = CopyOptions::parse(args.get(3..)?, DATABASES).ok()?.db?;
+    (target != db).then_some("COPY to another database")
 }
 
 #[cfg(test)]

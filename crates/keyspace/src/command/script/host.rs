@@ -141,7 +141,7 @@ impl<'d, 'k> Access<'d, 'k> {
         }
         if self.context.is_pinned {
             command.refusal_in_cluster(args, self.db, DATABASES).map_or(Ok(()), Err)?;
-            if command.name == "flushall" {
+            if command.flushes_all_databases() {
                 return Err(other_database("FLUSHALL in a script"));
             }
         }
