@@ -260,11 +260,16 @@ impl FeedTask {
         self.epoch += 1;
         connection.resp.queue(&["KVORUM", "FEED", "OPEN", &self.token.to_string(), &self.epoch.to_string()]);
         connection.resp.read_reply().await?;
-        let members = {
+        // The names that a server has had go first, so that it rejects the new ones if it lacks room for all.
+        let (members, new_names) = {
             let mut state = self.account.feed.state.lock();
-            state.unsent = state.members.values().flat_map(|(_, names)| names.iter().cloned()).collect();
-            state.members.len()
+            let new_names = std::mem::take(&mut state.unsent);
+            let names = state.members.values().flat_map(|(_, names)| names.iter());
+            state.unsent = names.filter(|name| !new_names.contains(*name)).cloned().collect();
+            (state.members.len(), new_names)
         };
+        self.send_counts(connection).await?;
+        self.account.feed.state.lock().unsent.extend(new_names);
         self.send_counts(connection).await?;
         let resumes = self.has_started && members > 0;
         let encoded = resumes.then(|| self.cursor.encode());
