@@ -124,6 +124,8 @@ async fn backups_and_the_archive_have_a_migrating_database_whole() -> Result<()>
 
     // The flushes before and after a migration are two commands, although they are on different shards.
     call(&cluster, 1, "FLUSHDB").await?;
+    // Without a mark in between, recovery could not order the flush and the migration, and would stop earlier.
+    archived(&cluster, &archive).await?;
     succeed(&mut move_home(&cluster, 1))?;
     call(&cluster, 1, "FLUSHDB").await?;
     archived(&cluster, &archive).await?;
