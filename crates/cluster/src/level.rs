@@ -57,6 +57,7 @@ const CHANGES: &[(u16, &str)] = &[
     (4, "The log omits the values that a script only reads and returns."),
     (4, "INFO, SLOWLOG, ACL LOG and MONITOR show the clients of proxies."),
     (4, "`kvorum cluster enable-databases` adds databases 1 to 15 to a cluster in cluster mode."),
+    (4, "`cross-slot yes` lets endpoints and proxies run transactions and scripts across slots."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

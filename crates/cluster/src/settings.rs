@@ -102,6 +102,36 @@ pub const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 /// 1 if the frontend's `adaptations::SHORTER_HOLD` is on.
 pub const ADAPTIVE_HOLD: &str = "adaptive-failover-hold";
 
+/// The number of a [`CrossSlot`] mode.
+pub const CROSS_SLOT: &str = "cross-slot";
+
+/// Milliseconds for which a script may hold the locks of a cross-slot request.
+pub const CROSS_SLOT_SCRIPT_LIMIT: &str = "cross-slot-script-limit-ms";
+
+/// What endpoints and proxies do with a request whose keys are in several slots of database 0.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CrossSlot {
+    /// Commands such as MGET are split, and the others get `CROSSSLOT`.
+    #[default]
+    No,
+    /// Commands such as MGET are split, and the others are atomic.
+    Yes,
+    /// All are atomic.
+    Atomic,
+}
+
+impl Layout {
+    /// The setting [`CROSS_SLOT`], which has no effect in standalone mode.
+    pub fn cross_slot(&self) -> CrossSlot {
+        match (self.mode, self.setting(CROSS_SLOT)) {
+            (crate::Mode::Cluster, 1) => CrossSlot::Yes,
+            (crate::Mode::Cluster, 2) => CrossSlot::Atomic,
+            _ => CrossSlot::No,
+        }
+    }
+}
+
 /// Stored like a setting, but only `kvorum cluster correct-clock` changes it. Raising it by hand would move TTLs.
 pub const CLOCK_OFFSET: &str = "clock-offset-ms";
 const INTERNAL_SETTINGS: &[ClusterSetting] = &[ClusterSetting {
@@ -274,6 +304,28 @@ pub const SETTINGS: &[ClusterSetting] = &[
         range: 0..=1,
         in_shards: false,
         level: Feature::AdaptiveHold.level(),
+    },
+    ClusterSetting {
+        name: CROSS_SLOT,
+        old_name: None,
+        about: "With `yes`, endpoints and proxies run transactions, scripts and multi-key commands across the \
+                slots of database 0. `atomic` also makes MGET, MSET, DEL and EXISTS atomic. `no` returns `CROSSSLOT`",
+        unit: Unit::Word(&["no", "yes", "atomic"]),
+        default: 0,
+        range: 0..=2,
+        in_shards: false,
+        level: Feature::CrossSlot.level(),
+    },
+    ClusterSetting {
+        name: CROSS_SLOT_SCRIPT_LIMIT,
+        old_name: None,
+        about: "Time after which a script that uses several shards is rolled back. Other cross-slot requests wait \
+                meanwhile",
+        unit: Unit::Count,
+        default: 2500,
+        range: 1..=600_000,
+        in_shards: false,
+        level: Feature::CrossSlot.level(),
     },
     of_data(
         HASH_ENTRIES,

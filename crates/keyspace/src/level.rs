@@ -115,6 +115,8 @@ pub enum Feature {
     ProxyClients,
     /// Cluster mode can have databases 1 to 15, each on one shard.
     PinnedDatabases,
+    /// Transactions, scripts and multi-key commands run across slots and shards.
+    CrossSlot,
 }
 
 impl Feature {
@@ -171,7 +173,8 @@ impl Feature {
             | Feature::BoundedReplies
             | Feature::ReplyReferences
             | Feature::ProxyClients
-            | Feature::PinnedDatabases => 4,
+            | Feature::PinnedDatabases
+            | Feature::CrossSlot => 4,
         }
     }
 }

@@ -9,6 +9,7 @@ mod access;
 pub mod argv;
 pub mod command;
 mod copies;
+pub mod cross_slot;
 mod error;
 pub mod glob;
 mod keyspace;

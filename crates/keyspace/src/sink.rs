@@ -83,6 +83,10 @@ pub trait Sink {
     fn expects_all_shards(&self) -> bool {
         false
     }
+    /// Whether a script that needs another shard is [halted](crate::Halt::CrossSlot), and run by the coordinator.
+    fn crosses_slots(&self) -> bool {
+        false
+    }
     /// Whether a script gets the reply.
     fn is_script(&self) -> bool {
         false

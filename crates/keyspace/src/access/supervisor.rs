@@ -19,6 +19,10 @@ pub enum Halt {
     Stale,
     /// Its replica has lost the leadership, or has dropped its data.
     Deposed,
+    /// It needs a slot that a cross-slot request has locked.
+    SlotLocked,
+    /// It needs another shard, and its client [may use several](crate::Sink::crosses_slots).
+    CrossSlot,
     /// SCRIPT KILL or FUNCTION KILL.
     Killed,
     /// It has used up its processor time.
@@ -34,7 +38,10 @@ pub enum Halt {
 impl Halt {
     /// Whether the command has no reply, because the caller has to run it in another way.
     pub fn runs_again(self) -> bool {
-        matches!(self, Halt::Long | Halt::Writes | Halt::Stale | Halt::Deposed)
+        matches!(
+            self,
+            Halt::Long | Halt::Writes | Halt::Stale | Halt::Deposed | Halt::SlotLocked | Halt::CrossSlot
+        )
     }
 }
 
