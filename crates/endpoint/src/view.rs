@@ -1,6 +1,6 @@
 //! What an endpoint knows about its cluster. Proxies receive it as JSON, so it must contain no secrets.
 
-use kvorum_cluster::{ADAPTIVE_HOLD, Address, Mode, ServerId, Shard, ShardId, SlotSet, View};
+use kvorum_cluster::{ADAPTIVE_HOLD, Address, CrossSlot, Mode, ServerId, Shard, ShardId, SlotSet, View};
 use kvorum_keyspace::DATABASES;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -32,6 +32,9 @@ pub struct ClusterView {
     /// `adaptive-failover-hold`: whether the [deadlines](crate::BatchOptions::deadline) of batches apply.
     #[serde(default)]
     pub adaptive_hold: bool,
+    /// `cross-slot`: what becomes of a request whose keys are in several slots of database 0.
+    #[serde(default)]
+    pub cross_slot: CrossSlot,
 }
 
 /// A shard in a [`ClusterView`].
@@ -82,6 +85,7 @@ impl ClusterView {
             shards: shards.collect(),
             servers: servers.collect(),
             adaptive_hold: topology.setting(ADAPTIVE_HOLD) == 1,
+            cross_slot: topology.cross_slot(),
         }
     }
 

@@ -160,7 +160,8 @@ impl State {
             let slots: &mut SlotSet = &mut shards[index].1;
             *slots = if claim.is_exclusive { claim.slots.clone() } else { slots.with(claim.slots) };
         }
-        let routes = Routes::new(view.mode, view.all_databases(), view.level, shards);
+        let mut routes = Routes::new(view.mode, view.all_databases(), view.level, shards);
+        routes.cross_slot = view.cross_slot;
         if self.routes.as_deref() != Some(&routes) {
             self.routes = Some(Arc::new(routes));
             for entry in self.links.values_mut() {

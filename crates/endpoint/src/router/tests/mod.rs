@@ -97,6 +97,7 @@ fn view() -> ClusterView {
         shards: vec![shard(0, "0-99", 1), shard(1, "100-16383", 1)],
         servers: Vec::new(),
         adaptive_hold: true,
+        cross_slot: kvorum_cluster::CrossSlot::No,
     }
 }
 

@@ -47,6 +47,7 @@ async fn endpoint(adaptive_hold: bool) -> (Server, Arc<PortState<PortBackend>>) 
         shards: vec![ShardView { id: ShardId(0), slots: SlotSet::all(), term: 1, leader: None }],
         servers: Vec::new(),
         adaptive_hold,
+        cross_slot: kvorum_cluster::CrossSlot::No,
     };
     let views = watch::Sender::new(Some(Arc::new(view)));
     let create = move || Router::new(Arc::new(Leaderless), views.subscribe(), Arc::default());
