@@ -1,6 +1,7 @@
 //! Runs requests whose keys are on several shards, as calls that each use one slot.
 //! `docs/internals/cross-slot.md` has the protocol.
 
+pub use crate::command::across::{UNSUPPORTED, check};
 use crate::{Args, Command, Error, Keyspace, Sink, Slot, Supervisor};
 use std::rc::Rc;
 

@@ -1,6 +1,7 @@
 //! Bitmaps: strings whose bits are used one by one, or as fields of some bits.
 
 use super::{Command, Work, key, keys, number, read, work, write};
+use crate::command::Across;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     error::until_zero,
@@ -43,6 +44,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("bitmap", "2.8.7", "Finds a string's first 1 or 0 bit"),
     write("bitop", -4, bitop)
         .flags("denyoom")
+        .across(Across::Values)
         .keys(&[key(2, "OW update"), keys(3, -1, 1, "RO access")])
         .usage("<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]")
         .about("bitmap", "2.6.0", "Stores the bitwise combination of strings"),

@@ -1,6 +1,7 @@
 //! HyperLogLogs: strings that estimate how many different elements were added.
 
 use super::{Command, Run, key, keys, read, write};
+use crate::command::Across;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -16,13 +17,14 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(&[key(1, "RW insert")])
         .usage("key [element [element ...]]")
         .about("hyperloglog", "2.8.9", "Adds elements to a HyperLogLog"),
-    read("pfcount", -2, pfcount).keys(&[keys(1, -1, 1, "RW access")]).usage("key [key ...]").about(
-        "hyperloglog",
-        "2.8.9",
-        "Estimates the cardinality of HyperLogLogs",
-    ),
+    read("pfcount", -2, pfcount)
+        .across(Across::Values)
+        .keys(&[keys(1, -1, 1, "RW access")])
+        .usage("key [key ...]")
+        .about("hyperloglog", "2.8.9", "Estimates the cardinality of HyperLogLogs"),
     write("pfmerge", -2, pfmerge)
         .flags("denyoom")
+        .across(Across::Values)
         .keys(&[key(1, "RW access insert"), keys(2, -1, 1, "RO access")])
         .usage("destkey [sourcekey [sourcekey ...]]")
         .about("hyperloglog", "2.8.9", "Stores the union of HyperLogLogs"),

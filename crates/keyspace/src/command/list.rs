@@ -2,6 +2,7 @@
 
 use super::{Command, Work, blocking, counted, key, keys, listing::reply_items, number, read, write};
 use crate::access::budget::reserve;
+use crate::command::Across;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -84,12 +85,14 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("list", "6.0.6", "Finds the indexes of a value in a list"),
     write("lmove", 5, lmove)
         .flags("denyoom")
+        .across(Across::ListMove)
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .work(Work::Constant)
         .usage("source destination <LEFT | RIGHT> <LEFT | RIGHT>")
         .about("list", "6.2.0", "Moves an element between lists"),
     write("rpoplpush", 3, rpoplpush)
         .flags("denyoom")
+        .across(Across::ListMove)
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .deprecated("6.2.0", "LMOVE with the RIGHT and LEFT arguments")
         .work(Work::Constant)
@@ -97,30 +100,35 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("list", "1.2.0", "Moves a list's last element to the head of another"),
     write("lmpop", -4, lmpop)
         .flags("movablekeys")
+        .across(Across::FirstKey)
         .keys(&[counted(1, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
         .about("list", "7.0.0", "Pops from the first non-empty list"),
     write("blpop", -3, blpop)
         .flags("blocking was_noscript")
+        .across(Across::FirstKey)
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .work(Work::Constant)
         .usage("key [key ...] timeout:double")
         .about("list", "2.0.0", "Pops a list's first element, or blocks"),
     write("brpop", -3, brpop)
         .flags("blocking was_noscript")
+        .across(Across::FirstKey)
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .work(Work::Constant)
         .usage("key [key ...] timeout:double")
         .about("list", "2.0.0", "Pops a list's last element, or blocks"),
     write("blmove", 6, blmove)
         .flags("denyoom blocking was_noscript")
+        .across(Across::ListMove)
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .work(Work::Constant)
         .usage("source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout:double")
         .about("list", "6.2.0", "Moves an element between lists, or blocks"),
     write("brpoplpush", 4, brpoplpush)
         .flags("denyoom blocking was_noscript")
+        .across(Across::ListMove)
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .deprecated("6.2.0", "BLMOVE with the RIGHT and LEFT arguments")
         .work(Work::Constant)
@@ -128,6 +136,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("list", "2.2.0", "Moves a list's last element to the head of another, or blocks"),
     write("blmpop", -5, blmpop)
         .flags("blocking movablekeys timeout_first")
+        .across(Across::FirstKey)
         .keys(&[counted(2, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")

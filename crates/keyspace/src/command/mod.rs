@@ -4,6 +4,7 @@
 //! This crate has the commands on data. The server crate adds those about connections, servers and the cluster, and makes one
 //! [`Table`] of both.
 
+pub(crate) mod across;
 mod bitmap;
 pub mod blocking;
 mod details;
@@ -40,6 +41,7 @@ pub mod usage;
 pub mod work;
 
 use crate::{Args, BASE_LEVEL, Error, Feature, Outcome, Reader, Sink, Writer};
+pub use across::{Across, Merge};
 pub use flags::Flags;
 pub use key_spec::{Begin, Find, KeySpec, key, keys};
 use key_spec::{counted, unknown};
@@ -101,6 +103,8 @@ pub struct Command {
     pub refused_in_cluster: Option<fn(Args<'_>) -> Option<Error>>,
     /// Names the command if it reaches a database other than the given one. Needs `refused_in_cluster`.
     pub leaves_database: fn(Args<'_>, u16) -> Option<&'static str>,
+    /// How it runs when its keys are in several slots.
+    pub across: Across,
     /// The feature level that brought it. A shard of a lower level does not know it, and neither do its scripts.
     pub level: u16,
     /// Rows of the subcommands.
@@ -260,6 +264,7 @@ impl Command {
             transaction: false,
             refused_in_cluster: None,
             leaves_database: |_, _| None,
+            across: Across::OneKey,
             level: BASE_LEVEL,
             subcommands: &[],
             opaque: false,
@@ -382,6 +387,12 @@ impl Command {
     /// Sets [`Command::leaves_database`].
     const fn leaves_database(mut self, check: fn(Args<'_>, u16) -> Option<&'static str>) -> Command {
         self.leaves_database = check;
+        self
+    }
+
+    /// Sets [`Command::across`].
+    const fn across(mut self, across: Across) -> Command {
+        self.across = across;
         self
     }
 

@@ -6,6 +6,7 @@ use super::{
     key, keys, number, random, read, write,
 };
 use crate::access::budget::reserve;
+use crate::command::Across;
 use crate::value::HELD_MEMBER_BYTES;
 use crate::value::collect_within;
 use crate::{
@@ -60,41 +61,49 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("set", "1.0.0", "Returns random set members"),
     write("smove", 4, smove)
         .flags("fast")
+        .across(Across::SetMove)
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .usage("source destination member")
         .about("set", "1.0.0", "Moves a member to another set"),
     read("sinter", -2, sinter)
+        .across(Across::Values)
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set intersection"),
     read("sintercard", -3, sintercard)
         .flags("movablekeys")
+        .across(Across::Values)
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [LIMIT limit]")
         .about("set", "7.0.0", "Counts the members of a set intersection"),
     write("sinterstore", -3, sinterstore)
         .flags("denyoom stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set intersection"),
     read("sunion", -2, sunion)
+        .across(Across::Values)
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set union"),
     write("sunionstore", -3, sunionstore)
         .flags("denyoom stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set union"),
     read("sdiff", -2, sdiff)
+        .across(Across::Values)
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set difference"),
     write("sdiffstore", -3, sdiffstore)
         .flags("denyoom stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set difference"),

@@ -15,32 +15,38 @@ use super::{
     work::count_option,
     write,
 };
+use crate::command::{Across, Merge};
 use crate::{Args, Outcome, Reader, Record, Sink, Writer};
 pub use scan::cursor_slot;
 pub(super) use scan::{Scanned, keys_in, scan_elements, scan_in};
+pub(super) use sort::reads_patterns;
 pub(super) use transfer::swapdb;
 
 pub(super) static COMMANDS: &[Command] =
     &[
         write("del", -2, del)
+            .across(Across::EachKey(Merge::Sum))
             .keys(&[keys(1, -1, 1, "RM delete")])
             .tips("request_policy:multi_shard response_policy:agg_sum").work(Work::Constant)
             .usage("key [key ...]")
             .about("generic", "1.0.0", "Deletes keys"),
         write("unlink", -2, unlink)
             .flags("fast")
+            .across(Across::EachKey(Merge::Sum))
             .keys(&[keys(1, -1, 1, "RM delete")])
             .tips("request_policy:multi_shard response_policy:agg_sum")
             .usage("key [key ...]")
             .about("generic", "4.0.0", "Deletes keys and frees their memory later"),
         read("exists", -2, exists)
             .flags("fast")
+            .across(Across::EachKey(Merge::Sum))
             .keys(&[keys(1, -1, 1, "RO")])
             .tips("request_policy:multi_shard response_policy:agg_sum")
             .usage("key [key ...]")
             .about("generic", "1.0.0", "Counts the given keys that exist"),
         read("touch", -2, touch)
             .flags("fast")
+            .across(Across::EachKey(Merge::Sum))
             .keys(&[keys(1, -1, 1, "RO")])
             .tips("request_policy:multi_shard response_policy:agg_sum")
             .usage("key [key ...]")
@@ -98,16 +104,19 @@ pub(super) static COMMANDS: &[Command] =
             "Returns a key's data type",
         ),
         write("rename", 3, transfer::rename)
+            .across(Across::Values)
             .keys(&[key(1, "RW access delete"), key(2, "OW update")]).work(Work::Constant)
             .usage("key newkey")
             .about("generic", "1.0.0", "Changes a key's name"),
         write("renamenx", 3, transfer::renamenx)
             .flags("fast")
+            .across(Across::Values)
             .keys(&[key(1, "RW access delete"), key(2, "OW insert")])
             .usage("key newkey")
             .about("generic", "1.0.0", "Renames a key unless the new name exists"),
         write("copy", -3, transfer::copy)
             .flags("denyoom")
+            .across(Across::Values)
             .keys(&[key(1, "RO access"), key(2, "OW update")])
             .refused_in_cluster(transfer::copy_refused).leaves_database(transfer::copy_leaves).work(Work::Constant)
             .usage("source destination [DB destination-db] [REPLACE]")
@@ -160,7 +169,7 @@ pub(super) static COMMANDS: &[Command] =
             .about("generic", "2.8.0", "Scans the keys with a cursor"),
         cluster_scan::CLUSTERSCAN,
         object::OBJECT,
-    write("sort", -2, sort::sort).flags("denyoom movablekeys sorts stores_result").keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Orders a collection by its values or by other keys"),
+    write("sort", -2, sort::sort).flags("denyoom movablekeys sorts stores_result").across(Across::Values).keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Orders a collection by its values or by other keys"),
     read("sort_ro", -2, sort::sort_ro).flags("movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]").about("generic", "7.0.0", "Sorts a list, set or sorted set, read-only"),
     ];
 

@@ -121,6 +121,13 @@ pub(super) fn refused(args: Args<'_>) -> Option<Error> {
     ))
 }
 
+/// Whether BY or GET reads other keys.
+pub(in crate::command) fn reads_patterns(args: Args<'_>) -> bool {
+    let names_keys = |pattern: &&[u8]| matches!(Pattern::parse(pattern), Pattern::Key { .. });
+    Options::parse(&args[2..], true)
+        .is_ok_and(|options| options.by.iter().chain(&options.get).any(names_keys))
+}
+
 /// The key after the last STORE.
 pub(super) fn destination(args: Args<'_>) -> Option<(usize, &'static str)> {
     let (mut index, mut found) = (2, None);

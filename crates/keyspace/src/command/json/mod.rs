@@ -12,6 +12,7 @@ mod set;
 mod update;
 
 use super::{Begin, Command, KeySpec, ReadFn, WriteFn, key, keys, modules::JSON};
+use crate::command::{Across, Merge};
 
 pub(super) static COMMANDS: &[Command] = &[
     writes("json.set", -4, set::set, "Sets the JSON value at a path")
@@ -19,6 +20,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key path value [NX | XX]"),
     writes("json.mset", -4, set::set_all, "Sets JSON values in several keys")
         .flags("denyoom")
+        .across(Across::AllOrNone)
         .keys(&[keys(1, -1, 3, "RW update")])
         .work(estimate::SET_ALL)
         .usage("key path value [key path value ...]"),
@@ -62,6 +64,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]"),
     // Redis declares only the first key. ACLs and routing need all.
     reads("json.mget", -3, get::get_all, "Returns the JSON values at a path in several keys")
+        .across(Across::EachKey(Merge::Array))
         .keys(&[keys(1, -2, 1, "RO access")])
         .work(estimate::GET_ALL)
         .usage("key [key ...] path"),

@@ -3,6 +3,7 @@
 use super::sketch::{admit_steps, estimate};
 use super::{reads, writes};
 use crate::access::module::{Edit, ModuleEvent};
+use crate::command::Across;
 use crate::command::{Command, counted, key, modules::COUNT_MIN, number, work::Work};
 use crate::value::double;
 use crate::{Args, Error, Outcome, Reader, Sink, Writer};
@@ -36,6 +37,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .usage("key item increment:integer [item increment:integer ...]"),
     writes(COUNT_MIN, "cms.merge", -4, merge, "Replaces a Count-Min sketch with the weighted sum of others")
         .flags("denyoom movablekeys")
+        .across(Across::Values)
         .keys(&[key(1, "RW update"), counted(2, "RO access")])
         .usage("destination numkeys source [source ...] [WEIGHTS weight:integer [weight:integer ...]]"),
     reads(COUNT_MIN, "cms.query", -3, query, "Estimates the counts of items")

@@ -3,6 +3,7 @@
 use super::sketch::{admit_steps, elements, estimate, peek};
 use super::{reads, writes};
 use crate::access::module::{Edit, ModuleEvent};
+use crate::command::Across;
 use crate::command::{Command, ReadFn, counted, key, modules::T_DIGEST, number, work::Work};
 use crate::value::double;
 use crate::{Args, Error, Outcome, Reader, Sink, Writer};
@@ -44,6 +45,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .usage(VALUES),
     writes(T_DIGEST, "tdigest.merge", -4, merge, "Merges t-digests")
         .flags("denyoom movablekeys")
+        .across(Across::Values)
         .keys(&[key(1, "RW update"), counted(2, "RO access")])
         .work(Work::Other(work_of_merge))
         .usage("destination numkeys source [source ...] [COMPRESSION compression:integer] [OVERRIDE]"),

@@ -13,6 +13,7 @@ mod search;
 mod write;
 
 use super::{Command, ReadFn, Run, WriteFn, counted, key, keys, number, work::Work};
+use crate::command::{Across, Merge};
 use crate::value::series::Dialect;
 use crate::{Args, Error, Feature, Keyspace};
 pub(super) use follow::resolve_start;
@@ -66,6 +67,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage(with_options!("key timestamp value:double [ON_DUPLICATE policy] [ENCODING encoding]")),
     writes("ts.madd", -4, write::madd, "Adds samples to existing series")
         .flags("denyoom")
+        .across(Across::EachKey(Merge::Array))
         .keys(&[keys(1, -1, 3, "RW update")])
         .work(Work::Other(|_, args| 4 * args.len()))
         .usage("key timestamp value:double [key timestamp value:double ...]"),
@@ -78,10 +80,12 @@ pub(super) static COMMANDS: &[Command] = &[
     writes("ts.del", 4, write::delete, "Deletes samples in a time range").usage("key from to"),
     writes("ts.createrule", -6, rules::create, "Downsamples a series into another")
         .flags("denyoom fast")
+        .across(Across::Never)
         .keys(&[key(1, "RW access update"), key(2, "RW update")])
         .usage("source destination AGGREGATION aggregator milliseconds [align:integer]"),
     writes("ts.deleterule", 3, rules::delete, "Deletes a downsampling rule")
         .flags("fast")
+        .across(Across::Never)
         .keys(&[key(1, "RW update"), key(2, "RW update")])
         .usage("source destination"),
     reads("ts.get", -2, read::get, "Returns the newest sample of a series")
@@ -144,7 +148,7 @@ const fn reads(name: &'static str, arity: i8, run: ReadFn, summary: &'static str
 
 const fn joins(name: &'static str, run: ReadFn, summary: &'static str) -> Command {
     let row = reads(name, -5, run, summary).flags("movablekeys").keys(const { &[counted(1, "RO access")] });
-    row.work(Work::Other(read::work_of_join)).usage(NRANGE)
+    row.across(Across::Values).work(Work::Other(read::work_of_join)).usage(NRANGE)
 }
 
 const fn searches(name: &'static str, arity: i8, summary: &'static str) -> Command {

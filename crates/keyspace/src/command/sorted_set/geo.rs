@@ -2,6 +2,7 @@
 
 use super::{Conditions, add, of_record, read_sorted_set};
 use crate::access::budget::SCRATCH_BYTES;
+use crate::command::Across;
 use crate::command::options::{Keyword, apply_all, assign, keyword, require};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
@@ -73,6 +74,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .about("geo", "6.2.0", "Finds locations in a circle or box"),
     write("geosearchstore", -8, |writer, args, out| store(writer, args, Form::SearchStore, out))
         .flags("denyoom stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), key(2, "RO access")])
         .usage(
             "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
@@ -82,6 +84,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .about("geo", "6.2.0", "Stores the locations in a circle or box"),
     write("georadius", -6, |writer, args, out| store(writer, args, Form::RadiusStore, out))
         .flags("denyoom movablekeys stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "RO access"), after("STORE", 6), after("STOREDIST", 6)])
         .reads_as(|args| (stores(args, 6) == 0).then_some(&GEORADIUS_RO))
         .refused_in_cluster(|args| (stores(args, 6) > 1).then_some(Error::SYNTAX))
@@ -93,6 +96,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .about("geo", "3.2.0", "Finds or stores locations near a point"),
     write("georadiusbymember", -5, |writer, args, out| store(writer, args, Form::RadiusByMemberStore, out))
         .flags("denyoom movablekeys stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "RO access"), after("STORE", 5), after("STOREDIST", 5)])
         .reads_as(|args| (stores(args, 5) == 0).then_some(&GEORADIUSBYMEMBER_RO))
         .refused_in_cluster(|args| (stores(args, 5) > 1).then_some(Error::SYNTAX))

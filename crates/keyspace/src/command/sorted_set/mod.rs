@@ -10,6 +10,7 @@ use super::{
     key, keys, number, random, read, write,
 };
 use crate::argv::lowercase;
+use crate::command::Across;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -67,6 +68,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "1.2.0", "Returns a range of a sorted set"),
     write("zrangestore", -5, range::zrangestore)
         .flags("denyoom stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), key(2, "RO access")])
         .work(Work::Part(|value, args| range::selected(value, &args[3..], (None, None))))
         .usage("dst src min:string max:string [BYSCORE | BYLEX] [REV] [LIMIT offset count]")
@@ -140,22 +142,26 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "5.0.0", "Pops a sorted set's highest-scoring members"),
     write("zmpop", -4, zmpop)
         .flags("movablekeys")
+        .across(Across::FirstKey)
         .keys(&[counted(1, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("numkeys key [key ...] <MIN | MAX> [COUNT count]")
         .about("sorted-set", "7.0.0", "Pops from the first non-empty sorted set"),
     write("bzpopmin", -3, bzpopmin)
         .flags("blocking fast was_noscript")
+        .across(Across::FirstKey)
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .usage("key [key ...] timeout:double")
         .about("sorted-set", "5.0.0", "Pops a sorted set's lowest-scoring member, or blocks"),
     write("bzpopmax", -3, bzpopmax)
         .flags("blocking fast was_noscript")
+        .across(Across::FirstKey)
         .keys(&[keys(1, -2, 1, "RW access delete")])
         .usage("key [key ...] timeout:double")
         .about("sorted-set", "5.0.0", "Pops a sorted set's highest-scoring member, or blocks"),
     write("bzmpop", -5, bzmpop)
         .flags("blocking movablekeys timeout_first")
+        .across(Across::FirstKey)
         .keys(&[counted(2, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <MIN | MAX> [COUNT count]")
@@ -168,6 +174,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "6.2.0", "Returns random sorted set members"),
     read("zunion", -3, combine::zunion)
         .flags("movablekeys")
+        .across(Across::Values)
         .keys(&[counted(1, "RO access")])
         .usage(
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
@@ -175,6 +182,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "6.2.0", "Computes a sorted set union"),
     write("zunionstore", -4, combine::zunionstore)
         .flags("denyoom movablekeys stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
@@ -182,6 +190,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "2.0.0", "Stores a sorted set union"),
     read("zinter", -3, combine::zinter)
         .flags("movablekeys")
+        .across(Across::Values)
         .keys(&[counted(1, "RO access")])
         .usage(
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
@@ -189,6 +198,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "6.2.0", "Computes a sorted set intersection"),
     write("zinterstore", -4, combine::zinterstore)
         .flags("denyoom movablekeys stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
@@ -196,16 +206,19 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "2.0.0", "Stores a sorted set intersection"),
     read("zintercard", -3, combine::zintercard)
         .flags("movablekeys")
+        .across(Across::Values)
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [LIMIT limit]")
         .about("sorted-set", "7.0.0", "Counts the members of a sorted set intersection"),
     read("zdiff", -3, combine::zdiff)
         .flags("movablekeys")
+        .across(Across::Values)
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [WITHSCORES]")
         .about("sorted-set", "6.2.0", "Computes a sorted set difference"),
     write("zdiffstore", -4, combine::zdiffstore)
         .flags("denyoom movablekeys stores_result")
+        .across(Across::Values)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage("destination numkeys key [key ...]")
         .about("sorted-set", "6.2.0", "Stores a sorted set difference"),

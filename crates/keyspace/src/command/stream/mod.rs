@@ -16,6 +16,7 @@ use super::{
     number, read as reading, write,
 };
 use crate::command::options::{Keyword, apply_all, assign, keyword, require};
+use crate::command::{Across, Merge};
 use crate::{
     Args, Error, Feature, FeatureLevel, Outcome, Reader, Record, Sink, Writer,
     argv::ArgVec,
@@ -130,6 +131,7 @@ const XREAD: Command = Command { run: Run::Write(read::xread_or_wait), ..XREAD_N
 /// Without BLOCK.
 const XREAD_NOW: Command = reading("xread", -4, read::xread)
     .flags("movablekeys timeout_option")
+    .across(Across::EachKey(Merge::Streams))
     .keys(&[streams(1)])
     .work(Work::COUNT_OR_ALL)
     .usage("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]")
@@ -137,6 +139,7 @@ const XREAD_NOW: Command = reading("xread", -4, read::xread)
 const XREADGROUP: Command = XREADGROUP_NOW;
 const XREADGROUP_NOW: Command = write("xreadgroup", -7, read::xreadgroup)
     .flags("movablekeys reads_group timeout_option")
+    .across(Across::AllStreams)
     .keys(&[streams(4)])
     .work(Work::COUNT_OR_ALL)
     .usage(

@@ -11,6 +11,7 @@ use super::{
     key_spec::{Begin, Find},
     keys, number, read, write,
 };
+use crate::command::{Across, Merge};
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     value::{Data, Encoding, LongDouble, MAX_STRING_BYTES, Rules, reserve},
@@ -99,6 +100,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key start end")
         .about("string", "1.0.0", "Returns a byte range of a string"),
     read("lcs", -3, substring::lcs)
+        .across(Across::Values)
         .keys(&[keys(1, 1, 1, "RO access")]).work(Work::Other(substring::lcs_work))
         .usage("key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]")
         .about("string", "7.0.0", "Finds the longest common subsequence of two strings"),
@@ -129,18 +131,21 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("string", "2.6.0", "Increments a number by a float"),
     read("mget", -2, mget)
         .flags("fast")
+        .across(Across::EachKey(Merge::Array))
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("request_policy:multi_shard")
         .usage("key [key ...]")
         .about("string", "1.0.0", "Returns the values of several keys"),
     write("mset", -3, mset)
         .flags("denyoom")
+        .across(Across::EachKey(Merge::Same))
         .keys(&[keys(1, -1, 2, "OW update")])
         .tips("request_policy:multi_shard response_policy:all_succeeded").work(Work::Constant)
         .usage("key value [key value ...]")
         .about("string", "1.0.1", "Stores several strings"),
     write("msetnx", -3, msetnx)
         .flags("denyoom")
+        .across(Across::AllOrNone)
         .keys(&[keys(1, -1, 2, "OW insert")])
         .work(Work::Constant)
         .usage("key value [key value ...]")
@@ -163,6 +168,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("string", "9.0.0", "Deletes a key if it has the given value"),
     write("msetex", -4, msetex)
         .flags("denyoom movablekeys")
+        .across(Across::AllOrNone)
         .keys(&[KeySpec {
             begin: Begin::Index(1),
             find: Find::Count { number: 0, first: 1, step: 2 },

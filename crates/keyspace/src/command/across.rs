@@ -1,0 +1,98 @@
+//! How a command runs when its keys are in several slots, and which commands cannot.
+
+use super::{Command, Flags, routed, transaction};
+use crate::{Args, DATABASES, Error, Outcome, Slot, slot_of};
+
+/// The error for everything that does not run across slots.
+pub const UNSUPPORTED: Error = Error::new(
+    "ERR This command is not supported across slots; use a pinned database, or give all keys the same hash tag",
+);
+
+/// How a command with keys in several slots becomes commands with one key each.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Across {
+    /// It has at most one key, or it runs other commands.
+    OneKey,
+    /// It runs once for each key, and the replies are merged.
+    EachKey(Merge),
+    /// It runs for all keys, unless it would fail or reply with 0 for one of them.
+    AllOrNone,
+    /// It runs once for each stream, unless it would fail for one of them.
+    AllStreams,
+    /// It runs for the first key that exists.
+    FirstKey,
+    /// It moves an element between lists.
+    ListMove,
+    /// It moves a member between sets.
+    SetMove,
+    /// It runs on copies of the values, and the changed ones are stored.
+    Values,
+    /// Its keys must have one slot.
+    Never,
+}
+
+/// How the replies for single keys become the reply for all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Merge {
+    /// All are the same.
+    Same,
+    /// Integers are added.
+    Sum,
+    /// Arrays of one element are concatenated.
+    Array,
+    /// The streams that have entries are listed.
+    Streams,
+}
+
+/// The slots of a command's keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Spread {
+    NoKeys,
+    One(Slot),
+    Several,
+}
+
+impl Spread {
+    pub(crate) fn of(command: &Command, args: Args<'_>) -> Spread {
+        let mut spread = Spread::NoKeys;
+        command.for_each_key(args, &mut |key| {
+            spread = match spread {
+                Spread::NoKeys => Spread::One(slot_of(key)),
+                Spread::One(slot) if slot == slot_of(key) => spread,
+                _ => Spread::Several,
+            };
+        });
+        spread
+    }
+}
+
+/// Checks that a command, or each command of a transaction, can be part of a cross-slot request. `args` must fit its arity.
+///
+/// # Errors
+/// The reason, without the `EXECABORT` of a transaction.
+pub fn check(command: &Command, args: Args<'_>) -> Outcome {
+    if command.transaction {
+        let mut outcome = Ok(());
+        transaction::for_each_command(args, &mut |command, args| {
+            if outcome.is_ok() {
+                outcome = check(command, args);
+            }
+        });
+        return outcome;
+    }
+    let is_spread = || Spread::of(command, args) == Spread::Several;
+    if let Some(error) = command.refusal_in_cluster(args, 0, DATABASES) {
+        return Err(if command.flags.has(Flags::SORTS) { UNSUPPORTED } else { error });
+    }
+    let changes_scripts =
+        command.is_scripting() && command.is_write() && !command.flags.has(Flags::RUNS_SCRIPT);
+    // DEBUG OBJECT and its relatives read keys that they do not declare.
+    let hides_keys = command.flags.has(Flags::ADMIN) && command.keys.is_empty();
+    let is_unsupported = routed::covers_all_keys(command)
+        || command.routes_without_keys()
+        || changes_scripts
+        || hides_keys
+        || command.across == Across::Never && is_spread()
+        || command.flags.has(Flags::SORTS) && super::generic::reads_patterns(args) && is_spread();
+    if is_unsupported { Err(UNSUPPORTED) } else { Ok(()) }
+}
