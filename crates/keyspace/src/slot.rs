@@ -11,6 +11,9 @@ pub const SLOTS: u16 = 16384;
 pub struct Slot(u16);
 
 impl Slot {
+    /// Slot 0. Its owner runs commands without keys, and coordinates cross-slot requests.
+    pub const FIRST: Slot = Slot(0);
+
     /// The slot with this number, or `None` when it is 16384 or more.
     pub const fn new(number: u16) -> Option<Slot> {
         if number < SLOTS { Some(Slot(number)) } else { None }

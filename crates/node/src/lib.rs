@@ -22,6 +22,7 @@
 //! | `membership` | announcements, and the drivers that add, replace and remove replicas and servers |
 //! | `recovery` | online recovery of shards that lost their majority |
 //! | `moves` | slot migration |
+//! | `cross_slot` | the coordinator of cross-slot requests, and its messages to other shards |
 //! | `leadership` | leader transfers, leader balancing and the failover timeline |
 //! | `meta` | the meta group, and requests to change the topology |
 //! | `health` | readiness, metrics, and the memory and disk usage of all servers |
@@ -34,6 +35,7 @@
 
 mod admin;
 mod control;
+mod cross_slot;
 mod data_dir;
 mod health;
 mod leadership;
@@ -104,6 +106,7 @@ pub use shard::blocked::{Revoker, Served, Waiter};
 pub use shard::copy::{CopyError, ReplayPoint, ShardCut};
 pub use shard::databases::{DatabaseStatus, Databases};
 pub use shard::debug::{DebugCopy, DebugError};
+pub use shard::epochs::{CrossSlotStats, EpochPause, HeldLock, LockWaits};
 pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::load::Load;
 pub use shard::memory::Occupancy;

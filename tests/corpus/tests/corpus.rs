@@ -76,6 +76,7 @@ impl Coverage {
                 self.add_variant("step", &serde_json::to_value(step).unwrap());
                 "move"
             }
+            Part::Epoch(_) => "epoch",
             Part::Tick { .. } => "tick",
             Part::Check => "check",
             Part::Shift { .. } => "shift",

@@ -15,6 +15,7 @@ impl ShardMachine {
     pub(super) fn shift_clock(&mut self, by_ms: u64) {
         if by_ms > 0 && self.clock_ms > 0 {
             self.clock_ms = self.clock_ms.saturating_add(by_ms);
+            self.epochs.shift_clock(by_ms);
             self.keyspace.shift_times(by_ms, self.clock_ms);
         }
     }

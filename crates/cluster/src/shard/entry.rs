@@ -6,8 +6,8 @@
 //! because the write-ahead log and the transport have their own.
 
 use crate::{
-    Feature, FeatureLevel, Mode, NewerLevel, SessionPart, SettingValues, Shard, ShardId, SlotSet, Step,
-    Topology, VERSION, hex,
+    EpochPart, Feature, FeatureLevel, Mode, NewerLevel, SessionPart, SettingValues, Shard, ShardId, SlotSet,
+    Step, Topology, VERSION, hex,
 };
 use kvorum_keyspace::{ArgVec, Budget, DATABASES, argv};
 use serde::{Deserialize, Serialize};
@@ -119,6 +119,8 @@ pub enum Part<'a> {
     },
     /// A part that belongs to a session. From level 3 on.
     Session(SessionPart<'a>),
+    /// A step of cross-slot requests. From level 4 on.
+    Epoch(Box<EpochPart<'a>>),
 }
 
 /// The configuration of a shard, as its own log has it: the only authority on the slots that the shard owns.
@@ -292,6 +294,12 @@ impl EntryBuilder {
 
     /// Adds a part that belongs to a session.
     pub fn session(&mut self, part: SessionPart<'_>) -> &mut EntryBuilder {
+        part.put(&mut self.bytes);
+        self
+    }
+
+    /// Adds a step of cross-slot requests.
+    pub fn epoch(&mut self, part: &EpochPart<'_>) -> &mut EntryBuilder {
         part.put(&mut self.bytes);
         self
     }
@@ -504,6 +512,9 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
         EVICT | USES if level.supports(Feature::Eviction) => {
             *rest = after;
             take_sized(rest).map(if kind == EVICT { Part::Evict } else { Part::Uses })
+        }
+        _ if EpochPart::has_kind(kind) && level.supports(Feature::CrossSlot) => {
+            EpochPart::take(rest).map(|part| Part::Epoch(Box::new(part)))
         }
         _ if level.supports(Feature::Sessions) => SessionPart::take(rest, level).map(Part::Session),
         _ => None,

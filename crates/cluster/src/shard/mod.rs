@@ -10,6 +10,7 @@ mod assembly;
 pub mod checks;
 mod clock;
 pub mod entry;
+pub(crate) mod epochs;
 mod history;
 pub(crate) mod moves;
 mod prefetch;
@@ -26,6 +27,7 @@ use crate::{
     VersionOf,
 };
 use assembly::Assembly;
+use epochs::{CommittedBatch, Epochs};
 use history::History;
 use kvorum_keyspace::command::{
     WriteFn,
@@ -69,6 +71,9 @@ pub struct ShardMachine {
     /// The keys that are arriving, while the last move is in that phase.
     staging: Option<Box<Staging>>,
     sessions: Sessions,
+    epochs: Epochs,
+    /// Not replicated.
+    jointly_changed: Vec<Slot>,
     uses: Arc<SlotUses>,
     stopped: bool,
     /// The replica was restored and has applied nothing since.
@@ -144,6 +149,9 @@ pub trait ApplyObserver: Clients {
     /// The batch has this reply at this position.
     fn logged_reply(&mut self, _: LoggedReply<'_>, _: &ShardMachine) {}
 
+    /// An epoch has committed this batch of a session.
+    fn batch_committed(&mut self, _: CommittedBatch<'_>) {}
+
     /// Replaces [`Clients::reply_to`] for a blocked command that belongs to a session.
     fn reply_to_batch(&mut self, waiter: u64, _: BatchTag) -> &mut dyn Sink {
         self.reply_to(waiter)
@@ -184,8 +192,17 @@ pub enum Refusal {
     /// Not all chunks of the command arrived in the term in which it was to run, because the leader changed. Or it was proposed at level 1, and the
     /// shard runs no Lua any more.
     Incomplete,
+    /// A cross-slot request has locked one of its slots.
+    SlotLocked,
     /// The command has to [run again](Halt::runs_again) in another way.
     Halted(Halt),
+}
+
+/// Whether the keys of a command are in several slots of the sharded database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Span {
+    One,
+    Slots,
 }
 
 /// How a read runs.
@@ -199,6 +216,8 @@ pub struct ReadTerms<'a> {
     pub touches: bool,
     /// Whether it counts at all, also as a hit or a miss.
     pub is_counted: bool,
+    /// Whether it may return the old values of locked slots, because it is not linearizable anyway.
+    pub is_stale: bool,
     /// The seed of its random numbers, if every replica must get the same reply.
     pub seed: Option<u64>,
     /// For a command that runs Lua. With it, the sink may hold a part of a reply after a refusal.
@@ -243,6 +262,8 @@ impl ShardMachine {
             last_move: None,
             staging: None,
             sessions: Sessions::default(),
+            epochs: Epochs::default(),
+            jointly_changed: Vec::new(),
             uses: Arc::default(),
             stopped: false,
             #[cfg(feature = "bugs")]
@@ -276,6 +297,7 @@ impl ShardMachine {
             clock_ms: self.clock_ms,
             configuration: Some(configuration),
             keyspace,
+            epochs: self.epochs,
             // Checksum notes, history, chunks and sessions belong to the old log.
             ..ShardMachine::new()
         };
@@ -317,6 +339,7 @@ impl ShardMachine {
         }
         // Usually there is nothing, because the caller has taken it.
         drop(self.take_garbage());
+        self.jointly_changed.clear();
         let result = self.enter(index, term).and_then(|()| self.apply_parts(index, entry, witness));
         self.settle(index, term, result)
     }
@@ -346,6 +369,8 @@ impl ShardMachine {
             last_move: None,
             staging: None,
             sessions: Sessions::default(),
+            epochs: Epochs::default(),
+            jointly_changed: Vec::new(),
             uses: Arc::clone(&self.uses),
             stopped: self.stopped,
             #[cfg(feature = "bugs")]
@@ -394,6 +419,7 @@ impl ShardMachine {
             in_doubt,
             touches: true,
             is_counted: true,
+            is_stale: false,
             seed: None,
             supervisor: None,
             runner: |work| work(),
@@ -416,6 +442,9 @@ impl ShardMachine {
         };
         let now_ms = terms.now_ms;
         self.check_ownership(db, command, args)?;
+        if !terms.is_stale {
+            self.check_lock(db, command, args)?;
+        }
         if db >= self.keyspace.databases() {
             out.error(b"ERR DB index is out of range");
             return Ok(());
@@ -496,7 +525,7 @@ impl ShardMachine {
                 records += usize::from(self.keyspace.has_record(db, key));
             });
             let lacks_keys = command.needs_keys() && keys > 0 && records == 0;
-            let is_here = db < self.keyspace.databases() && self.check_ownership(db, command, &args).is_ok();
+            let is_here = db < self.keyspace.databases() && self.check_write(db, command, &args).is_ok();
             let Run::Write(run) = command.run else { return false };
             if !lacks_keys || !is_here {
                 return false;
@@ -543,10 +572,10 @@ impl ShardMachine {
         &self.keyspace
     }
 
-    /// Checksum over the sessions and all changes to the data. Two replicas that have applied the same log have the same checksum, and
+    /// Checksum over the sessions, the epochs and all changes to the data. Two replicas that have applied the same log have the same checksum, and
     /// replicas whose changes differ have different ones.
     pub fn checksum(&self) -> u64 {
-        self.keyspace.checksum() ^ self.sessions.checksum()
+        self.keyspace.checksum() ^ self.sessions.checksum() ^ checksum_of(&self.epochs.encode())
     }
 
     /// The checksum notes of the last few [`Part::Check`]s, ascending by index.
@@ -699,6 +728,9 @@ impl ShardMachine {
                         )?;
                         n += 1;
                     }
+                    Part::Epoch(part) => self.apply_epoch_part((index, header.seed), *part, witness)?,
+                    // They would change the effects of the epoch. The leader proposes them again.
+                    Part::Configure(_) | Part::Shift { .. } if self.keyspace.has_lock() => {}
                     Part::Configure(configure) => {
                         self.configure(*configure)?;
                         self.keyspace.set_budget(header.budget);
@@ -763,6 +795,7 @@ impl ShardMachine {
                         let prefetcher = (!witness.has_run_scripts())
                             .then(|| prefetcher.get_or_insert_with(|| RecordPrefetcher::new(entry)));
                         self.redo((n, &mut work), records, seeds.draw(), prefetcher, witness)?;
+                        self.note_joint_effects(records);
                         n += 1;
                     }
                 }
@@ -874,11 +907,13 @@ impl ShardMachine {
         witness.begins(command, is_long);
         let sink = witness.sink(n, self);
         let is_outdated = self.level.supports(Feature::ScriptEffects) && command.runs_lua(args);
-        let refusal =
-            self.check_ownership(db, command, args).err().or(is_outdated.then_some(Refusal::Incomplete));
-        if let Some(refusal) = refusal {
+        let checked = self.check_write(db, command, args);
+        if let Some(refusal) = checked.err().or(is_outdated.then_some(Refusal::Incomplete)) {
             witness.refused(n, refusal);
             return Ok(());
+        }
+        if checked == Ok(Span::Slots) {
+            command.for_each_key(args, &mut |key| self.jointly_changed.push(slot_of(key)));
         }
         if db >= self.keyspace.databases() {
             return Err(EntryError::UnknownDatabase(db));
@@ -1017,32 +1052,48 @@ impl ShardMachine {
         Ok(())
     }
 
-    fn check_ownership(&self, db: u16, command: &Command, args: Args<'_>) -> Result<(), Refusal> {
+    #[inline]
+    fn check_write(&self, db: u16, command: &Command, args: Args<'_>) -> Result<Span, Refusal> {
+        let span = self.check_ownership(db, command, args)?;
+        self.check_lock(db, command, args).map(|()| span)
+    }
+
+    #[inline]
+    fn check_lock(&self, db: u16, command: &Command, args: Args<'_>) -> Result<(), Refusal> {
+        let is_locked = |slot| self.keyspace.is_locked(0, slot);
+        let must_wait = self.keyspace.has_lock() && command.meets_lock(db, args, &is_locked);
+        if must_wait { Err(Refusal::SlotLocked) } else { Ok(()) }
+    }
+
+    fn check_ownership(&self, db: u16, command: &Command, args: Args<'_>) -> Result<Span, Refusal> {
         if self.stopped || self.configuration.is_none() {
             return Err(Refusal::NotConfigured);
         }
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::OwnershipAtRoutingOnly) {
-            return Ok(());
+            return Ok(Span::One);
         }
         if let Some(home) = home_slot(db).filter(|_| self.is_pinned(db)) {
             self.uses.count(home);
             // The topology enables the databases before this log does.
             let is_here = db < self.keyspace.databases() && self.owns(home);
-            return if is_here { Ok(()) } else { Err(Refusal::NotOwner(home)) };
+            return if is_here { Ok(Span::One) } else { Err(Refusal::NotOwner(home)) };
         }
         if owned_slots(self.configuration.as_ref(), db).is_none() {
-            return Ok(());
+            return Ok(Span::One);
         }
-        let (mut foreign, mut last) = (None, None);
+        let (mut foreign, mut last, mut span) = (None, None, Span::One);
         command.for_each_key(args, &mut |key| {
-            let slot = *last.insert(slot_of(key));
+            let slot = slot_of(key);
+            if last.replace(slot).is_some_and(|last| last != slot) {
+                span = Span::Slots;
+            }
             if foreign.is_none() && !self.owns(slot) {
                 foreign = Some(slot);
             }
         });
         last.into_iter().for_each(|slot| self.uses.count(slot));
-        foreign.map_or(Ok(()), |slot| Err(Refusal::NotOwner(slot)))
+        foreign.map_or(Ok(span), |slot| Err(Refusal::NotOwner(slot)))
     }
 
     /// Bytes that have arrived of an incomplete large write.
@@ -1072,6 +1123,14 @@ pub fn level_of(command: &Command, args: Args<'_>) -> Result<u16, EntryError> {
 /// The error for a client that asks for something of a level that is not active yet.
 pub fn needs_upgrade(level: u16) -> String {
     format!("ERR this needs {} on all servers, and then `kvorum cluster upgrade --finish`", VersionOf(level))
+}
+
+/// 0 for no bytes.
+fn checksum_of(bytes: &[u8]) -> u64 {
+    bytes.chunks(8).fold(0, |sum, chunk| {
+        let word = chunk.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+        SplitMix64::new(sum ^ word).draw()
+    })
 }
 
 /// In database 0 of cluster mode: whether a shard with this configuration owns a slot. `None` for a database that one shard has whole.

@@ -172,7 +172,7 @@ impl ShardMachine {
                 let is_due = sequence == self.keyspace.sequence();
                 #[cfg(feature = "bugs")]
                 let is_due = is_due || kvorum_bugs::has(kvorum_bugs::Bug::ReleaseUnguarded);
-                if is_due {
+                if is_due && self.may_release(&last.slots) {
                     self.release(&last.slots, witness);
                     self.slots_changed(witness);
                     self.enter_move(MoveState {

@@ -7,7 +7,7 @@
 //! the bytes here, because files and the transport have their own.
 
 use super::history::{History, TERMS};
-use super::{NOTES, Note, Sessions, ShardMachine, assembly::Assembly};
+use super::{Epochs, NOTES, Note, Sessions, ShardMachine, assembly::Assembly};
 use crate::settings::{self, limits};
 use crate::{
     CHUNKED_BYTES_MAX, Configure, Feature, FeatureLevel, MoveState, NewerLevel, Phase, UnknownSetting,
@@ -29,6 +29,9 @@ const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
 
 /// Format 2 with sessions at the end of the head. A state without sessions keeps format 2.
 const FORMAT_WITH_SESSIONS: u8 = 3;
+
+/// Format 3, whose sessions may be empty, with a lock or an outbox behind them.
+const FORMAT_WITH_EPOCHS: u8 = 4;
 
 /// The format of the snapshots of a level. Format 2 has the history of terms, and the tombstones of each database.
 fn format_of(level: u16) -> u8 {
@@ -55,6 +58,7 @@ pub struct ShardSnapshot {
     last_move: Option<MoveState>,
     staging: Option<StagingSnapshot>,
     sessions: Sessions,
+    epochs: Epochs,
     stopped: bool,
 }
 
@@ -118,6 +122,7 @@ impl ShardMachine {
             last_move: self.last_move.clone(),
             staging: self.staging.as_deref().map(|staging| staging.snapshot(&self.keyspace)),
             sessions: self.sessions.clone(),
+            epochs: self.epochs.clone(),
             stopped: self.stopped,
         }
     }
@@ -172,6 +177,8 @@ impl<'a> Loading<'a> {
             machine.keyspace.set_limits(limits(&configuration.settings));
             machine.configuration = Some(configuration);
         }
+        let epochs = std::mem::take(&mut machine.epochs);
+        machine.set_epochs(epochs);
         machine.assembly = read_assembly(is_check, &mut from)?;
         if machine.applied.is_none() && (machine.configuration.is_some() || machine.assembly.is_some()) {
             return Err(RestoreError::malformed(BEFORE_FIRST));
@@ -216,7 +223,12 @@ impl ShardSnapshot {
         }
         let mut head = Vec::new();
         head.extend_from_slice(MAGIC);
-        head.push(if self.sessions.is_empty() { format_of(self.level) } else { FORMAT_WITH_SESSIONS });
+        let format = match (self.sessions.is_empty(), self.epochs.is_empty()) {
+            (_, false) => FORMAT_WITH_EPOCHS,
+            (false, true) => FORMAT_WITH_SESSIONS,
+            (true, true) => format_of(self.level),
+        };
+        head.push(format);
         head.extend_from_slice(&self.level.to_le_bytes());
         head.push(u8::from(self.applied.is_some()));
         head.extend_from_slice(&self.applied.unwrap_or(0).to_le_bytes());
@@ -233,8 +245,11 @@ impl ShardSnapshot {
                 argv::put_varint(&mut head, number);
             }
         }
-        if !self.sessions.is_empty() {
+        if format >= FORMAT_WITH_SESSIONS {
             argv::put_text(&mut head, &self.sessions.encode());
+        }
+        if format == FORMAT_WITH_EPOCHS {
+            argv::put_text(&mut head, &self.epochs.encode());
         }
         let Some(configuration) = &self.configuration else {
             argv::put_varint(&mut head, 0);
@@ -281,7 +296,7 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     if [m0, m1, m2] != *MAGIC {
         return Err(RestoreError::malformed("invalid magic number"));
     }
-    if !(1..=FORMAT_WITH_SESSIONS).contains(&format) {
+    if !(1..=FORMAT_WITH_EPOCHS).contains(&format) {
         return Err(RestoreError::UnknownFormat(u32::from(format)));
     }
     let level = u16::from_le_bytes(array(from)?);
@@ -290,7 +305,8 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         return Err(RestoreError::malformed("invalid feature level"));
     }
     let has_sessions = format == FORMAT_WITH_SESSIONS && level.supports(Feature::Sessions);
-    if format != format_of(level) && !has_sessions {
+    let has_epochs = format == FORMAT_WITH_EPOCHS && level.supports(Feature::CrossSlot);
+    if format != format_of(level) && !has_sessions && !has_epochs {
         return Err(RestoreError::malformed("the format does not match the feature level"));
     }
     let has_applied = match array(from)? {
@@ -310,8 +326,16 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     if level.supports(Feature::TermHistory) {
         machine.history = read_history(from)?;
     }
-    if has_sessions {
-        machine.sessions = read_sessions(from, machine.applied)?;
+    if has_sessions || has_epochs {
+        let bytes = read_text(from)?;
+        if has_sessions || !bytes.is_empty() {
+            machine.sessions = Sessions::decode(&bytes, machine.applied)
+                .ok_or_else(|| RestoreError::malformed("invalid sessions"))?;
+        }
+    }
+    if has_epochs {
+        machine.epochs = Epochs::decode(&read_text(from)?)
+            .ok_or_else(|| RestoreError::malformed("invalid lock or outbox"))?;
     }
     let blank = (machine.term, machine.clock_ms, index) == (0, 0, 0) && machine.notes.is_empty();
     if !has_applied && !blank {
@@ -320,10 +344,9 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     Ok(machine)
 }
 
-fn read_sessions<R: BufRead>(from: &mut R, applied: Option<u64>) -> Result<Sessions, RestoreError> {
+fn read_text<R: BufRead>(from: &mut R) -> Result<Vec<u8>, RestoreError> {
     let len = number(from)?;
-    Sessions::decode(&read_bytes(from, len)?, applied)
-        .ok_or_else(|| RestoreError::malformed("invalid sessions"))
+    Ok(read_bytes(from, len)?)
 }
 
 /// Allocates only for the bytes that arrive.

@@ -113,7 +113,7 @@ impl ShardMachine {
     }
 
     /// The trial has admitted the command. Its own checks of the budget end as they did there.
-    fn redo_record(
+    pub(super) fn redo_record(
         &mut self,
         record: Recorded<'_>,
         key: Option<Key<'_>>,
@@ -207,7 +207,7 @@ impl Trial<'_> {
             Run::Write(run)
                 if db < machine.keyspace.databases() || machine.is_pinned(db) && db < DATABASES =>
             {
-                machine.check_ownership(db, command, args).map(|()| {
+                machine.check_write(db, command, args).map(|_| {
                     // A script decides for each of its commands.
                     let is_long =
                         !command.is_scripting() && machine.is_long(command, db, (args, None), &mut 0);

@@ -299,6 +299,7 @@ fn build(header: Header, parts: &[Part<'_>]) -> Vec<u8> {
             Part::Check => builder.check(),
             Part::Shift { offset_ms, by_ms } => builder.shift(*offset_ms, *by_ms),
             Part::Session(part) => builder.session(*part),
+            Part::Epoch(part) => builder.epoch(part),
             Part::Chunk { offset, total, bytes } => builder.chunk(*offset, *total, bytes),
             Part::Assembled { db, total } => builder.assembled(*db, *total),
             Part::Guard { index, chunked } => builder.guard(*index, *chunked),

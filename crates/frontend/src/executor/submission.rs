@@ -61,7 +61,12 @@ impl<'a, R: Backend> Submission for DirectRead<'a, R> {
         };
         match read {
             Ok(()) => {}
-            Err(ReadError::NotLeader | ReadError::SessionClosed) => return Err(Failure::NotRun),
+            Err(
+                ReadError::NotLeader
+                | ReadError::SessionClosed
+                | ReadError::SlotLocked
+                | ReadError::CrossSlot(_),
+            ) => return Err(Failure::NotRun),
             Err(ReadError::TooStale) => {
                 for _ in 0..batch.len() {
                     self.out.error(kvorum_node::MASTER_DOWN.as_bytes());

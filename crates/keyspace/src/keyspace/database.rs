@@ -235,6 +235,11 @@ impl Database {
         self.deadlines.first()
     }
 
+    /// The earliest deadline of each slot, ascending.
+    pub(crate) fn first_deadlines(&self) -> impl Iterator<Item = (u64, Locator)> {
+        self.deadlines.firsts()
+    }
+
     /// The positions of the keys that expire, or a part of whose value does, the earliest first.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = (u64, Locator)> {
         self.deadlines.iter()

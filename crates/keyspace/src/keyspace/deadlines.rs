@@ -84,6 +84,10 @@ impl Deadlines {
         self.firsts.first().copied()
     }
 
+    pub(crate) fn firsts(&self) -> impl Iterator<Item = (u64, Locator)> {
+        self.firsts.iter().copied()
+    }
+
     pub(crate) fn counts(&self) -> Counts {
         self.counts
     }

@@ -16,6 +16,7 @@ pub(crate) mod journal;
 pub(crate) mod key_sizes;
 pub(crate) mod labels;
 pub(crate) mod libraries;
+pub(crate) mod locks;
 mod script_cache;
 pub(crate) mod scripts;
 pub(crate) mod table;
@@ -94,6 +95,7 @@ pub struct Keyspace {
     pub(crate) redo: Option<Box<Redo>>,
     /// Set on every replica while the keyspace has a [`Staging`](crate::Staging).
     pub(crate) incoming: Option<IncomingLibraries>,
+    pub(crate) locked: Option<locks::LockedSlots>,
 }
 
 /// Counters since the keyspace was created.
@@ -169,6 +171,7 @@ impl Keyspace {
             journal: None,
             redo: None,
             incoming: None,
+            locked: None,
         }
     }
 
@@ -244,7 +247,9 @@ impl Keyspace {
         let (mut removed, mut keys) = (0, 0);
         let sequence = self.sequence + 1;
         while removed < limit {
-            let Some((deadline_ms, db, at)) = self.next_due().filter(|due| due.0 <= now_ms) else { break };
+            let Some((deadline_ms, db, at)) = self.next_unlocked_due().filter(|due| due.0 <= now_ms) else {
+                break;
+            };
             let database = self.database(db);
             let key = database.tables().key_due(at, deadline_ms).map(<[u8]>::to_vec);
             let key = key.expect("the index of deadlines holds no key that is gone");
@@ -330,12 +335,27 @@ impl Keyspace {
 
     /// The earliest deadline of any key, in milliseconds since the epoch; `None` while nothing expires.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.next_due().map(|(deadline_ms, ..)| deadline_ms)
+        self.next_due(|_, database| database.next_due()).map(|(deadline_ms, ..)| deadline_ms)
     }
 
-    fn next_due(&self) -> Option<(u64, u16, Locator)> {
+    /// The same outside of locked slots: when [`expire_due`](Self::expire_due) has something to do.
+    pub fn next_unlocked_deadline(&self) -> Option<u64> {
+        self.next_unlocked_due().map(|(deadline_ms, ..)| deadline_ms)
+    }
+
+    fn next_unlocked_due(&self) -> Option<(u64, u16, Locator)> {
+        self.next_due(|db, database| match self.locked {
+            None => database.next_due(),
+            Some(_) => database.first_deadlines().find(|(_, at)| !self.is_locked(db, at.slot)),
+        })
+    }
+
+    fn next_due(
+        &self,
+        first: impl Fn(u16, &Database) -> Option<(u64, Locator)>,
+    ) -> Option<(u64, u16, Locator)> {
         let due = (0..).zip(self.touched()).filter(|_| !self.rules.limits.keeps_expired);
-        due.filter_map(|(db, database)| database.next_due().map(|(deadline_ms, at)| (deadline_ms, db, at)))
+        due.filter_map(|(db, database)| first(db, database).map(|(deadline_ms, at)| (deadline_ms, db, at)))
             .min()
     }
 

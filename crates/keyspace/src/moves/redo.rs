@@ -212,10 +212,16 @@ impl Keyspace {
             });
         }
         let Some(redo) = &mut self.redo else { return };
-        let mut slot = None;
-        command.for_each_key(args, &mut |key| _ = slot.get_or_insert_with(|| slot_of(key)));
+        let (mut slot, mut spans_slots, mut is_exported) = (None, false, false);
+        command.for_each_key(args, &mut |key| {
+            let own = placement_slot(ran.db, slot_of(key));
+            spans_slots |= *slot.get_or_insert(own) != own;
+            is_exported |= redo.exported[own.index()];
+        });
         match (slot, command.name) {
-            (Some(slot), _) if !redo.is_exported(ran.db, slot) => {}
+            // Its leader had admitted it before the migration began.
+            _ if spans_slots && is_exported => redo.interrupt("a command has used several slots"),
+            (Some(_), _) if !is_exported => {}
             (Some(_), _) | (None, "flushall" | "flushdb") => redo.command(args, ran),
             (None, "script-add" | "library-add") => {}
             (None, _) if command.is_scripting() => {}

@@ -91,6 +91,7 @@ impl Keyspace {
             journal: None,
             redo: None,
             incoming: self.incoming.clone(),
+            locked: self.locked.clone(),
             databases: self.databases.iter().map(Database::frozen).collect(),
             touched: self.touched,
             sequence: self.sequence,

@@ -146,6 +146,11 @@ async fn dispatch(mut client: AdminClient<CancellableChannel>, call: PeerCall) -
         PeerCall::Archive(call) => call.complete(|it| client.archive(it).map_ok(Response::into_inner)).await,
         PeerCall::Console(call) => call.complete(|it| client.console(it).map_ok(Response::into_inner)).await,
         PeerCall::Move(call) => call.complete(|it| client.r#move(it).map_ok(Response::into_inner)).await,
+        PeerCall::Epoch(call) => {
+            // The sender limits the replies.
+            let mut client = client.max_decoding_message_size(usize::MAX);
+            call.complete(|it| client.epoch(it).map_ok(Response::into_inner)).await
+        }
         PeerCall::Presence(call) => {
             let mut client = client.max_decoding_message_size(PRESENCE_REPLY_BYTES);
             call.complete(|it| client.presence(it).map_ok(Response::into_inner)).await

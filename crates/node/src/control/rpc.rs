@@ -120,6 +120,8 @@ peer_calls! {
     Archive(rpc::ArchiveRequest) -> rpc::ArchiveReply,
     /// A request about slot migrations.
     Move(rpc::MoveRequest) -> rpc::MoveReply,
+    /// A step of cross-slot requests.
+    Epoch(rpc::EpochRequest) -> rpc::EpochReply,
 }
 
 impl PeerCall {

@@ -30,6 +30,8 @@ const ROUNDS: usize = 16;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause of all; far below the write time-out.
 const PAUSE_MAX: Duration = Duration::from_millis(1600);
+/// Cross-slot requests run for this long after they could not be paused, for example because a shard is down.
+const EPOCH_RETRY: Duration = Duration::from_secs(1);
 
 /// An attempt.
 pub(super) struct Stream<'a> {
@@ -120,8 +122,15 @@ impl Stream<'_> {
             }
             // The pause has to cover the entries in flight and the last pieces.
             limit = limit.max(4 * pipeline.window().base_latency).min(PAUSE_MAX);
+            let no_epochs = pipeline.shard.pause_epochs().await;
+            if !pipeline.shard.may_release(&pipeline.wanted.transfer.slots) {
+                drop(no_epochs);
+                sleep_until(Instant::now() + EPOCH_RETRY).await;
+                continue;
+            }
             let began = Instant::now();
             let released = pipeline.shard.paused(limit, self.release()).await;
+            drop(no_epochs);
             let pause = began.elapsed().min(limit);
             pipeline.moves.history.lock().record(pipeline.wanted.id, |stats| stats.write_pause += pause);
             released?;

@@ -319,6 +319,10 @@ impl Admin for AdminService {
         Ok(Response::new(self.node.0.moves.answer(request.into_inner()).await?))
     }
 
+    async fn epoch(&self, request: Request<rpc::EpochRequest>) -> Result<Response<rpc::EpochReply>, Status> {
+        Ok(Response::new(self.node.0.cross_slot.answer(request.into_inner()).await?))
+    }
+
     async fn renew(&self, request: Request<rpc::RenewRequest>) -> Result<Response<rpc::RenewReply>, Status> {
         Ok(Response::new(self.node.answer_rejoin(&request.into_inner())?))
     }
@@ -435,6 +439,7 @@ impl Node {
                 }
                 PeerCall::Presence(call) => call.complete(|it| node.presence.answer(it)).await,
                 PeerCall::Move(call) => call.complete(|it| node.moves.answer(it)).await,
+                PeerCall::Epoch(call) => call.complete(|it| node.cross_slot.answer(it)).await,
                 PeerCall::Archive(call) => call.complete(|it| node.archive.answer(it)).await,
                 PeerCall::Console(call) => {
                     call.complete(|it| ready(node.console.answer_console_request(&it))).await

@@ -159,6 +159,7 @@ impl Node {
             inner.host.clone(),
         ));
         lifecycle.spawn(Arc::clone(&inner.moves).run());
+        lifecycle.spawn(Arc::clone(&inner.cross_slot).run());
         Ok(())
     }
 

@@ -16,6 +16,7 @@ mod start;
 mod status;
 
 use crate::admin::BackupContext;
+use crate::cross_slot::CrossSlotService;
 use crate::data_dir::applying::Applying;
 use crate::data_dir::running::Running;
 use crate::health::backups::BackupStatus;
@@ -95,6 +96,7 @@ pub(crate) struct Inner {
     pub(crate) console: Arc<Console>,
     pub(crate) presence: Arc<PresenceTransport>,
     pub(crate) moves: Arc<Moves>,
+    pub(crate) cross_slot: Arc<CrossSlotService>,
     /// `None` when the caller owns the runtime.
     runtimes: Mutex<Option<Runtimes>>,
 }

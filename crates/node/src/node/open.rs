@@ -3,6 +3,7 @@
 
 use super::{Inner, Node};
 use crate::admin::BackupContext;
+use crate::cross_slot::CrossSlotService;
 use crate::data_dir::applying::Applying;
 use crate::data_dir::identity::IdentityError;
 use crate::health::budgets::Budgets;
@@ -231,6 +232,12 @@ impl Node {
             history: Default::default(),
             next_pieces: tokio::sync::watch::Sender::default(),
         });
+        let cross_slot = Arc::new(CrossSlotService {
+            local: Arc::clone(&local),
+            views: Arc::clone(&views),
+            shards: Arc::clone(&shards),
+            peers: Arc::clone(&peers),
+        });
         let recoveries = ShardRecoveries {
             wal: wal.clone(),
             local: Arc::clone(&local),
@@ -279,6 +286,7 @@ impl Node {
             console,
             presence,
             moves,
+            cross_slot,
             runtimes: Mutex::new(None),
         })))
     }

@@ -1,7 +1,7 @@
 //! Reads on a follower: at a read index, or within the staleness bound where `follower-reads` allows that.
 
 use super::scripts::ReadSite;
-use super::state::Waiting;
+use super::state::{Awaited, Waiting};
 use super::{CLOCK_TIMEOUT, FIRST_ANSWER_PAUSE, Inner, ReadError, Shard};
 use crate::local::config::FollowerReads;
 use crate::shard::batch::{Batch, ReplySink};
@@ -68,7 +68,8 @@ impl Shard {
                 _ => break,
             };
             let now_ms = |machine: &ShardMachine| leader_ms.max(machine.clock_ms());
-            let Err(Waiting { command, .. }) = replica.read(batch, (from, site), now_ms, out).await else {
+            let Err(Waiting { command, awaited }) = replica.read(batch, (from, site), now_ms, out).await
+            else {
                 if site == ReadSite::Stale && mode == FollowerReads::Fresh {
                     self.0.fallback_reads.fetch_add(1, Ordering::Relaxed);
                 }
@@ -76,6 +77,12 @@ impl Shard {
             };
             from = command;
             match index {
+                _ if awaited == Awaited::Unlock => {
+                    if !Box::pin(self.await_unlock(batch, command)).await {
+                        out.rewind(start);
+                        return Err(ReadError::SlotLocked);
+                    }
+                }
                 IndexState::Reached { clock_ms } => index = IndexState::of(self.log_clock(clock_ms).await),
                 IndexState::Skipped => index = IndexState::of(rounds.reach(arrived).await),
                 IndexState::Unavailable => {

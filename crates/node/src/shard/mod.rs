@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod copy;
 pub(crate) mod databases;
 pub(crate) mod debug;
+pub(crate) mod epochs;
 pub(crate) mod follower_reads;
 pub(crate) mod load;
 pub(crate) mod memory;
@@ -32,11 +33,11 @@ use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
     COMMAND_BYTES, Proposer,
     steps::Control,
-    submission::{Submission, SubmitError, Upload},
+    submission::{LockWait, Submission, SubmitError, Upload},
 };
 use crate::shard::read_index::ReadIndexRounds;
 use crate::shard::scripts::ReadSite;
-use crate::shard::state::{ChangeListener, ShardState, Waiting};
+use crate::shard::state::{Awaited, ChangeListener, ShardState, Waiting};
 use kvorum_cluster::{Feature, FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
@@ -63,6 +64,8 @@ struct Inner {
     /// Each sender waits for the outcome of its request.
     controls: mpsc::UnboundedSender<Control>,
     concurrency: Concurrency,
+    /// For the limits of the next entry.
+    admission: Arc<Proposer>,
     environment: Environment,
     read_mode: ReadMode,
     write_timeout: Duration,
@@ -124,6 +127,12 @@ pub enum ReadError {
     /// The session of the batch is closed.
     #[error("the session is closed")]
     SessionClosed,
+    /// A cross-slot request has kept one of its slots locked for too long.
+    #[error("a slot is locked")]
+    SlotLocked,
+    /// The script of the command with this index needs the coordinator.
+    #[error("a script needs another shard")]
+    CrossSlot(usize),
 }
 
 /// A read that waits for the log's clock checks this often whether the replica still leads.
@@ -167,7 +176,8 @@ impl Shard {
             replica,
             proposer: proposer.clone().spawn(requests),
             controls,
-            concurrency: Concurrency::new(proposer),
+            concurrency: Concurrency::new(Arc::clone(&proposer)),
+            admission: proposer,
             environment,
             read_mode: config.read_mode,
             write_timeout: config.write_timeout,
@@ -276,6 +286,11 @@ impl Shard {
     /// The feature level of the replica's data.
     pub fn level(&self) -> u16 {
         self.0.replica.level()
+    }
+
+    /// The feature level of its next entry.
+    pub(crate) fn active_level(&self) -> u16 {
+        self.0.replica.active_level()
     }
 
     /// Accounted bytes of the replica's data.
@@ -391,7 +406,18 @@ impl Shard {
                     return Err(ReadError::SessionClosed);
                 }
                 Ok(()) => return Ok(()),
-                Err(Waiting { command, clock_ms }) => {
+                Err(Waiting { command, awaited: Awaited::Coordinator }) => {
+                    out.rewind(start);
+                    return Err(ReadError::CrossSlot(command));
+                }
+                Err(Waiting { command, awaited: Awaited::Unlock }) => {
+                    from = command;
+                    if !Box::pin(self.await_unlock(batch, command)).await {
+                        out.rewind(start);
+                        return Err(ReadError::SlotLocked);
+                    }
+                }
+                Err(Waiting { command, awaited: Awaited::Clock(clock_ms) }) => {
                     from = command;
                     fixed_ms = fixed_ms.or_else(|| batch.runs_lua().then(|| replica.clock.now_ms()));
                     let clock_ms = fixed_ms.unwrap_or(clock_ms);
@@ -574,6 +600,7 @@ impl Shard {
             has_concurrent_writers,
             drafts: VecDeque::new(),
             admission: None,
+            lock_wait: LockWait::default(),
         };
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
         // queue is full, the caller gets the batch back and can submit it again.

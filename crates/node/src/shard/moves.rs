@@ -5,7 +5,7 @@ use super::proposer::steps::{Control, Pause, StepError, Steps};
 use crate::memory::staging::Handovers;
 use crate::shard::load::Load;
 use bytes::Bytes;
-use kvorum_cluster::{MoveState, SettingValues, SlotSet, Step};
+use kvorum_cluster::{MoveState, Phase, SettingValues, SlotSet, Step};
 use kvorum_keyspace::{Keyspace, Slot};
 use std::pin::pin;
 use std::time::Duration;
@@ -52,6 +52,16 @@ impl Shard {
         &self.0.replica.memory.handovers
     }
 
+    /// Whether a slot migration from this shard is running.
+    pub fn is_sending_slots(&self) -> bool {
+        self.0.replica.with(|machine| machine.last_move().is_some_and(|last| last.phase == Phase::Sending))
+    }
+
+    /// Whether no cross-slot request keeps these slots from leaving.
+    pub(crate) fn may_release(&self, slots: &SlotSet) -> bool {
+        self.0.replica.with(|machine| machine.may_release(slots))
+    }
+
     pub(crate) fn last_move(&self) -> Option<MoveState> {
         self.0.replica.with(|machine| machine.last_move().cloned())
     }
@@ -73,7 +83,7 @@ impl Shard {
         piece: Bytes,
     ) -> impl Future<Output = Result<u64, StepError>> {
         let (applied, outcome) = oneshot::channel();
-        let _ = self.0.controls.send(Control::Propose(Steps { sessions: Vec::new(), steps, piece, applied }));
+        let _ = self.0.controls.send(Control::Propose(Steps { steps, piece, ..Steps::new(applied) }));
         let outcome = timeout(self.0.write_timeout, outcome);
         async { outcome.await.ok().and_then(Result::ok).unwrap_or(Err(StepError::NotLeader)) }
     }

@@ -109,6 +109,8 @@ pub(crate) enum Place {
     Locked(Duration),
     /// With a copy, as long as the function returns true and the copy fits.
     Copy(Rc<dyn Fn() -> bool>, Arc<CopyLease>),
+    /// On the coordinator, as long as the function returns true. Its limit counts the time that passes.
+    Epoch(Rc<dyn Fn() -> bool>),
 }
 
 /// Whether a command ends running functions (`Some(true)`) or scripts (`Some(false)`).
@@ -151,7 +153,7 @@ impl Scripts {
         terms: Terms,
         console: Option<Rc<dyn DebugConsole>>,
     ) -> Rc<Supervisor> {
-        let long = matches!(terms.place, Place::Copy(..)).then(|| {
+        let long = matches!(terms.place, Place::Copy(..) | Place::Epoch(_)).then(|| {
             let is_function = (!command.transaction).then(|| command.flags.has(Flags::CALLS_FUNCTION));
             let script = Arc::new(LongScript {
                 is_function,
@@ -288,6 +290,16 @@ struct Watch {
     shown_bytes: Cell<usize>,
 }
 
+impl Watch {
+    fn check_leadership(&self, spent: Duration, goes_on: &dyn Fn() -> bool) -> Result<(), Halt> {
+        if spent < self.looked.get() + LEADERSHIP_INTERVAL {
+            return Ok(());
+        }
+        self.looked.set(spent);
+        if goes_on() { Ok(()) } else { Err(Halt::Deposed) }
+    }
+}
+
 impl Surroundings for Watch {
     fn check(&self, work: u64) -> Result<(), Halt> {
         let is_simulated = self.scripts.environment.is_simulated();
@@ -302,9 +314,7 @@ impl Surroundings for Watch {
             {
                 Err(Halt::Long)
             }
-            (Place::Copy(..), Some((script, _))) if script.is_killed.load(Ordering::Relaxed) => {
-                Err(Halt::Killed)
-            }
+            (_, Some((script, _))) if script.is_killed.load(Ordering::Relaxed) => Err(Halt::Killed),
             (Place::Copy(_, lease), _) if lease.must_stop() => {
                 Err(match lease.kind() {
                     _ if lease.is_replaced() => Halt::Deposed,
@@ -319,11 +329,16 @@ impl Surroundings for Watch {
                 if is_over(spent) && (is_simulated || is_over(thread_time().saturating_sub(*before))) {
                     return Err(Halt::Time);
                 }
-                if spent < self.looked.get() + LEADERSHIP_INTERVAL {
-                    return Ok(());
+                self.check_leadership(spent, &**goes_on)
+            }
+            (Place::Epoch(goes_on), _) => {
+                // In a simulation, time passes only while the script waits for other shards.
+                let spent = spent.max(self.scripts.now().saturating_sub(self.began));
+                if spent > self.terms.limit {
+                    Err(Halt::Time)
+                } else {
+                    self.check_leadership(spent, &**goes_on)
                 }
-                self.looked.set(spent);
-                if goes_on() { Ok(()) } else { Err(Halt::Deposed) }
             }
             _ => Ok(()),
         }
@@ -368,6 +383,7 @@ impl Surroundings for Watch {
     fn holds_lock(&self) -> bool {
         match &self.terms.place {
             Place::Locked(_) => true,
+            Place::Epoch(_) => false,
             Place::Copy(_, lease) => lease.kind() == CopyKind::Journal,
         }
     }

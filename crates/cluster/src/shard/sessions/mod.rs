@@ -13,5 +13,6 @@ pub use apply::BatchEnd;
 pub(super) use apply::{RunningBatch, SessionClients};
 pub use meter::BATCH_REPLY_BYTES;
 pub(super) use meter::ReplyMeter;
+pub(super) use part::take_number;
 pub use part::{BatchOptions, BatchTag, LoggedReply, SessionKey, SessionPart};
 pub use table::{BatchRejection, SESSION_EXPIRY_MS, SESSION_LANES, Sessions};

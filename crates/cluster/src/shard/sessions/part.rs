@@ -200,14 +200,14 @@ impl<'a> SessionPart<'a> {
 }
 
 impl BatchTag {
-    pub(super) fn put(self, out: &mut Vec<u8>) {
+    pub(crate) fn put(self, out: &mut Vec<u8>) {
         for number in [self.session, self.lane.into(), self.number] {
             put_varint(out, number);
         }
         out.push(self.is_resp3.into());
     }
 
-    pub(super) fn take(rest: &mut &[u8]) -> Option<BatchTag> {
+    pub(crate) fn take(rest: &mut &[u8]) -> Option<BatchTag> {
         Some(BatchTag {
             session: take_number(rest)?,
             lane: take_number(rest)?,
@@ -217,7 +217,7 @@ impl BatchTag {
     }
 }
 
-pub(super) fn take_number<T: TryFrom<u64>>(rest: &mut &[u8]) -> Option<T> {
+pub(crate) fn take_number<T: TryFrom<u64>>(rest: &mut &[u8]) -> Option<T> {
     take_varint(rest).ok()?.try_into().ok()
 }
 

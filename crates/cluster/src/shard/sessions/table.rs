@@ -2,8 +2,9 @@
 //! changing one requires a new feature level.
 
 use super::part::{BatchTag, SessionKey, take_array, take_flag, take_number};
+use crate::shard::checksum_of;
+use kvorum_keyspace::Keyspace;
 use kvorum_keyspace::argv::put_varint;
-use kvorum_keyspace::{Keyspace, SplitMix64};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A closed session is deleted after this many milliseconds of log time.
@@ -148,7 +149,7 @@ impl Sessions {
     }
 
     /// Checks that a batch may run, and allocates its lane.
-    pub(super) fn admit(&mut self, tag: BatchTag) -> Result<(), BatchRejection> {
+    pub(crate) fn admit(&mut self, tag: BatchTag) -> Result<(), BatchRejection> {
         let added = self.check(tag, 0)?;
         if added > 0
             && let Some(session) = self.by_id.get_mut(&tag.session)
@@ -161,7 +162,7 @@ impl Sessions {
     }
 
     /// Records that an admitted batch has run.
-    pub(super) fn mark(&mut self, tag: BatchTag) {
+    pub(crate) fn mark(&mut self, tag: BatchTag) {
         if let Some(lane) =
             self.by_id.get_mut(&tag.session).and_then(|it| it.lanes.get_mut(tag.lane as usize))
         {
@@ -199,10 +200,7 @@ impl Sessions {
         if kvorum_bugs::has(kvorum_bugs::Bug::LanesNotInSnapshot) {
             return 0;
         }
-        self.encode().chunks(8).fold(0, |sum, chunk| {
-            let word = chunk.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
-            SplitMix64::new(sum ^ word).draw()
-        })
+        checksum_of(&self.encode())
     }
 
     /// The bytes for a snapshot; none without sessions.

@@ -120,7 +120,7 @@ impl From<SubmitError> for Failure {
         match error {
             SubmitError::NotLeader(batch, _) => Failure::NotLeader(batch),
             SubmitError::Unknown => Failure::Unknown,
-            SubmitError::TimedOut | SubmitError::SessionClosed => Failure::NotRun,
+            SubmitError::TimedOut | SubmitError::SessionClosed | SubmitError::CrossSlot(_) => Failure::NotRun,
             SubmitError::TooLarge => refused("ERR the command is larger than 1 GiB"),
             SubmitError::NeedsUpgrade(level) => Failure::Refused(kvorum_cluster::needs_upgrade(level).into()),
             SubmitError::OutOfMemory => {

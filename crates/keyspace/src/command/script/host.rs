@@ -1,7 +1,8 @@
 //! The data of one call of a script, and the checks of the commands that it calls.
 
 use crate::{
-    Args, Context, DATABASES, Error, Feature, FeatureLevel, Keyspace, Outcome, Reader, Sink, Slot, Writer,
+    Args, Context, DATABASES, Error, Feature, FeatureLevel, Halt, Keyspace, Outcome, Reader, Sink, Slot,
+    Writer,
     command::{self, Command, Flags},
     other_database,
 };
@@ -46,6 +47,8 @@ pub(super) struct Access<'d, 'k> {
     /// Whether the memory limit does not concern the script.
     may_grow: bool,
     has_written: bool,
+    /// See [`Sink::crosses_slots`].
+    pub(super) crosses_slots: bool,
     /// The slot that all keys must have, once it is known; `None` inside when any slot of the shard will do.
     slot: Option<Option<Slot>>,
     pub(super) seed: u64,
@@ -99,6 +102,7 @@ impl<'d, 'k> Access<'d, 'k> {
             data,
             db,
             has_written: false,
+            crosses_slots: false,
             seed,
             lines: Vec::new(),
             messages: Vec::new(),
@@ -178,6 +182,22 @@ impl<'d, 'k> Access<'d, 'k> {
             let slot = crate::slot_of(key);
             spans_slots |= *first.get_or_insert(slot) != slot;
         });
+        if let Some(supervisor) = self.context.supervisor {
+            let keyspace = self.data.keyspace();
+            let is_locked = |slot| keyspace.is_locked(self.db, slot);
+            if self.crosses_slots && (spans_slots || first.is_some_and(|slot| !owns(slot))) {
+                supervisor.halt(Halt::CrossSlot);
+                return Err(FOREIGN_KEY);
+            }
+            if keyspace.has_lock()
+                && !supervisor.surroundings.is_stale()
+                && (command.is_read() || command.is_write())
+                && command.meets_lock(self.db, args, &is_locked)
+            {
+                supervisor.halt(Halt::SlotLocked);
+                return Err(FOREIGN_KEY);
+            }
+        }
         if spans_slots && self.data.is_redis_8_6() {
             return Err(Error::owned(format!(
                 "ERR Command '{}' in script attempted to access keys that don't hash to the same slot",
@@ -188,7 +208,7 @@ impl<'d, 'k> Access<'d, 'k> {
             return Err(FOREIGN_KEY);
         }
         match (first, self.slot) {
-            (Some(slot), Some(Some(other))) if slot != other => Err(OTHER_SLOT),
+            (Some(slot), Some(Some(other))) if slot != other && !self.crosses_slots => Err(OTHER_SLOT),
             (Some(slot), None) => {
                 self.slot = Some(Some(slot));
                 Ok(())

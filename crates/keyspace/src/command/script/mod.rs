@@ -203,7 +203,7 @@ struct Call<'a> {
 fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
     let context = data.context();
     if let Some(flags) = call.permissions {
-        if flags.no_cluster && context.owns.is_some() {
+        if flags.no_cluster && context.owns.is_some() && !out.crosses_slots() {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
         if !flags.no_writes && matches!(data, Data::Reads(_)) {

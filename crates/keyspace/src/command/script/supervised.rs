@@ -46,7 +46,8 @@ pub(super) fn run(
     scratch::release();
     let level = data.keyspace().rules.level;
     let (setting, free) = (data.keyspace().limits().supervised_memory, data.keyspace().scratch_bytes());
-    let access = Access::new(data, call.permissions, call.keys);
+    let mut access = Access::new(data, call.permissions, call.keys);
+    access.crosses_slots = out.crosses_slots();
     // The reply of a command exists beside the script's memory. Writes exist as data, records, chunks and an entry.
     let (memory, effect_bytes) = (setting.min(free / 2), EFFECT_BYTES.min(free / 4));
     let mut host = Supervised {

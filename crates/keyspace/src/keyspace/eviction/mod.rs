@@ -77,6 +77,9 @@ impl Keyspace {
         for marks in self.marks(victims)?.chunks(FETCHED) {
             self.fetch_marks(marks);
             for &Mark { db, at, number } in marks {
+                if self.is_locked(db, at.slot) {
+                    continue;
+                }
                 self.before_eviction(db, at, number);
                 if !self.databases[usize::from(db)].remove_unchanged(at, number, sequence, &mut key) {
                     continue;

@@ -35,12 +35,16 @@ impl ClaimTimers {
 impl Keyspace {
     /// When [`wake_claims`](Self::wake_claims) should run next, in milliseconds since the epoch.
     pub fn next_claim(&self) -> Option<u64> {
-        self.waiters.timers.by_time.first().map(|(due_ms, _)| *due_ms)
+        self.unlocked_claims().next().map(|(due_ms, _)| *due_ms)
+    }
+
+    fn unlocked_claims(&self) -> impl Iterator<Item = &(u64, Place)> {
+        self.waiters.timers.by_time.iter().filter(|(_, (db, key))| !self.is_key_locked(*db, key))
     }
 
     /// Lets [`serve`](Self::serve) run the blocked commands that can claim an entry now.
     pub fn wake_claims(&mut self, now_ms: u64) {
-        let fired = self.waiters.timers.by_time.iter().take_while(|(due_ms, _)| *due_ms <= now_ms);
+        let fired = self.unlocked_claims().take_while(|(due_ms, _)| *due_ms <= now_ms);
         let fired: BTreeSet<Place> = fired.map(|(_, place)| place.clone()).collect();
         for (db, key) in fired {
             match self.claim_due_ms(db, &key) {

@@ -22,7 +22,12 @@ impl Keyspace {
         let context = Context { may_wait: true, ..context };
         let wakeup = &mut Wakeup { now_ms, seeds: SplitMix64::new(seed), context, clients };
         if let Some((number, key)) = self.waiters.timed_out.take() {
-            self.run_again(number, &key, wakeup, |error| error);
+            let db = self.waiters.waiting.waiters.get(&number).map_or(0, |waiter| waiter.db);
+            if self.is_key_locked(db, &key) {
+                self.waiters.remove(number);
+            } else {
+                self.run_again(number, &key, wakeup, |error| error);
+            }
         }
         // BLMOVE may fill further keys. They are served after those that are ready now.
         while !self.waiters.ready.is_empty() {

@@ -45,7 +45,7 @@ impl Proposer {
 
     /// All shards get the clock offset of the one that is furthest ahead. The clock of another would jump and expire
     /// its keys, so its times are shifted first. Returns false, and adds nothing, while that jump is unknown.
-    fn add_configuration(&self, entry: &mut EntryBuilder, configure: &Configure) -> bool {
+    pub(super) fn add_configuration(&self, entry: &mut EntryBuilder, configure: &Configure) -> bool {
         let offset = clock_offset(&configure.settings);
         if self.replica.is_configured()
             && offset > self.replica.with(|machine| machine.keyspace().clock_offset())
@@ -147,8 +147,8 @@ impl Proposer {
     }
 
     /// The configuration that the log of the shard lacks: the first one, or one with other settings or more databases.
-    fn missing_configuration(&self) -> Option<Configure> {
-        if self.replica.wrong().is_some() || !self.leads() {
+    pub(super) fn missing_configuration(&self) -> Option<Configure> {
+        if self.replica.wrong().is_some() || !self.leads() || self.replica.epochs.has_lock() {
             return None;
         }
         if !self.replica.is_configured() {

@@ -12,6 +12,7 @@ pub(crate) mod concurrency;
 mod entry;
 mod eviction;
 mod linger;
+mod lock_queue;
 mod maintenance;
 mod revocations;
 mod scheduler;
@@ -28,9 +29,9 @@ use crate::local::capacity::Capacity;
 use crate::local::config::ReadMode;
 use crate::local::views::Views;
 use crate::shard::scripts::ReadSite;
-use crate::shard::state::ShardState;
+use crate::shard::state::{NO_ROOM, ShardState};
 use kvorum_cluster::{Configure, Feature, FeatureLevel, Header};
-use kvorum_keyspace::Evictor;
+use kvorum_keyspace::{Budget, Error, Evictor};
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group};
 use std::sync::Arc;
@@ -175,6 +176,16 @@ impl Proposer {
         !header.feature_level.supports(Feature::MemoryBudget) && self.replica.used_bytes() > most
             || self.capacity.is_memory_short(|| self.group.borrow_status().clone())
                 && !self.replica.memory.evicts_when_short()
+    }
+
+    /// The budget of the next entry, and the error of all its commands that may grow the data.
+    pub(crate) fn limits(&self) -> (Budget, Option<Error>) {
+        let header = self.header();
+        let no_room = (!self.may_grow()).then(|| Error::owned(NO_ROOM.to_vec()));
+        (
+            header.budget,
+            no_room.or_else(|| self.is_out_of_memory(&header).then_some(Error::OVER_SERVER_MEMORY)),
+        )
     }
 
     fn leads(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Ends [revoked](crate::Revoker) waits ahead of all batches that are not proposed yet.
 
-use super::submission::{Submission, SubmitError, Upload};
+use super::submission::{LockWait, Submission, SubmitError, Upload};
 use crate::control::cancellation::Cancellation;
 use crate::shard::batch::{Batch, ReplySink};
 use kvorum_keyspace::NullSink;
@@ -38,6 +38,7 @@ impl Revocations {
                 has_concurrent_writers: false,
                 drafts: VecDeque::new(),
                 admission: None,
+                lock_wait: LockWait::default(),
             };
             waiting.insert(0, submission);
         }

@@ -3,13 +3,13 @@
 //! Steps go through the proposer so that none comes between a script's execution and its entry. The migration
 //! source limits their entries in flight; they do not count against the limit for clients.
 //!
-//! Sessions are opened and closed the same way, so that this works during a pause and on a full disk.
+//! Sessions and the steps of cross-slot requests go the same way, so that this works during a pause and on a full disk.
 
 use super::scheduler::Event;
 use super::{OVERHEAD_BYTES, Proposer};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, SessionPart, Step};
+use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, SessionPart, SlotSet, Step};
 use kvorum_raft::FutureSet;
 use kvorum_raft::wal::Purpose;
 use std::collections::VecDeque;
@@ -28,11 +28,40 @@ pub(crate) enum Control {
 pub(crate) struct Steps {
     /// Parts that open or close sessions.
     pub(crate) sessions: Vec<SessionPart<'static>>,
+    /// Encoded parts of epochs.
+    pub(crate) epoch_parts: Bytes,
+    /// What they lock.
+    pub(crate) locks: Option<LockedSlots>,
     pub(crate) steps: Vec<Step>,
     /// The data of the last one.
     pub(crate) piece: Bytes,
     /// Gets the index of the entry, when that is applied.
     pub(crate) applied: oneshot::Sender<Result<u64, StepError>>,
+}
+
+/// The slots of a `Lock`.
+pub(crate) struct LockedSlots {
+    pub(crate) slots: SlotSet,
+    /// Otherwise they are added to a lock.
+    pub(crate) is_new: bool,
+}
+
+impl Steps {
+    /// An entry without parts.
+    pub(crate) fn new(applied: oneshot::Sender<Result<u64, StepError>>) -> Steps {
+        Steps {
+            sessions: Vec::new(),
+            epoch_parts: Bytes::new(),
+            locks: None,
+            steps: Vec::new(),
+            piece: Bytes::new(),
+            applied,
+        }
+    }
+
+    fn begins_lock(&self) -> bool {
+        self.locks.as_ref().is_some_and(|locks| locks.is_new)
+    }
 }
 
 /// Nothing but steps is proposed until `resumed` ends.
@@ -74,9 +103,11 @@ impl Controls {
         Controls { requests, pause: None, waiting: VecDeque::new(), in_flight: FutureSet::default() }
     }
 
-    /// Waits for the next input. With `holds_steps`, steps are queued instead of returned. Cancel-safe.
-    pub(super) async fn next(&mut self, holds_steps: bool) -> MigrationInput {
-        if !holds_steps && let Some(steps) = self.waiting.pop_front() {
+    /// Waits for the next input. With `holds_steps`, steps are queued instead of returned; with `holds_locks`, those
+    /// that begin a lock. Cancel-safe.
+    pub(super) async fn next(&mut self, holds_steps: bool, holds_locks: bool) -> MigrationInput {
+        let is_due = |steps: &Steps| !holds_steps && !(holds_locks && steps.begins_lock());
+        if let Some(steps) = self.waiting.iter().position(is_due).and_then(|n| self.waiting.remove(n)) {
             return MigrationInput::Steps(steps);
         }
         let resumed = async {
@@ -116,10 +147,12 @@ impl Controls {
 }
 
 impl Proposer {
-    pub(super) async fn propose_steps(
-        &self,
-        Steps { sessions, steps, piece, applied }: Steps,
-    ) -> Option<BoxFuture<'static, ()>> {
+    pub(super) async fn propose_steps(&self, steps: Steps) -> Option<BoxFuture<'static, ()>> {
+        let begins_lock = steps.begins_lock();
+        let Steps { sessions, epoch_parts, locks, steps, piece, applied } = steps;
+        if locks.is_some() && applied.is_closed() {
+            return None;
+        }
         let header = self.header();
         let is_full = || !self.may_grow() || self.is_out_of_memory(&header);
         let refusal = if !self.replica.is_configured()
@@ -135,7 +168,13 @@ impl Proposer {
             let _ = applied.send(Err(error));
             return None;
         }
-        let mut builder = EntryBuilder::with_capacity(header, 4 * OVERHEAD_BYTES + piece.len());
+        let mut builder =
+            EntryBuilder::with_capacity(header, 4 * OVERHEAD_BYTES + piece.len() + epoch_parts.len());
+        // A locked shard takes no configuration, and locks may follow each other without a gap.
+        if let Some(configure) = begins_lock.then(|| self.missing_configuration()).flatten() {
+            self.add_configuration(&mut builder, &configure);
+        }
+        builder.extend(&epoch_parts);
         for part in sessions {
             builder.session(part);
         }
@@ -144,10 +183,11 @@ impl Proposer {
         }
         let activations = steps.iter().filter(|step| matches!(step, Step::Activate { .. })).count() as u64;
         let activations = self.replica.memory.expect_activations(activations);
+        let locks = locks.map(|locks| self.replica.epochs.expect_lock(locks.slots));
         let proposal = self.group.propose(builder.finish(), None).await;
         Some(Box::pin(async move {
             let outcome = async { proposal?.await }.await;
-            drop(activations);
+            drop((activations, locks));
             let _ = applied.send(outcome.map(|position| position.index).map_err(|_| StepError::NotLeader));
         }))
     }

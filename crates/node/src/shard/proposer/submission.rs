@@ -8,6 +8,7 @@ use crate::shard::state::Draft;
 use kvorum_cluster::{BatchRejection, Feature, FeatureLevel};
 use kvorum_keyspace::Decoded;
 use std::collections::VecDeque;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Receives the outcome of a batch.
@@ -28,6 +29,16 @@ pub(crate) struct Submission {
     pub(crate) drafts: VecDeque<Draft>,
     /// Whether its session let the batch run; `None` unless it was logged or rejected as part of one.
     pub(crate) admission: Option<Result<(), BatchRejection>>,
+    pub(crate) lock_wait: LockWait,
+}
+
+/// How a submission has met the locks of cross-slot requests.
+#[derive(Default)]
+pub(crate) struct LockWait {
+    /// When it began to wait. From then on it precedes any new lock.
+    pub(crate) since: Option<Duration>,
+    /// The index of a script that cannot run beside the current lock.
+    pub(crate) script: Option<usize>,
 }
 
 /// The state of a submission's large write.
@@ -64,6 +75,8 @@ pub enum SubmitError {
     Busy(&'static str),
     /// Definite: no command ran, because the session of the batch is closed.
     SessionClosed,
+    /// Definite: no command ran, because the script of the one with this index needs the coordinator.
+    CrossSlot(usize),
 }
 
 impl std::fmt::Debug for SubmitError {
@@ -78,6 +91,7 @@ impl std::fmt::Debug for SubmitError {
             SubmitError::OutOfMemory => "OutOfMemory",
             SubmitError::Busy(_) => "Busy",
             SubmitError::SessionClosed => "SessionClosed",
+            SubmitError::CrossSlot(_) => "CrossSlot",
         })
     }
 }
@@ -154,6 +168,14 @@ impl Submission {
 
     pub(crate) fn out_of_memory(self) {
         let _ = self.reply.send(Err(SubmitError::OutOfMemory));
+    }
+
+    pub(crate) fn timed_out(self) {
+        let _ = self.reply.send(Err(SubmitError::TimedOut));
+    }
+
+    pub(crate) fn needs_coordinator(self, command: usize) {
+        let _ = self.reply.send(Err(SubmitError::CrossSlot(command)));
     }
 
     pub(crate) fn unknown(self) {

@@ -1,6 +1,7 @@
 //! The proposer's task. It owns the queues and timers, and performs the actions of the [`Scheduler`].
 
 use super::entry::{self, Completion, InFlight};
+use super::lock_queue::LockQueue;
 use super::revocations::Revocations;
 use super::scheduler::{Action, EntryPlan, Event, Scheduler, ShardView, TICK_INTERVAL, TimerChanges};
 use super::steps::{Controls, MigrationInput, Steps};
@@ -32,6 +33,7 @@ pub(super) struct ProposerTask {
     revocations: Revocations,
     /// Batches that have been received but not proposed, in order.
     waiting: Vec<Submission>,
+    lock_queue: LockQueue,
     in_flight: FutureSet<InFlight>,
     controls: Controls,
     submissions: mpsc::Receiver<Submission>,
@@ -54,6 +56,7 @@ impl ProposerTask {
             uploads: Uploads::default(),
             revocations: Revocations::default(),
             waiting: Vec::new(),
+            lock_queue: LockQueue::default(),
             in_flight: FutureSet::default(),
             controls,
             submissions,
@@ -123,12 +126,13 @@ impl ProposerTask {
         let may_tick = is_leader && self.scheduler.accepts_ticks();
         let may_receive = self.waiting.len() < QUEUE_BATCHES && !self.uploads.has_priority();
         let is_draining = self.scheduler.is_draining();
+        let holds_locks = self.lock_queue.precedes_next_lock(&self.waiting);
         let polls_log = is_draining && self.in_flight.is_empty();
         Some(tokio::select! {
             biased;
             Some(completion) = self.in_flight.next() => self.complete(completion),
             () = self.linger_timer.as_mut(), if self.scheduler.is_lingering() => Event::LingerExpired,
-            input = self.controls.next(is_draining) => match input {
+            input = self.controls.next(is_draining, holds_locks) => match input {
                 MigrationInput::Steps(steps) => Box::pin(self.propose_steps(steps)).await,
                 MigrationInput::Event(event) => event,
             },
@@ -194,14 +198,19 @@ impl ProposerTask {
         }
         self.revocations.prepend(&self.proposer.replica.blocked_clients.take_revoked(), &mut self.waiting);
         self.waiting.retain(|submission| !submission.is_unwanted());
+        self.lock_queue.sort(&self.proposer, &mut self.waiting);
         if !self.waiting.is_empty() {
             let is_full = !self.proposer.may_grow();
             for submission in &mut self.waiting {
                 submission.refuse_growth(is_full);
             }
         }
-        self.uploads.start_next(&self.proposer, &mut self.waiting);
+        self.start_upload();
         Event::QueueRefreshed
+    }
+
+    fn start_upload(&mut self) {
+        self.uploads.start_next(&self.proposer, &mut self.waiting, self.lock_queue.held());
     }
 
     async fn propose_commands(&mut self, batches: usize) -> Event {
@@ -219,8 +228,9 @@ impl ProposerTask {
 
     async fn propose_scripts(&mut self, batches: usize) -> Event {
         let proposed = self.proposer.try_scripts(&mut self.waiting, batches, &mut self.uploads).await;
+        self.lock_queue.sort(&self.proposer, &mut self.waiting);
         let Some((batches, proposal)) = proposed else {
-            self.uploads.start_next(&self.proposer, &mut self.waiting);
+            self.start_upload();
             tokio::task::yield_now().await;
             return Event::ScriptsAnswered;
         };

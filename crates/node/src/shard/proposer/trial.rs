@@ -64,8 +64,12 @@ impl Proposer {
         let mut stall = None;
         let tried = catch_unwind(AssertUnwindSafe(|| {
             let tried = self.replica.try_briefly(header, &mut taken);
-            if tried.batches > 0 {
+            if tried.batches > 0 || matches!(tried.halt, Some(Halt::SlotLocked | Halt::CrossSlot)) {
                 return tried;
+            }
+            // A long script would delay the end of the lock, and with it all cross-slot requests.
+            if self.replica.epochs.has_lock() {
+                return Tried { halt: Some(Halt::SlotLocked), ..tried };
             }
             stall = Some(self.replica.scripts.stall(&taken[0]));
             let status = self.group.status();
@@ -77,7 +81,7 @@ impl Proposer {
             };
             self.replica.try_aside(header, &mut taken[0], leads)
         }));
-        let Ok(Tried { mut parts, batches, halt, next_index, is_idle }) = tried else {
+        let Ok(Tried { mut parts, batches, halt, halted_command, next_index, is_idle }) = tried else {
             self.replica.condemn("a command panicked during speculative script execution".to_owned());
             taken.into_iter().for_each(Submission::unknown);
             return None;
@@ -88,6 +92,11 @@ impl Proposer {
             }
             taken.into_iter().for_each(Submission::not_leader);
             return None;
+        }
+        match halt {
+            Some(Halt::CrossSlot) => taken.remove(batches).needs_coordinator(halted_command),
+            Some(Halt::SlotLocked) => taken[batches].lock_wait.script = Some(halted_command),
+            _ => {}
         }
         waiting.splice(..0, taken.split_off(batches));
         for rejected in taken.extract_if(.., |submission| submission.admission.is_some()) {

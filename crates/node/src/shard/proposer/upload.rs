@@ -48,7 +48,13 @@ impl Uploads {
     }
 
     /// Takes the submissions with large writes out of `waiting`, and starts the next upload if possible.
-    pub(super) fn start_next(&mut self, proposer: &Proposer, waiting: &mut Vec<Submission>) {
+    /// `held` are those that wait for a lock.
+    pub(super) fn start_next(
+        &mut self,
+        proposer: &Proposer,
+        waiting: &mut Vec<Submission>,
+        held: &[Submission],
+    ) {
         if waiting.iter().any(Submission::wants_upload) {
             self.queue.extend(waiting.extract_if(.., |submission| submission.wants_upload()));
         }
@@ -56,7 +62,7 @@ impl Uploads {
         // The chunks of another upload would displace those of an uploaded write that is not proposed yet.
         if self.running.is_none()
             && !self.queue.is_empty()
-            && !waiting.iter().any(Submission::is_uploaded)
+            && !waiting.iter().chain(held).any(Submission::is_uploaded)
             && let Some(submission) = self.queue.pop_front()
         {
             self.running = Some(Box::pin(proposer.uploader().run(submission)));

@@ -6,6 +6,7 @@
 use super::record::LOST_REPLY;
 use super::{CachedPart, RecoveredReplies, SinkContents};
 use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
+use kvorum_cluster::CommittedBatch;
 use kvorum_cluster::{BATCH_REPLY_BYTES, BatchTag};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -145,6 +146,17 @@ impl ReplyCache {
         }
         let shortened = SinkContents { encoded: &[earlier.encoded, LOST_REPLY].concat(), ..earlier };
         self.put(tag, user, shortened, shortened.packed_bytes());
+    }
+
+    /// Stores the replies that the coordinator has logged.
+    pub(crate) fn store_committed(&self, CommittedBatch { tag, user, record }: CommittedBatch<'_>) {
+        let (mut watched, mut publications) = (Vec::new(), Vec::new());
+        let encoded = super::record::unpack(record, &mut watched, &mut publications);
+        let contents =
+            encoded.map(|encoded| SinkContents { encoded, watched: &watched, publications: &publications });
+        if let Some(contents) = contents.filter(|it| it.packed_bytes() <= self.reply_limit()) {
+            self.put(tag, Some(user), contents, contents.packed_bytes());
+        }
     }
 
     /// Notes the user of a blocked command, whose reply is stored later.

@@ -6,7 +6,6 @@ use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use crate::shard::proposer::steps::{Control, StepError, Steps};
 use crate::shard::state::ShardState;
-use bytes::Bytes;
 use kvorum_cluster::{BatchTag, Feature, FeatureLevel, SessionKey, SessionPart, SlotSet, needs_upgrade};
 use kvorum_resp::Protocol;
 use std::collections::BTreeSet;
@@ -216,7 +215,7 @@ impl SessionTask {
 
     fn propose(&self, sessions: Vec<SessionPart<'static>>) -> oneshot::Receiver<Result<u64, StepError>> {
         let (applied, outcome) = oneshot::channel();
-        let steps = Steps { sessions, steps: Vec::new(), piece: Bytes::new(), applied };
+        let steps = Steps { sessions, ..Steps::new(applied) };
         let _ = self.controls.send(Control::Propose(steps));
         outcome
     }

@@ -98,7 +98,7 @@ impl<'a> SinkContents<'a> {
         watched.chain(messages).chain([self.encoded.len()]).map(|bytes| bytes + ITEM_BYTES).sum()
     }
 
-    pub(super) fn pack(&self, out: &mut Vec<u8>) {
+    pub(crate) fn pack(&self, out: &mut Vec<u8>) {
         put_text(out, self.encoded);
         for Publication { channel, message, sharded, .. } in self.publications {
             out.push(if *sharded { SHARD_MESSAGE } else { MESSAGE });

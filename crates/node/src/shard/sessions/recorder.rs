@@ -158,7 +158,7 @@ impl<'a> Recorder<'a> {
     /// The state machine did not run a command.
     pub(crate) fn refuse(&mut self, refusal: Refusal) {
         match refusal {
-            Refusal::Incomplete => self.error(INCOMPLETE),
+            Refusal::Incomplete | Refusal::SlotLocked => self.error(INCOMPLETE),
             _ => self.is_incomplete = true,
         }
     }

@@ -169,6 +169,7 @@ impl ShardState {
             observer.applied(self.id, (entry.index, entry.term), Some(data), &machine);
         }
         self.sessions.update(machine.sessions());
+        self.epochs.update(&machine);
         let after = After::of(&machine);
         self.copies.after_entry(&machine);
         let garbage = machine.take_garbage();
@@ -219,6 +220,7 @@ impl ShardState {
         self.record_assembly(after.assembling_bytes);
         if after.arrived > self.arrived.load(Ordering::Relaxed) {
             self.arrived.store(after.arrived, Ordering::Relaxed);
+            self.epochs.mark_all_changed();
             self.views.learn_arrival(after.arrived);
         }
         if after.configured && !self.is_configured() {
@@ -318,7 +320,8 @@ impl After {
             clock_ms: machine.clock_ms(),
             clock_offset_ms: machine.keyspace().clock_offset().0,
             next_deadline_ms: machine
-                .next_deadline()
+                .keyspace()
+                .next_unlocked_deadline()
                 .into_iter()
                 .chain(machine.keyspace().next_claim())
                 .min()

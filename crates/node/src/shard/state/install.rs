@@ -38,6 +38,8 @@ impl ShardState {
         }
         *machine = restored;
         self.sessions.update(machine.sessions());
+        self.epochs.mark_all_changed();
+        self.epochs.update(&machine);
         if let Some(observer) = &self.observer {
             observer.restored(self.id, &machine);
         }
@@ -60,6 +62,7 @@ impl ShardState {
         drop(machine);
         // Outside the lock, because it may take seconds.
         drop(old);
+        self.epochs.drop_overlay();
         self.copies.await_readers();
         kvorum_allocator::release();
     }

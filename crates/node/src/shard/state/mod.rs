@@ -8,7 +8,7 @@ mod read;
 mod trial;
 
 pub(crate) use apply::{Frozen, Pending, local};
-pub(crate) use read::{INCOMPLETE, NO_ROOM, Waiting};
+pub(crate) use read::{Awaited, INCOMPLETE, NO_ROOM, Waiting};
 pub(crate) use trial::{Draft, Tried, longest_string_bytes};
 
 use crate::data_dir::applying::Applying;
@@ -24,6 +24,7 @@ use crate::memory::state_lock::StateLock;
 use crate::shard::batch::Batch;
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
+use crate::shard::epochs::LocalEpochs;
 use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
@@ -120,6 +121,7 @@ pub(crate) struct ShardState {
     /// The commands that wait for a key.
     pub(crate) blocked_clients: BlockedClients,
     pub(crate) sessions: LocalSessions,
+    pub(crate) epochs: LocalEpochs,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) change_listener: OnceLock<Arc<dyn ChangeListener>>,
     /// Whether ticks remove expired keys.
@@ -180,6 +182,7 @@ impl ShardState {
             defragmenter: OnceLock::new(),
             blocked_clients: BlockedClients::default(),
             sessions: LocalSessions::new(local.memory_pool(), reply_caches),
+            epochs: LocalEpochs::new(platform.environment.clone(), local.memory_pool()),
             change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
             wrong: OnceLock::new(),

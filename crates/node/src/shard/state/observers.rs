@@ -7,7 +7,9 @@ use crate::shard::blocked::{Waiter as Waits, Wakeups};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::sessions::{CachedPart, Recorder, ReferringReply};
 use crate::shard::stopwatch::Stopwatch;
-use kvorum_cluster::{ApplyObserver, BatchEnd, BatchRejection, BatchTag, LoggedReply, Refusal, ShardMachine};
+use kvorum_cluster::{
+    ApplyObserver, BatchEnd, BatchRejection, BatchTag, CommittedBatch, LoggedReply, Refusal, ShardMachine,
+};
 use kvorum_keyspace::command::blocking;
 use kvorum_keyspace::{Clients, Command, Decoded, NullSink, Sink, slot_of};
 use kvorum_raft::block_in_place;
@@ -226,6 +228,10 @@ impl ApplyObserver for Unanswered<'_, '_> {
         }
         let (contents, part) = self.recorder.finish();
         self.post.cache.store(tag, user, contents, part);
+    }
+
+    fn batch_committed(&mut self, batch: CommittedBatch<'_>) {
+        self.post.cache.store_committed(batch);
     }
 
     fn logged_reply(&mut self, reply: LoggedReply<'_>, machine: &ShardMachine) {

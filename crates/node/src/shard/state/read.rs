@@ -30,8 +30,7 @@ pub(super) const FETCHED: usize = 16;
 const READ_SLICE: usize = 64;
 
 impl ShardState {
-    /// Runs the reads of `batch` from command `from` on. `Err` names the command that has to wait, and the time that
-    /// the log's clock has to reach for it. The reply of that command is not in `out`.
+    /// Runs the reads of `batch` from command `from` on. `Err` names the command that has to wait. The reply of that command is not in `out`.
     pub(crate) async fn read(
         &self,
         batch: &Batch,
@@ -42,14 +41,14 @@ impl ShardState {
         loop {
             match self.read_at_once(batch, (from, site), &now_ms, out) {
                 Ok(()) => return Ok(()),
-                Err(Pause::Clock(waiting)) => return Err(waiting),
+                Err(Pause::Waits(waiting)) => return Err(waiting),
                 Err(Pause::Locked(n)) => {
                     self.machine.unlocked().await;
                     from = n;
                 }
                 Err(Pause::Long(n)) => {
                     let _turn = self.long_read.lock().await;
-                    self.read_frozen(batch, n, &now_ms, out)?;
+                    self.read_frozen(batch, (n, site), &now_ms, out)?;
                     if out.is_full() {
                         return Ok(());
                     }
@@ -64,7 +63,7 @@ impl ShardState {
                         &now_ms,
                         out,
                     ) {
-                        Err(Pause::Clock(waiting)) => return Err(waiting),
+                        Err(Pause::Waits(waiting)) => return Err(waiting),
                         Err(_) => self.refuse_write(&batch.item(n), out),
                         Ok(()) if out.is_full() => return Ok(()),
                         Ok(()) => {}
@@ -102,7 +101,13 @@ impl ShardState {
                 out.error(&refused(command, busy.as_bytes()));
             } else if end > next {
                 let machine = lock()?;
-                read_slice(&machine, batch, next..end, (now_ms(&machine), &mut work), out)?;
+                read_slice(
+                    &machine,
+                    batch,
+                    next..end,
+                    (terms_at(&machine, now_ms(&machine), site), &mut work),
+                    out,
+                )?;
             } else if let Some(functions) = kills(command) {
                 self.kill_scripts(functions, batch, next, &now_ms, out)?;
             } else if concerns_running(command) {
@@ -162,12 +167,12 @@ impl ShardState {
     fn read_frozen(
         &self,
         batch: &Batch,
-        n: usize,
+        (n, site): (usize, ReadSite),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Waiting> {
         let frozen = self.with(|machine| self.copies.freeze(machine, CopyKind::Read));
-        let terms = frozen.machine.terms(now_ms(&frozen.machine));
+        let terms = terms_at(&frozen.machine, now_ms(&frozen.machine), site);
         let mut watch = Stopwatch::start(out);
         out.begins_long_read();
         let outcome = block_in_place(|| {
@@ -236,14 +241,21 @@ impl ShardState {
         let limit = machine.keyspace().limits().supervised_time;
         let supervisor = self.scripts.supervise(batch.command(n), Terms { limit, site, place });
         let runner = |work: &mut dyn FnMut()| block_in_place(work);
-        let terms = ReadTerms { supervisor: Some(&supervisor), runner, ..machine.terms(now_ms(machine)) };
+        let terms =
+            ReadTerms { supervisor: Some(&supervisor), runner, ..terms_at(machine, now_ms(machine), site) };
         match read_one(machine, batch, n, terms, &mut *draft) {
             Ok(()) => {
                 watch.ran(batch, n, true, &mut *draft);
                 out.append_draft(draft);
             }
             Err(Refusal::Halted(Halt::Long)) => return Err(Pause::LongScript(n)),
-            Err(Refusal::Halted(Halt::Stale)) => return Err(Waiting { command: n, clock_ms: 0 }.into()),
+            Err(Refusal::Halted(Halt::Stale)) => {
+                return Err(Waiting { command: n, awaited: Awaited::Clock(0) }.into());
+            }
+            Err(Refusal::Halted(Halt::SlotLocked)) => answered(Err(Refusal::SlotLocked), n, out)?,
+            Err(Refusal::Halted(Halt::CrossSlot)) => {
+                return Err(Waiting { command: n, awaited: Awaited::Coordinator }.into());
+            }
             Err(Refusal::Halted(Halt::Deposed)) => refuse(out, Refusal::NotConfigured),
             Err(Refusal::Halted(_)) => return Err(Pause::Writes(n)),
             Err(refusal) => answered(Err(refusal), n, out)?,
@@ -276,17 +288,27 @@ impl ShardState {
     }
 }
 
-/// A read that waits for the log's clock, or on [stale](ReadSite::Stale) data a script that waits for a read index.
+/// A read that has to run again.
 pub(crate) struct Waiting {
     /// Index of the command in its batch.
     pub(crate) command: usize,
-    /// Milliseconds the log's clock has to reach.
-    pub(crate) clock_ms: u64,
+    pub(crate) awaited: Awaited,
+}
+
+/// What such a read needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// The log's clock has to reach this time. On [stale](ReadSite::Stale) data, a script waits for a read index.
+    Clock(u64),
+    /// The end of a cross-slot request's lock.
+    Unlock,
+    /// It is a script that only the coordinator can run.
+    Coordinator,
 }
 
 /// Why a read cannot run at once. The numbers are indexes in its batch.
 pub(crate) enum Pause {
-    Clock(Waiting),
+    Waits(Waiting),
     /// A change has the lock.
     Locked(usize),
     /// The read would hold up other tasks.
@@ -299,8 +321,13 @@ pub(crate) enum Pause {
 
 impl From<Waiting> for Pause {
     fn from(waiting: Waiting) -> Pause {
-        Pause::Clock(waiting)
+        Pause::Waits(waiting)
     }
+}
+
+#[inline]
+fn terms_at(machine: &ShardMachine, now_ms: u64, site: ReadSite) -> ReadTerms<'static> {
+    ReadTerms { is_stale: site == ReadSite::Stale, ..machine.terms(now_ms) }
 }
 
 /// Fetches the data of several reads from memory together, and returns their keys. A single read needs neither.
@@ -320,10 +347,9 @@ fn read_slice(
     machine: &ShardMachine,
     batch: &Batch,
     reads: Range<usize>,
-    (now_ms, work): (u64, &mut usize),
+    (terms, work): (ReadTerms<'_>, &mut usize),
     out: &mut dyn ReplySink,
 ) -> Result<(), Pause> {
-    let terms = machine.terms(now_ms);
     let mut watch = Stopwatch::start(out);
     let mut keys = Keys::new();
     for n in reads.clone() {
@@ -392,7 +418,10 @@ fn read_item(
 fn answered(outcome: Result<(), Refusal>, n: usize, out: &mut dyn ReplySink) -> Result<(), Waiting> {
     match outcome {
         Ok(()) => {}
-        Err(Refusal::WaitForClock(clock_ms)) => return Err(Waiting { command: n, clock_ms }),
+        Err(Refusal::WaitForClock(clock_ms)) => {
+            return Err(Waiting { command: n, awaited: Awaited::Clock(clock_ms) });
+        }
+        Err(Refusal::SlotLocked) => return Err(Waiting { command: n, awaited: Awaited::Unlock }),
         Err(refusal) => refuse(out, refusal),
     }
     Ok(())
@@ -412,7 +441,8 @@ pub(super) fn refuse(out: &mut dyn ReplySink, refusal: Refusal) {
         Refusal::NotOwner(slot) => out.not_served(slot),
         Refusal::NotConfigured => out.error(b"CLUSTERDOWN The cluster is down"),
         // A definite error, after which clients try again by themselves.
-        Refusal::Incomplete => out.error(INCOMPLETE),
+        // The proposer holds batches back from a lock, unless another leader has come in between.
+        Refusal::Incomplete | Refusal::SlotLocked => out.error(INCOMPLETE),
         Refusal::WaitForClock(_) => unreachable!("a read at the log's own clock waits for nothing"),
         Refusal::Halted(_) => unreachable!("a halted script begins again"),
     }

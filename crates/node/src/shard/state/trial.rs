@@ -41,6 +41,8 @@ pub(crate) struct Tried {
     pub(crate) batches: usize,
     /// Why the next batch was not finished.
     pub(crate) halt: Option<Halt>,
+    /// The index of its command that was halted.
+    pub(crate) halted_command: usize,
     /// The index behind the state that the trial saw.
     pub(crate) next_index: u64,
     /// Whether the replies are right without an entry: nothing has changed, and no key has expired only by the trial's clock.
@@ -117,7 +119,15 @@ impl ShardState {
             }
         }
         let is_idle = trial.is_idle() && !is_in_doubt;
-        Tried { parts: trial.finish(), batches, halt, next_index, is_idle }
+        let (halt, halted_command) = halt.unzip();
+        Tried {
+            parts: trial.finish(),
+            batches,
+            halt,
+            halted_command: halted_command.unwrap_or(0),
+            next_index,
+            is_idle,
+        }
     }
 
     /// Adds a batch to the trial. That of a session is shortened once its replies are large.
@@ -127,7 +137,7 @@ impl ShardState {
         level: u16,
         submission: &mut Submission,
         terms: &Terms,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), (Halt, usize)> {
         let Submission { batch, out, drafts, admission, .. } = submission;
         *admission = batch.tag().map(|tag| trial.admit(tag)).filter(Result::is_err);
         if admission.is_some() {
@@ -184,10 +194,11 @@ impl ShardState {
             let before = trial.machine().keyspace().changes();
             match runs.then(|| trial.script((item.command, item.db, &argv), &supervisor, &mut *draft)) {
                 Some(Ok(())) => {}
-                Some(Err(Refusal::Halted(halt))) => return Err(halt),
+                Some(Err(Refusal::Halted(halt))) => return Err((halt, n)),
+                Some(Err(Refusal::SlotLocked)) => return Err((Halt::SlotLocked, n)),
                 Some(Err(refusal)) => refuse(&mut *draft, refusal),
                 // The next trial does not have to keep the old values of other clients' writes.
-                None if !is_first => return Err(Halt::Long),
+                None if !is_first => return Err((Halt::Long, n)),
                 None => {
                     trial.skip_script();
                     draft.error(&refused(item.command, Error::OVER_SERVER_MEMORY.text()));

@@ -1,0 +1,160 @@
+//! Applies the epoch parts of an entry.
+
+use super::{CommittedBatch, Delivery, EpochId, EpochPart, Epochs, Grant, Lock};
+use crate::{ApplyObserver, EntryError, Mode, ShardMachine, SlotSet};
+use kvorum_keyspace::{Args, Budget, Slot, lookup, records, slot_of};
+
+impl ShardMachine {
+    /// The lock and the outbox.
+    pub fn epochs(&self) -> &Epochs {
+        &self.epochs
+    }
+
+    /// Drops both, outside of any log. That tears no request if no outbox of the cluster names a lock that is held.
+    pub fn forget_epochs(&mut self) {
+        self.set_epochs(Epochs::default());
+    }
+
+    /// Whether a slot migration may take these slots away now.
+    pub fn may_release(&self, slots: &SlotSet) -> bool {
+        let is_locked = self.epochs.lock().is_some_and(|lock| !lock.slots().within(slots).is_empty());
+        // A shard that no longer coordinates may be removed.
+        let owes_effects = slots.contains(Slot::FIRST) && !self.epochs.outbox.is_empty();
+        !is_locked && !owes_effects
+    }
+
+    /// The slots that the last entry has changed atomically with others, on this shard or on another one.
+    pub fn jointly_changed(&self) -> &[Slot] {
+        &self.jointly_changed
+    }
+
+    pub(in crate::shard) fn set_epochs(&mut self, epochs: Epochs) {
+        self.keyspace.unlock_slots();
+        if let Some(lock) = &epochs.lock {
+            self.keyspace.lock_slots(lock.slots().iter());
+        }
+        self.epochs = epochs;
+    }
+
+    pub(in crate::shard) fn apply_epoch_part(
+        &mut self,
+        (index, seed): (u64, u64),
+        part: EpochPart<'_>,
+        observer: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        match part {
+            _ if self.configuration.as_ref().is_none_or(|is| is.mode != Mode::Cluster) => {}
+            EpochPart::Lock { epoch, extends, slots } => self.lock(index, epoch, extends, &slots),
+            EpochPart::Finish(delivery) => self.finish(&delivery, seed, observer)?,
+            EpochPart::Commit { epoch, batches, deliveries } => {
+                if self.commit(epoch, &batches, observer) {
+                    for delivery in deliveries {
+                        if delivery.shard == epoch.shard {
+                            self.finish(&delivery, seed, observer)?;
+                        } else {
+                            self.epochs.outbox.retain(|earlier| earlier.shard != delivery.shard);
+                            self.epochs.outbox.push(delivery.into_owned());
+                        }
+                    }
+                }
+            }
+            EpochPart::Forget { shard, epoch } => {
+                self.epochs.outbox.retain(|it| (it.shard, it.epoch) != (shard, epoch));
+            }
+        }
+        Ok(())
+    }
+
+    fn lock(&mut self, index: u64, epoch: EpochId, extends: u64, slots: &SlotSet) {
+        let is_due = match &self.epochs.lock {
+            None => extends == 0,
+            Some(lock) => (lock.epoch, lock.id) == (epoch, extends),
+        };
+        if !is_due || !slots.iter().all(|slot| self.owns(slot)) {
+            return;
+        }
+        let lock = self.epochs.lock.get_or_insert(Lock { epoch, id: index, grants: Vec::new() });
+        let slots = slots.without(&lock.slots());
+        self.keyspace.lock_slots(slots.iter());
+        if !slots.is_empty() {
+            lock.grants.push(Grant { clock_ms: self.clock_ms, slots });
+        }
+    }
+
+    /// Marks the lanes of the batches. Returns whether the epoch commits.
+    fn commit(
+        &mut self,
+        epoch: EpochId,
+        batches: &[CommittedBatch<'_>],
+        observer: &mut dyn ApplyObserver,
+    ) -> bool {
+        // A later leader may have told a participant to abort.
+        let is_current =
+            epoch.term == self.term && self.configured().is_some_and(|is| is.group == epoch.group);
+        if !is_current || !batches.iter().all(|batch| self.sessions.admit(batch.tag).is_ok()) {
+            return false;
+        }
+        for batch in batches {
+            self.sessions.mark(batch.tag);
+            observer.batch_committed(*batch);
+        }
+        self.epochs.last_commit = Some(epoch);
+        true
+    }
+
+    fn finish(
+        &mut self,
+        delivery: &Delivery<'_>,
+        seed: u64,
+        observer: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        // A repeated `Lock` may have locked the slots again, under another ID.
+        let is_named =
+            |lock: &mut Lock| lock.epoch == delivery.epoch && [0, lock.id].contains(&delivery.lock);
+        let Some(lock) = self.epochs.lock.take_if(is_named) else { return Ok(()) };
+        self.keyspace.unlock_slots();
+        // The epoch is committed, so no limit may change its effects.
+        let (clock_ms, budget) = (self.clock_ms, self.keyspace.budget());
+        self.keyspace.set_budget(Budget::NONE);
+        self.keyspace.set_author(0);
+        let mut work = 0;
+        for record in records(&delivery.effects) {
+            let record = record.map_err(|_| EntryError::NoEffects)?;
+            if let Some(slot) = first_slot(&record.argv) {
+                // Only a recovery takes a slot from a lock.
+                let Some(locked_ms) = lock.clock_of(slot).filter(|_| self.owns(slot)) else { continue };
+                self.clock_ms = locked_ms;
+                self.jointly_changed.push(slot);
+            }
+            self.redo_record(record, None, &mut work, observer)?;
+            self.clock_ms = clock_ms;
+        }
+        self.keyspace.set_budget(budget);
+        self.serve_waiters(seed, observer);
+        Ok(())
+    }
+
+    /// Notes the slots of a script's effects, if there are several.
+    pub(in crate::shard) fn note_joint_effects(&mut self, effects: &[u8]) {
+        if self.configuration.as_ref().is_some_and(|is| is.mode == Mode::Cluster) {
+            let start = self.jointly_changed.len();
+            let sharded = records(effects).flatten().take_while(|record| record.db == 0);
+            for slot in sharded.filter_map(|record| first_slot(&record.argv)) {
+                if self.jointly_changed[start..].last() != Some(&slot) {
+                    self.jointly_changed.push(slot);
+                }
+            }
+            if self.jointly_changed.len() == start + 1 {
+                self.jointly_changed.pop();
+            }
+        }
+    }
+}
+
+fn first_slot(args: Args<'_>) -> Option<Slot> {
+    let command =
+        lookup(args.first()?)?.resolve(args).ok().filter(|command| command.check_arity(args).is_ok())?;
+    let mut first = None;
+    command.for_each_key(args, &mut |key| _ = first.get_or_insert_with(|| slot_of(key)));
+    first
+}

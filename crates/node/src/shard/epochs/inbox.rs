@@ -1,0 +1,76 @@
+//! The batches that wait for the coordinator.
+
+use super::Shard;
+use crate::shard::batch::{Batch, ReplySink};
+use crate::shard::proposer::submission::{ReplySender, SubmitError};
+use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_keyspace::{Slot, slot_of};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+/// When so many wait, a further batch is returned to its endpoint.
+const INBOX_BATCHES: usize = 4096;
+
+/// A batch of cross-slot requests.
+pub(crate) struct QueuedBatch {
+    pub(crate) batch: Batch,
+    /// For each command, the slots of the keys that it declares or watches.
+    pub(crate) slots: Vec<Vec<Slot>>,
+    pub(crate) watched_on: Vec<(Slot, ShardId)>,
+    pub(crate) out: Box<dyn ReplySink>,
+    pub(crate) reply: ReplySender,
+}
+
+pub(super) struct Inbox {
+    sender: mpsc::Sender<QueuedBatch>,
+    /// Until the coordinator's task takes it.
+    receiver: Mutex<Option<mpsc::Receiver<QueuedBatch>>>,
+}
+
+impl Default for Inbox {
+    fn default() -> Inbox {
+        let (sender, receiver) = mpsc::channel(INBOX_BATCHES);
+        Inbox { sender, receiver: Mutex::new(Some(receiver)) }
+    }
+}
+
+impl Shard {
+    /// Runs a session's batch on all shards that it needs, each command atomically. This replica must lead the
+    /// shard of slot 0. The replies may cover only the first commands. A transaction gets null if a slot that it
+    /// watches has another owner than `watched_on` says.
+    ///
+    /// # Errors
+    /// See [`SubmitError`]. With [`SubmitError::TimedOut`], a shard that the first command needs is not ready.
+    pub async fn coordinate(
+        &self,
+        batch: Batch,
+        watched_on: Vec<(Slot, ShardId)>,
+        out: Box<dyn ReplySink>,
+    ) -> Result<Box<dyn ReplySink>, SubmitError> {
+        if !self.0.replica.active_level().supports(Feature::CrossSlot) {
+            return Err(SubmitError::NeedsUpgrade(Feature::CrossSlot.level()));
+        }
+        if batch.tag().is_none() {
+            return Err(SubmitError::SessionClosed);
+        }
+        let slots = batch.commands().map(|(command, _, args)| {
+            let mut slots = Vec::new();
+            command.for_each_key(&args, &mut |key| slots.push(slot_of(key)));
+            command.for_each_watched_slot(&args, &mut |slot| slots.push(slot));
+            slots.sort_unstable();
+            slots.dedup();
+            slots
+        });
+        let (reply, replied) = oneshot::channel();
+        let queued = QueuedBatch { slots: slots.collect(), batch, watched_on, out, reply };
+        if self.epochs().inbox.sender.try_send(queued).is_err() {
+            return Err(SubmitError::TimedOut);
+        }
+        replied.await.unwrap_or(Err(SubmitError::Unknown))
+    }
+
+    /// Returns `None` after the first call.
+    pub(crate) fn take_inbox(&self) -> Option<mpsc::Receiver<QueuedBatch>> {
+        self.epochs().inbox.receiver.lock().take()
+    }
+}

@@ -1,0 +1,215 @@
+//! One replica's part in cross-slot requests. `docs/internals/cross-slot.md` has the protocol, and
+//! [`kvorum_cluster::Epochs`] the replicated state.
+//!
+//! Everything here is local to one replica. Losing it makes an epoch run again, but never tears one.
+
+mod inbox;
+mod participant;
+mod pause;
+mod quiet;
+mod stats;
+
+pub(crate) use inbox::QueuedBatch;
+pub(crate) use participant::TryError;
+pub use pause::EpochPause;
+pub use stats::{CrossSlotStats, HeldLock, LockWaits};
+
+use super::Shard;
+use super::batch::Batch;
+use super::proposer::steps::{Control, LockedSlots, StepError, Steps};
+use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
+use bytes::Bytes;
+use kvorum_cluster::{EpochId, Epochs, ShardId, ShardMachine, SlotSet};
+use kvorum_raft::Environment;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{RwLock, oneshot, watch};
+
+/// A batch of a session is returned after waiting this long for a lock. Its endpoint sends it again, until its hold
+/// time is over.
+const SESSION_LOCK_WAIT: Duration = Duration::from_secs(1);
+
+/// The unreplicated state of a replica's epochs.
+pub(crate) struct LocalEpochs {
+    environment: Environment,
+    applied: watch::Sender<AppliedEpochs>,
+    /// Whether that has a lock, and whether it has anything.
+    has_lock: AtomicBool,
+    is_active: AtomicBool,
+    /// The slots of the `Lock` entries in flight.
+    proposed: Arc<Mutex<Vec<Arc<SlotSet>>>>,
+    overlay: Mutex<Option<participant::EpochOverlay>>,
+    /// Read while a new lock is proposed, and written during a pause.
+    locking: Arc<RwLock<()>>,
+    /// The same for each epoch that this replica coordinates.
+    pub(crate) coordinating: Arc<RwLock<()>>,
+    /// The epoch of this coordinator that may still commit.
+    pub(crate) undecided: Mutex<Option<EpochId>>,
+    /// The last epoch whose effects each shard is known to have.
+    pub(crate) delivered: Mutex<BTreeMap<ShardId, EpochId>>,
+    inbox: inbox::Inbox,
+    changes: quiet::JointChanges,
+    stats: Mutex<CrossSlotStats>,
+    outbox_memory: Mutex<Reservation>,
+}
+
+/// What the replica's state has now.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct AppliedEpochs {
+    pub(crate) lock: Option<AppliedLock>,
+    pub(crate) has_outbox: bool,
+}
+
+/// The lock in that state.
+#[derive(Clone, Debug)]
+pub(crate) struct AppliedLock {
+    pub(crate) epoch: EpochId,
+    pub(crate) id: u64,
+    pub(crate) slots: SlotSet,
+    grants: usize,
+    since: Duration,
+}
+
+impl AppliedEpochs {
+    pub(crate) fn lock_id(&self) -> Option<u64> {
+        self.lock.as_ref().map(|lock| lock.id)
+    }
+}
+
+/// Makes the proposer hold batches back from the slots of a `Lock` in flight.
+pub(crate) struct ProposedLock {
+    all: Arc<Mutex<Vec<Arc<SlotSet>>>>,
+    slots: Arc<SlotSet>,
+}
+
+impl Drop for ProposedLock {
+    fn drop(&mut self) {
+        self.all.lock().retain(|slots| !Arc::ptr_eq(slots, &self.slots));
+    }
+}
+
+impl LocalEpochs {
+    pub(crate) fn new(environment: Environment, pool: &MemoryPool) -> LocalEpochs {
+        LocalEpochs {
+            changes: quiet::JointChanges::new(environment.now()),
+            environment,
+            applied: watch::Sender::default(),
+            has_lock: AtomicBool::new(false),
+            is_active: AtomicBool::new(false),
+            proposed: Arc::default(),
+            overlay: Mutex::default(),
+            locking: Arc::default(),
+            coordinating: Arc::default(),
+            undecided: Mutex::default(),
+            delivered: Mutex::default(),
+            inbox: inbox::Inbox::default(),
+            stats: Mutex::default(),
+            outbox_memory: Mutex::new(pool.reservation(MemoryUse::Sessions)),
+        }
+    }
+
+    /// Follows an applied entry or an installed snapshot, before any read sees it.
+    #[inline]
+    pub(crate) fn update(&self, machine: &ShardMachine) {
+        if !machine.jointly_changed().is_empty() {
+            self.changes.record(machine.jointly_changed(), self.environment.now());
+        }
+        if !machine.epochs().is_empty() || self.is_active.load(Ordering::Relaxed) {
+            self.follow(machine.epochs());
+        }
+    }
+
+    fn follow(&self, epochs: &Epochs) {
+        self.is_active.store(!epochs.is_empty(), Ordering::Relaxed);
+        self.has_lock.store(epochs.lock().is_some(), Ordering::SeqCst);
+        self.outbox_memory.lock().set(epochs.memory_bytes());
+        if epochs.lock().is_none() {
+            self.drop_overlay();
+        }
+        self.applied.send_if_modified(|applied| {
+            let has_outbox = !epochs.outbox().is_empty();
+            let is_changed = std::mem::replace(&mut applied.has_outbox, has_outbox) != has_outbox;
+            let known = applied.lock.as_ref().map(|lock| (lock.id, lock.grants));
+            if known == epochs.lock().map(|lock| (lock.id, lock.grants.len())) {
+                return is_changed;
+            }
+            applied.lock = epochs.lock().map(|lock| {
+                let same = applied.lock.as_ref().filter(|known| known.id == lock.id);
+                let since = same.map_or_else(|| self.environment.now(), |known| known.since);
+                AppliedLock {
+                    epoch: lock.epoch,
+                    id: lock.id,
+                    slots: lock.slots(),
+                    grants: lock.grants.len(),
+                    since,
+                }
+            });
+            true
+        });
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<AppliedEpochs> {
+        self.applied.subscribe()
+    }
+
+    /// Whether the applied state has a lock.
+    pub(crate) fn has_lock(&self) -> bool {
+        self.has_lock.load(Ordering::SeqCst)
+    }
+
+    /// The slots that are locked at the end of this leader's log; `None` without a lock.
+    #[inline]
+    pub(crate) fn locked_slots(&self) -> Option<SlotSet> {
+        // In this order, because a proposal ends after it is applied.
+        let proposed =
+            self.proposed.lock().iter().map(|slots| (**slots).clone()).reduce(|all, next| all.with(&next));
+        let applied =
+            self.has_lock().then(|| Some(self.applied.borrow().lock.as_ref()?.slots.clone())).flatten();
+        proposed.into_iter().chain(applied).reduce(|all, next| all.with(&next))
+    }
+
+    pub(crate) fn expect_lock(&self, slots: SlotSet) -> ProposedLock {
+        let slots = Arc::new(slots);
+        self.proposed.lock().push(Arc::clone(&slots));
+        ProposedLock { all: Arc::clone(&self.proposed), slots }
+    }
+}
+
+/// How long a batch waits for a lock before it gets a definite error. That precedes the write timeout.
+pub(super) fn lock_wait_limit(batch: &Batch, write_timeout: Duration) -> Duration {
+    let limit = write_timeout * 4 / 5;
+    if batch.tag().is_some() { limit.min(SESSION_LOCK_WAIT) } else { limit }
+}
+
+impl Shard {
+    pub(crate) fn epochs(&self) -> &LocalEpochs {
+        &self.0.replica.epochs
+    }
+
+    /// Takes encoded epoch parts through the log, in one entry. Returns its index.
+    pub(crate) async fn log_epoch_parts(&self, parts: Bytes) -> Result<u64, StepError> {
+        self.log_locking(parts, None).await
+    }
+
+    async fn log_locking(&self, epoch_parts: Bytes, locks: Option<LockedSlots>) -> Result<u64, StepError> {
+        let (applied, outcome) = oneshot::channel();
+        let _ = self.0.controls.send(Control::Propose(Steps { epoch_parts, locks, ..Steps::new(applied) }));
+        let outcome = tokio::time::timeout(self.0.write_timeout, outcome).await;
+        outcome.ok().and_then(Result::ok).unwrap_or(Err(StepError::NotLeader))
+    }
+
+    /// Waits for the end of the lock that a read has met. Returns false if that takes too long.
+    pub(super) async fn await_unlock(&self, batch: &Batch, command: usize) -> bool {
+        let mut applied = self.epochs().subscribe();
+        let met = applied.borrow().lock_id();
+        let began = self.0.environment.now();
+        let unlocked = applied.wait_for(|now| met.is_none() || now.lock_id() != met);
+        let is_unlocked =
+            tokio::time::timeout(lock_wait_limit(batch, self.0.write_timeout), unlocked).await.is_ok();
+        self.epochs().record_lock_wait(batch.command(command), began);
+        is_unlocked
+    }
+}

@@ -1,0 +1,55 @@
+//! Keeps epochs away from a shard, for the last step of a slot migration or for the cut of a backup.
+//!
+//! Only their progress depends on that: they check the replicated state themselves.
+
+use super::Shard;
+use kvorum_cluster::{EpochPart, ShardMachine};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedRwLockWriteGuard;
+use tokio::time::{sleep, timeout};
+
+/// The longest wait for the running epoch.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a pause looks whether the other shards have their effects.
+const DELIVERY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// While it exists, the shard begins no epoch and takes no new lock.
+#[derive(Default, Debug)]
+pub struct EpochPause(Vec<OwnedRwLockWriteGuard<()>>);
+
+impl Shard {
+    /// Waits until this leader has no lock, no running epoch and no outbox, but at most for a second.
+    pub async fn pause_epochs(&self) -> EpochPause {
+        let epochs = self.epochs();
+        let mut pause = EpochPause::default();
+        let settle = async {
+            pause.0.push(Arc::clone(&epochs.coordinating).write_owned().await);
+            pause.0.push(Arc::clone(&epochs.locking).write_owned().await);
+            let _ = epochs.subscribe().wait_for(|applied| applied.lock.is_none()).await;
+            while !self.forget_delivered().await {
+                sleep(DELIVERY_INTERVAL).await;
+            }
+        };
+        let _ = timeout(PAUSE_TIMEOUT, settle).await;
+        pause
+    }
+
+    /// Removes from the outbox what its shards have applied. Returns whether it is empty.
+    pub(crate) async fn forget_delivered(&self) -> bool {
+        let delivered = self.epochs().delivered.lock().clone();
+        let mut parts = Vec::new();
+        let put_parts = |machine: &ShardMachine| {
+            for it in
+                machine.epochs().outbox().iter().filter(|it| delivered.get(&it.shard) == Some(&it.epoch))
+            {
+                EpochPart::Forget { shard: it.shard, epoch: it.epoch }.put(&mut parts);
+            }
+        };
+        self.0.replica.with(put_parts);
+        if !parts.is_empty() {
+            let _ = self.log_epoch_parts(parts.into()).await;
+        }
+        !self.epochs().applied.borrow().has_outbox
+    }
+}
