@@ -41,6 +41,7 @@ pub struct Writer<'a> {
     counted: Option<u64>,
     /// The accounted memory before the first write of a transaction or a script.
     start_bytes: Option<u64>,
+    has_done_less: bool,
 }
 
 impl Keyspace {
@@ -67,6 +68,7 @@ impl<'a> Writer<'a> {
             wait: None,
             counted: None,
             start_bytes: None,
+            has_done_less: false,
         }
     }
 
@@ -220,9 +222,15 @@ impl<'a> Writer<'a> {
 
     /// The target of a slot migration has no memory budget, and needs these arguments to make the same change.
     pub(crate) fn redo_as(&mut self, args: impl FnOnce() -> Vec<Vec<u8>>) {
+        self.has_done_less = true;
         if let (Some(redo), None) = (&mut self.keyspace.redo, &self.keyspace.journal) {
             redo.rewritten = Some(args());
         }
+    }
+
+    /// Whether the memory budget has made the command do less than its arguments ask for.
+    pub(crate) fn has_done_less(&self) -> bool {
+        self.has_done_less
     }
 
     /// In a trial: marks the state that [`roll_back`](Self::roll_back) returns to.

@@ -38,6 +38,7 @@ mod string;
 mod table;
 pub mod transaction;
 pub mod usage;
+pub(crate) mod value_transfer;
 pub mod work;
 
 use crate::{Args, BASE_LEVEL, Error, Feature, Outcome, Reader, Sink, Writer};
@@ -46,6 +47,7 @@ pub use flags::Flags;
 pub use key_spec::{Begin, Find, KeySpec, key, keys};
 use key_spec::{counted, unknown};
 pub use number::integer;
+pub(crate) use script::remote;
 pub use script::{RunningFunction, declares_no_writes, function_stats, sources};
 pub use server::{debug, memory};
 use std::{any::Any, fmt, sync::LazyLock};
@@ -219,6 +221,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
         .or_else(|| script::records::row(name))
         .or_else(|| series::row(name))
         .or_else(|| routed::row(name))
+        .or_else(|| value_transfer::row(name))
 }
 
 /// The top-level command on data with this name, if a shard of this feature level knows it.

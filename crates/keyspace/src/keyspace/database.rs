@@ -222,6 +222,28 @@ impl Database {
         Database { deadlines: self.deadlines.only(always), ..self.frozen() }
     }
 
+    /// Prepares an empty database for [shared slots](Self::share_slot), whose deadlines its index will lack.
+    pub(crate) fn assume_deadlines(&mut self) {
+        self.deadlines = Deadlines::unknown();
+    }
+
+    /// Shares a slot of another database, and nothing else of its page. Only commands with keys may run on it.
+    pub(crate) fn share_slot(&mut self, source: &Tables, slot: Slot) {
+        self.tables.flushed = source.flushed;
+        let Some(shared) = source.slot(slot).filter(|shared| shared.totals.keys > 0 || shared.deleted > 0)
+        else {
+            return;
+        };
+        self.account(slot, self.tables.totals_of(slot), shared.totals);
+        *self.tables.slot_mut(slot) = shared.clone();
+    }
+
+    /// Replaces an amount of accounted memory that belongs to no key here.
+    pub(crate) fn recharge(&mut self, old_bytes: u64, new_bytes: u64) {
+        let tally = |bytes| Tally { nominal: bytes, allocated: bytes, ..Tally::default() };
+        self.tables.totals.change(tally(old_bytes), tally(new_bytes));
+    }
+
     pub(crate) fn tables(&self) -> &Tables {
         &self.tables
     }

@@ -79,6 +79,13 @@ impl Deadlines {
         Deadlines { firsts: first.into_iter().collect(), counts: self.counts, ..Deadlines::default() }
     }
 
+    /// An index for keys whose deadlines it does not know. One is always due, so that each command looks at its key.
+    pub(crate) fn unknown() -> Deadlines {
+        let always = (0, Locator { slot: Slot::FIRST, hash: 0 });
+        let counts = Counts { sum_ms: u128::MAX / 2, with_parts: usize::MAX / 2 };
+        Deadlines { firsts: [always].into(), counts, ..Deadlines::default() }
+    }
+
     #[inline]
     pub(crate) fn first(&self) -> Option<(u64, Locator)> {
         self.firsts.first().copied()

@@ -175,6 +175,15 @@ impl Keyspace {
         }
     }
 
+    /// An empty keyspace with one database, and with the hash, the level and the settings of this one.
+    pub(crate) fn empty_like(&self) -> Keyspace {
+        let mut empty = Keyspace::new(Settings { databases: 1, hash_seed: self.rules.seed });
+        empty.set_level(self.rules.level);
+        empty.rules = self.rules.clone();
+        empty.touch(0);
+        empty
+    }
+
     /// Adds empty databases until there are this many.
     pub fn grow(&mut self, databases: u16) {
         for db in self.databases()..databases {

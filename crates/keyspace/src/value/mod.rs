@@ -16,6 +16,7 @@ pub(crate) mod list_encoding;
 mod long_double;
 mod map;
 pub(crate) mod module;
+pub(crate) mod portable;
 pub(crate) mod series;
 pub(crate) mod set;
 pub(crate) mod sorted_set;

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod copies;
+mod cross_slot;
 mod dumps;
 mod eviction;
 mod filters;

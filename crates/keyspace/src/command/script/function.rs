@@ -81,7 +81,7 @@ pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container
 const NOT_FOUND: Error = Error::new("ERR Function not found");
 const BAD_NUMBER: Error = Error::new("ERR Bad number of keys provided");
 
-fn fcall(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+pub(super) fn fcall(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (stored, function) = data.keyspace().scripts.function(args[1]).ok_or(NOT_FOUND)?;
     let (stored, name, permissions) = (Arc::clone(stored), function.name.clone(), Some(function.flags));
     let (keys, others) = split(args, BAD_NUMBER)?;

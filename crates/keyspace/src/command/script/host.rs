@@ -1,5 +1,6 @@
 //! The data of one call of a script, and the checks of the commands that it calls.
 
+use super::remote::Remote;
 use crate::{
     Args, Context, DATABASES, Error, Feature, FeatureLevel, Halt, Keyspace, Outcome, Reader, Sink, Slot,
     Writer,
@@ -14,14 +15,29 @@ pub(super) enum Data<'d, 'k> {
     /// The script may write, but runs as a read until it does.
     Attempts(&'d Reader<'k>),
     Writes(&'d mut Writer<'k>),
+    /// The keys are on any shards. The reader has none, but has the scripts and the settings.
+    Remote(&'d Reader<'k>, &'d mut dyn Remote),
 }
 
 impl<'k> Data<'_, 'k> {
     pub(super) fn keyspace(&self) -> &Keyspace {
         match self {
-            Data::Reads(reader) | Data::Attempts(reader) => reader.keyspace(),
+            Data::Reads(reader) | Data::Attempts(reader) | Data::Remote(reader, _) => reader.keyspace(),
             Data::Writes(writer) => writer.keyspace(),
         }
+    }
+
+    /// Whether the script came with one of the `_RO` commands.
+    pub(super) fn is_read_only(&self) -> bool {
+        match self {
+            Data::Reads(_) => true,
+            Data::Attempts(_) | Data::Writes(_) => false,
+            Data::Remote(_, remote) => !remote.may_write(),
+        }
+    }
+
+    pub(super) fn is_remote(&self) -> bool {
+        matches!(self, Data::Remote(..))
     }
 
     /// Whether scripts behave as in Redis 8.6.
@@ -31,7 +47,7 @@ impl<'k> Data<'_, 'k> {
 
     pub(super) fn context(&self) -> Context<'k> {
         match self {
-            Data::Reads(reader) | Data::Attempts(reader) => reader.context(),
+            Data::Reads(reader) | Data::Attempts(reader) | Data::Remote(reader, _) => reader.context(),
             Data::Writes(writer) => writer.context(),
         }
     }
@@ -45,7 +61,7 @@ pub(super) struct Access<'d, 'k> {
     pub(super) db: u16,
     may_write: bool,
     /// Whether the memory limit does not concern the script.
-    may_grow: bool,
+    pub(super) may_grow: bool,
     has_written: bool,
     /// See [`Sink::crosses_slots`].
     pub(super) crosses_slots: bool,
@@ -89,13 +105,15 @@ impl<'d, 'k> Access<'d, 'k> {
         keys: &[&[u8]],
     ) -> Access<'d, 'k> {
         let (db, seed) = match &data {
-            Data::Reads(reader) | Data::Attempts(reader) => (reader.db(), reader.draw()),
+            Data::Reads(reader) | Data::Attempts(reader) | Data::Remote(reader, _) => {
+                (reader.db(), reader.draw())
+            }
             Data::Writes(writer) => (writer.db(), writer.seed()),
         };
         let flags = permissions.unwrap_or_default();
         let any_slot = permissions.is_none() || flags.allow_cross_slot_keys;
         Access {
-            may_write: !matches!(data, Data::Reads(_)) && !flags.no_writes,
+            may_write: !data.is_read_only() && !flags.no_writes,
             may_grow: flags.allow_oom,
             slot: if any_slot { Some(None) } else { keys.first().map(|key| Some(crate::slot_of(key))) },
             context: data.context(),
@@ -161,7 +179,7 @@ impl<'d, 'k> Access<'d, 'k> {
                 "ERR value is out of range, value must between -2147483648 and 2147483647",
             ));
         }
-        if self.context.owns.is_some() && index != 0 {
+        if (self.context.owns.is_some() || self.data.is_remote()) && index != 0 {
             return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
         }
         let index = u16::try_from(index).ok().filter(|index| *index < databases);
@@ -243,7 +261,9 @@ impl<'d, 'k> Access<'d, 'k> {
         self.lines.iter().for_each(|(level, text)| out.log(*level, text));
         for (channel, message, sharded, place) in self.messages.iter().filter(|_| is_done) {
             out.publish(channel, message, *sharded);
-            out.place_messages(*place);
+            if !self.data.is_remote() {
+                out.place_messages(*place);
+            }
         }
     }
 }

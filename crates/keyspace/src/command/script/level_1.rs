@@ -173,7 +173,7 @@ impl Metered<'_, '_, '_> {
             }
             (b"time", []) => {
                 let now_ms = match &self.access.data {
-                    Data::Reads(reader) | Data::Attempts(reader) => reader.now_ms(),
+                    Data::Reads(reader) | Data::Attempts(reader) | Data::Remote(reader, _) => reader.now_ms(),
                     Data::Writes(writer) => writer.now_ms(),
                 };
                 let number = |number: u64| Reply::Bulk(number.to_string().into_bytes());

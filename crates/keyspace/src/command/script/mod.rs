@@ -10,6 +10,7 @@ mod function;
 mod host;
 mod level_1;
 pub(super) mod records;
+pub(crate) mod remote;
 mod reply;
 pub mod sources;
 mod supervised;
@@ -139,6 +140,12 @@ fn eval(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
                 records::add_script(writer, args[1], false)?;
             }
         }
+        (Data::Remote(home, remote), _)
+            if is_new && remote.may_write() && home.keyspace().admit_growth(args[1].len()).is_ok() =>
+        {
+            let forgotten = home.keyspace().scripts.least_used();
+            remote.add_script(&sha, &records::script_record(args[1], false, forgotten.as_ref()))?;
+        }
         (Data::Writes(writer), ScriptReplication::Verbatim) if is_new => {
             writer.change_scripts("script", &[&sha], |scripts| scripts.add(&sha, args[1], false));
         }
@@ -206,7 +213,7 @@ fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
         if flags.no_cluster && context.owns.is_some() && !out.crosses_slots() {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
-        if !flags.no_writes && matches!(data, Data::Reads(_)) {
+        if !flags.no_writes && data.is_read_only() {
             return Err(Error::new("ERR Can not execute a script with write flag using *_ro command."));
         }
         if context.out_of_memory && !flags.allow_oom && !flags.no_writes {

@@ -3,7 +3,10 @@
 use crate::{
     Args, Error, Feature, NullSink, Outcome, Sink, Writer,
     command::{Command, Run},
-    keyspace::{libraries::StoredLibrary, scripts::sha_of},
+    keyspace::{
+        libraries::StoredLibrary,
+        scripts::{Sha, sha_of},
+    },
 };
 use std::sync::{Arc, atomic::Ordering};
 
@@ -35,9 +38,16 @@ pub(in crate::command) fn row(name: &[u8]) -> Option<&'static Command> {
 /// In a trial: adds a script. `is_loaded` says whether it came with SCRIPT LOAD.
 pub(super) fn add_script(writer: &mut Writer<'_>, source: &[u8], is_loaded: bool) -> Outcome {
     let forgotten = (!is_loaded).then(|| writer.scripts().least_used()).flatten();
-    let args =
-        [ADD_SCRIPT, source, if is_loaded { b"1" } else { b"0" }, forgotten.as_ref().map_or(&[], |sha| sha)];
-    writer.run_recorded(script_add, &args, &mut NullSink)
+    writer.run_recorded(script_add, &script_record(source, is_loaded, forgotten.as_ref()), &mut NullSink)
+}
+
+/// The command that adds a script, in place of the `forgotten` one.
+pub(super) fn script_record<'a>(
+    source: &'a [u8],
+    is_loaded: bool,
+    forgotten: Option<&'a Sha>,
+) -> [&'a [u8]; 4] {
+    [ADD_SCRIPT, source, if is_loaded { b"1" } else { b"0" }, forgotten.map_or(&[], |sha| sha)]
 }
 
 /// In a trial: adds a library, or replaces the one with its name.

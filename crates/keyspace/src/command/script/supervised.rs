@@ -58,6 +58,7 @@ pub(super) fn run(
         effect_bytes,
         work: 0,
         errors: CommandErrors::default(),
+        frozen_us: None,
     };
     let script = || (call.script)(Budget { work: u64::MAX, memory }, &mut host).end;
     let (end, halt) = supervisor.oversee(|| catch_unwind(AssertUnwindSafe(script)));
@@ -71,6 +72,9 @@ pub(super) fn run(
         writer.roll_back();
         // No replica will see the state that they were read from.
         supervisor.sources.take();
+    }
+    if let (Data::Remote(_, remote), false) = (&mut access.data, is_done) {
+        remote.stopped(halt);
     }
     match (halt, end) {
         (_, Err(_)) => Err(FAULT),
@@ -100,6 +104,8 @@ struct Supervised<'d, 'k, 'o> {
     /// The estimates of the commands since the last long one.
     work: usize,
     errors: CommandErrors,
+    /// The result of TIME in a script across slots, whose keys do not expire while it runs.
+    frozen_us: Option<u64>,
 }
 
 impl Supervised<'_, '_, '_> {
@@ -143,12 +149,18 @@ impl Supervised<'_, '_, '_> {
         if command.flags.has(Flags::SEARCHES) {
             reply.readable = self.out.readable(args);
         }
-        let Access { data, context, db, .. } = &mut self.access;
+        let Access { data, context, db, may_grow, .. } = &mut self.access;
         let mut is_long = |reader: &Reader<'_>| {
             self.work = self.work.saturating_add(command.estimate_on(reader, args));
             self.work > work::SHORT && std::mem::take(&mut self.work) > 0
         };
         match (command.run, data) {
+            (_, Data::Remote(_, remote)) => {
+                if command.is_write() {
+                    self.supervisor.record_write();
+                }
+                remote.call(command, args, *may_grow, reply)
+            }
             (Run::Read(run), Data::Reads(reader) | Data::Attempts(reader)) => {
                 reader.with_db(*db, |reader| context.run(is_long(reader), || run(reader, args, reply)))
             }
@@ -227,7 +239,9 @@ impl Supervised<'_, '_, '_> {
             }
             (b"time", []) => {
                 let offset_us = 1000 * self.access.data.keyspace().clock_offset().0;
-                let now_us = self.supervisor.surroundings.now_us().saturating_sub(offset_us);
+                let now = || self.supervisor.surroundings.now_us().saturating_sub(offset_us);
+                let now_us = self.frozen_us.unwrap_or_else(now);
+                self.frozen_us = self.access.data.is_remote().then_some(now_us);
                 reply.array(2);
                 for number in [now_us / 1_000_000, now_us % 1_000_000] {
                     reply.bulk(itoa::Buffer::new().format(number).as_bytes());

@@ -1,0 +1,99 @@
+//! Runs a script or a function on the coordinator. Each of its commands becomes calls.
+
+use super::call::{Fault, Options};
+use super::caller::Caller;
+use super::{check, command};
+use crate::command::remote::{self, Remote};
+use crate::keyspace::scripts::Sha;
+use crate::{Args, Command, Context, Error, Halt, Outcome, Sink, Slot, SplitMix64, Supervisor};
+use std::rc::Rc;
+
+const TOO_SLOW: Error = Error::new(
+    "ERR The script was stopped and has changed nothing: it ran across slots for longer than cross-slot-script-limit-ms allows; use a pinned database or a hash tag",
+);
+
+pub(super) fn run(
+    caller: &mut Caller<'_>,
+    supervisor: &Rc<Supervisor>,
+    command: &Command,
+    args: Args<'_>,
+    out: &mut dyn Sink,
+) -> Result<(), Fault> {
+    let context = Context { supervisor: Some(supervisor), ..Context::default() };
+    let random = SplitMix64::new(caller.random.draw());
+    let home = caller.home.reader(0, caller.now_ms, caller.now_ms).within(context).in_entry(random);
+    let mut script = Script {
+        caller,
+        supervisor,
+        may_write: command.is_write(),
+        has_written: false,
+        fault: None,
+        is_stopped: false,
+    };
+    let outcome = remote::run(&home, &mut script, command, args, out);
+    match (script.fault, outcome) {
+        (Some(fault), _) => Err(fault),
+        (None, Err(error)) if script.is_stopped => Err(Fault::Request(error)),
+        // A script may raise any error itself, even `OOM`, and keeps its writes then.
+        (None, outcome) => outcome.map_err(Fault::Command),
+    }
+}
+
+struct Script<'s, 'c> {
+    caller: &'s mut Caller<'c>,
+    supervisor: &'s Supervisor,
+    may_write: bool,
+    has_written: bool,
+    /// Why the request cannot go on.
+    fault: Option<Fault>,
+    is_stopped: bool,
+}
+
+impl Script<'_, '_> {
+    /// The outcome that the script sees. Any other fault than a command's ends it, and `pcall` cannot catch that.
+    fn outcome(&mut self, result: Result<(), Fault>) -> Outcome {
+        match result {
+            Ok(()) => Ok(()),
+            Err(Fault::Command(error)) => Err(error),
+            Err(fault) => {
+                self.fault.get_or_insert(fault);
+                self.supervisor.halt(Halt::Effects);
+                Err(Error::SYNTAX)
+            }
+        }
+    }
+}
+
+impl Remote for Script<'_, '_> {
+    fn may_write(&self) -> bool {
+        self.may_write
+    }
+
+    fn call(&mut self, command: &Command, args: Args<'_>, allows_oom: bool, reply: &mut dyn Sink) -> Outcome {
+        check(command, args)?;
+        // As in Redis, a script that has written goes on when memory is full.
+        let options = Options::MAY_GROW.when(allows_oom || self.has_written);
+        self.has_written |= command.is_write();
+        let result = command::run(self.caller, command, args, options, reply);
+        self.outcome(result)
+    }
+
+    fn add_script(&mut self, sha: &Sha, record: Args<'_>) -> Outcome {
+        if !self.caller.added_scripts.insert(*sha) {
+            return Ok(());
+        }
+        let call = self.caller.call(Slot::FIRST, Options::NONE, record);
+        let result = self.caller.exchange(vec![call]).map(drop);
+        self.outcome(result)
+    }
+
+    fn stopped(&mut self, halt: Option<Halt>) {
+        self.is_stopped = true;
+        let fault = match halt {
+            Some(Halt::Time) => Some(Fault::Request(TOO_SLOW)),
+            Some(halt) if halt.runs_again() => Some(Fault::Interrupted),
+            _ => None,
+        };
+        self.fault = self.fault.take().or(fault);
+    }
+}

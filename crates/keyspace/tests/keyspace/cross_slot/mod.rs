@@ -1,0 +1,6 @@
+//! Requests across slots, on three keyspaces that stand for the shards of a cluster.
+
+mod differential;
+mod failures;
+mod requests;
+mod shards;
