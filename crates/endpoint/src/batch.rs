@@ -1,6 +1,6 @@
 //! The commands that one client sends to one shard together.
 
-use kvorum_cluster::SlotSet;
+use kvorum_cluster::{ShardId, SlotSet};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, Slot, argv};
 use kvorum_resp::Protocol;
 use std::sync::Arc;
@@ -45,6 +45,41 @@ pub struct BatchOptions {
     pub reply_limit: Option<usize>,
     /// When the batch stops waiting for a leader, if that is before the hold time is over. Leaders never see it.
     pub deadline: Option<Instant>,
+    /// The slots that one command may use.
+    pub scope: Scope,
+}
+
+/// The slots of database 0 that one command of a batch may use. More than one needs the setting `cross-slot`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Scope {
+    /// One.
+    #[default]
+    Slot,
+    /// Those of the shard. The batch may get [`Outcome::NeedsCoordinator`](crate::Outcome::NeedsCoordinator).
+    Shard {
+        /// Whether the replies need [`Replies::quiet_us`](crate::Replies::quiet_us).
+        reports_quiet: bool,
+    },
+    /// All. The batch goes to the owner of slot 0, which coordinates it. No command waits for a key: a blocking one
+    /// gets null at once if there is nothing.
+    Cluster {
+        /// For each watched slot, in ascending order, the shard that answered its WATCH.
+        watched_on: Vec<(Slot, ShardId)>,
+    },
+}
+
+impl Scope {
+    /// Whether the batch is for the coordinator.
+    #[inline]
+    pub fn is_cluster(&self) -> bool {
+        matches!(self, Scope::Cluster { .. })
+    }
+
+    /// Whether the batch has a part of a split read.
+    #[inline]
+    pub fn reports_quiet(&self) -> bool {
+        matches!(self, Scope::Shard { reports_quiet: true })
+    }
 }
 
 /// Commands for one shard, packed in the format of the log.
@@ -148,6 +183,7 @@ impl ShardBatch {
     /// Whether the batch is one command that may wait for a key.
     pub fn is_blocking(&self) -> bool {
         matches!(&self.items[..], [only] if only.command.flags.has(Flags::BLOCKING))
+            && !self.options.scope.is_cluster()
     }
 
     /// The command at this index.

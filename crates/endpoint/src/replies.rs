@@ -14,6 +14,8 @@ pub enum Outcome {
     Cancelled,
     /// Definite: the shard lacks a script that the batch names by its digest.
     MissingScript,
+    /// Definite: the command with this index has to run on the coordinator.
+    NeedsCoordinator(usize),
     /// Definite: no leader was reached within the hold time.
     Unavailable,
     /// Definite: each command gets this error.
@@ -37,6 +39,9 @@ pub struct Replies {
     pub watched: Vec<Watched>,
     /// Messages from transactions and scripts, which the endpoint must publish.
     pub messages: Vec<Message>,
+    /// For how many microseconds no multi-slot write had changed a slot that the batch has read, as of its end.
+    /// Zero unless the batch [has asked](crate::Scope::reports_quiet), and for recovered replies.
+    pub quiet_us: u64,
 }
 
 /// A pub/sub message.

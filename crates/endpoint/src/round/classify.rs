@@ -5,9 +5,9 @@
 use super::job::JobKind;
 use super::{CROSS_SLOT, split};
 use crate::Routes;
-use kvorum_cluster::{Mode, ShardId};
+use kvorum_cluster::{CrossSlot, Mode, ShardId};
 use kvorum_keyspace::command::routed;
-use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, other_database, slot_of};
+use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, cross_slot, other_database, slot_of};
 
 /// The slot of commands without keys.
 pub(super) const KEYLESS_SLOT: Slot = Slot::new(0).expect("0 is a slot");
@@ -36,7 +36,7 @@ impl KeySlots {
     }
 }
 
-/// Whether a command gets [`CROSS_SLOT`] in cluster mode, whichever shards own its slots.
+/// Whether a command gets [`CROSS_SLOT`] in cluster mode while `cross-slot` is off, whichever shards own its slots.
 pub fn crosses_slots(command: &Command, db: u16, args: Args<'_>, in_multi: bool) -> bool {
     db == 0
         && !command.flags.has(Flags::PUBSUB)
@@ -50,7 +50,11 @@ pub fn check_queued(routes: &Routes, command: &Command, db: u16, args: Args<'_>)
         return Ok(());
     }
     if crosses_slots(command, db, args, true) {
-        return Err(CROSS_SLOT);
+        return if routes.cross_slot == CrossSlot::No {
+            Err(CROSS_SLOT)
+        } else {
+            cross_slot::check(command, args)
+        };
     }
     check_cluster_mode(routes, command, db, args)?;
     if db != 0 && JobKind::of(command) == Some(JobKind::FlushAll) {

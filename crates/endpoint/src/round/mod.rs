@@ -20,19 +20,19 @@ pub use classify::{check_queued, crosses_slots};
 pub use reply::{CLUSTER_DOWN, CROSS_SLOT, NOT_SERVED, UNBLOCKED, UNKNOWN};
 pub use wait::{Wait, wait};
 
-use crate::{BatchOptions, Message, Outcome, PendingBatch, Router, Routes, ShardBatch};
+use crate::{BatchOptions, Message, Outcome, PendingBatch, Router, Routes, ScriptRoutes, ShardBatch};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use job::{Flights, Job, JobResult};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{blocking, transaction::Transaction};
-use kvorum_keyspace::{Args, Command, Flags, Watched};
+use kvorum_keyspace::{Args, Command, Flags, Slot, Watched};
 use kvorum_resp::BufferMeter;
 use queue::{Queue, Ticket};
 use smallvec::SmallVec;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::time::Sleep;
 
 /// The maximum number of commands that are planned together.
@@ -59,6 +59,8 @@ pub struct RoundOptions {
     pub order: Order,
     /// In cluster mode: commands without keys run unchanged on this shard only.
     pub keyless_shard: Option<ShardId>,
+    /// Whether the setting `cross-slot` applies to the client.
+    pub may_cross_slots: bool,
 }
 
 /// Receives the replies and effects of commands.
@@ -71,6 +73,9 @@ pub trait Output {
     fn publish(&mut self, message: Message);
     /// A write may have run on this shard.
     fn wrote(&mut self, shard: ShardId);
+    /// The coordinator is about to read keys that the client may cache, and their shards will not know of that.
+    /// The future resolves once all shards report every change.
+    fn track_all_keys(&mut self) -> BoxFuture<'static, ()>;
     /// Whether a round after the first may start. If not, the caller must poll again when there is room.
     fn has_room(&self) -> bool;
     /// A reply has exceeded its limit, so the connection must close.
@@ -91,6 +96,8 @@ pub trait Shards: Clone + Send + Sync + 'static {
     fn is_held(&self, pending: &Self::Pending) -> bool;
     /// See [`Router::meter`].
     fn meter(&self) -> Box<dyn BufferMeter>;
+    /// See [`Router::script_routes`].
+    fn script_routes(&self) -> Arc<ScriptRoutes>;
 }
 
 impl Shards for Router {
@@ -115,6 +122,10 @@ impl Shards for Router {
     fn meter(&self) -> Box<dyn BufferMeter> {
         Router::meter(self)
     }
+
+    fn script_routes(&self) -> Arc<ScriptRoutes> {
+        Router::script_routes(self)
+    }
 }
 
 /// The unanswered keyspace commands of one connection.
@@ -127,6 +138,8 @@ pub struct Rounds<S: Shards = Router> {
     flights: SmallVec<[(Ticket, S::Pending); 1]>,
     job: Option<RunningJob<S::Pending>>,
     blocked: Option<Blocked>,
+    /// See [`Output::track_all_keys`].
+    subscription: Option<BoxFuture<'static, ()>>,
     /// No further command may join.
     is_closed: bool,
     has_started: bool,
@@ -149,11 +162,12 @@ impl<S: Shards> Rounds<S> {
     /// An empty queue of commands.
     pub fn new(shards: S, options: RoundOptions) -> Rounds<S> {
         Rounds {
-            queue: Queue::new(shards.routes(), options),
+            queue: Queue::new(shards.routes(), shards.script_routes(), options),
             shards,
             flights: SmallVec::new(),
             job: None,
             blocked: None,
+            subscription: None,
             is_closed: false,
             has_started: false,
             signal_waits: 0,
@@ -200,9 +214,9 @@ impl<S: Shards> Rounds<S> {
         self.queue.push(command, db, args);
     }
 
-    /// Adds a transaction. `watched_on` has the shards that answered its WATCH commands. The replies that it
+    /// Adds a transaction. `watched_on` has the shards that answered WATCH for each slot. The replies that it
     /// already holds may contain secrets, and are not sent to the shard.
-    pub fn push_transaction(&mut self, transaction: &Transaction, db: u16, watched_on: &[ShardId]) {
+    pub fn push_transaction(&mut self, transaction: &Transaction, db: u16, watched_on: &[(Slot, ShardId)]) {
         self.queue.push_transaction(transaction, db, watched_on);
     }
 
@@ -229,6 +243,13 @@ impl<S: Shards> Rounds<S> {
             if !self.queue.needs_round() || self.has_started && !out.has_room() {
                 return Poll::Pending;
             }
+            if std::mem::replace(&mut self.has_started, true) {
+                self.queue.reroute(self.shards.routes());
+            }
+            if self.subscription.is_some() || self.queue.has_tracked_coordinated_read() {
+                ready!(self.subscription.get_or_insert_with(|| out.track_all_keys()).poll_unpin(cx));
+                self.subscription = None;
+            }
             self.start_round();
         }
     }
@@ -252,16 +273,13 @@ impl<S: Shards> Rounds<S> {
 
     fn start_round(&mut self) {
         let shards = &self.shards;
-        if std::mem::replace(&mut self.has_started, true) {
-            self.queue.reroute(shards.routes());
-        }
         if let Some((kind, command, options)) = self.queue.start_job() {
             let job = Job::new(shards.clone(), command, options);
             self.job = Some(RunningJob { flights: Arc::clone(&job.flights), result: job.run(kind).boxed() });
             return;
         }
         let postpones_signal = self.queue.plan(&mut |ticket, batch| {
-            let pending = shards.send(ticket.shard, batch);
+            let pending = shards.send(ticket.target.shard, batch);
             if matches!(self.blocked, Some(Blocked::Cancelled { .. })) {
                 S::cancel(&pending);
             }

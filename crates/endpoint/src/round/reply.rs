@@ -64,7 +64,7 @@ impl Reply {
             Outcome::Reroute => return None,
             Outcome::Replies(replies) => Reply::new(replies.encoded),
             Outcome::Cancelled => Reply::null_array(protocol),
-            Outcome::MissingScript => Reply::unexpected(),
+            Outcome::MissingScript | Outcome::NeedsCoordinator(_) => Reply::unexpected(),
             Outcome::Unavailable => Reply::error(CLUSTER_DOWN),
             Outcome::Refused(text) => Reply::error(text),
             Outcome::Unknown => Reply::error(UNKNOWN),

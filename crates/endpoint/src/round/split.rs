@@ -5,9 +5,16 @@
 use super::Shards;
 use super::reply::{self, Reply};
 use kvorum_keyspace::command::integer;
-use kvorum_keyspace::{Args, Command, Error, SLOTS, Slot, slot_of};
+use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, slot_of};
 use kvorum_resp::BufferMeter;
 use std::ops::Range;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After this many attempts, the coordinator runs a split read.
+const SPLIT_ATTEMPTS: u8 = 2;
+/// A leader's clock may run faster than this one by one part in so many.
+const CLOCK_RATE_MARGIN: u32 = 8;
 
 /// Where a command that may be split has its keys.
 pub(super) struct Layout {
@@ -31,6 +38,43 @@ pub(super) enum Merge {
     Interleave(Vec<u16>),
     /// There is one part, a transaction. These replies replace its elements with these indexes.
     Splice(Vec<(usize, Vec<u8>)>),
+    /// The replies count only if they cannot show part of a transaction. An unused last part is the whole command.
+    Validated(Box<SplitRead>),
+}
+
+/// The attempts of a split read, while `cross-slot` is on.
+///
+/// An attempt is valid if no part's slot has had a multi-slot write since the first part was sent. Then every
+/// transaction that one part has seen was committed before any part ran.
+#[derive(Debug)]
+pub(super) struct SplitRead {
+    merge: Merge,
+    /// When the first part of this attempt was sent.
+    started: Option<Instant>,
+    is_disturbed: bool,
+    failed_attempts: u8,
+}
+
+impl SplitRead {
+    pub(super) fn on_send(&mut self) {
+        self.started.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn on_reply(&mut self, quiet_us: u64, now: Instant) {
+        let elapsed = now - self.started.unwrap_or(now);
+        self.is_disturbed |= Duration::from_micros(quiet_us) <= elapsed + elapsed / CLOCK_RATE_MARGIN;
+    }
+
+    pub(super) fn is_disturbed(&self) -> bool {
+        self.is_disturbed
+    }
+
+    /// Discards this attempt. Returns whether the next one may be split too.
+    pub(super) fn restart(&mut self) -> bool {
+        self.failed_attempts += u8::from(self.started.take().is_some());
+        self.is_disturbed = false;
+        self.failed_attempts < SPLIT_ATTEMPTS
+    }
 }
 
 impl Layout {
@@ -53,6 +97,11 @@ impl Layout {
             }
             _ => None,
         }
+    }
+
+    /// For WATCH, which is split only while `cross-slot` is on.
+    pub(super) fn of_watch(command: &Command, args: Args<'_>) -> Option<Layout> {
+        command.flags.has(Flags::WATCHES).then_some(Layout { items: 1..args.len(), step: 1 })
     }
 
     /// Calls `part` with the command for each slot. Keys of one slot keep their order, duplicates included.
@@ -85,6 +134,7 @@ impl Layout {
             "mget" | "json.mget" => Merge::Interleave(vec![0; keys.len()]),
             "mset" | "msetex" => Merge::Same,
             "json.mset" => Merge::AllOk,
+            _ if command.flags.has(Flags::WATCHES) => Merge::Same,
             _ => Merge::Sum,
         };
         for (number, group) in (0..).zip(groups()) {
@@ -105,6 +155,16 @@ impl Layout {
 }
 
 impl Merge {
+    /// The same merge, for a read that has to be validated.
+    pub(super) fn validated(self) -> Merge {
+        Merge::Validated(Box::new(SplitRead {
+            merge: self,
+            started: None,
+            is_disturbed: false,
+            failed_attempts: 0,
+        }))
+    }
+
     /// The reply to the whole command.
     pub(super) fn apply(&self, command: &Command, parts: &[Reply], shards: &impl Shards) -> Reply {
         reply::combine(parts, command.is_write(), |parts| match self {
@@ -112,6 +172,7 @@ impl Merge {
             Merge::AllOk => parts.iter().find(|part| part.encoded != "+OK\r\n").or(parts.first()).cloned(),
             Merge::Sum => reply::sum(parts),
             Merge::Interleave(sources) => interleave(sources, parts, shards.meter()),
+            Merge::Validated(read) => Some(read.merge.apply(command, parts, shards)),
             // An aborted transaction has no elements.
             Merge::Splice(kept) => {
                 splice(kept, &parts.first()?.encoded, shards.meter()).or_else(|| reply::first(parts))
@@ -125,6 +186,7 @@ impl Merge {
             Merge::Whole | Merge::Same | Merge::AllOk | Merge::Sum => 0,
             Merge::Interleave(sources) => size_of_val(&sources[..]),
             Merge::Splice(kept) => kept.iter().map(|item| size_of_val(item) + item.1.len()).sum(),
+            Merge::Validated(read) => size_of::<SplitRead>() + read.merge.size_bytes(),
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::batch::{BatchOptions, ShardBatch};
 use crate::link::{Flight, Kind, Retry, Subscription};
 use crate::replies::Outcome;
 use crate::routes::Routes;
+use crate::script_routes::ScriptRoutes;
 use crate::stats::LinkStats;
 use crate::transport::{PushListener, Transport};
 use crate::view::Views;
@@ -34,6 +35,7 @@ pub struct Router(Arc<Owner>);
 struct Owner {
     id: u64,
     shared: Arc<Shared>,
+    script_routes: Arc<ScriptRoutes>,
 }
 
 impl Drop for Owner {
@@ -53,7 +55,8 @@ impl Router {
     pub fn new(transport: Arc<dyn Transport>, views: Views, stats: Arc<LinkStats>) -> Router {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        Router(Arc::new(Owner { id, shared: Arc::new(Shared::new(transport, views, stats)) }))
+        let shared = Arc::new(Shared::new(transport, views, stats));
+        Router(Arc::new(Owner { id, shared, script_routes: Arc::default() }))
     }
 
     /// Distinguishes the routers of a process.
@@ -64,6 +67,11 @@ impl Router {
     /// A meter for a reply that is merged from those of several shards.
     pub fn meter(&self) -> Box<dyn kvorum_resp::BufferMeter> {
         self.0.shared.transport.meter()
+    }
+
+    /// The scripts of this router's clients that have needed the coordinator.
+    pub fn script_routes(&self) -> Arc<ScriptRoutes> {
+        Arc::clone(&self.0.script_routes)
     }
 
     /// The current routes; `None` before the first view.
@@ -89,7 +97,9 @@ impl Router {
         }
         let shared = &self.0.shared;
         // An open session proves that earlier writes are fenced. Only a link checks slots that no key names.
-        let may_bypass = batch.options.slots.is_none() && shared.state.lock().has_session(shard);
+        let may_bypass = batch.options.slots.is_none()
+            && !batch.options.scope.is_cluster()
+            && shared.state.lock().has_session(shard);
         match may_bypass.then(|| shared.transport.read_locally(shard, &batch)).flatten() {
             Some(outcome) => PendingBatch::ready(batch, outcome),
             None => self.submit(shard, batch, Kind::Read),

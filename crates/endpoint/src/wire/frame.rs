@@ -136,10 +136,10 @@ impl Frame {
         Frame { bytes, is_truncated: false, is_oversized: false }
     }
 
-    /// The tag of a truncated message. Only a message of the given kind can be dropped without ending the link.
-    pub(super) fn truncated_tag(&self, kind: u8) -> Result<Tag, LinkError> {
+    /// The tag of a truncated message. Only a message of the given kinds can be dropped without ending the link.
+    pub(super) fn truncated_tag(&self, kinds: &[u8]) -> Result<Tag, LinkError> {
         let mut fields = Decoder(&self.bytes);
-        if fields.number::<u8>()? == kind { fields.tag() } else { Err(LinkError::OutOfMemory) }
+        if kinds.contains(&fields.number()?) { fields.tag() } else { Err(LinkError::OutOfMemory) }
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::fields::{Decoder, Encoder};
 use super::{Frame, FrameWriter, LinkError, Tag};
-use crate::batch::{BatchOptions, MAX_BATCH_COMMANDS};
+use crate::batch::{BatchOptions, MAX_BATCH_COMMANDS, Scope};
 use bytes::Bytes;
-use kvorum_cluster::{SESSION_LANES, SessionKey};
+use kvorum_cluster::{SESSION_LANES, SessionKey, ShardId};
+use kvorum_keyspace::{SLOTS, Slot};
 use kvorum_resp::Protocol;
 use smallvec::SmallVec;
 
@@ -15,6 +16,9 @@ const CANCEL: u8 = 4;
 const ABANDON: u8 = 5;
 const PING: u8 = 6;
 const SUBSCRIBE: u8 = 7;
+const SHARD_BATCH: u8 = 8;
+const CLUSTER_BATCH: u8 = 9;
+const BATCHES: [u8; 3] = [BATCH, SHARD_BATCH, CLUSTER_BATCH];
 
 /// The maximum length of a client's address and name. Longer ones are cut.
 const LABEL_BYTES: usize = 256;
@@ -50,6 +54,8 @@ pub struct BatchRequest<'a> {
     pub tag: Tag,
     /// The ID of the session.
     pub session: u64,
+    /// The slots that one command may use. It decides the kind of the message.
+    pub scope: Scope,
     /// The batch is one server command.
     pub is_call: bool,
     /// The encoding of the replies.
@@ -84,7 +90,7 @@ impl<'a> Request<'a> {
         let body = if let Request::Batch(batch) = self { Some((batch.tag, &batch.packed)) } else { None };
         out.push(body, |out| {
             match self {
-                Request::Batch(batch) => batch.encode(out.number(BATCH)),
+                Request::Batch(batch) => batch.encode(out),
                 Request::Open { previous, unanswered } => out
                     .number(OPEN)
                     .list(previous.iter().copied(), Encoder::key)
@@ -104,13 +110,15 @@ impl<'a> Request<'a> {
     pub fn decode(frame: &'a Frame) -> Result<Request<'a>, LinkError> {
         if frame.is_truncated {
             return Ok(Request::Batch(BatchRequest {
-                tag: frame.truncated_tag(BATCH)?,
+                tag: frame.truncated_tag(&BATCHES)?,
                 ..Default::default()
             }));
         }
         let mut fields = Decoder(&frame.bytes);
         let request = match fields.number()? {
-            BATCH => Request::Batch(BatchRequest::decode(&mut fields, &frame.bytes)?),
+            kind @ (BATCH | SHARD_BATCH | CLUSTER_BATCH) => {
+                Request::Batch(BatchRequest::decode(kind, &mut fields, &frame.bytes)?)
+            }
             OPEN => {
                 let previous = fields.optional(Decoder::key)?;
                 let unanswered: Vec<Tag> = fields.list(SESSION_LANES as usize, Decoder::tag)?;
@@ -135,6 +143,7 @@ impl<'a> BatchRequest<'a> {
     /// A request with these options, and without a tag, a session or commands.
     pub fn new(options: &'a BatchOptions) -> BatchRequest<'a> {
         BatchRequest {
+            scope: options.scope.clone(),
             protocol: options.protocol,
             no_touch: options.no_touch,
             tracking: options.tracking,
@@ -150,7 +159,15 @@ impl<'a> BatchRequest<'a> {
     }
 
     fn encode<'b, 'c>(&self, out: &'b mut Encoder<'c>) -> &'b mut Encoder<'c> {
-        out.tag(self.tag).number(self.session);
+        match &self.scope {
+            Scope::Slot => out.number(BATCH).tag(self.tag),
+            Scope::Shard { reports_quiet } => out.number(SHARD_BATCH).tag(self.tag).number(*reports_quiet),
+            Scope::Cluster { watched_on } => out
+                .number(CLUSTER_BATCH)
+                .tag(self.tag)
+                .list(watched_on.iter(), |out, (slot, shard)| out.size(slot.index()).number(shard.0)),
+        };
+        out.number(self.session);
         let is_resp3 = self.protocol == Protocol::Resp3;
         for flag in [self.is_call, is_resp3, self.no_touch, self.tracking, self.checks_scripts, self.is_local]
         {
@@ -161,9 +178,14 @@ impl<'a> BatchRequest<'a> {
         out.list(self.databases.iter().copied(), Encoder::number)
     }
 
-    fn decode(fields: &mut Decoder<'a>, message: &Bytes) -> Result<BatchRequest<'a>, LinkError> {
+    fn decode(kind: u8, fields: &mut Decoder<'a>, message: &Bytes) -> Result<BatchRequest<'a>, LinkError> {
         Ok(BatchRequest {
             tag: fields.tag()?,
+            scope: match kind {
+                SHARD_BATCH => Scope::Shard { reports_quiet: fields.flag()? },
+                CLUSTER_BATCH => Scope::Cluster { watched_on: fields.list(SLOTS.into(), decode_owner)? },
+                _ => Scope::Slot,
+            },
             session: fields.number()?,
             is_call: fields.flag()?,
             protocol: if fields.flag()? { Protocol::Resp3 } else { Protocol::Resp2 },
@@ -180,6 +202,11 @@ impl<'a> BatchRequest<'a> {
             packed: message.slice_ref(fields.rest()),
         })
     }
+}
+
+fn decode_owner(fields: &mut Decoder<'_>) -> Result<(Slot, ShardId), LinkError> {
+    let slot = Slot::new(fields.number()?).ok_or(LinkError::Invalid("slot"))?;
+    Ok((slot, ShardId(fields.number()?)))
 }
 
 fn label(text: &[u8]) -> &[u8] {

@@ -24,6 +24,8 @@ const CANCELLED: u8 = 4;
 const MISSING_SCRIPT: u8 = 5;
 const REFUSED: u8 = 6;
 const TOO_LARGE: u8 = 7;
+const NEEDS_COORDINATOR: u8 = 8;
+const QUIET_REPLIES: u8 = 9;
 
 /// A message from a leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,7 +83,7 @@ impl Response {
     /// Decodes a message. A truncated reply becomes [`Outcome::TooLarge`].
     pub fn decode(frame: &Frame) -> Result<Response, LinkError> {
         if frame.is_truncated {
-            return Ok(Response::Reply(frame.truncated_tag(REPLY)?, Status::Done(Outcome::TooLarge)));
+            return Ok(Response::Reply(frame.truncated_tag(&[REPLY])?, Status::Done(Outcome::TooLarge)));
         }
         let mut fields = Decoder(&frame.bytes);
         let response = match fields.number()? {
@@ -106,7 +108,11 @@ impl Status {
     fn encode<'a, 'b>(&self, out: &'a mut Encoder<'b>) -> &'a mut Encoder<'b> {
         match self {
             Status::Done(Outcome::Replies(replies)) => {
-                out.number(REPLIES).size(replies.count);
+                match replies.quiet_us {
+                    0 => out.number(REPLIES),
+                    quiet_us => out.number(QUIET_REPLIES).number(quiet_us),
+                };
+                out.size(replies.count);
                 out.list(replies.errors.iter(), |out, &(index, offset)| out.size(index).size(offset));
                 out.size(replies.watched.len());
                 for watched in &replies.watched {
@@ -124,6 +130,7 @@ impl Status {
             Status::Done(Outcome::MissingScript) => out.number(MISSING_SCRIPT),
             Status::Done(Outcome::Refused(error)) => out.number(REFUSED).bytes(error),
             Status::Done(Outcome::TooLarge) => out.number(TOO_LARGE),
+            Status::Done(Outcome::NeedsCoordinator(index)) => out.number(NEEDS_COORDINATOR).size(*index),
         }
     }
 
@@ -137,6 +144,11 @@ impl Status {
             MISSING_SCRIPT => Outcome::MissingScript,
             REFUSED => Outcome::Refused(fields.text()?),
             TOO_LARGE => Outcome::TooLarge,
+            NEEDS_COORDINATOR => Outcome::NeedsCoordinator(fields.number()?),
+            QUIET_REPLIES => {
+                let quiet_us = fields.number()?;
+                Outcome::Replies(Replies { quiet_us, ..decode_replies(fields, message)? })
+            }
             _ => return Err(LinkError::Invalid("reply status")),
         }))
     }
@@ -158,6 +170,7 @@ fn decode_replies(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Replies, 
             })
         })?,
         encoded: message.slice_ref(fields.rest()),
+        quiet_us: 0,
     };
     let is_valid =
         replies.errors.iter().all(|&(index, offset)| index < count && offset < replies.encoded.len());

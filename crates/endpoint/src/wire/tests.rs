@@ -1,10 +1,10 @@
 //! Seeded properties of the codec, and its limits.
 
 use super::*;
-use crate::{Message, Outcome, Replies, SizeLimit};
+use crate::{Message, Outcome, Replies, Scope, SizeLimit};
 use bytes::Bytes;
-use kvorum_cluster::{SessionKey, SplitMix64};
-use kvorum_keyspace::{Seen, Watched};
+use kvorum_cluster::{SessionKey, ShardId, SplitMix64};
+use kvorum_keyspace::{Seen, Slot, Watched};
 use kvorum_resp::Protocol;
 
 const TAG: Tag = Tag { lane: 300, number: u64::MAX };
@@ -26,7 +26,10 @@ fn requests() -> Vec<Request<'static>> {
         packed: Bytes::from_static(b"\r\n$1"),
         ..BatchRequest::default()
     };
+    let watched_on = vec![(Slot::new(0).unwrap(), ShardId(300)), (Slot::new(16_383).unwrap(), ShardId(0))];
     vec![
+        Request::Batch(BatchRequest { scope: Scope::Shard { reports_quiet: true }, ..batch.clone() }),
+        Request::Batch(BatchRequest { scope: Scope::Cluster { watched_on }, ..batch.clone() }),
         Request::Batch(batch),
         Request::Open { previous: Some(KEY), unanswered: vec![Tag { lane: 0, number: 1 }, TAG] },
         Request::Forget(KEY),
@@ -45,6 +48,7 @@ fn reply(lane: u32, bytes: usize) -> Response {
         errors: vec![(1, 0)],
         watched: vec![Watched { db: 1, key: b"key".to_vec(), seen: Seen::Absent(9) }],
         messages: vec![Message { channel: "news".into(), message: "hello".into(), sharded: true }],
+        quiet_us: u64::from(lane % 2) << 40,
     };
     Response::Reply(Tag { lane, ..TAG }, Status::Done(Outcome::Replies(replies)))
 }
@@ -54,12 +58,14 @@ fn responses() -> Vec<Response> {
         Outcome::Unknown,
         Outcome::Cancelled,
         Outcome::MissingScript,
+        Outcome::NeedsCoordinator(300),
         Outcome::TooLarge,
         Outcome::Refused("OOM".into()),
     ];
     let statuses = outcomes.into_iter().map(Status::Done).chain([Status::NotRun, Status::InDoubt]);
     let others = [
         reply(1, 10),
+        reply(2, 10),
         Response::Opened(KEY, "0-5 9".parse().unwrap()),
         Response::NotOpened(None),
         Response::Closed(7),
@@ -209,6 +215,17 @@ fn a_reply_over_a_limit_fails_alone() {
 }
 
 #[test]
+fn a_batch_over_a_limit_keeps_its_tag_in_every_scope() {
+    for request in requests() {
+        let Request::Batch(batch) = request else { continue };
+        let large = Request::Batch(BatchRequest { packed: vec![0; 4 * PART_BYTES].into(), ..batch });
+        let frames = frames(&encoded(&[large], Request::encode), 4096, (3 * PART_BYTES, AMPLE.1)).unwrap();
+        let expected = Request::Batch(BatchRequest { tag: TAG, ..BatchRequest::default() });
+        assert_eq!(Request::decode(&frames[0]).unwrap(), expected);
+    }
+}
+
+#[test]
 fn errors_name_what_is_malformed() {
     let streams: Vec<u8> =
         (0..10).flat_map(|stream| [&b"$3\r\n\0"[..], &[stream], b"\x09\r\n"].concat()).collect();
@@ -224,6 +241,8 @@ fn errors_name_what_is_malformed() {
         (b"$1\r\n\x63\r\n", "message kind"),
         (b"$2\r\n\x06\x06\r\n", "message length"),
         (b"$3\r\n\x04\0\0\r\n", "batch number"),
+        (b"$8\r\n\x09\0\x01\x01\x80\x80\x01\0\r\n", "slot"),
+        (b"$6\r\n\x09\0\x01\x81\x80\x01\r\n", "list length"),
         (&repeated, "lane order"),
         (b"-ERR bye\r\n", "ERR bye"),
     ] {

@@ -5,8 +5,7 @@
 //! passed the connection on, so only a transaction that uses those keys does not run.
 
 use kvorum_cluster::ShardId;
-use kvorum_keyspace::{Args, Error, Outcome, Seen, Watched};
-use smallvec::SmallVec;
+use kvorum_keyspace::{Args, Error, Outcome, Seen, Slot, Watched, slot_of};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +20,8 @@ const KEY_BYTES: usize = 96;
 pub(crate) struct Watches {
     keys: BTreeMap<(u16, Vec<u8>), Watch>,
     bytes: usize,
-    /// The shards that have answered WATCH over a link. A version has a meaning only on its own shard.
-    shards: SmallVec<[ShardId; 2]>,
+    /// The shards that have answered WATCH over a link, by slot. A version has a meaning only on its own shard.
+    owners: BTreeSet<(Slot, ShardId)>,
     /// Some keys were too many to be kept.
     is_overfull: bool,
     cross_slot: CrossSlot,
@@ -113,14 +112,12 @@ impl Watches {
 
     /// Like [`Watches::note`], for a WATCH that was routed to this shard.
     pub(crate) fn note_on(&mut self, shard: ShardId, watched: Watched) {
-        if !self.shards.contains(&shard) {
-            self.shards.push(shard);
-        }
+        self.owners.insert((slot_of(&watched.key), shard));
         self.note(watched);
     }
 
-    pub(crate) fn shards(&self) -> SmallVec<[ShardId; 2]> {
-        self.shards.clone()
+    pub(crate) fn owners(&self) -> Vec<(Slot, ShardId)> {
+        self.owners.iter().copied().collect()
     }
 
     /// Whether the client has sent no WATCH.

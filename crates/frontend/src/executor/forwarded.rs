@@ -99,7 +99,9 @@ impl ForwardCaller {
             // The sender waits. If the RPC timed out or this server died instead, the outcome would be unknown.
             Err(Failure::Paused { batch, .. }) => Err(ForwardError::Paused(batch)),
             Err(Failure::NotLeader(batch)) => Err(ForwardError::NotLeader(batch)),
-            Err(Failure::NotRun) => Err(ForwardError::Refused(route::CLUSTER_DOWN.to_owned())),
+            Err(Failure::NotRun | Failure::CrossSlot(_)) => {
+                Err(ForwardError::Refused(route::CLUSTER_DOWN.to_owned()))
+            }
             Err(Failure::Unknown) => Err(ForwardError::Unknown),
             Err(Failure::Refused(text)) => Err(ForwardError::Refused(text.into_owned())),
         }

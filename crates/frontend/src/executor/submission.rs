@@ -4,7 +4,8 @@ use super::large_replies::LargeReplies;
 use crate::limits::allowance::Allowance;
 use crate::port::backend::{Backend, Failure, own};
 use crate::port::outcome::BatchOutcome;
-use kvorum_keyspace::Sink;
+use kvorum_cluster::ShardId;
+use kvorum_keyspace::{Sink, Slot};
 use kvorum_node::{Batch, ReadError, Shard};
 use kvorum_resp::RespSink;
 use std::mem::take;
@@ -110,8 +111,30 @@ impl Submission for InOwnTask<'_> {
         if batch.writes() > 0 {
             return Ok(own(self.shard.submit(take(batch), self.out).await?));
         }
-        self.shard.read(batch, &mut *self.out).await.map_err(|_| Failure::NotLeader(take(batch)))?;
-        Ok(self.out)
+        match self.shard.read(batch, &mut *self.out).await {
+            Ok(()) => Ok(self.out),
+            Err(ReadError::CrossSlot(index)) => Err(Failure::CrossSlot(index)),
+            Err(_) => Err(Failure::NotLeader(take(batch))),
+        }
+    }
+}
+
+/// Runs a batch across shards. `shard` must own slot 0.
+pub(crate) struct Coordinated<'a> {
+    pub(crate) shard: &'a Shard,
+    pub(crate) watched_on: &'a [(Slot, ShardId)],
+    pub(crate) out: Box<BatchOutcome>,
+}
+
+impl Submission for Coordinated<'_> {
+    type Sink = Box<BatchOutcome>;
+
+    fn shard(&self) -> Option<&Shard> {
+        Some(self.shard)
+    }
+
+    async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
+        Ok(own(self.shard.coordinate(take(batch), self.watched_on.to_vec(), self.out).await?))
     }
 }
 

@@ -3,19 +3,20 @@
 use super::in_flight::Cancellation;
 use super::origin::Origin;
 use super::validate::{Checked, Rejection, Validator};
-use super::{Link, call};
+use super::{Link, call, cross_slot};
 use crate::acl::User;
 use crate::client::auth::blocked::PermissionWatch;
 use crate::client::tracking::TrackingFeed;
 use crate::command;
-use crate::executor::submission::InLinkTask;
+use crate::executor::submission::{Coordinated, InLinkTask};
 use crate::executor::{BatchCaller, BatchTimes, CommandRuns, execute};
 use crate::port::backend::{Failure, own};
 use crate::port::outcome::BatchOutcome;
 use crate::stats::Tally;
 use kvorum_cluster::Mode;
-use kvorum_endpoint::Outcome;
+use kvorum_endpoint::round::CROSS_SLOT;
 use kvorum_endpoint::wire::{BatchRequest, Frame, Request, Status};
+use kvorum_endpoint::{Outcome, Scope};
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Command, DATABASES, Error, Keyspace, Sink};
 use kvorum_node::{Batch, Served, Shard, ShardSession, Waiter};
@@ -26,14 +27,16 @@ use std::time::{Duration, Instant};
 const UNKNOWN_USER: Error = Error::new("NOPERM the user of this connection no longer exists");
 /// The interval between attempts to end a wait, for example while a script keeps the shard busy.
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a batch waits for the shard to get the pinned databases, and how often it looks.
-const ENABLING_TIMEOUT: Duration = Duration::from_secs(5);
-const ENABLING_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a batch waits for the pinned databases or for `cross-slot`, and how often it looks.
+pub(super) const ENABLING_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const ENABLING_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A batch and the link that it arrived on.
 pub(super) struct Job<'a> {
     pub(super) link: &'a Link,
     pub(super) request: &'a BatchRequest<'a>,
+    /// That of the request, if this leader accepts it.
+    scope: &'a Scope,
     shard: &'a Shard,
     /// Weak, because the session closes when the handler drops it.
     pub(super) session: Weak<ShardSession>,
@@ -44,7 +47,14 @@ pub(super) async fn run(link: Arc<Link>, session: Weak<ShardSession>, frame: Fra
     let Ok(Request::Batch(request)) = Request::decode(&frame) else {
         return Status::NotRun;
     };
-    let job = Job { link: &link, request: &request, shard: &link.shard, session };
+    let mut scope = &request.scope;
+    if !matches!(scope, Scope::Slot) && !Box::pin(cross_slot::is_enabled(&link)).await {
+        if scope.is_cluster() {
+            return Stop::Refused(CROSS_SLOT).into();
+        }
+        scope = &Scope::Slot;
+    }
+    let job = Job { link: &link, request: &request, scope, shard: &link.shard, session };
     if request.databases.iter().any(|db| (link.databases()..DATABASES).contains(db))
         && link.mode == Mode::Cluster
         && let Err(stop) = Box::pin(job.await_databases()).await
@@ -81,32 +91,59 @@ impl<'a> Job<'a> {
         // Permissions may change during a pause, so each attempt begins with the checks.
         loop {
             let mut origin = self.origin().await?;
-            let Checked { mut batch, commands, rejections } = self.check(&origin)?;
+            let Checked { mut batch, commands, rejections, first_multi_slot_write } = self.check(&origin)?;
             if batch.is_empty() {
                 return Ok(self.reject(&origin, rejections));
+            }
+            // A migration assigns each write to one slot.
+            if let Some(index) = first_multi_slot_write.filter(|_| self.shard.is_sending_slots()) {
+                return Ok(Outcome::NeedsCoordinator(index));
             }
             if self.request.checks_scripts && self.lacks_script(&batch) {
                 return Ok(Outcome::MissingScript);
             }
             self.bind_to_session(&mut batch, &commands, &origin)?;
             origin.feed = self.tracking_feed(&origin);
-            let submission = InLinkTask {
-                shard: self.shard,
-                large_replies: &self.link.large_replies,
-                allowance: &origin.port.server.allowance,
-                out: self.sink(&origin),
+            let mut out = self.sink(&origin);
+            let ended = if let Scope::Cluster { watched_on } = self.scope {
+                out.reads_other_shards();
+                let submission = Coordinated { shard: self.shard, watched_on, out };
+                Box::pin(execute(&origin, &mut batch, &commands, BatchTimes::now(), submission)).await
+            } else {
+                out.crosses_slots = !matches!(self.scope, Scope::Slot);
+                let submission = InLinkTask {
+                    shard: self.shard,
+                    large_replies: &self.link.large_replies,
+                    allowance: &origin.port.server.allowance,
+                    out,
+                };
+                execute(&origin, &mut batch, &commands, BatchTimes::now(), submission).await
             };
-            let until = match execute(&origin, &mut batch, &commands, BatchTimes::now(), submission).await {
+            let until = match ended {
                 Ok(mut out) => {
-                    let Some(waiter) = out.take_waiter() else { return Ok(origin.take_replies(&mut out)) };
+                    let Some(waiter) = out.take_waiter() else {
+                        let mut outcome = origin.take_replies(&mut out);
+                        if self.scope.reports_quiet() {
+                            self.report_quiet(&commands, &mut outcome);
+                        }
+                        return Ok(outcome);
+                    };
                     return Box::pin(self.finish_blocked(&origin, &commands, waiter, out)).await;
                 }
                 Err(Failure::Paused { until, .. }) => until,
                 Err(Failure::NotLeader(_) | Failure::NotRun) => return Err(Stop::NotRun),
+                Err(Failure::CrossSlot(index)) => return Ok(Outcome::NeedsCoordinator(index)),
                 Err(Failure::Unknown) => return Err(Stop::InDoubt),
                 Err(Failure::Refused(text)) => return Err(Stop::Refused(Error::owned(text.into_owned()))),
             };
             Box::pin(self.pause(until)).await?;
+        }
+    }
+
+    fn report_quiet(&self, commands: &CommandRuns, outcome: &mut Outcome) {
+        if let Outcome::Replies(replies) = outcome {
+            let slots = cross_slot::read_slots(commands, &self.request.packed);
+            replies.quiet_us = cross_slot::quiet_us(self.shard, slots.into_iter());
         }
     }
 
@@ -164,7 +201,9 @@ impl<'a> Job<'a> {
     fn check(&self, origin: &Origin<'_>) -> Result<Checked, Stop> {
         let session = self.session.upgrade();
         let slots = session.as_deref().filter(|_| self.link.mode == Mode::Cluster).map(ShardSession::slots);
-        Validator { origin, databases: self.link.databases(), slots }.check().map_err(Stop::Refused)
+        Validator { origin, databases: self.link.databases(), slots, scope: self.scope }
+            .check()
+            .map_err(Stop::Refused)
     }
 
     fn reject(&self, origin: &Origin<'_>, rejections: Vec<(&'static Command, Rejection)>) -> Outcome {

@@ -5,6 +5,7 @@
 
 mod batch;
 mod call;
+mod cross_slot;
 mod handler;
 mod in_flight;
 mod node;

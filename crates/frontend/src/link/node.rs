@@ -1,5 +1,6 @@
 //! The links of a server: in-process to its own replicas, and over the peer port to other servers.
 
+use super::cross_slot::quiet_us;
 use super::origin::Origin;
 use crate::executor::submission::ImmediateRead;
 use crate::executor::{BatchTimes, CommandRuns, Entrance, execute, may_be_audited};
@@ -7,7 +8,7 @@ use crate::port::state::OpenPorts;
 use crate::port::{OpenPort, ServerContext};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum_cluster::{ServerId, ShardId, View};
+use kvorum_cluster::{CrossSlot, ServerId, ShardId, View};
 use kvorum_endpoint::wire::{BatchRequest, PART_BYTES};
 use kvorum_endpoint::{
     ClusterView, ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Outcome, Router, ShardBatch,
@@ -18,7 +19,7 @@ use kvorum_resp::BufferMeter;
 use kvorum_tls::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -71,7 +72,7 @@ impl NodeLinks {
         dial: Dial,
     ) -> NodeLinks {
         let (sender, receiver) = watch::channel(node.view().map(|view| Arc::new(ClusterView::of(&view))));
-        tokio::spawn(follow_views(node.views(), sender));
+        tokio::spawn(follow_views(node.views(), sender, Arc::downgrade(server)));
         let server = Arc::clone(server);
         NodeLinks(Arc::new(NodeTransport { node: node.clone(), server, views: receiver, find_port, dial }))
     }
@@ -149,7 +150,13 @@ impl Transport for NodeTransport {
         let submission = ImmediateRead { shard: &replica, out: &mut origin.sink(&open, 0, batch.len()) };
         let out =
             execute(&origin, &mut batch, &commands, BatchTimes::now(), submission).now_or_never()?.ok()?;
-        Some(origin.take_replies(out))
+        let mut outcome = origin.take_replies(out);
+        if reads.options.scope.reports_quiet()
+            && let Outcome::Replies(replies) = &mut outcome
+        {
+            replies.quiet_us = quiet_us(&replica, reads.iter().filter_map(|read| read.slot));
+        }
+        Some(outcome)
     }
 }
 
@@ -171,9 +178,13 @@ fn accept_peer(stream: Stream) -> io::Result<LinkStream> {
 async fn follow_views(
     mut source: watch::Receiver<Option<Arc<View>>>,
     views: watch::Sender<Option<Arc<ClusterView>>>,
+    server: Weak<ServerContext>,
 ) {
     loop {
         let view = source.borrow_and_update().as_deref().map(ClusterView::of).map(Arc::new);
+        if let Some(server) = server.upgrade() {
+            server.links.set_cross_slot(view.as_ref().is_some_and(|view| view.cross_slot != CrossSlot::No));
+        }
         views.send_if_modified(|known| std::mem::replace(known, view) != *known);
         if source.changed().await.is_err() || views.is_closed() {
             return;

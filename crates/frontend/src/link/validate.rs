@@ -10,11 +10,11 @@ use crate::command::{self, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI};
 use crate::executor::CommandRuns;
 use crate::route;
 use kvorum_cluster::SlotSet;
-use kvorum_endpoint::{MAX_BATCH_BYTES, reply_len};
-use kvorum_keyspace::command::routed;
+use kvorum_endpoint::{MAX_BATCH_BYTES, Scope, reply_len};
 use kvorum_keyspace::command::transaction::{self, Part};
+use kvorum_keyspace::command::{blocking, routed};
 use kvorum_keyspace::{
-    ArgVec, Args, Command, Error, Flags, Watched, argv, home_slot, slot_of, unknown_command,
+    ArgVec, Args, Command, Error, Flags, Slot, Watched, argv, cross_slot, home_slot, slot_of, unknown_command,
 };
 use kvorum_node::Batch;
 
@@ -23,6 +23,7 @@ const BAD_TRANSACTION: Error = Error::new("ERR Protocol error: malformed transac
 const NOT_DATA: Error = Error::new("ERR Protocol error: a link batch may hold only data commands");
 const NOT_ALONE: Error =
     Error::new("ERR Protocol error: a blocking or KILL command must be alone in its batch");
+const NOT_COORDINATED: Error = Error::new("ERR Protocol error: the coordinator does not run this command");
 const OVERSIZED: Error = Error::new("ERR Protocol error: a link batch exceeds 1 MiB before its last command");
 const TOO_MANY_ARGUMENTS: Error = Error::new("ERR Protocol error: invalid multibulk length");
 const LONG_ARGUMENT: Error = Error::new("ERR Protocol error: invalid bulk length");
@@ -37,6 +38,7 @@ pub(crate) struct Validator<'a> {
     pub(crate) databases: u16,
     /// The slots of the session, in cluster mode.
     pub(crate) slots: Option<&'a SlotSet>,
+    pub(crate) scope: &'a Scope,
 }
 
 /// The first commands of a batch: either all of them may run, or none. The router sends the rest again.
@@ -45,6 +47,8 @@ pub(crate) struct Checked {
     pub(crate) batch: Batch,
     pub(super) commands: CommandRuns,
     pub(super) rejections: Vec<(&'static Command, Rejection)>,
+    /// Its index in `batch`, unless that is for the coordinator.
+    pub(super) first_multi_slot_write: Option<usize>,
 }
 
 /// Why a well-formed command may not run.
@@ -85,13 +89,16 @@ impl Validator<'_> {
             let start = rest;
             let args = unpack(&mut rest, limit)?;
             let (command, verdict) = self.check_request(db, &args)?;
-            if request.databases.len() > 1 && (command.flags.has(Flags::BLOCKING) || command.kills_scripts())
-            {
+            let may_block = || command.flags.has(Flags::BLOCKING) && !self.scope.is_cluster();
+            if request.databases.len() > 1 && (may_block() || command.kills_scripts()) {
                 return Err(NOT_ALONE);
             }
             match verdict.and_then(|()| self.check_slots(command, db, &args)) {
                 Err(Fault::Malformed(error)) => return Err(error),
-                Ok(()) if checked.batch.len() == index => {
+                Ok(has_several_slots) if checked.batch.len() == index => {
+                    if has_several_slots && command.is_write() {
+                        checked.first_multi_slot_write.get_or_insert(index);
+                    }
                     checked.batch.push_packed(command, db, &start[..start.len() - rest.len()]);
                     checked.commands.push(command);
                 }
@@ -211,8 +218,12 @@ impl Validator<'_> {
         check_offset(command, args, bulk_limit).map_err(rejected)
     }
 
-    fn check_slots(&self, command: &Command, db: u16, args: Args<'_>) -> Result<(), Fault> {
-        let Some(owned) = self.slots else { return Ok(()) };
+    /// Returns whether the command uses several slots of this shard.
+    fn check_slots(&self, command: &Command, db: u16, args: Args<'_>) -> Result<bool, Fault> {
+        let Some(owned) = self.slots else { return Ok(false) };
+        if self.scope.is_cluster() {
+            return check_coordinated(owned, command, db, args).map(|()| false);
+        }
         let mut first = home_slot(db);
         let mut is_cross_slot = false;
         if db == 0 {
@@ -222,11 +233,38 @@ impl Validator<'_> {
             });
         }
         match first {
-            _ if is_cross_slot => Err(rejected(Error::new(route::CROSS_SLOT))),
+            _ if is_cross_slot && matches!(self.scope, Scope::Slot) => {
+                Err(rejected(Error::new(route::CROSS_SLOT)))
+            }
+            _ if is_cross_slot => check_multi_slot(owned, command, args).map(|()| true),
             Some(slot) if !owned.contains(slot) => Err(rejected(Error::new(route::NOT_SERVED))),
-            _ => Ok(()),
+            _ => Ok(false),
         }
     }
+}
+
+/// Checks a command that is to run on several slots of one shard.
+fn check_multi_slot(owned: &SlotSet, command: &Command, args: Args<'_>) -> Result<(), Fault> {
+    let waits = command.flags.has(Flags::BLOCKING) && blocking::timeout_index(command, args).is_some();
+    if waits || command.flags.has(Flags::ROUTED) {
+        return Err(rejected(Error::new(route::CROSS_SLOT)));
+    }
+    cross_slot::check(command, args).map_err(rejected)?;
+    let mut owns_all = true;
+    command.for_each_key(args, &mut |key| owns_all &= owned.contains(slot_of(key)));
+    if owns_all { Ok(()) } else { Err(rejected(Error::new(route::NOT_SERVED))) }
+}
+
+fn check_coordinated(owned: &SlotSet, command: &Command, db: u16, args: Args<'_>) -> Result<(), Fault> {
+    let mut has_keys = command.transaction || command.flags.has(Flags::RUNS_SCRIPT);
+    command.for_each_key(args, &mut |_| has_keys = true);
+    if db != 0 || !has_keys || command.flags.has(Flags::ROUTED) || command.flags.has(Flags::WATCHES) {
+        return Err(NOT_COORDINATED.into());
+    }
+    if !Slot::new(0).is_some_and(|slot| owned.contains(slot)) {
+        return Err(rejected(Error::new(route::NOT_SERVED)));
+    }
+    cross_slot::check(command, args).map_err(rejected)
 }
 
 /// An upper bound of a part's argument count, which is its third number.

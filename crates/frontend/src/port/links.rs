@@ -5,6 +5,11 @@ use kvorum_endpoint::LinkStats;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For so long after `cross-slot` is switched off, leaders still serve the endpoints that do not know it yet.
+const CROSS_SLOT_GRACE: Duration = Duration::from_secs(5);
 
 /// One user's proxies get about a quarter of a shard's capacity, and all proxies three times that. The rest
 /// is left to the servers.
@@ -28,6 +33,16 @@ pub(crate) struct Links {
     /// The counters of this process's routers.
     pub(crate) stats: Arc<LinkStats>,
     used: Arc<Mutex<BTreeMap<Key, usize>>>,
+    cross_slot: Mutex<CrossSlotState>,
+}
+
+/// The setting `cross-slot` in this server's view.
+#[derive(Clone, Copy, Debug, Default)]
+enum CrossSlotState {
+    #[default]
+    Off,
+    On,
+    OffSince(Instant),
 }
 
 /// One link's part of its user's limit.
@@ -39,6 +54,25 @@ pub(crate) struct LinkQuota {
 }
 
 impl Links {
+    /// Takes the setting `cross-slot` of a new view.
+    pub(crate) fn set_cross_slot(&self, is_on: bool) {
+        let mut state = self.cross_slot.lock();
+        *state = match *state {
+            _ if is_on => CrossSlotState::On,
+            CrossSlotState::On => CrossSlotState::OffSince(Instant::now()),
+            off => off,
+        };
+    }
+
+    /// Whether this server's leaders run commands that use several slots.
+    pub(crate) fn accepts_cross_slot(&self) -> bool {
+        match *self.cross_slot.lock() {
+            CrossSlotState::Off => false,
+            CrossSlotState::On => true,
+            CrossSlotState::OffSince(since) => since.elapsed() < CROSS_SLOT_GRACE,
+        }
+    }
+
     /// An empty quota.
     pub(crate) fn quota(&self, shard: ShardId, resource: LinkResource, user: &[u8]) -> LinkQuota {
         LinkQuota { used: Arc::clone(&self.used), key: (shard, resource, user.to_vec()), amount: 0 }

@@ -78,6 +78,8 @@ pub(crate) struct BatchOutcome {
     waiter: Option<Waiter>,
     /// The batch came over a link, so its endpoint publishes its messages.
     pub(crate) is_for_endpoint: bool,
+    /// See [`Sink::crosses_slots`].
+    pub(crate) crosses_slots: bool,
 }
 
 impl BatchOutcome {
@@ -114,6 +116,11 @@ impl BatchOutcome {
         self.changes_before = port.tracking.changes();
         let is_measured = port.costs.are_measured(port.settings.cluster_slot_stats_enabled.get());
         self.measured_until = is_measured.then(|| self.sink.mark());
+    }
+
+    /// Its scripts read keys whose changes this port does not see.
+    pub(crate) fn reads_other_shards(&mut self) {
+        self.changes_before = ChangeCount::UNKNOWN;
     }
 
     /// The size of the replies since the last call, while the port measures the cost of commands.
@@ -404,6 +411,10 @@ impl Sink for BatchOutcome {
         self.is_for_endpoint
     }
 
+    fn crosses_slots(&self) -> bool {
+        self.crosses_slots
+    }
+
     fn is_resp3(&self) -> bool {
         self.sink.is_resp3()
     }
@@ -516,6 +527,7 @@ impl ReplySink for BatchOutcome {
             author,
             user: self.user.clone(),
             is_for_endpoint: self.is_for_endpoint,
+            crosses_slots: self.crosses_slots,
             wants_misses: self.wants_misses,
             changes_before: self.changes_before,
             ..BatchOutcome::default()

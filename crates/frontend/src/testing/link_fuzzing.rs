@@ -34,7 +34,8 @@ pub fn receive_link(bytes: &[u8]) -> usize {
         let _ = Response::decode(frame);
         let Ok(Request::Batch(request)) = Request::decode(frame) else { continue };
         let Some(origin) = Origin::new(&port, &request, None) else { continue };
-        let validator = Validator { origin: &origin, databases: DATABASES, slots: slots.as_ref() };
+        let validator =
+            Validator { origin: &origin, databases: DATABASES, slots: slots.as_ref(), scope: &request.scope };
         for (command, db, args) in validator.check().unwrap_or_default().batch.commands() {
             let logged = kvorum_keyspace::lookup(args[0]).and_then(|row| row.resolve(&args).ok()).unwrap();
             assert_eq!(logged.is_write(), command.is_write());

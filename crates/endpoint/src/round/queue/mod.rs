@@ -2,19 +2,25 @@
 //!
 //! A command consists of one or more parts. A part waits, is sent, and then either has a reply or waits again.
 //! `push` adds parts, `plan` sends them, and this file takes their outcomes and delivers the replies.
+//! `span` and `repeat` have what only cross-slot requests need.
 
 mod plan;
 mod push;
+mod repeat;
+mod span;
 
 use super::job::{JobKind, JobResult};
 use super::reply::Reply;
 use super::split::Merge;
 use super::{Output, RoundOptions, Shards, classify};
-use crate::{BatchCommand, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Replies, Routes, ShardBatch};
+use crate::{
+    BatchCommand, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Replies, Routes, ScriptRoutes, ShardBatch,
+};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{ArgVec, Command, argv};
 use smallvec::SmallVec;
+use span::Span;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -31,6 +37,7 @@ const REUSED_BYTES: usize = 1 << 10;
 pub(super) struct Queue {
     options: RoundOptions,
     routes: Option<Arc<Routes>>,
+    script_routes: Arc<ScriptRoutes>,
     requests: SmallVec<[Request; 1]>,
     /// The number of requests that are answered.
     answered: usize,
@@ -42,6 +49,8 @@ pub(super) struct Queue {
     /// Set if all parts can go to this shard as one batch, without planning or copying.
     sole_shard: Option<ShardId>,
     ends_in_large: bool,
+    /// Whether any part has a [`Span`].
+    has_spans: bool,
     /// The most commands of the next batches. It falls when a leader answers only a prefix, because the rest was
     /// sent, and perhaps logged, in vain.
     batch_commands: usize,
@@ -65,10 +74,20 @@ struct Part {
     /// It names a script, so its batch must not run on a shard that lacks the script.
     checks_script: bool,
     fetches: u8,
-    /// For a transaction: the shard whose versions it watches.
+    /// It runs a script in database 0 while `cross-slot` is on, and so may use any slot.
+    runs_script: bool,
+    span: Option<Box<Span>>,
+    /// For a transaction without a span: the shard whose versions it watches.
     watched_on: Option<ShardId>,
     /// For a transaction: it may run only on a shard that owns all slots.
     needs_all_slots: bool,
+}
+
+impl Part {
+    /// Whether it is a script that has declared or used several slots.
+    fn is_cross_slot_script(&self) -> bool {
+        self.runs_script && self.span.is_some()
+    }
 }
 
 #[derive(Default)]
@@ -78,12 +97,37 @@ enum State {
     /// It waits for a job, which starts when all earlier parts have replies.
     NeedsJob(JobKind),
     Sent,
+    /// It is in flight, but its reply will be discarded. If it is needed, it then waits again.
+    Recalled {
+        is_needed: bool,
+    },
     Done(Reply),
+    /// Its request runs in another form: see [`Merge::Validated`].
+    Unused,
+}
+
+impl State {
+    fn is_in_flight(&self) -> bool {
+        matches!(self, State::Sent | State::Recalled { .. })
+    }
+}
+
+/// Who gets a batch. A round has at most one batch for each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) shard: ShardId,
+    is_coordinator: bool,
+}
+
+impl Target {
+    fn owner(shard: ShardId) -> Target {
+        Target { shard, is_coordinator: false }
+    }
 }
 
 /// Identifies a batch in flight.
 pub(super) struct Ticket {
-    pub(super) shard: ShardId,
+    pub(super) target: Target,
     /// The index of each part; `None` if the batch is [`Queue::commands`] itself.
     parts: Option<Vec<usize>>,
 }
@@ -95,17 +139,23 @@ impl Ticket {
 }
 
 impl Queue {
-    pub(super) fn new(routes: Option<Arc<Routes>>, options: RoundOptions) -> Queue {
+    pub(super) fn new(
+        routes: Option<Arc<Routes>>,
+        script_routes: Arc<ScriptRoutes>,
+        options: RoundOptions,
+    ) -> Queue {
         Queue {
             commands: ShardBatch::new(options.batch.clone()),
             options,
             routes,
+            script_routes,
             requests: SmallVec::new(),
             answered: 0,
             parts: SmallVec::new(),
             head: 0,
             sole_shard: None,
             ends_in_large: false,
+            has_spans: false,
             batch_commands: MAX_BATCH_COMMANDS,
             request_bytes: 0,
             reply_bytes: 0,
@@ -122,6 +172,7 @@ impl Queue {
         self.commands.clear();
         self.sole_shard = None;
         self.ends_in_large = false;
+        self.has_spans = false;
         self.batch_commands = MAX_BATCH_COMMANDS;
         self.request_bytes = 0;
         self.reply_bytes = 0;
@@ -161,10 +212,11 @@ impl Queue {
 
     /// Whether the first part without a reply is not in flight. The queue must not be empty.
     pub(super) fn needs_round(&self) -> bool {
-        !matches!(self.parts[self.head].state, State::Sent)
+        !self.parts[self.head].state.is_in_flight()
     }
 
     /// Takes the outcome of a batch.
+    #[inline]
     pub(super) fn settle(
         &mut self,
         ticket: &Ticket,
@@ -173,9 +225,24 @@ impl Queue {
         out: &mut impl Output,
     ) {
         let len = batch.len();
+        let recalled = self.has_spans.then(|| self.recalled_parts(ticket, len));
+        let quiet_us = if let Outcome::Replies(replies) = &outcome { replies.quiet_us } else { 0 };
+        self.take_outcome(ticket, batch, outcome, out);
+        if let Some(recalled) = recalled {
+            self.review(ticket, len, &recalled, quiet_us);
+        }
+    }
+
+    #[inline]
+    fn take_outcome(&mut self, ticket: &Ticket, batch: ShardBatch, outcome: Outcome, out: &mut impl Output) {
+        let len = batch.len();
         let checked_scripts = batch.options.checks_scripts;
         if batch.has_writes() && matches!(outcome, Outcome::Replies(_) | Outcome::Unknown) {
-            out.wrote(ticket.shard);
+            if ticket.target.is_coordinator {
+                self.wrote_all_shards(out);
+            } else {
+                out.wrote(ticket.target.shard);
+            }
         }
         match ticket.parts {
             Some(_) => self.request_bytes -= batch.size_bytes(),
@@ -190,7 +257,7 @@ impl Queue {
                 if replies.count < len || len >= self.batch_commands {
                     self.batch_commands = (2 * replies.count).clamp(MIN_BATCH_COMMANDS, MAX_BATCH_COMMANDS);
                 }
-                self.take_replies(ticket.shard, indexes, replies, out);
+                self.take_replies(ticket.target.shard, indexes, replies, out);
             }
             Outcome::MissingScript if checked_scripts => {
                 for index in indexes {
@@ -199,6 +266,11 @@ impl Queue {
                     }
                 }
             }
+            Outcome::NeedsCoordinator(position) if position < len => {
+                self.batch_commands = (2 * position).clamp(MIN_BATCH_COMMANDS, MAX_BATCH_COMMANDS);
+                self.redirect(ticket, position, len);
+            }
+            Outcome::Unavailable if ticket.target.is_coordinator => self.fail_unavailable(ticket, len),
             Outcome::Refused(reason) => {
                 for index in indexes {
                     let command = self.requests[self.parts[index].request].command;
@@ -234,7 +306,10 @@ impl Queue {
         for index in indexes.take(replies.count.max(1)) {
             let next = &self.requests[self.answered];
             match encoded.next() {
-                Some(reply) if next.parts.start == index && matches!(next.merge, Merge::Whole) => {
+                // With spans, the part may have been recalled.
+                Some(reply)
+                    if next.parts.start == index && matches!(next.merge, Merge::Whole) && !self.has_spans =>
+                {
                     out.reply(next.command, reply, true);
                     self.answered += 1;
                     self.head = index + 1;
@@ -246,6 +321,12 @@ impl Queue {
         }
     }
 
+    fn wrote_all_shards(&self, out: &mut impl Output) {
+        for (shard, _) in self.routes.iter().flat_map(|routes| routes.shards()) {
+            out.wrote(*shard);
+        }
+    }
+
     fn complete(&mut self, index: usize, reply: Reply) {
         self.reply_bytes += reply.encoded.len();
         self.parts[index].state = State::Done(reply);
@@ -254,11 +335,19 @@ impl Queue {
     /// Passes on the replies that are complete and next in order.
     pub(super) fn deliver(&mut self, shards: &impl Shards, out: &mut impl Output) {
         self.limit_split_reply(out);
-        while self.parts.get(self.head).is_some_and(|part| matches!(part.state, State::Done(_))) {
+        while self
+            .parts
+            .get(self.head)
+            .is_some_and(|part| matches!(part.state, State::Done(_) | State::Unused))
+        {
             self.head += 1;
         }
-        while let Some(request) = self.requests.get(self.answered).filter(|next| next.parts.end <= self.head)
-        {
+        while self.requests.get(self.answered).is_some_and(|next| next.parts.end <= self.head) {
+            if self.has_spans && self.repeat_if_disturbed() {
+                // A read for the coordinator begins with unused parts.
+                return self.deliver(shards, out);
+            }
+            let request = &self.requests[self.answered];
             let mut replies = SmallVec::<[Reply; 1]>::new();
             for part in &mut self.parts[request.parts.clone()] {
                 if let State::Done(reply) = std::mem::take(&mut part.state) {
@@ -286,7 +375,7 @@ impl Queue {
         out.overflow();
         let reply = Reply::too_large();
         for index in parts {
-            if !matches!(self.parts[index].state, State::Sent) {
+            if !self.parts[index].state.is_in_flight() {
                 self.reply_bytes -= size(&self.parts[index]);
                 self.complete(index, reply.clone());
             }
@@ -297,7 +386,8 @@ impl Queue {
     pub(super) fn start_job(&mut self) -> Option<(JobKind, BatchCommand<'_>, &RoundOptions)> {
         let State::NeedsJob(kind) = self.parts[self.head].state else { return None };
         self.parts[self.head].state = State::Sent;
-        Some((kind, self.commands.get(self.head), &self.options))
+        let command = BatchCommand { slot: self.routing_slot(self.head), ..self.commands.get(self.head) };
+        Some((kind, command, &self.options))
     }
 
     /// Takes the result of that job.
@@ -307,9 +397,8 @@ impl Queue {
         part.state = State::Waiting;
         match result {
             JobResult::Done(reply) => {
-                let shards = self.routes.iter().flat_map(|routes| routes.shards());
-                for (shard, _) in shards.filter(|_| reply.ran && command.command.is_write()) {
-                    out.wrote(*shard);
+                if reply.ran && command.command.is_write() {
+                    self.wrote_all_shards(out);
                 }
                 self.complete(self.head, reply);
             }
@@ -338,14 +427,17 @@ impl Queue {
     fn skip_same_fetches(&mut self) {
         let Some(routes) = &self.routes else { return };
         let target = |index| {
-            let command = self.commands.get(index);
-            (classify::owner(routes, command.slot), argv::argument(command.packed, 1))
+            let sha = argv::argument(self.commands.get(index).packed, 1);
+            (classify::owner(routes, self.routing_slot(index)), sha)
         };
         let fetched = target(self.head);
-        for (index, part) in self.parts.iter_mut().enumerate().skip(self.head) {
-            if matches!(part.state, State::NeedsJob(JobKind::FetchScripts)) && target(index) == fetched {
-                part.state = State::Waiting;
-            }
+        let is_same = |index: &usize| {
+            matches!(self.parts[*index].state, State::NeedsJob(JobKind::FetchScripts))
+                && target(*index) == fetched
+        };
+        let same: Vec<usize> = (self.head..self.parts.len()).filter(is_same).collect();
+        for index in same {
+            self.parts[index].state = State::Waiting;
         }
     }
 }

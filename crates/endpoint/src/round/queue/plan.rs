@@ -1,25 +1,32 @@
 //! Chooses the parts of the next round.
 //!
-//! - O1: a part never passes an earlier one of its slot.
+//! - O1: a part never passes an earlier one with which it shares a slot.
 //! - O2: a signal is sent only if every earlier part without a reply is in its own batch.
 //! - O3: no part is sent while an earlier one is in flight from a previous round, or waits for a job.
+//! - O4: a cross-slot script is a signal, and only parts of its own batch follow it.
+//! - O5: only repeatable reads follow a split read on its slots, until it is validated.
 
-use super::{LARGE_BYTES, Part, Queue, State, Ticket};
+use super::repeat::SlotBits;
+use super::{LARGE_BYTES, Part, Queue, State, Target, Ticket};
+use crate::round::classify::KEYLESS_SLOT;
 use crate::round::reply::{NOT_SERVED, Reply};
+use crate::round::split::Merge;
 use crate::round::{Order, classify};
-use crate::{MAX_BATCH_BYTES, ShardBatch};
-use kvorum_cluster::{ShardId, SlotSet};
+use crate::{MAX_BATCH_BYTES, Scope, ShardBatch};
+use kvorum_cluster::SlotSet;
+use kvorum_keyspace::Slot;
 use kvorum_keyspace::command::{routed, transaction};
-use kvorum_keyspace::{SLOTS, Slot};
 
 /// While this many bytes of replies wait for earlier ones, only those earlier commands are sent.
 const MAX_WAITING_REPLY_BYTES: usize = 1 << 20;
 
 /// A batch that is being filled.
 struct Draft {
-    shard: ShardId,
+    target: Target,
     batch: ShardBatch,
     parts: Vec<usize>,
+    /// The slots of its parts that have several, unless it is for the coordinator.
+    slots: Vec<Slot>,
     is_closed: bool,
 }
 
@@ -27,14 +34,28 @@ struct Draft {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unanswered {
     None,
-    InBatchOf(ShardId),
+    InBatchOf(Target),
     Scattered,
 }
 
 impl Unanswered {
-    fn are_in_batch_of(self, shard: ShardId) -> bool {
-        self == Unanswered::None || self == Unanswered::InBatchOf(shard)
+    fn are_in_batch_of(self, target: Target) -> bool {
+        self == Unanswered::None || self == Unanswered::InBatchOf(target)
     }
+}
+
+/// What else orders a round, up to some point of a queue with cross-slot requests.
+#[derive(Default)]
+struct CrossSlotOrder {
+    /// The slots in the batches for their owners, and in that for the coordinator.
+    direct: SlotBits,
+    coordinated: SlotBits,
+    coordinator: Option<Target>,
+    /// The slots of the reads that may be repeated.
+    unvalidated: SlotBits,
+    has_unvalidated: bool,
+    /// The batch that has a cross-slot script.
+    script_in: Option<Target>,
 }
 
 impl Queue {
@@ -48,13 +69,17 @@ impl Queue {
                 part.state = State::Sent;
                 batch.options.checks_scripts |= part.checks_script;
             }
-            send(Ticket { shard, parts: None }, batch);
+            send(Ticket { target: Target::owner(shard), parts: None }, batch);
             return false;
         }
         let (drafts, postpones_signal) = self.draft_batches();
-        for Draft { shard, batch, parts, .. } in drafts {
+        for Draft { target, mut batch, parts, mut slots, .. } in drafts {
+            if !slots.is_empty() && batch.options.slots.is_none() {
+                slots.sort_unstable();
+                batch.options.slots = Some(slots.into_iter().collect());
+            }
             self.request_bytes += batch.size_bytes();
-            send(Ticket { shard, parts: Some(parts) }, batch);
+            send(Ticket { target, parts: Some(parts) }, batch);
         }
         postpones_signal
     }
@@ -62,78 +87,105 @@ impl Queue {
     fn draft_batches(&mut self) -> (Vec<Draft>, bool) {
         let mut drafts: Vec<Draft> = Vec::new();
         let mut postpones_signal = false;
-        let mut postponed_slots = [0u64; SLOTS as usize / 64];
+        let mut postponed = SlotBits::default();
+        let mut cross_slot = self.has_spans.then(Box::<CrossSlotOrder>::default);
         let mut so_far = Unanswered::None;
         // The parts of a split command are not ordered among themselves.
         let mut before_request = Unanswered::None;
         for index in self.head..self.parts.len() {
             let part = &self.parts[index];
-            if self.requests[part.request].parts.start == index {
+            if self.requests[part.request].parts.start == index || index == self.head {
                 before_request = so_far;
+                if cross_slot.as_mut().is_some_and(|order| order.note_if_unvalidated(self, part.request)) {
+                    so_far = Unanswered::Scattered;
+                }
             }
             let is_strict = self.options.order == Order::Strict;
             match part.state {
                 _ if is_strict && before_request == Unanswered::Scattered => break,
                 State::Waiting => {}
+                State::Unused => continue,
                 State::Done(_) if part.request == self.answered => continue,
                 State::Done(_) if self.reply_bytes < MAX_WAITING_REPLY_BYTES => continue,
-                State::Done(_) | State::Sent | State::NeedsJob(_) => break,
+                State::Done(_) | State::Sent | State::Recalled { .. } | State::NeedsJob(_) => break,
             }
-            let shard = match self.destination(index) {
-                Ok(shard) => shard,
+            let mut target = match self.destination(index) {
+                Ok(target) => target,
                 Err(reply) => {
                     self.complete(index, reply);
                     continue;
                 }
             };
-            let slot = self.commands.get(index).slot.map_or(0, Slot::index);
+            let slot = self.commands.get(index).slot.unwrap_or(KEYLESS_SLOT);
+            let mut must_wait = postponed.contains(slot);
+            if let Some(order) = &cross_slot {
+                target = order.shortcut(self, index).unwrap_or(target);
+                must_wait |= postponed.contains_any(self.slots(index))
+                    || order.holds(self, index, target)
+                    || part.is_cross_slot_script() && !before_request.are_in_batch_of(target);
+            }
             let is_signal = is_strict || self.options.order == Order::Signals && part.is_signal;
-            let position = drafts.iter().position(|draft| draft.shard == shard);
-            let must_wait = postponed_slots[slot / 64] & 1 << (slot % 64) != 0
-                || position.is_some_and(|position| drafts[position].is_closed);
-            if must_wait || is_signal && !before_request.are_in_batch_of(shard) {
+            let position = drafts.iter().position(|draft| draft.target == target);
+            must_wait |= position.is_some_and(|position| drafts[position].is_closed);
+            if must_wait || is_signal && !before_request.are_in_batch_of(target) {
+                if part.is_cross_slot_script() || cross_slot.as_ref().is_some_and(|it| it.script_in.is_some())
+                {
+                    break;
+                }
                 postpones_signal |= !must_wait && !is_strict;
-                postponed_slots[slot / 64] |= 1 << (slot % 64);
+                postponed.add(self.slots(index).chain([slot]));
                 so_far = Unanswered::Scattered;
                 continue;
             }
-            so_far = if so_far.are_in_batch_of(shard) {
-                Unanswered::InBatchOf(shard)
+            so_far = if so_far.are_in_batch_of(target) {
+                Unanswered::InBatchOf(target)
             } else {
                 Unanswered::Scattered
             };
             let position = position.unwrap_or_else(|| {
                 let batch = ShardBatch::new(self.options.batch.clone());
-                drafts.push(Draft { shard, batch, parts: Vec::new(), is_closed: false });
+                drafts.push(Draft { target, batch, parts: Vec::new(), slots: Vec::new(), is_closed: false });
                 drafts.len() - 1
             });
+            if let Some(order) = &mut cross_slot {
+                order.note_sent(self, index, target);
+            }
             self.add_to(&mut drafts[position], index);
         }
         (drafts, postpones_signal)
     }
 
-    /// The shard for a part, or its reply if it cannot run there.
-    fn destination(&self, index: usize) -> Result<ShardId, Reply> {
-        let Part { watched_on, needs_all_slots, .. } = self.parts[index];
+    /// The batch for a part, or its reply if it cannot run there.
+    fn destination(&self, index: usize) -> Result<Target, Reply> {
+        let Part { watched_on, needs_all_slots, ref span, .. } = self.parts[index];
         let command = self.commands.get(index);
         let routes = self.routes.as_deref().ok_or_else(|| Reply::error(NOT_SERVED))?;
-        let shard = classify::owner(routes, command.slot).ok_or_else(|| Reply::error(NOT_SERVED))?;
+        let target = match span {
+            Some(span) => span.target(routes),
+            None => classify::owner(routes, command.slot).map(Target::owner),
+        };
+        let target = target.ok_or_else(|| Reply::error(NOT_SERVED))?;
         if needs_all_slots && !classify::has_one_owner(routes) {
             return Err(Reply::error(transaction::refused(command.command, routed::SPANS_SHARDS.text())));
         }
         // Versions are sequences of one shard, and mean nothing on another.
-        if watched_on.is_some_and(|watched_on| watched_on != shard) {
-            return Err(Reply::null_array(self.options.batch.protocol));
-        }
-        Ok(shard)
+        let has_moved = match span {
+            Some(span) => span.watched_on.iter().any(|(slot, shard)| routes.shard_of(*slot) != Some(*shard)),
+            None => watched_on.is_some_and(|watched_on| watched_on != target.shard),
+        };
+        if has_moved { Err(Reply::null_array(self.options.batch.protocol)) } else { Ok(target) }
     }
 
     fn add_to(&mut self, draft: &mut Draft, index: usize) {
+        if self.has_spans || self.parts[index].runs_script {
+            self.widen_scope(draft, index);
+        }
         let command = self.commands.get(index);
         let part = &mut self.parts[index];
         part.state = State::Sent;
         draft.parts.push(index);
-        draft.batch.push_packed(command.command, command.db, command.packed, command.slot);
+        let slot = if draft.target.is_coordinator { Some(KEYLESS_SLOT) } else { command.slot };
+        draft.batch.push_packed(command.command, command.db, command.packed, slot);
         draft.batch.options.checks_scripts |= part.checks_script;
         if part.needs_all_slots {
             draft.batch.options.slots = Some(SlotSet::all());
@@ -144,5 +196,75 @@ impl Queue {
             || command.packed.len() > LARGE_BYTES
             || draft.batch.size_bytes() > MAX_BATCH_BYTES
             || draft.batch.len() >= self.batch_commands;
+    }
+
+    /// Gives a batch the scope that a part needs.
+    fn widen_scope(&mut self, draft: &mut Draft, index: usize) {
+        let part = &self.parts[index];
+        let scope = &mut draft.batch.options.scope;
+        if draft.target.is_coordinator {
+            let mut watched_on = match std::mem::take(scope) {
+                Scope::Cluster { watched_on } => watched_on,
+                Scope::Slot | Scope::Shard { .. } => Vec::new(),
+            };
+            watched_on.extend(part.span.iter().flat_map(|span| &span.watched_on));
+            watched_on.sort_unstable();
+            watched_on.dedup();
+            *scope = Scope::Cluster { watched_on };
+        } else if let Merge::Validated(read) = &mut self.requests[part.request].merge {
+            read.on_send();
+            *scope = Scope::Shard { reports_quiet: true };
+        } else if part.span.is_some() || part.runs_script {
+            draft.slots.extend(part.span.iter().flat_map(|span| &span.slots));
+            *scope = Scope::Shard { reports_quiet: scope.reports_quiet() };
+        }
+    }
+}
+
+impl CrossSlotOrder {
+    /// Notes a request that a failed validation may repeat, and returns whether it is one.
+    fn note_if_unvalidated(&mut self, queue: &Queue, request: usize) -> bool {
+        let is_unvalidated = matches!(queue.requests[request].merge, Merge::Validated(_))
+            || queue.is_repeatable(request) && self.unvalidated.contains_any(queue.request_slots(request));
+        if is_unvalidated {
+            self.unvalidated.add(queue.request_slots(request));
+            self.has_unvalidated = true;
+        }
+        is_unvalidated
+    }
+
+    /// The coordinator's batch, if a cross-slot part would otherwise wait for it. Without this, each request whose
+    /// slots happen to share a shard would end that batch.
+    fn shortcut(&self, queue: &Queue, index: usize) -> Option<Target> {
+        let part = &queue.parts[index];
+        // The others need preparations that depend on their target.
+        let may_join = part.span.is_some()
+            && !part.runs_script
+            && !part.needs_all_slots
+            && !queue.options.batch.tracking;
+        self.coordinator.filter(|_| may_join && self.coordinated.contains_any(queue.slots(index)))
+    }
+
+    /// Whether O1, O4 or O5 keeps a part out of this batch.
+    fn holds(&self, queue: &Queue, index: usize, target: Target) -> bool {
+        let part = &queue.parts[index];
+        let elsewhere = if target.is_coordinator { &self.direct } else { &self.coordinated };
+        let may_use_unvalidated =
+            || part.runs_script || part.needs_all_slots || self.unvalidated.contains_any(queue.slots(index));
+        elsewhere.contains_any(queue.slots(index))
+            || self.script_in.is_some_and(|batch| batch != target)
+            || self.has_unvalidated && !queue.is_repeatable(part.request) && may_use_unvalidated()
+    }
+
+    fn note_sent(&mut self, queue: &Queue, index: usize, target: Target) {
+        if target.is_coordinator {
+            self.coordinator = Some(target);
+            self.coordinated.add(queue.slots(index));
+        } else {
+            self.direct.add(queue.slots(index));
+        }
+        if queue.parts[index].is_cross_slot_script() {
+            self.script_in = Some(target);
+        }
     }
 }

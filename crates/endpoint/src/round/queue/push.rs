@@ -1,15 +1,17 @@
 //! Turns a client's command into the parts of the queue.
 
+use super::span::Span;
 use super::{LARGE_BYTES, Part, Queue, Request, State};
 use crate::round::classify::{self, KEYLESS_SLOT, KeySlots};
 use crate::round::job::JobKind;
 use crate::round::reply::{CROSS_SLOT, Reply};
 use crate::round::split::{Layout, Merge};
-use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Routes};
-use kvorum_cluster::{Mode, ShardId};
-use kvorum_keyspace::command::routed;
+use crate::script_routes::Crossed;
+use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Routes, Scope};
+use kvorum_cluster::{CrossSlot, Mode, ShardId};
 use kvorum_keyspace::command::transaction::{self, Transaction};
-use kvorum_keyspace::{Args, Command, Error, Flags, Slot, home_slot};
+use kvorum_keyspace::command::{blocking, routed};
+use kvorum_keyspace::{Args, Command, Error, Flags, Slot, cross_slot, home_slot};
 
 /// Room for this many more parts, of at most this size, is reserved with the second one.
 const RESERVED_PARTS: usize = 15;
@@ -38,6 +40,10 @@ impl Queue {
         };
         let slot = match slots {
             KeySlots::One(slot) => slot,
+            KeySlots::Several if self.cross_slot() != CrossSlot::No => {
+                cross_slot::check(command, args)?;
+                return self.push_across_slots(command, args);
+            }
             KeySlots::Several => {
                 let layout = Layout::of(command, args).ok_or(CROSS_SLOT)?;
                 let push =
@@ -55,15 +61,73 @@ impl Queue {
         classify::check_cluster_mode(routes, command, db, args)?;
         part.is_signal = classify::is_signal(command);
         routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
+        if command.flags.has(Flags::RUNS_SCRIPT) {
+            self.route_script(&mut part, command, db, args, slot);
+        }
         self.push_part(part, command, db, args, Some(slot));
         Ok(Merge::Whole)
+    }
+
+    /// Adds a command whose keys are in several slots of database 0, while `cross-slot` is on.
+    ///
+    /// A command that asks to wait becomes one attempt on the coordinator, which answers null if there is nothing. A
+    /// job that waits for its keys belongs ahead of this, and sends each attempt with [`Scope::Cluster`].
+    #[inline(never)]
+    fn push_across_slots(&mut self, command: &'static Command, args: Args<'_>) -> Result<Merge, Error> {
+        let split = |queue: &mut Queue, layout: Layout| {
+            layout.split(command, args, |slot, args| {
+                queue.push_part(Part::default(), command, 0, args, Some(slot))
+            })
+        };
+        let layout = Layout::of(command, args).filter(|_| self.cross_slot() == CrossSlot::Yes);
+        let (write_layout, read_layout) = if command.is_write() { (layout, None) } else { (None, layout) };
+        if let Some(layout) = write_layout.or_else(|| Layout::of_watch(command, args)) {
+            return split(self, layout);
+        }
+        let mut span = Span::of(command, args, std::iter::empty());
+        let slot = span.slots[0];
+        let mut part = Part { is_signal: classify::is_signal(command), ..Part::default() };
+        let mut merge = Merge::Whole;
+        let target = self.routes.as_deref().and_then(|routes| span.target(routes));
+        if let Some(layout) = read_layout.filter(|_| target.is_none_or(|target| target.is_coordinator)) {
+            merge = split(self, layout)?.validated();
+            part.state = State::Unused;
+        }
+        span.needs_coordinator =
+            command.flags.has(Flags::BLOCKING) && blocking::timeout_index(command, args).is_some();
+        part.span = Some(span);
+        routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
+        if command.flags.has(Flags::RUNS_SCRIPT) {
+            self.route_script(&mut part, command, 0, args, slot);
+        }
+        self.push_part(part, command, 0, args, Some(slot));
+        Ok(merge)
+    }
+
+    /// Lets a part that runs scripts use other slots than its own, if `cross-slot` is on.
+    #[inline(never)]
+    fn route_script(&mut self, part: &mut Part, command: &Command, db: u16, args: Args<'_>, slot: Slot) {
+        if db != 0 || self.cross_slot() == CrossSlot::No {
+            return;
+        }
+        part.runs_script = true;
+        self.commands.options.scope = Scope::Shard { reports_quiet: false };
+        if let Some(crossed) = self.script_routes.find(slot, command, args) {
+            part.widen(slot).needs_coordinator = crossed == Crossed::Recently;
+        }
+    }
+
+    /// The setting, as it applies to this client.
+    fn cross_slot(&self) -> CrossSlot {
+        let routes = self.routes.as_deref().filter(|_| self.options.may_cross_slots);
+        routes.map_or(CrossSlot::No, |routes| routes.cross_slot)
     }
 
     pub(in crate::round) fn push_transaction(
         &mut self,
         transaction: &Transaction,
         db: u16,
-        watched_on: &[ShardId],
+        watched_on: &[(Slot, ShardId)],
     ) {
         let (command, args) = transaction.redacted_command();
         // The versions of a pinned database migrate with it.
@@ -71,17 +135,18 @@ impl Queue {
         let merge = match self.route_transaction(transaction, command, db, &args) {
             Err(error) => self.push_reply(command, Reply::error(error.text())),
             // The slot has migrated between two WATCH commands.
-            Ok(_) if watched_on.windows(2).any(|pair| pair[0] != pair[1]) => {
+            Ok((Part { span: None, .. }, _)) if watched_on.windows(2).any(|pair| pair[0].1 != pair[1].1) => {
                 self.push_reply(command, Reply::null_array(self.options.batch.protocol))
             }
-            Ok((part, slot)) => {
-                self.push_part(
-                    Part { watched_on: watched_on.first().copied(), ..part },
-                    command,
-                    db,
-                    &args,
-                    slot,
-                );
+            Ok((mut part, slot)) => {
+                match &mut part.span {
+                    Some(span) => span.watched_on = watched_on.to_vec(),
+                    None => part.watched_on = watched_on.first().map(|(_, shard)| *shard),
+                }
+                if let Some(slot) = slot.filter(|_| std::mem::take(&mut part.runs_script)) {
+                    self.route_script(&mut part, command, db, &args, slot);
+                }
+                self.push_part(part, command, db, &args, slot);
                 let kept: Vec<_> =
                     transaction.replies().map(|(index, reply)| (index, reply.to_vec())).collect();
                 if kept.is_empty() { Merge::Whole } else { Merge::Splice(kept) }
@@ -115,14 +180,20 @@ impl Queue {
         let Some(routes) = self.cluster_routes()? else { return Ok((Part::default(), None)) };
         let of_keys =
             || transaction.watched_keys().fold(KeySlots::of(command, args), |slots, key| slots.with(&key));
+        let mut part = Part { is_signal: transaction.publishes(), ..Part::default() };
         let slot = match home_slot(db).map_or_else(of_keys, KeySlots::One) {
             KeySlots::None => self.keyless_slot(routes),
             KeySlots::One(slot) => slot,
-            KeySlots::Several => return Err(CROSS_SLOT),
+            KeySlots::Several if self.cross_slot() == CrossSlot::No => return Err(CROSS_SLOT),
+            KeySlots::Several => {
+                cross_slot::check(command, args)
+                    .map_err(|error| Error::owned(transaction::refused(command, error.text())))?;
+                part.span.insert(Span::of(command, args, transaction.watched_keys())).slots[0]
+            }
         };
-        let mut part = Part { is_signal: transaction.publishes(), ..Part::default() };
         transaction::for_each_command(args, &mut |command, args| {
             part.is_signal |= classify::is_signal(command);
+            part.runs_script |= command.flags.has(Flags::RUNS_SCRIPT);
             part.needs_all_slots |=
                 classify::needs_all_slots(command, db) && self.options.keyless_shard.is_none();
             routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
@@ -166,7 +237,12 @@ impl Queue {
         let owner = self.routes.as_deref().and_then(|routes| classify::owner(routes, slot));
         let fits =
             !self.ends_in_large && bytes_before <= MAX_BATCH_BYTES && self.parts.len() < MAX_BATCH_COMMANDS;
+        if let Some(span) = &part.span {
+            self.has_spans = true;
+            self.request_bytes += span.size_bytes();
+        }
         let is_plain = matches!(part.state, State::Waiting)
+            && part.span.is_none()
             && !part.needs_all_slots
             && (part.watched_on.is_none() || part.watched_on == owner);
         self.sole_shard =

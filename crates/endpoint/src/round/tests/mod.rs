@@ -1,12 +1,14 @@
-//! Tests of rounds. This file has the client, `properties` the seeded tests, and `cases` the others.
+//! Tests of rounds. This file has the client, `properties` the seeded tests, `cross_slot` those of
+//! that setting, and `cases` the others.
 
 mod cases;
+mod cross_slot;
 mod model;
 mod properties;
 
 use super::*;
 use kvorum_cluster::Mode;
-use kvorum_keyspace::{Seen, lookup};
+use kvorum_keyspace::{Seen, lookup, slot_of};
 use model::Model;
 
 /// A script, and its SHA-1.
@@ -26,6 +28,9 @@ struct Collected {
     replies: Vec<String>,
     is_full: bool,
     has_overflowed: bool,
+    written: std::collections::BTreeSet<ShardId>,
+    /// Completes the subscription to all keys.
+    subscribed: Option<tokio::sync::oneshot::Sender<()>>,
 }
 
 impl Output for Collected {
@@ -38,7 +43,15 @@ impl Output for Collected {
 
     fn publish(&mut self, _: Message) {}
 
-    fn wrote(&mut self, _: ShardId) {}
+    fn wrote(&mut self, shard: ShardId) {
+        self.written.insert(shard);
+    }
+
+    fn track_all_keys(&mut self) -> BoxFuture<'static, ()> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.subscribed = Some(sender);
+        receiver.map(drop).boxed()
+    }
 
     fn has_room(&self) -> bool {
         !self.is_full
@@ -89,7 +102,7 @@ impl Client {
         for line in line.split("; ") {
             if let Some(key) = line.strip_prefix("WATCH ") {
                 transaction.watch(&Watched { db: 0, key: key.into(), seen: Seen::Absent(1000) });
-                watched_on.push(ShardId(0));
+                watched_on.push((slot_of(key.as_bytes()), ShardId(0)));
             } else if line.starts_with('+') {
                 transaction.push_reply(format!("{line}\r\n").as_bytes());
             } else {

@@ -1,21 +1,25 @@
 //! Real keyspaces behind a model of the router: batches run in any order, routes lag, and slots migrate.
+//!
+//! While `cross-slot` is on, the first keyspace has the data of all shards, so the coordinator needs no protocol.
 
 use crate::round::Shards;
-use crate::{Outcome, Replies, Routes, ShardBatch};
+use crate::{Outcome, Replies, Routes, Scope, ScriptRoutes, ShardBatch};
 use futures::FutureExt;
-use kvorum_cluster::{Mode, ShardId, SlotSet};
+use kvorum_cluster::{CrossSlot, Mode, ShardId, SlotSet};
 use kvorum_keyspace::command::routed;
 use kvorum_keyspace::{
-    Context, FEATURE_LEVEL, Halt, Keyspace, NullSink, Run, SLOTS, Settings, Sink, Slot, SplitMix64, Staging,
-    Supervisor, Surroundings, slot_of,
+    Context, FEATURE_LEVEL, Flags, Halt, Keyspace, NullSink, Run, SLOTS, Settings, Sink, Slot, SplitMix64,
+    Staging, Supervisor, Surroundings, slot_of,
 };
 use kvorum_resp::RespSink;
 use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 #[derive(Clone)]
 pub(super) struct Model(pub(super) Arc<Mutex<World>>);
@@ -35,11 +39,14 @@ pub(super) struct World {
     /// The most commands that each of the next batches runs, the last one first.
     pub(super) prefixes: Vec<usize>,
     pub(super) sent_commands: usize,
+    script_routes: Arc<ScriptRoutes>,
+    /// When a multi-slot write last used each slot.
+    written: BTreeMap<Slot, Instant>,
 }
 
 pub(super) struct Flight {
-    shard: ShardId,
-    batch: ShardBatch,
+    pub(super) shard: ShardId,
+    pub(super) batch: ShardBatch,
     outcome: oneshot::Sender<(ShardBatch, Outcome)>,
     is_cancelled: Arc<AtomicBool>,
 }
@@ -66,6 +73,10 @@ impl Shards for Model {
 
     fn meter(&self) -> Box<dyn kvorum_resp::BufferMeter> {
         Box::new(crate::wire::SizeLimit(usize::MAX))
+    }
+
+    fn script_routes(&self) -> Arc<ScriptRoutes> {
+        Arc::clone(&self.0.lock().script_routes)
     }
 
     fn routes(&self) -> Option<Arc<Routes>> {
@@ -100,7 +111,7 @@ impl Model {
         };
         let shards: Vec<_> = slots.iter().map(shard).collect();
         Model(Arc::new(Mutex::new(World {
-            routes: routes_of(mode, &shards),
+            routes: routes_of(mode, CrossSlot::No, &shards),
             shards,
             flights: Vec::new(),
             migration: None,
@@ -110,6 +121,8 @@ impl Model {
             log: Vec::new(),
             prefixes: Vec::new(),
             sent_commands: 0,
+            script_routes: Arc::default(),
+            written: BTreeMap::new(),
         })))
     }
 
@@ -118,12 +131,24 @@ impl Model {
     }
 }
 
-fn routes_of(mode: Mode, shards: &[(Keyspace, SlotSet)]) -> Arc<Routes> {
+fn routes_of(mode: Mode, cross_slot: CrossSlot, shards: &[(Keyspace, SlotSet)]) -> Arc<Routes> {
     let shards = (0..).map(ShardId).zip(shards.iter().map(|(_, slots)| slots.clone()));
-    Arc::new(Routes::new(mode, 1, FEATURE_LEVEL, shards.collect()))
+    let mut routes = Routes::new(mode, 1, FEATURE_LEVEL, shards.collect());
+    routes.cross_slot = cross_slot;
+    Arc::new(routes)
+}
+
+fn slots_of(item: crate::BatchCommand<'_>) -> BTreeSet<Slot> {
+    let mut slots = BTreeSet::new();
+    item.command.for_each_key(&item.args(), &mut |key| _ = slots.insert(slot_of(key)));
+    slots
 }
 
 impl World {
+    pub(super) fn set_cross_slot(&mut self, cross_slot: CrossSlot) {
+        self.routes = routes_of(self.routes.mode, cross_slot, &self.shards);
+    }
+
     fn below(&mut self, bound: usize) -> usize {
         self.random.draw() as usize % bound
     }
@@ -141,6 +166,10 @@ impl World {
             return;
         }
         let index = self.below(self.flights.len());
+        self.run_flight(index);
+    }
+
+    pub(super) fn run_flight(&mut self, index: usize) {
         let flight = self.flights.remove(index);
         let cancelled = flight.is_cancelled.load(Ordering::Relaxed).then_some(Outcome::Cancelled);
         match self.run(flight.shard, &flight.batch).or(cancelled) {
@@ -158,12 +187,13 @@ impl World {
         let len = if self.misbehaves(3) { 1 + self.below(batch.len()) } else { batch.len() };
         let len = len.min(self.prefixes.pop().unwrap_or(len));
         self.sent_commands += batch.len();
-        let (keyspace, owned) = &mut self.shards[usize::from(shard.0)];
+        let is_recovered = batch.options.scope.reports_quiet() && self.misbehaves(3);
+        let (keyspace, owned) = &self.shards[usize::from(shard.0)];
         if is_rejected
             || batch.iter().filter_map(|command| command.slot).any(|slot| !owned.contains(slot))
             || batch.options.slots.as_ref().is_some_and(|slots| owned.with(slots) != *owned)
         {
-            self.routes = routes_of(self.routes.mode, &self.shards);
+            self.routes = routes_of(self.routes.mode, self.routes.cross_slot, &self.shards);
             return Some(Outcome::Reroute);
         }
         if batch.options.checks_scripts
@@ -171,12 +201,27 @@ impl World {
         {
             return Some(Outcome::MissingScript);
         }
+        if let Some(index) = self.first_for_coordinator(shard, batch) {
+            return Some(Outcome::NeedsCoordinator(index));
+        }
         let mut out = RespSink::new(batch.options.protocol);
         for item in batch.iter().take(len) {
             let args = item.args();
-            item.command.for_each_key(&args, &mut |key| {
-                assert_eq!(item.slot, (self.routes.mode == Mode::Cluster).then(|| slot_of(key)));
-            });
+            let slots = slots_of(item);
+            for slot in &slots {
+                match batch.options.scope {
+                    Scope::Slot => {
+                        assert_eq!(item.slot, (self.routes.mode == Mode::Cluster).then_some(*slot))
+                    }
+                    Scope::Shard { .. } => assert!(self.shards[usize::from(shard.0)].1.contains(*slot)),
+                    Scope::Cluster { .. } => assert_eq!(item.slot, Slot::new(0)),
+                }
+                if slots.len() > 1 && item.command.is_write() {
+                    self.written.insert(*slot, Instant::now());
+                }
+            }
+            let is_shared = self.routes.cross_slot != CrossSlot::No && !item.command.flags.has(Flags::ROUTED);
+            let keyspace = &mut self.shards[if is_shared { 0 } else { usize::from(shard.0) }].0;
             let supervisor = item.command.runs_lua(&args).then(|| Supervisor::new(Leader));
             let context = Context {
                 may_wait: batch.is_blocking(),
@@ -198,13 +243,28 @@ impl World {
                 out.error(error.text());
             }
         }
-        let replies = Replies::parse(out.bytes().to_vec().into()).unwrap();
+        let mut replies = Replies::parse(out.bytes().to_vec().into()).unwrap();
+        if batch.options.scope.reports_quiet() && !is_recovered {
+            let last = batch.iter().flat_map(slots_of).filter_map(|slot| self.written.get(&slot)).max();
+            replies.quiet_us = last.map_or(u64::MAX, |last| last.elapsed().as_micros() as u64);
+        }
         let mut ran = ShardBatch::new(batch.options.clone());
         for item in batch.iter().take(replies.count) {
             ran.push_packed(item.command, item.db, item.packed, item.slot);
         }
         self.log.extend((replies.count > 0).then_some(ran));
         (replies.count > 0).then_some(Outcome::Replies(replies))
+    }
+
+    /// A script that has `ARGV` in its source stands for one that needs another shard.
+    fn first_for_coordinator(&mut self, shard: ShardId, batch: &ShardBatch) -> Option<usize> {
+        let Scope::Shard { .. } = batch.options.scope else { return None };
+        let is_sending_slots = shard.0 == 1 && self.misbehaves(2);
+        batch.iter().position(|item| {
+            let is_script = item.command.flags.has(Flags::RUNS_SCRIPT);
+            is_script && item.args()[1].windows(4).any(|word| word == b"ARGV")
+                || is_sending_slots && item.command.is_write() && slots_of(item).len() > 1
+        })
     }
 
     fn migrate_randomly(&mut self) {
@@ -215,7 +275,18 @@ impl World {
         let to = (from + 1 + self.below(3)) % 4;
         let start = self.below(SLOTS.into());
         let owned = &self.shards[from].1;
-        self.begin_migration(from, to, owned.iter().skip(start % owned.len().max(1)).take(1500).collect());
+        let slots = owned.iter().skip(start % owned.len().max(1)).take(1500).collect();
+        if self.routes.cross_slot == CrossSlot::No {
+            self.begin_migration(from, to, slots);
+        } else {
+            self.hand_over(from, to, &slots);
+        }
+    }
+
+    /// Changes the owner of slots, without their data.
+    pub(super) fn hand_over(&mut self, from: usize, to: usize, slots: &SlotSet) {
+        self.shards[from].1 = self.shards[from].1.without(slots);
+        self.shards[to].1 = self.shards[to].1.with(slots);
     }
 
     pub(super) fn begin_migration(&mut self, from: usize, to: usize, slots: SlotSet) {
@@ -230,7 +301,7 @@ impl World {
 
     pub(super) fn finish_migration(&mut self) {
         let Migration { from, to, slots, mut staging } = self.migration.take().unwrap();
-        let [(source, kept), (target, owned)] = self.shards.get_disjoint_mut([from, to]).unwrap();
+        let [(source, _), (target, _)] = self.shards.get_disjoint_mut([from, to]).unwrap();
         assert!(!staging.is_flushed(target, 0), "a flush has aborted the migration");
         for piece in source.take_redo().unwrap() {
             staging.stage(target, false, &piece.bytes, Context::default()).unwrap();
@@ -239,8 +310,7 @@ impl World {
         source.release(&list, &mut NullSink);
         source.end_redo();
         staging.activate(target, &list);
-        *kept = kept.without(&slots);
-        *owned = owned.with(&slots);
+        self.hand_over(from, to, &slots);
     }
 }
 

@@ -109,6 +109,11 @@ impl Tracked {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ChangeCount(u64);
 
+impl ChangeCount {
+    /// For a script that reads other shards: any key may have changed.
+    pub(crate) const UNKNOWN: ChangeCount = ChangeCount(u64::MAX);
+}
+
 /// Who caused an invalidation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Cause {
@@ -425,7 +430,7 @@ impl Table {
     /// Whether a key in the same slot has changed after the changes `seen`.
     fn may_have_changed(&self, key: &[u8], seen: ChangeCount) -> bool {
         let last = self.last_changes.as_ref().and_then(|slots| slots.get(&slot_of(key)));
-        last.is_some_and(|last| *last > seen)
+        seen == ChangeCount::UNKNOWN || last.is_some_and(|last| *last > seen)
     }
 
     /// Remembers a key that a script reads, and invalidates it if it may have changed since.

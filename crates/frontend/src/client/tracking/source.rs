@@ -8,7 +8,8 @@ use super::wire::{BY_COMMAND, Kind, Prefixes, Record, tag};
 use super::{Cause, Table, Tracking, send};
 use crate::client::Client;
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
 use kvorum_endpoint::{PushListener, Router};
 use kvorum_keyspace::Effect;
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ pub(super) struct Source {
     listener: Arc<Listener>,
     /// Its tracking clients, by [`tag`].
     clients: BTreeMap<u32, Arc<Client>>,
+    /// Set once it subscribes to all keys. Resolves when the leaders know that.
+    all_keys: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
 #[derive(Debug)]
@@ -62,6 +65,7 @@ impl Tracking {
             router: router.clone(),
             listener: Arc::new(Listener { source: id, table: Arc::downgrade(&self.table) }),
             clients: BTreeMap::new(),
+            all_keys: None,
         });
         let is_first = source.clients.is_empty();
         source.clients.insert(tag(client.id), Arc::clone(client));
@@ -75,6 +79,18 @@ impl Tracking {
         }
     }
 
+    /// Subscribes a client's router to all keys, because the coordinator's reads reach no shard's feed. That lasts
+    /// until its last tracking client leaves. The future resolves once the leaders know it.
+    pub(crate) fn follow_all_keys(&self, client: &Client) -> BoxFuture<'static, ()> {
+        let is_broadcast = client.tracked.wishes().is_some_and(|wishes| wishes.broadcast);
+        let mut table = self.table.lock();
+        let Some(source) = table.sources.get_mut(&SourceId::of(client)).filter(|_| !is_broadcast) else {
+            return std::future::ready(()).boxed();
+        };
+        let subscribed = source.all_keys.take().unwrap_or_else(|| source.subscribe_to(true).shared());
+        source.all_keys.insert(subscribed).clone().boxed()
+    }
+
     /// What the router of a client calls.
     #[cfg(test)]
     pub(super) fn listener_of(&self, client: &Client) -> Arc<Listener> {
@@ -84,8 +100,13 @@ impl Tracking {
 
 impl Source {
     fn subscribe(&self) -> BoxFuture<'static, ()> {
+        self.subscribe_to(self.all_keys.is_some())
+    }
+
+    fn subscribe_to(&self, all_keys: bool) -> BoxFuture<'static, ()> {
         let wishes = self.clients.values().filter_map(|client| client.tracked.wishes());
-        let prefixes = Prefixes::union(wishes.map(|wishes| wishes.prefixes.to_vec()));
+        let lists = wishes.map(|wishes| wishes.prefixes.to_vec());
+        let prefixes = Prefixes::union(lists.chain(all_keys.then(|| vec![Vec::new()])));
         let listener = Arc::clone(&self.listener) as Arc<dyn PushListener>;
         self.router.subscribe(Some((Bytes::from(prefixes.encode()), listener)))
     }

@@ -280,7 +280,7 @@ impl Migration {
         }
         let outcome = self.shard.submit(batch, Box::new(BatchOutcome::new(Protocol::Resp2))).await;
         let replies = local_replies(outcome.map(own).map_err(|error| match Failure::from(error) {
-            Failure::NotRun => Error::new(route::CLUSTER_DOWN),
+            Failure::NotRun | Failure::CrossSlot(_) => Error::new(route::CLUSTER_DOWN),
             Failure::Refused(text) => Error::owned(text.into_owned()),
             // The target has the keys, so no error of this step is definite.
             Failure::NotLeader(_) | Failure::Paused { .. } | Failure::Unknown => Error::new(route::UNKNOWN),

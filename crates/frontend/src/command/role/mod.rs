@@ -23,7 +23,7 @@ use crate::client::Client;
 use crate::client::auth::{Users, login};
 use crate::port::role::PortRole;
 use crate::port::{Port, PortContext};
-use kvorum_cluster::{Feature, FeatureLevel, Mode, ShardId};
+use kvorum_cluster::{CrossSlot, Feature, FeatureLevel, Mode, ShardId};
 use kvorum_endpoint::Router;
 use kvorum_endpoint::round::crosses_slots;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Slot};
@@ -84,12 +84,24 @@ impl Role {
         }
     }
 
+    /// Whether the setting `cross-slot` applies to the client.
+    #[inline]
+    pub(crate) fn may_cross_slots(&self) -> bool {
+        self.checks_slots() && !self.is_seed_node()
+    }
+
+    /// Whether it applies, and is on.
+    pub(crate) fn runs_across_slots(&self, port: &Port, client: &Client) -> bool {
+        let routes = || port.server.all_ports.endpoint()?.routers()?.router(client)?.routes();
+        self.may_cross_slots() && routes().is_some_and(|routes| routes.cross_slot != CrossSlot::No)
+    }
+
     /// Whether a restricted user gets CROSSSLOT before its permissions are checked: see
     /// `adaptations::SLOTS_BEFORE_PERMISSIONS`.
     #[inline]
     pub(super) fn rejects_slots_first(
         &self,
-        client: &Client,
+        (port, client): (&Port, &Client),
         command: &Command,
         args: Args<'_>,
         context: Context,
@@ -97,6 +109,7 @@ impl Role {
         self.checks_slots()
             && client.if_restricted(|_| crosses_slots(command, client.db(), args, context == Context::Queue))
                 == Some(true)
+            && !self.runs_across_slots(port, client)
     }
 
     /// Whether the replies to the server commands of a transaction enter the log, where they must show no secret.

@@ -294,7 +294,9 @@ impl Session {
                 DEBUG_NOT_ALLOWED
             }
             Ok(()) if context == Context::Queue && command.flags.has(Flags::NO_MULTI) => NOT_INSIDE_MULTI,
-            Ok(()) if self.role.rejects_slots_first(&self.client, command, args, context) => CROSS_SLOT,
+            Ok(()) if self.role.rejects_slots_first((port, &self.client), command, args, context) => {
+                CROSS_SLOT
+            }
             Ok(()) => match self.permit(top, args, context, port) {
                 Ok(()) => return Ok(command),
                 Err(error) => error,

@@ -399,7 +399,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 (self.errors(commands.len(), route::UNKNOWN, options), true)
             }
             // The same error as after the hold time.
-            Err(Failure::NotRun) => (self.rejections(&commands, route::CLUSTER_DOWN, options), false),
+            Err(Failure::NotRun | Failure::CrossSlot(_)) => {
+                (self.rejections(&commands, route::CLUSTER_DOWN, options), false)
+            }
             Err(Failure::Refused(text)) => (self.rejections(&commands, &text, options), false),
         };
         self.early_unblock.take_if(|_| commands.is_blocking());

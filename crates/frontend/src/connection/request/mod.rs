@@ -37,7 +37,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Action::Run(command) if command.flags.has(Flags::WATCHES) => {
                 let is_told = self.is_in_cluster()
                     && !self.session.is_muted()
-                    && crosses_slots(command, self.client.db(), args, false);
+                    && crosses_slots(command, self.client.db(), args, false)
+                    && !self.session.role.runs_across_slots(&self.shared.port, &self.client);
                 match self.session.watches.ask(self.client.db(), &args[1..], is_told) {
                     Ok(()) => action,
                     Err(error) => Action::Refuse { command: Some(command), error },
@@ -133,7 +134,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.must_prepare_service(command) && !Box::pin(self.prepare_service(command, args)).await {
             return;
         }
-        let watched_on = self.session.watches.shards();
+        let is_exec = command.flags.has(Flags::RUNS_TRANSACTION);
+        let watched_on = if is_exec { self.session.watches.owners() } else { Vec::new() };
         if let Some(transaction) = self.serve_command(command, args) {
             self.run_transaction(transaction, &watched_on).await;
         }

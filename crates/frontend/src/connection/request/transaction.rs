@@ -3,8 +3,8 @@
 use crate::connection::transport::flow;
 use crate::connection::*;
 use kvorum_cluster::ShardId;
-use kvorum_keyspace::Error;
 use kvorum_keyspace::command::transaction::{Part, has_replies, part};
+use kvorum_keyspace::{Error, Slot};
 
 /// The reply to a command that waits for EXEC behind more bytes than `client-query-buffer-limit` allows.
 const TOO_LARGE: &str = "ERR the transaction is larger than client-query-buffer-limit";
@@ -76,11 +76,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.refuse_request(Some(command), &refusal);
     }
 
-    /// Runs the transaction of an EXEC. `watched_on` has the shards that answered its WATCH commands.
+    /// Runs the transaction of an EXEC. `watched_on` has the shards that answered WATCH for each slot.
     pub(in crate::connection) async fn run_transaction(
         &mut self,
         mut prepared: Box<Prepared>,
-        watched_on: &[ShardId],
+        watched_on: &[(Slot, ShardId)],
     ) {
         if prepared.is_pending() && !Box::pin(prepared.await_replies(&mut self.out)).await {
             return;

@@ -127,7 +127,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return None;
         }
         let db = self.client.db();
-        if crosses_slots(command, db, args, true) {
+        if crosses_slots(command, db, args, true)
+            && !self.session.role.runs_across_slots(&self.shared.port, &self.client)
+        {
             return Some(CROSS_SLOT);
         }
         check_queued(&*self.router()?.routes()?, command, db, args).err()

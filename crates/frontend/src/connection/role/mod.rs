@@ -15,6 +15,7 @@ use crate::command::role::Role;
 use crate::executor::MonitorAudience;
 use crate::port::upstream::{MessageOrigin, RunContext};
 use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_keyspace::Slot;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_node::{Node, Publication};
 use std::net::SocketAddr;
@@ -105,12 +106,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && self.router().is_some()
     }
 
-    /// Sends a transaction on its way. `watched_on` has the shards that answered its WATCH commands.
+    /// Sends a transaction on its way. `watched_on` has the shards that answered WATCH for each slot.
     pub(super) async fn route_transaction(
         &mut self,
         transaction: &Transaction,
         options: BatchOptions,
-        watched_on: &[ShardId],
+        watched_on: &[(Slot, ShardId)],
     ) {
         let (command, args) = transaction.command();
         if let Role::DataPort(_) = self.session.role {

@@ -11,10 +11,11 @@ use super::request::transaction::has_extra_replies;
 use super::*;
 use crate::stats::count_relayed_error;
 use crate::stats::notices::Notice;
+use futures::future::BoxFuture;
 use kvorum_cluster::ShardId;
 use kvorum_config::EndpointOrder;
 use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds};
-use kvorum_endpoint::{Caller, Message, Router};
+use kvorum_endpoint::{Caller, Message, Router, Scope};
 use kvorum_keyspace::Watched;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_node::Publication;
@@ -146,13 +147,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             deadline: hold.map(|hold| (self.arrived + hold).into()),
             slots: None,
             checks_scripts: false,
+            scope: Scope::Slot,
         };
         let order = match self.shared.port.settings.endpoint_order.get() {
             EndpointOrder::Signals => Order::Signals,
             EndpointOrder::Strict => Order::Strict,
             EndpointOrder::Slot => Order::Slot,
         };
-        let round_options = RoundOptions { batch, order, keyless_shard: self.keyless_shard() };
+        let may_cross_slots = self.session.role.may_cross_slots();
+        let round_options =
+            RoundOptions { batch, order, keyless_shard: self.keyless_shard(), may_cross_slots };
         if let Some(mut round) = spare {
             round.commands.reopen(round_options);
             round.options = options;
@@ -371,6 +375,10 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
         if let Err(index) = written.binary_search(&shard) {
             written.insert(index, shard);
         }
+    }
+
+    fn track_all_keys(&mut self) -> BoxFuture<'static, ()> {
+        self.connection.shared.port.tracking.follow_all_keys(&self.connection.client)
     }
 
     fn has_room(&self) -> bool {

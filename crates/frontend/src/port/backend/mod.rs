@@ -27,6 +27,8 @@ pub(crate) enum Failure {
     Paused { batch: Batch, until: Instant },
     /// Definite: none of its commands ran, but they may on another attempt.
     NotRun,
+    /// Definite: none of its commands ran, because the one with this index needs the coordinator. Only links get this.
+    CrossSlot(usize),
     /// Indefinite: its writes may or may not have run.
     Unknown,
     /// Definite: none of its commands ran, and each is answered with this error.
@@ -120,7 +122,8 @@ impl From<SubmitError> for Failure {
         match error {
             SubmitError::NotLeader(batch, _) => Failure::NotLeader(batch),
             SubmitError::Unknown => Failure::Unknown,
-            SubmitError::TimedOut | SubmitError::SessionClosed | SubmitError::CrossSlot(_) => Failure::NotRun,
+            SubmitError::TimedOut | SubmitError::SessionClosed => Failure::NotRun,
+            SubmitError::CrossSlot(index) => Failure::CrossSlot(index),
             SubmitError::TooLarge => refused("ERR the command is larger than 1 GiB"),
             SubmitError::NeedsUpgrade(level) => Failure::Refused(kvorum_cluster::needs_upgrade(level).into()),
             SubmitError::OutOfMemory => {
