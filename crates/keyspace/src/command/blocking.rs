@@ -33,6 +33,9 @@ fn stop_waiting(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
 
 /// How long a command wants to wait; `None` for ever.
 pub fn timeout(command: &Command, args: Args<'_>) -> Option<Duration> {
+    if let Some(inner) = super::routed::inner(command, args) {
+        return timeout(super::lookup(inner[0])?, inner);
+    }
     let text = args.get(timeout_index(command, args)?)?;
     let is_option = command.flags.has(Flags::TIMEOUT_OPTION);
     let milliseconds = if is_option { number::parse(text)? } else { seconds(text, 0, FEATURE_LEVEL).ok()? };

@@ -5,6 +5,7 @@
 
 use super::Users;
 use crate::acl::{Context, DEFAULT, Denial, Denied};
+use kvorum_keyspace::command::routed;
 use kvorum_keyspace::{Command, Error, Flags, argv};
 use kvorum_node::{Revoker, Waiter};
 use parking_lot::Mutex;
@@ -41,17 +42,18 @@ pub(crate) struct Revocation {
 impl BlockedCommand {
     fn review(&mut self, users: &Users) {
         let args = argv::unpack(&mut &self.packed[..]).expect("a batch has packed them");
+        let (command, args) = routed::unwrapped(self.command, &args);
         let verdict = match users.stored(&self.user) {
-            Some(user) => user.check(self.command, &args),
+            Some(user) => user.check(command, args),
             None if self.user == DEFAULT => Ok(()),
             None => Err(Denial::Command),
         };
         let Err(denial) = verdict else { return };
         let Some(sender) = self.revocation.take() else { return };
-        let object = denial.object(self.command, &args);
+        let object = denial.object(command, args);
         // Sent first, because revoking TS.READ makes it reply.
         let _ = sender.send(Revocation {
-            error: denial.error(self.command, Context::Request, &self.user),
+            error: denial.error(command, Context::Request, &self.user),
             denied: object.map(|(reason, object)| Denied::new(reason, Context::Request, object, &self.user)),
             is_read: !self.command.flags.has(Flags::WRITE),
         });

@@ -7,11 +7,13 @@
 mod scripts;
 mod seal;
 mod slots;
+mod waits;
 
-use super::{Command, Flags, Run, Work, read, series, stream, work::count_option, write};
+use super::{Command, Flags, Run, Work, key, read, series, stream, work::count_option, write};
 use crate::{ArgVec, Args, Error, Feature, Outcome, Reader, Sink};
-pub use scripts::{for_each_sha, lacks_script};
+pub use scripts::{for_each_sha, lacks_script, script_sha};
 pub(super) use slots::SlotFilter;
+pub use waits::single_key_forms;
 pub use {super::generic::cursor_slot, slots::covers_all_keys};
 
 /// The error for a command that would silently see or change only one of several shards.
@@ -73,8 +75,31 @@ pub static DROP_SCRIPT_COPIES: RoutedCommand = routed(
         .about("scripting", "", "")
         .internal(),
 );
+/// Blocks like its inner command, which waits for only the key in the parameter, but consumes nothing. Replies
+/// 1 when that command would reply, even with an error.
+pub static AWAIT_KEY: RoutedCommand = RoutedCommand {
+    name: "await-key",
+    serves: &[
+        "blpop",
+        "brpop",
+        "blmpop",
+        "blmove",
+        "brpoplpush",
+        "bzpopmin",
+        "bzpopmax",
+        "bzmpop",
+        "xread",
+        "xreadgroup",
+    ],
+    row: Command::new("await-key", -5, Run::Write(waits::await_key))
+        .flags("routed blocking")
+        .keys(&[key(1, "RO")])
+        .work(Work::Constant)
+        .requires(Feature::CrossSlot)
+        .internal(),
+};
 
-static ALL: [&RoutedCommand; 10] = [
+static ALL: [&RoutedCommand; 11] = [
     &DBSIZE,
     &KEYS,
     &SCAN,
@@ -85,6 +110,7 @@ static ALL: [&RoutedCommand; 10] = [
     &EXPORT_SCRIPT,
     &IMPORT_SCRIPT,
     &DROP_SCRIPT_COPIES,
+    &AWAIT_KEY,
 ];
 
 const fn routed(name: &'static str, serves: &'static [&'static str], row: Command) -> RoutedCommand {
@@ -118,6 +144,12 @@ pub fn inner<'a>(command: &Command, args: Args<'a>) -> Option<Args<'a>> {
     let inner = &args[2..];
     let row = super::DATA.lookup(inner[0])?.resolve(inner).ok()?;
     (find(args[0])?.serves.contains(&row.name) && row.check_arity(inner).is_ok()).then_some(inner)
+}
+
+/// The row and the arguments of the client's command: the [inner] one of an internal command, or else this one.
+pub fn unwrapped<'a>(command: &'static Command, args: Args<'a>) -> (&'static Command, Args<'a>) {
+    let inner = inner(command, args).and_then(|inner| Some((super::DATA.lookup(inner[0])?, inner)));
+    inner.map_or((command, args), |(row, inner)| (row.resolve(inner).unwrap_or(row), inner))
 }
 
 /// What MONITOR shows of a command; `None` for an auxiliary step.

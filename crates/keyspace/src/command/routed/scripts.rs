@@ -25,6 +25,13 @@ pub fn for_each_sha(command: &Command, args: Args<'_>, f: &mut dyn FnMut(&'stati
     }
 }
 
+/// The SHA-1 of the script that EVAL or EVALSHA calls, in lower-case hexadecimal digits.
+pub fn script_sha(command: &Command, args: Args<'_>) -> Option<String> {
+    let script = args.get(1)?;
+    let sha = if command.flags.has(Flags::NAMES_SCRIPT) { parse_sha(script)? } else { sha_of(script) };
+    Some(hex::encode(sha))
+}
+
 /// Whether a command names a script that this replica does not have. `args` must fit its arity.
 pub fn lacks_script(keyspace: &Keyspace, command: &Command, args: Args<'_>) -> bool {
     let mut lacks = false;

@@ -13,6 +13,7 @@ use crate::{
     value::stream::PENDING_CHARGE,
     value::stream::{Entries, Group, Id, Pending, Stream},
 };
+use std::ops::Range;
 
 /// The arguments of XREAD and XREADGROUP.
 struct Request<'a> {
@@ -128,6 +129,18 @@ pub(crate) fn for_each_condition(args: Args<'_>, has_group: bool, f: &mut dyn Fn
         // Any entry serves `+`.
         f(key, of_group.clone().unwrap_or_else(|| Condition::EntryAfter(exact_id(id, 0).unwrap_or(Id::MIN))));
     }
+}
+
+/// The positions of the keys of XREAD or XREADGROUP; empty unless its options are valid and include BLOCK.
+pub(in crate::command) fn awaited_keys(args: Args<'_>, has_group: bool) -> Range<usize> {
+    let request = Request::parse(args, has_group, FEATURE_LEVEL).ok().filter(|request| request.waits);
+    request.map_or(0..0, |request| args.len() - 2 * request.keys.len()..args.len() - request.keys.len())
+}
+
+/// Whether XREADGROUP asks for pending entries of a stream, so that it never waits.
+pub(in crate::command) fn reads_history(args: Args<'_>) -> bool {
+    let is_history = |id: &&[u8]| exact_id(id, 0).is_ok_and(|after| after != NEW);
+    Request::parse(args, true, FEATURE_LEVEL).is_ok_and(|request| request.ids.iter().any(is_history))
 }
 
 /// Whether the arguments of XREAD or XREADGROUP have the option BLOCK.

@@ -28,7 +28,7 @@ pub(crate) enum Condition {
 
 impl Condition {
     /// Whether the command should run, now that its key has changed to this value.
-    pub(super) fn is_met(&self, value: Option<ValueRef<'_>>, now_ms: u64) -> bool {
+    pub(crate) fn is_met(&self, value: Option<ValueRef<'_>>, now_ms: u64) -> bool {
         match (self, value) {
             (Condition::EntryAfter(id), Some(ValueRef::Stream(stream))) => {
                 stream.entries.newest() > Some(*id)

@@ -12,8 +12,8 @@ mod level_2;
 mod serve;
 
 use crate::{
-    ArgVec, Clients, Command, Feature, FeatureLevel, Flags, Keyspace, RestoreError, Slot, argv,
-    command::{series, stream},
+    ArgVec, Args, Clients, Command, Feature, FeatureLevel, Flags, Keyspace, RestoreError, Slot, argv,
+    command::{routed, series, stream},
     lookup, placement_slot, read_number, slot_of,
     snapshot::chunks::{Chunks, read_text},
     value::Encoding,
@@ -80,20 +80,44 @@ impl Waiter {
     }
 
     fn reads_group(&self) -> bool {
-        self.command.flags.has(Flags::READS_GROUP)
+        let command = if self.command.flags.has(Flags::ROUTED) {
+            routed::unwrapped(self.command, &self.args()).0
+        } else {
+            self.command
+        };
+        command.flags.has(Flags::READS_GROUP)
     }
 
     fn reads_series(&self) -> bool {
         self.command.group == series::MODULE
     }
 
-    /// Like [`for_each_key`](Self::for_each_key), with what the command needs from each key.
     fn for_each_condition(&self, f: &mut dyn FnMut(&[u8], Condition)) {
+        let args = self.args();
+        let (command, args) = routed::unwrapped(self.command, &args);
+        BlockingCall { command, args }.for_each_condition(f);
+    }
+
+    fn for_each_key(&self, f: &mut dyn FnMut(&[u8])) {
+        BlockingCall { command: self.command, args: &self.args() }.for_each_key(f);
+    }
+}
+
+/// A blocking command with its arguments.
+pub(crate) struct BlockingCall<'a> {
+    pub(crate) command: &'static Command,
+    pub(crate) args: Args<'a>,
+}
+
+impl BlockingCall<'_> {
+    /// Like [`for_each_key`](Self::for_each_key), with what the command needs from each key.
+    pub(crate) fn for_each_condition(&self, f: &mut dyn FnMut(&[u8], Condition)) {
+        let reads_group = self.command.flags.has(Flags::READS_GROUP);
         let condition = match self.command.group {
-            "stream" => return stream::for_each_condition(&self.args(), self.reads_group(), f),
+            "stream" => return stream::for_each_condition(self.args, reads_group, f),
             "list" => Some(Condition::List),
             "sorted-set" => Some(Condition::SortedSet),
-            _ => series::condition(&self.args()),
+            _ => series::condition(self.args),
         };
         if let Some(condition) = condition {
             self.for_each_key(&mut |key| f(key, condition.clone()));
@@ -104,7 +128,7 @@ impl Waiter {
     fn for_each_key(&self, f: &mut dyn FnMut(&[u8])) {
         let mut is_first = true;
         let moves = ["blmove", "brpoplpush"].contains(&self.command.name);
-        self.command.for_each_key(&self.args(), &mut |key| {
+        self.command.for_each_key(self.args, &mut |key| {
             if is_first || !moves {
                 f(key);
             }
@@ -175,7 +199,7 @@ impl Waiters {
     }
 
     /// The memory of the index if this command waits too; 0 for a command with few keys, which may always wait.
-    pub(crate) fn index_bytes_with(&self, args: crate::Args<'_>) -> usize {
+    pub(crate) fn index_bytes_with(&self, args: Args<'_>) -> usize {
         const FEW_ARGUMENTS: usize = 256;
         const KEY_BYTES: usize = 1024;
         if args.len() <= FEW_ARGUMENTS { 0 } else { (self.waiting.by_key.len() + args.len()) * KEY_BYTES }
