@@ -425,7 +425,11 @@ async fn a_backup_works_before_an_upgrade_is_finished() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_has_the_password_of_its_configuration_and_no_import() -> Result<()> {
     let (old, place) = (Cluster::start(Shape::standalone(1, "none")).await?, tempfile::tempdir()?);
-    let writes = ["CONFIG SET import-mode yes", "SET expired v PXAT 1000", "CONFIG SET requirepass old"];
+    let writes = [
+        "CONFIG SET import-mode yes cross-slot atomic",
+        "SET expired v PXAT 1000",
+        "CONFIG SET requirepass old",
+    ];
     old.connect(1, 0).await?.pipeline(&writes.map(words)).await?;
     assert!(succeed(&mut backup(&old, 1, place.path()))?.contains("An import was in progress"));
     for (line, valid, invalid) in [("", "old", "new"), ("requirepass = \"new\"", "new", "old")] {
@@ -434,9 +438,15 @@ async fn a_restored_cluster_has_the_password_of_its_configuration_and_no_import(
         new.configure(1, &[line])?;
         new.spawn_founders().await?;
         let admits = async |new: &mut Cluster| {
-            let requests = [format!("AUTH {invalid}"), format!("AUTH {valid}"), "EXISTS expired".to_owned()];
+            let requests = [
+                format!("AUTH {invalid}"),
+                format!("AUTH {valid}"),
+                "EXISTS expired".to_owned(),
+                "CONFIG GET cross-slot".to_owned(),
+            ];
             let replies = new.connect(1, 0).await?.pipeline(&requests.map(|request| words(&request))).await?;
             ensure!(replies[0].error().is_some() && replies[2].integer() == Some(0), "{replies:?}");
+            ensure!(replies[3].to_string() == r#"["cross-slot", "atomic"]"#, "{replies:?}");
             Ok(())
         };
         new.wait("the password counts", admits).await?;
@@ -458,5 +468,7 @@ async fn a_backup_of_format_1_is_restored() -> Result<()> {
     assert_filled(restored.client(), &written_now).await;
     let hold = restored.connect(1, 0).await?.call(&["CONFIG", "GET", "adaptive-failover-hold"]).await?;
     assert_eq!(hold.to_string(), r#"["adaptive-failover-hold", "no"]"#);
+    let cross_slot = restored.connect(1, 0).await?.call(&["CONFIG", "GET", "cross-slot"]).await?;
+    assert_eq!(cross_slot.to_string(), r#"["cross-slot", "no"]"#);
     Ok(())
 }

@@ -309,7 +309,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
         name: CROSS_SLOT,
         old_name: None,
         about: "With `yes`, endpoints and proxies run transactions, scripts and multi-key commands across the \
-                slots of database 0. `atomic` also makes MGET, MSET, DEL and EXISTS atomic. `no` returns `CROSSSLOT`",
+                slots of database 0. `atomic` also makes MGET, MSET, DEL and EXISTS atomic. `no` returns `CROSSSLOT`; \
+                restart the clients after switching to it",
         unit: Unit::Word(&["no", "yes", "atomic"]),
         default: 0,
         range: 0..=2,

@@ -2,9 +2,9 @@
 
 use crate::support::{after, create, pack, recovered};
 use kvorum_cluster::{
-    ADAPTIVE_HOLD, Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header, MetaCommand,
-    MetaError, MetaMachine, MetaRefusal, Mode, MoveEnd, ServerId, ShardId, ShardMachine, Transfer,
-    Unobserved, VERSION,
+    ADAPTIVE_HOLD, CROSS_SLOT, Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header,
+    MetaCommand, MetaError, MetaMachine, MetaRefusal, Mode, MoveEnd, ServerId, ShardId, ShardMachine,
+    Transfer, Unobserved, VERSION,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{argv, lookup};
@@ -64,6 +64,17 @@ fn the_adaptive_hold_is_on_in_a_new_cluster_and_off_after_an_upgrade() {
     assert_eq!(after(&released, &raise).setting(ADAPTIVE_HOLD), 0);
     assert_eq!(recovered(&released).unwrap().setting(ADAPTIVE_HOLD), 0);
     assert_eq!(raise.applied_to(&meta(4).topology().unwrap()), Ok(None));
+}
+
+#[test]
+fn a_recovered_cluster_keeps_its_cross_slot_setting() {
+    let new = meta(4).topology().unwrap();
+    for mode in 0..=2 {
+        let source =
+            after(&new, &MetaCommand::Set { settings: [(CROSS_SLOT.to_owned(), mode.into())].into() });
+        assert_eq!(recovered(&source).unwrap().setting(CROSS_SLOT), mode);
+    }
+    assert_eq!(recovered(&meta(3).topology().unwrap()).unwrap().setting(CROSS_SLOT), 0);
 }
 
 #[test]

@@ -3,8 +3,11 @@
 //! `docs/reference/libraries.md` is generated from it. Code that implements a row names that row, and tests for a
 //! library only through [`Adaptation::applies_to`]. Behaviour that Redis has too is compatibility, and needs no row.
 
+mod probe;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use probe::is_cluster_probe;
 
 /// A row of the table.
 #[derive(Debug)]
@@ -75,6 +78,15 @@ adaptations! {
         libraries: "Redisson",
         behaviour: "At an endpoint or proxy, a restricted user gets `CROSSSLOT` instead of `NOPERM` if both apply.",
         reason: "It probes with two keys of its own, and groups its keys by slot only after `CROSSSLOT`.",
+        setting: None,
+        scope: Scope::All,
+    }
+    CLUSTER_PROBE {
+        libraries: "Redisson",
+        behaviour: "In database 0, its probe script for the keys `test1` and `test2` gets `CROSSSLOT`, even with \
+                    `cross-slot` on. The error is neither counted nor logged.",
+        reason: "After this error it renews its locks slot by slot. Otherwise one script renews 100 locks across \
+                 shards, and they expire if that script reaches its time limit.",
         setting: None,
         scope: Scope::All,
     }

@@ -15,7 +15,8 @@ impl PortStats {
                 command = command.name,
                 count,
                 "rejected a command with CROSSSLOT; add a database number, such as /1, to the URL of the endpoint \
-                 or proxy{condition}, or give the keys the same hash tag, such as {{app}}"
+                 or proxy{condition}, give the keys the same hash tag, such as {{app}}, or let endpoints and \
+                 proxies run it with `CONFIG SET cross-slot yes`"
             );
         }
     }

@@ -5,7 +5,7 @@ use super::kind::ProblemKind;
 use super::memory::higher_limits;
 use super::overview::{Report, ServerRow, ShardRow};
 use super::problems::{Found, Level, Remedy, found, remedy};
-use kvorum_cluster::{Mode, Topology};
+use kvorum_cluster::{CrossSlot, Mode, Topology};
 use kvorum_config::MIB;
 use kvorum_frontend::PortSnapshot;
 use kvorum_node::{DatabaseStatus, Databases};
@@ -42,7 +42,7 @@ pub(crate) fn clients(topology: &Topology, reports: &BTreeMap<u64, Report>, peer
     let select = reports.values().find_map(|report| report.rejected_select.as_deref());
     let mut all = Vec::from_iter(select.map(|client| rejected_select(client, enable.clone())));
     if reports.values().any(|report| report.has_cross_slot_errors) {
-        all.push(cross_slot(enable));
+        all.push(cross_slot(topology, enable));
     }
     all
 }
@@ -62,12 +62,18 @@ fn rejected_select(client: &str, enable: Option<Remedy>) -> Found {
     found(ProblemKind::SelectRejected, Level::Advice, title, None, means, remedies)
 }
 
-fn cross_slot(enable: Option<Remedy>) -> Found {
+fn cross_slot(topology: &Topology, enable: Option<Remedy>) -> Found {
     let means = "In database 0, the keys of a transaction, a script or a command such as RENAME must share a hash slot. \
                  The log of the proxy or server names the commands.";
     let text = "Add a database number to the application's URL, as in redis://HOST/1: databases 1 to 15 have no \
                 such limit, and start empty. Or give the keys the same hash tag, such as {app}.";
-    let remedies = enable.into_iter().chain([remedy(text, None)]).collect();
+    let switch_on = (topology.cross_slot() == CrossSlot::No).then(|| {
+        remedy(
+            "Or let endpoints and proxies run such commands, more slowly: CONFIG SET cross-slot yes.",
+            None,
+        )
+    });
+    let remedies = enable.into_iter().chain([remedy(text, None)]).chain(switch_on).collect();
     let title = "A client's commands were rejected with CROSSSLOT".to_owned();
     found(ProblemKind::CrossSlot, Level::Advice, title, None, means, remedies)
 }

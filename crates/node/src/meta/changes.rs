@@ -15,15 +15,15 @@ use crate::peer::liveness::Peers;
 use crate::shard::registry::Shards;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    CLOCK_OFFSET, ClusterSetting, Feature, FeatureLevel, IMPORT_MODE, MetaCommand, ReplicaId, ServerId,
-    ServerState, SettingValue, SettingValues, ShardId, Topology, View, spread,
+    CLOCK_OFFSET, CROSS_SLOT, ClusterSetting, CrossSlot, Feature, FeatureLevel, IMPORT_MODE, MetaCommand,
+    ReplicaId, ServerId, ServerState, SettingValue, SettingValues, ShardId, Topology, View, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 /// Time-out of a request to the leader of the meta group, in addition to the time that this leader needs to check
 /// whether a shard has a leader. The request is repeated after that, which does no harm.
@@ -93,7 +93,16 @@ impl MetaChanges {
                 SettingValue::Text(text) => _ = request.texts.insert(name, text),
             }
         }
+        let crosses_slots = |view: Arc<View>| view.topology.cross_slot() != CrossSlot::No;
+        let ends_cross_slot = settings.get(CROSS_SLOT).is_some_and(|value| value.number() == 0)
+            && self.views.current().is_some_and(crosses_slots);
         self.change_when_led(Change::Set(request)).await?;
+        if ends_cross_slot {
+            warn!(
+                "cross-slot is now off; restart the clients of database 0, because one that has not seen \
+                 CROSSSLOT may rely on requests across slots"
+            );
+        }
         let mut views = self.views.subscribe();
         let is_here = |view: &Option<Arc<View>>| {
             view.as_ref().is_some_and(|view| {

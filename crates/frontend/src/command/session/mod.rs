@@ -294,6 +294,7 @@ impl Session {
                 DEBUG_NOT_ALLOWED
             }
             Ok(()) if context == Context::Queue && command.flags.has(Flags::NO_MULTI) => NOT_INSIDE_MULTI,
+            Ok(()) if self.sends_cluster_probe(command, args) => CROSS_SLOT,
             Ok(()) if self.role.rejects_slots_first((port, &self.client), command, args, context) => {
                 CROSS_SLOT
             }
@@ -303,6 +304,15 @@ impl Session {
             },
         };
         Err(Action::Refuse { command: Some(command), error })
+    }
+
+    /// Whether a request is that of `adaptations::CLUSTER_PROBE`.
+    #[inline]
+    pub(crate) fn sends_cluster_probe(&self, command: &Command, args: Args<'_>) -> bool {
+        crate::adaptations::is_cluster_probe(command, args)
+            && self.role.checks_slots()
+            && self.client.db() == 0
+            && self.multi.is_none()
     }
 
     /// Applies `protected-mode` to a client that has connected before the users were known. Returns whether it may stay.

@@ -83,7 +83,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 }
                 // Such an EXEC ends the watch.
                 let ends_watches = command.is_some_and(|command| command.flags.has(Flags::ENDS_WATCHES));
+                let is_probe = error == CROSS_SLOT
+                    && command.is_some_and(|command| self.session.sends_cluster_probe(command, args));
                 match self.may_answer(ends_watches).await {
+                    // Counting this expected error would advise the operator to avoid it.
+                    true if is_probe && !self.session.is_muted() => {
+                        self.reply(|_, _, out| out.error(error.text()));
+                    }
                     true => self.refuse_request(command, &error),
                     false => self.defer_request(args),
                 }
