@@ -8,6 +8,7 @@ mod budget;
 mod describe;
 mod determinism;
 mod entry;
+mod epochs;
 mod failover;
 mod level;
 mod liveness;
