@@ -27,6 +27,20 @@ pub fn pinned_databases(databases: u16) -> impl Iterator<Item = (u16, Slot)> {
     (1..databases).filter_map(|db| Some((db, home_slot(db)?)))
 }
 
+/// The pinned ones among this many databases whose home is one of these ascending slots.
+pub(crate) fn homed_in(databases: u16, slots: &[Slot]) -> impl Iterator<Item = u16> {
+    pinned_databases(databases).filter_map(|(db, home)| slots.binary_search(&home).is_ok().then_some(db))
+}
+
+/// The database whose home is this slot.
+pub(crate) fn homed_at(slot: Slot) -> Option<u16> {
+    // Multiplying by 4 is its own inverse modulo 15.
+    let ranges = DATABASES - 1;
+    let range = (slot.index() * usize::from(ranges) / usize::from(SLOTS)) as u16;
+    let db = (4 * range + ranges - 2) % ranges + 1;
+    (home_slot(db) == Some(slot)).then_some(db)
+}
+
 /// The slot whose owner has a key of this database and slot.
 #[inline]
 pub fn placement_slot(db: u16, key_slot: Slot) -> Slot {
@@ -52,6 +66,14 @@ mod tests {
             [9284, 13653, 1638, 6007, 10376, 14745, 2730, 7099, 11468, 15837, 3822, 8192, 12561, 546, 4915]
         );
         assert_eq!([home_slot(0), home_slot(DATABASES)], [None, None]);
+    }
+
+    #[test]
+    fn only_home_slots_have_a_database() {
+        let found = (0..SLOTS).filter_map(Slot::new).filter_map(|slot| Some((homed_at(slot)?, slot)));
+        let mut found = Vec::from_iter(found);
+        found.sort();
+        assert_eq!(found, Vec::from_iter(pinned_databases(DATABASES)));
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! The keys of some slots at one moment, as records.
 
 use super::{
-    KEY,
+    KEY, SEQUENCE,
     pieces::{Piece, Pieces},
 };
-use crate::{CopyHost, Keyspace, Record, Slot, argv, copies::KeySource};
+use crate::{CopyHost, Keyspace, Record, Slot, argv, copies::KeySource, pinned_databases};
 use std::{io, sync::Arc};
 
 /// Added to the number of a value's form.
@@ -16,11 +16,15 @@ pub struct Export {
     databases: u16,
     slots: Vec<Slot>,
     keys: KeySource,
+    /// The change sequence, if a pinned database is among them.
+    sequence: Option<u64>,
 }
 
 impl Export {
     pub(super) fn of(keyspace: &Keyspace, slots: &[Slot]) -> Export {
+        let has_database = pinned_databases(keyspace.databases()).any(|(_, home)| slots.contains(&home));
         Export {
+            sequence: has_database.then_some(keyspace.sequence),
             databases: keyspace.databases(),
             slots: slots.to_vec(),
             keys: KeySource::of(keyspace, Some(slots), None),
@@ -39,6 +43,12 @@ impl Export {
     pub fn write(self, take: &mut dyn FnMut(Piece) -> io::Result<()>) -> io::Result<()> {
         let mut pieces = Pieces::default();
         let mut head = Vec::new();
+        if let Some(sequence) = self.sequence {
+            // First, so that no key of the target seems older than its last change here.
+            head.push(SEQUENCE);
+            argv::put_varint(&mut head, sequence);
+            pieces.text(&[&head, b""], 1);
+        }
         let mut walk = self.keys.walk();
         for slot in (0..self.databases).flat_map(|db| self.keys.slots(db)) {
             walk.visit(&slot, &mut |key, record| {

@@ -16,10 +16,9 @@ pub(crate) mod staging;
 use crate::{
     Clients, Command, Flags, Keyspace, Slot, Totals,
     keyspace::{checksum::Change, totals::Tally},
-    pinned_databases,
+    pinned::{homed_at, homed_in},
     value::Rules,
 };
-use smallvec::SmallVec;
 
 /// The kinds of records. Each begins with one text, the head, whose first byte is its kind.
 const KEY: u8 = 1;
@@ -48,13 +47,11 @@ impl Keyspace {
     }
 
     fn tally_of(&self, slots: impl Iterator<Item = Slot>) -> Tally {
-        let pinned: SmallVec<[_; 16]> =
-            pinned_databases(self.databases()).filter(|(db, _)| self.len(*db) > 0).collect();
         let mut totals = Tally::default();
         for slot in slots {
             totals.change(Tally::default(), self.tables(0).totals_of(slot).with_slot());
-            if let Some((db, _)) = pinned.iter().find(|(_, home)| *home == slot) {
-                totals.change(Tally::default(), self.tables(*db).tally());
+            if let Some(db) = homed_at(slot).filter(|db| *db < self.databases() && self.len(*db) > 0) {
+                totals.change(Tally::default(), self.tables(db).tally());
             }
         }
         totals
@@ -72,9 +69,7 @@ impl Keyspace {
         self.touch(0);
         self.before_clear(0, Some(slots));
         self.databases[0].clear_slots(slots, self.sequence);
-        for (db, _) in
-            pinned_databases(self.databases()).filter(|(_, home)| slots.binary_search(home).is_ok())
-        {
+        for db in homed_in(self.databases(), slots) {
             self.touch(db);
             self.before_clear(db, None);
             let database = &mut self.databases[usize::from(db)];

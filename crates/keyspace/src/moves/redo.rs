@@ -150,6 +150,7 @@ impl Keyspace {
     pub fn take_redo(&mut self) -> Result<VecDeque<Piece>, &'static str> {
         let exported = &self.redo.as_ref().ok_or("the replica has loaded a snapshot")?.exported;
         let totals = self.tally_of((0..SLOTS).filter_map(Slot::new).filter(|slot| exported[slot.index()]));
+        let has_database = pinned_databases(self.databases()).any(|(_, home)| exported[home.index()]);
         let (known, level) = (self.scripts.known(), self.rules.level);
         let redo = self.redo.as_mut().expect("it was there");
         redo.interrupted.map_or(Ok(()), Err)?;
@@ -162,7 +163,7 @@ impl Keyspace {
         }
         redo.record(TOTALS, &[totals.keys as u64, totals.expiring as u64, totals.nominal], b"");
         let mut pieces = redo.pieces.take_all();
-        if self.databases.len() > 1 {
+        if has_database {
             // First, so that no key of the target seems older than its last change here.
             redo.record(SEQUENCE, &[self.sequence], b"");
             redo.pieces.take_all().into_iter().rev().for_each(|piece| pieces.push_front(piece));

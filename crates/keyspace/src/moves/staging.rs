@@ -13,7 +13,9 @@ use crate::{
     command::work,
     copies::Mutation,
     keyspace::{scripts::Scripts, table::NewRecord},
-    lookup, pinned_databases, read_number,
+    lookup,
+    pinned::homed_in,
+    read_number,
     snapshot::chunks::{Chunks, read_text},
     value::{Builder, Encoding, NewValue},
 };
@@ -157,9 +159,7 @@ impl Staging {
         }
         live.clear_slots(slots, "moved-in");
         live.checksum.take(&self.keyspace.checksum().to_le_bytes());
-        for (db, _) in
-            pinned_databases(live.databases()).filter(|(_, home)| slots.binary_search(home).is_ok())
-        {
+        for db in homed_in(live.databases(), slots) {
             // With what it remembers of deleted keys.
             let own = &mut live.databases[usize::from(db)];
             let staged = &mut self.keyspace.databases[usize::from(db)];

@@ -1,4 +1,4 @@
-//! Moves of slots on the page, and the shards, slots and databases that are far larger or busier than the others.
+//! Slot migrations on the page, and the shards, slots and databases that are far larger or busier than the others.
 
 use super::kind::ProblemKind;
 use super::overview::Report;
