@@ -1,6 +1,9 @@
 //! What operators see of pinned databases, and what they do with them. Of three new shards, shard 0 has databases
 //! 3 and 14, shard 1 has 1 and 4, and shard 2 has 2.
 
+use std::io::Read;
+use std::process::Stdio;
+
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::http::{self, Exposition};
 use kvorum_testkit::cluster::succeed;
@@ -97,7 +100,13 @@ async fn databases_are_shown_and_moved() -> Result<()> {
     assert_has(&cluster.status()?["to_do"].to_string(), "to shard 0 with database 1");
     is_shown(&mut cluster, "Migrating slot 9284 with database 1 from shard 1 to shard 0").await?;
     is_shown(&mut cluster, r#""slot_count":1,"databases":[1]"#).await?;
-    operate(&cluster, "moves --cancel")?;
+    let mut waiting = cluster.kvorum(&["cluster", "moves", "--wait", "--server", &cluster.peer_addr(1)]);
+    let mut waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    // It has seen the migration once it prints the list.
+    waiting.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
+    assert_has(&operate(&cluster, "moves --cancel")?, "with database 1 were not migrated");
+    let failure = String::from_utf8(waiting.wait_with_output()?.stderr)?;
+    assert_has(&failure, "with database 1 were not migrated, and their keys remain");
     for _ in 0..2 {
         assert_has(&operate(&cluster, "move-db 4 --to 2")?, "database 4 is on shard 2");
     }

@@ -258,7 +258,7 @@ async fn run(admin: &Admin, reshard: Reshard, plan_args: PlanArgs) -> Result<()>
         serve && leaving.is_none_or(|id| !status.leaving.contains(&id))
     };
     let status = watch.wait(is_ready).await?;
-    watch.report(&status, false)?;
+    watch.report(&status, &plan.databases, false)?;
     leaving.map_or(Ok(()), |id| print(&format!("removed shard {id}\n")))
 }
 
@@ -283,7 +283,7 @@ pub(super) async fn moves(admin: &Admin, args: WatchArgs) -> Result<()> {
         return Ok(());
     }
     let status = watch.wait(|status| status.leaving.is_empty()).await?;
-    watch.report(&status, args.cancel)
+    watch.report(&status, &databases, args.cancel)
 }
 
 /// Slots as the flag `--slots` takes them, shortened, and the databases that migrate with them.
@@ -472,15 +472,12 @@ impl Watch {
     }
 
     /// Says how the moves have ended. Fails if slots have stayed, unless that was wanted.
-    fn report(&self, status: &MovesStatus, was_cancelled: bool) -> Result<()> {
-        let count = |has_arrived| {
-            self.moves
-                .values()
-                .filter(|it| it.has_arrived == Some(has_arrived))
-                .map(|it| it.transfer.slots.len())
-                .sum::<usize>()
+    fn report(&self, status: &MovesStatus, databases: &Databases, was_cancelled: bool) -> Result<()> {
+        let slots = |has_arrived| {
+            let moves = self.moves.values().filter(|it| it.has_arrived == Some(has_arrived));
+            moves.fold(SlotSet::EMPTY, |slots, it| slots.with(&it.transfer.slots))
         };
-        let (moved, stayed) = (count(true), count(false));
+        let moved = slots(true).len();
         if moved > 0 {
             print(&format!("migrated {moved} slots in {:.1} s\n", self.began.elapsed().as_secs_f64()))?;
         }
@@ -488,11 +485,13 @@ impl Watch {
             Some(MoveEnd::Failed(why)) => Some(why.as_str()),
             _ => None,
         });
-        match stayed {
+        let stayed = slots(false);
+        let what = format!("{} slots{}", stayed.len(), databases.remark(&stayed));
+        match stayed.len() {
             0 => Ok(()),
-            _ if was_cancelled => print(&format!("{stayed} slots were not migrated\n")),
+            _ if was_cancelled => print(&format!("{what} were not migrated\n")),
             _ => bail!(
-                "{stayed} slots were not migrated, and their keys remain on the source shard: {}",
+                "{what} were not migrated, and their keys remain on the source shard: {}",
                 failure.unwrap_or("the migration was cancelled")
             ),
         }
