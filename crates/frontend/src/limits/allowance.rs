@@ -114,6 +114,11 @@ impl Allowance {
         self.request_bytes.store(shares.request_bytes, Ordering::Relaxed);
     }
 
+    /// Lowers the memory for clients until the next [`set`](Self::set).
+    pub(crate) fn cap_client_bytes(&self, bytes: u64) {
+        self.client_bytes.fetch_min(bytes, Ordering::Relaxed);
+    }
+
     /// Limits new connections by the memory of the process that its data does not take.
     pub(crate) fn set_memory_beside_data(&self, bytes: u64) {
         self.most_sockets.store(MIN_SOCKETS.max(bytes / SOCKET_BYTES), Ordering::Relaxed);

@@ -11,7 +11,7 @@ use crate::command::endpoint::servers::{self, Broadcast, Ports};
 use crate::command::{Answer, Call, DONE, DeferredReply, Next, help, in_order, observing, reply, serve};
 use crate::stats::keyspace::KeyspaceCounts;
 use kvorum_cluster::NOTIFY_EVENTS;
-use kvorum_config::{EventClasses, RewriteScope};
+use kvorum_config::{EventClasses, RewriteScope, usable_memory_bytes};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use kvorum_resp::RespSink;
 use std::sync::Arc;
@@ -57,6 +57,10 @@ fn set(Call { session, command, args, context, out, .. }: Call<'_>) -> Answer {
     let ClusterChanges { values, password } = parameters::set(context, &args[2..])?;
     if let Some(node) = context.node {
         node.set_data_memory(context.port.settings.server_memory.get().budget().data);
+    }
+    // The next request may come before the allowance is measured again.
+    if let Some(bytes) = context.port.settings.maxmemory_clients.get().bytes(usable_memory_bytes) {
+        context.port.server.allowance.cap_client_bytes(bytes);
     }
     if values.is_empty() && password.is_none() {
         out.ok();
