@@ -47,6 +47,8 @@ struct State {
     members: BTreeMap<u64, (Arc<Client>, BTreeSet<Name>)>,
     /// The names whose count the server lacks.
     unsent: BTreeSet<Name>,
+    /// The names that the previous connection had. They go first, so that a server without room rejects the new ones.
+    restoring: BTreeSet<Name>,
     /// The number of the last flush that was requested.
     flushes: u64,
     is_running: bool,
@@ -128,13 +130,13 @@ impl Feed {
         let mut counts = Vec::new();
         let mut bytes = 0;
         while bytes < REQUEST_BYTES
-            && let Some((kind, name)) = state.unsent.pop_first()
+            && let Some((kind, name)) = state.restoring.pop_first().or_else(|| state.unsent.pop_first())
         {
             bytes += name.len() + COUNT_BYTES;
             let count = state.tables[kind as usize].get(&name).map_or(0, BTreeMap::len);
             counts.push(((kind, name), count));
         }
-        (counts, state.unsent.is_empty().then_some(state.flushes))
+        (counts, (state.restoring.is_empty() && state.unsent.is_empty()).then_some(state.flushes))
     }
 
     /// Disconnects the subscribers of these names. They leave at once, because they may be waiting for a flush.
@@ -192,6 +194,8 @@ struct FeedTask {
     token: u128,
     epoch: u64,
     cursor: Cursor,
+    /// The names that a server has accepted.
+    accepted: BTreeSet<Name>,
     /// A server has delivered to this feed, so the next one has to continue at the cursor.
     has_started: bool,
     last_used: Instant,
@@ -205,6 +209,7 @@ impl FeedTask {
             token: rand::random(),
             epoch: 0,
             cursor: Cursor::default(),
+            accepted: BTreeSet::new(),
             has_started: false,
             last_used: Instant::now(),
             last_served: Instant::now(),
@@ -260,16 +265,13 @@ impl FeedTask {
         self.epoch += 1;
         connection.resp.queue(&["KVORUM", "FEED", "OPEN", &self.token.to_string(), &self.epoch.to_string()]);
         connection.resp.read_reply().await?;
-        // The names that a server has had go first, so that it rejects the new ones if it lacks room for all.
-        let (members, new_names) = {
+        let members = {
             let mut state = self.account.feed.state.lock();
-            let new_names = std::mem::take(&mut state.unsent);
             let names = state.members.values().flat_map(|(_, names)| names.iter());
-            state.unsent = names.filter(|name| !new_names.contains(*name)).cloned().collect();
-            (state.members.len(), new_names)
+            state.unsent = names.filter(|name| !self.accepted.contains(*name)).cloned().collect();
+            state.restoring.clone_from(&self.accepted);
+            state.members.len()
         };
-        self.send_counts(connection).await?;
-        self.account.feed.state.lock().unsent.extend(new_names);
         self.send_counts(connection).await?;
         let resumes = self.has_started && members > 0;
         let encoded = resumes.then(|| self.cursor.encode());
@@ -327,7 +329,17 @@ impl FeedTask {
             match &reply {
                 Ok(reply) => {
                     let positions = reply.element(2).elements().iter().filter_map(Reply::integer::<usize>);
-                    self.account.feed.disconnect(positions.filter_map(|position| counts.get(position)));
+                    let rejected = BTreeSet::from_iter(positions);
+                    for (position, (name, count)) in counts.iter().enumerate() {
+                        if *count > 0 && !rejected.contains(&position) {
+                            self.accepted.insert(name.clone());
+                        } else {
+                            self.accepted.remove(name);
+                        }
+                    }
+                    self.account
+                        .feed
+                        .disconnect(rejected.iter().filter_map(|position| counts.get(*position)));
                 }
                 // A name above the server's request limits would end every connection of the feed.
                 Err(_) => self

@@ -1,5 +1,7 @@
 //! Messages and notifications arrive exactly once while a server fails, and a proxy's subscribers share a connection.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::info_fields;
@@ -175,6 +177,11 @@ async fn calls(endpoint: &mut Connection, command: &str) -> Result<u64> {
     Ok(line.trim_start_matches("calls=").split(',').next().unwrap_or_default().parse()?)
 }
 
+/// A subscription that needs more than half of `maxmemory-clients 8mb`. Its names sort before any word.
+fn too_many_names() -> Vec<String> {
+    ["SUBSCRIBE".to_owned()].into_iter().chain((0..17_000).map(|number| number.to_string())).collect()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Result<()> {
     let cluster = standalone(&[]).await?;
@@ -227,12 +234,33 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     // And so do names that would use up the server's memory for clients.
     expect(&mut endpoint, "CONFIG SET maxmemory-clients 8mb => OK").await?;
     let mut greedy = proxy.connect().await?;
-    let names = (0..17_000).map(|number| number.to_string());
-    greedy.send(&Vec::from_iter(["SUBSCRIBE".to_owned()].into_iter().chain(names))).await?;
+    greedy.send(&too_many_names()).await?;
     expect_closed(&mut greedy).await?;
     expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
     assert_eq!(receive(&mut bystander, 1).await?, ["again"]);
     await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 0").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reconnecting_feed_restores_its_names_before_it_adds_new_ones() -> Result<()> {
+    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &["maxmemory-clients = '8mb'"]).await?;
+    let proxy = Proxy::start(&cluster, &[HOLD]).await?;
+    let mut old = subscribe(proxy.connect().await?, "news").await?;
+    let mut joining = subscribe(proxy.connect().await?, "other").await?;
+    let mut greedy = subscribe(proxy.connect().await?, "other").await?;
+    cluster.inflict(&Fault::Kill(1))?;
+    // A changed count does not make a name new.
+    joining.send(&["SUBSCRIBE", "news"]).await?;
+    greedy.send(&too_many_names()).await?;
+    for waiting in [&mut joining, &mut greedy] {
+        assert_eq!(waiting.receive_within(Duration::from_millis(250)).await?, None);
+    }
+    cluster.heal()?;
+    expect_closed(&mut greedy).await?;
+    ensure!(next(&mut joining).await?.contains("subscribe"));
+    expect(&mut cluster.connect_endpoint(1).await?, "PUBLISH news again => (integer) 2").await?;
+    assert_eq!(receive(&mut old, 1).await?, ["again"]);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
