@@ -4,7 +4,7 @@
 
 use super::Shard;
 use crate::memory::copies::{CopyKind, CopyStream, ReplicaCopies};
-use kvorum_cluster::{ShardMachine, SlotSet};
+use kvorum_cluster::{EpochId, ShardId, ShardMachine, SlotSet};
 use kvorum_keyspace::CopyHost;
 use kvorum_raft::AppliedLog;
 use kvorum_raft::wal::Position;
@@ -34,6 +34,27 @@ pub struct ShardCut {
     /// `None` from a leader whose version has no log archive.
     #[serde(default)]
     pub replay: Option<ReplayPoint>,
+    /// The lock of cross-slot requests that it holds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock: Option<LockName>,
+    /// The locks whose committed effects are in its outbox.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outbox: Vec<LockName>,
+}
+
+/// Identifies a lock of cross-slot requests. The epoch's group tells apart IDs that repeat after a recovery.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LockName {
+    shard: ShardId,
+    id: u64,
+    /// Group, term and number.
+    epoch: [u64; 3],
+}
+
+impl LockName {
+    pub(crate) fn new(shard: ShardId, id: u64, epoch: EpochId) -> LockName {
+        LockName { shard, id, epoch: [epoch.group, epoch.term, epoch.number] }
+    }
 }
 
 /// Identifies the last entry of a [`ShardCut`], and the state after it.
@@ -98,11 +119,18 @@ impl Shard {
         Ok(())
     }
 
+    /// The term in which the replica leads, if it can prove that. It then has every acknowledged write.
+    pub async fn confirmed_term(&self) -> Option<u64> {
+        let term = self.term();
+        self.confirm_leadership().await.ok()?;
+        Some(term).filter(|term| *term == self.term() && self.is_configured())
+    }
+
     pub(crate) fn copies(&self) -> &Arc<ReplicaCopies> {
         &self.0.replica.copies
     }
 
-    /// Copies the data for a backup. Only a `replayable` copy has sessions, waiting clients, slot migrations and incomplete writes.
+    /// Copies the data for a backup. Only a `replayable` copy has sessions, locks, waiting clients, slot migrations and incomplete writes.
     pub(crate) fn copy_for_backup(&self, replayable: bool) -> Result<CopyStream, CopyError> {
         let permit = self.copy_permit()?;
         Ok(self.0.replica.with(|machine| {
@@ -118,7 +146,10 @@ impl Shard {
     pub(crate) fn describe_cut(&self, position: Position) -> ShardCut {
         self.0.replica.with(|machine| {
             let keyspace = machine.keyspace();
+            let epochs = machine.epochs();
             ShardCut {
+                lock: epochs.lock().map(|lock| LockName::new(self.id(), lock.id, lock.epoch)),
+                outbox: epochs.outbox().iter().map(|it| LockName::new(it.shard, it.lock, it.epoch)).collect(),
                 slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
                 index: position.index,
                 keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),

@@ -197,7 +197,7 @@ impl Leader {
     }
 
     /// Runs `work` once. After an error, the next attempt has a new connection.
-    fn attempt<T>(&mut self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+    pub(crate) fn attempt<T>(&mut self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         let mut connection = self.connection.take().map_or_else(|| self.find(), Ok)?;
         let outcome = work(&mut connection);
         match &outcome {

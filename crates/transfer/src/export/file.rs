@@ -1,6 +1,4 @@
 //! Merges the data and functions of all shards into one RDB file.
-//!
-//! Each shard's leader sends a snapshot after SYNC. They are asked at the same time, but the snapshots are no consistent cut across shards.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,19 +7,18 @@ use std::path::Path;
 
 use kvorum_progress::ByteCounter;
 
+use super::download::download_all;
 use super::libraries::{self, LibrarySet};
 use super::output::Output;
 use super::{Args, ExportError};
+use crate::destination::Target;
 use crate::destination::marker::{has_marker, marker_name};
 use crate::destination::modules::ModuleRequirements;
-use crate::destination::{Leader, Target};
-use crate::error::{Context, Error, FileError, Result, SourceError};
+use crate::error::{Context, Error, Result};
 use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
 use crate::format::value::kinds::ModuleCounts;
 use crate::format::value::{RdbVersion, Value, Values};
-use crate::net::slots::Slots;
-use crate::net::snapshot;
 use crate::report::{counted, quoted, say, warn};
 use crate::selection::Selection;
 use crate::selection::rules::{LostRules, RuleFilter};
@@ -123,38 +120,6 @@ fn has_unfinished_import(cluster: &Target) -> Result<bool> {
         }
     }
     Ok(false)
-}
-
-fn download_all(cluster: &Target, output: &Output) -> Result<Vec<File>> {
-    let received = &ByteCounter::default();
-    let _progress = received.show("Receiving", 0);
-    let files = std::thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for leader in cluster.leaders() {
-            let file = output.scratch_file()?;
-            threads.push(scope.spawn(move || download(leader, file, received)));
-        }
-        let joined = threads.into_iter().map(|thread| thread.join().map_err(|_| Error::Panicked)?);
-        joined.collect::<Result<Vec<_>>>()
-    })?;
-    for mut leader in cluster.leaders() {
-        if leader.run(Slots::read)?.fingerprint() != cluster.slots.fingerprint() {
-            return Err(SourceError::SlotMigration.into());
-        }
-    }
-    Ok(files)
-}
-
-fn download(mut leader: Leader, mut file: File, received: &ByteCounter) -> Result<File> {
-    leader.run(|connection| {
-        file.set_len(0).and_then(|()| file.rewind()).map_err(FileError::SnapshotWrite)?;
-        snapshot::announce(connection, "capa", "eof")?;
-        snapshot::announce(connection, "rdb-only", "1")?;
-        connection.client.queue(&["SYNC"]);
-        snapshot::receive(connection, &file, |bytes| received.add(bytes))
-            .on_server("SYNC", &connection.address)
-    })?;
-    Ok(file)
 }
 
 /// The downloaded snapshot of each shard.

@@ -2,6 +2,7 @@
 //!
 //! Contract: data that the target cannot hold fails the export before its first write, unless the user allows the loss.
 
+mod download;
 mod error;
 mod file;
 pub(crate) mod libraries;

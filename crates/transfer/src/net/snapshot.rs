@@ -20,15 +20,33 @@ pub(crate) fn announce(connection: &mut Connection, name: &str, value: &str) -> 
     }
 }
 
-/// Writes the snapshot to an empty file, and returns its length. `on_bytes` learns the length of each piece.
-pub(crate) fn receive(connection: &mut Connection, mut file: &File, on_bytes: impl Fn(u64)) -> Result<u64> {
-    let (mut left, mark) = match &connection.client.read_line()?[..] {
-        [b'-', text @ ..] => return Err(ErrorReply::new(text).into()),
+/// A snapshot that the master has taken, and begun to send.
+pub(crate) struct Incoming {
+    left: u64,
+    mark: Option<Vec<u8>>,
+}
+
+/// Reads the line before the snapshot.
+pub(crate) fn begin(connection: &mut Connection) -> Result<Incoming> {
+    match &connection.client.read_line()?[..] {
+        [b'-', text @ ..] => Err(ErrorReply::new(text).into()),
         [b'$', b'E', b'O', b'F', b':', mark @ ..] if mark.len() == MARK_BYTES => {
-            (u64::MAX, Some(mark.to_vec()))
+            Ok(Incoming { left: u64::MAX, mark: Some(mark.to_vec()) })
         }
-        line => (line.strip_prefix(b"$").and_then(number).ok_or(ServerError::ExpectedSnapshot)?, None),
-    };
+        line => {
+            let left = line.strip_prefix(b"$").and_then(number).ok_or(ServerError::ExpectedSnapshot)?;
+            Ok(Incoming { left, mark: None })
+        }
+    }
+}
+
+/// Writes the snapshot to an empty file, and returns its length. `on_bytes` learns the length of each piece.
+pub(crate) fn receive(
+    connection: &mut Connection,
+    Incoming { mut left, mark }: Incoming,
+    mut file: &File,
+    on_bytes: impl Fn(u64),
+) -> Result<u64> {
     let (mut len, mut tail) = (0, Vec::new());
     // A master sends nothing behind the mark until the replica acknowledges the snapshot.
     while left > 0 && Some(&tail) != mark.as_ref() {

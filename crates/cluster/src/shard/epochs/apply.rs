@@ -10,11 +10,6 @@ impl ShardMachine {
         &self.epochs
     }
 
-    /// Drops both, outside of any log. That tears no request if no outbox of the cluster names a lock that is held.
-    pub fn forget_epochs(&mut self) {
-        self.set_epochs(Epochs::default());
-    }
-
     /// Whether a slot migration may take these slots away now.
     pub fn may_release(&self, slots: &SlotSet) -> bool {
         let is_locked = self.epochs.lock().is_some_and(|lock| !lock.slots().within(slots).is_empty());

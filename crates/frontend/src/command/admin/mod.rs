@@ -2,6 +2,7 @@
 
 pub(super) mod acl;
 pub(super) mod config;
+pub(super) mod export_cut;
 pub(super) mod migrate;
 pub(super) mod modules;
 pub(super) mod persistence;

@@ -39,7 +39,13 @@ pub(crate) struct Export {
     is_replica: bool,
 }
 
-fn replconf(Call { session, args, out, .. }: Call<'_>) -> Answer {
+fn replconf(call: Call<'_>) -> Answer {
+    if let [_, option, step] = *call.args
+        && option.eq_ignore_ascii_case(b"cut")
+    {
+        return super::export_cut::step(call, step);
+    }
+    let Call { session, args, out, .. } = call;
     let (options, []) = args[1..].as_chunks::<2>() else { return Err(Error::SYNTAX) };
     for [option, value] in options {
         match option.to_ascii_lowercase().as_slice() {

@@ -73,6 +73,7 @@ pub(crate) struct Session {
     /// The keys that the next EXEC depends on.
     pub(crate) watches: Watches,
     pub(crate) export: crate::command::Export,
+    pub(super) export_cut: Option<super::admin::export_cut::ExportCut>,
     pub(crate) debugging: Debugging,
     /// Takes over the socket after [`Next::Close`].
     pub(crate) transfer: Option<Transfer>,
@@ -169,6 +170,7 @@ impl Session {
             sees_pinned_databases: false,
             watches: Watches::default(),
             export: Default::default(),
+            export_cut: None,
             debugging: Debugging::default(),
             transfer: None,
             proxy: Default::default(),

@@ -6,12 +6,15 @@ use super::hold_limit::{MAX_HOLD, MIN_HOLD};
 use super::{BackupContext, BackupError, PartSender, Parts, json, parts_of, send};
 use crate::shard::Shard;
 use crate::shard::copy::CopyError;
+use crate::shard::epochs::EpochPause;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
-use kvorum_cluster::ShardId;
+use kvorum_cluster::{CrossSlot, ShardId};
+use kvorum_keyspace::Slot;
 use kvorum_proto::admin as rpc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 
 type Requests = BoxStream<'static, rpc::CopyRequest>;
 
@@ -45,9 +48,10 @@ async fn cut<T>(
         u16::try_from(first.shard).ok().filter(|_| is_own).and_then(|id| context.shards.get(ShardId(id)));
     let shard = shard.filter(|shard| shard.serves()).ok_or(BackupError::NotLeader)?;
     let limit = Duration::from_millis(first.hold_limit_ms.into()).clamp(MIN_HOLD, MAX_HOLD);
+    let mut no_epochs = pause_epochs(context, &shard).await;
     send(parts, Bytes::new()).await?;
 
-    requests.next().await.ok_or(BackupError::Cancelled)?;
+    next_step(requests, &mut no_epochs, limit).await?;
     let pausing = {
         // The shard's own thread ends the pause in time, even if this one is busy.
         let _there = context.local.platform().threads.of(shard.group().id()).map(Handle::enter);
@@ -59,8 +63,9 @@ async fn cut<T>(
     let copied = copy(&shard, first.replayable)?;
     send(parts, Bytes::new()).await?;
 
-    requests.next().await.ok_or(BackupError::Cancelled)?;
+    next_step(requests, &mut no_epochs, limit).await?;
     description.held = pause.resume().await.ok_or(CopyError::HoldOver(limit))?;
+    drop(no_epochs);
     // A replica that still leads in the term of its last entry had no successor meanwhile, and had all
     // entries of its predecessors.
     let leads = shard.confirm_leadership().await.is_ok() && shard.is_configured();
@@ -69,4 +74,26 @@ async fn cut<T>(
     }
     send(parts, json(&description)).await?;
     Ok(copied)
+}
+
+/// Only the coordinator pauses, because a participant that refused locks would delay the running epoch.
+async fn pause_epochs(context: &BackupContext, shard: &Shard) -> Option<EpochPause> {
+    let view = context.views.current().filter(|view| view.topology.cross_slot() != CrossSlot::No)?;
+    view.topology.shard(shard.id()).filter(|it| it.slots.contains(Slot::FIRST))?;
+    Some(shard.pause_epochs().await)
+}
+
+/// Waits for the next request. Epochs resume after `limit`, so that a stalled server does not stop them.
+async fn next_step(
+    requests: &mut Requests,
+    no_epochs: &mut Option<EpochPause>,
+    limit: Duration,
+) -> Result<(), BackupError> {
+    let request = if let Ok(request) = timeout(limit, requests.next()).await {
+        request
+    } else {
+        *no_epochs = None;
+        requests.next().await
+    };
+    request.map(drop).ok_or(BackupError::Cancelled)
 }

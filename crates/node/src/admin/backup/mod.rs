@@ -3,7 +3,8 @@
 //! The server that was asked makes every leader copy its data and hold its shard, and releases them when all have done so. At that moment each
 //! copy was the state of its shard, so the copies together have a write only if they have all writes that were acknowledged before it began.
 //! No entry of any log is needed. A hold that ends by itself, or a new term, makes the attempt fail with `UNAVAILABLE`. So does a
-//! cut at which slots are between two shards.
+//! cut at which slots are between two shards, or at which a shard lacks the effects of a committed cross-slot request.
+//! The coordinator pauses those requests first, so that this is rare.
 //!
 //! A mark of the log archive is the same cut without copies.
 //!
@@ -27,7 +28,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
 use hold_limit::HoldLimit;
-use kvorum_cluster::{ServerId, ShardId, SlotSet, Topology};
+use kvorum_cluster::{CrossSlot, ServerId, ShardId, SlotSet, Topology};
+use kvorum_keyspace::Slot;
 use kvorum_proto::admin as rpc;
 use progress::RunningBackups;
 use serde::{Deserialize, Serialize};
@@ -94,6 +96,8 @@ pub enum BackupError {
     NotLeader,
     #[error("slots were changing owner")]
     SlotsInTransit,
+    #[error("a cross-slot transaction had not reached all its shards")]
+    EffectsInTransit,
     #[error("the receiver read no data for {RECEIVER_TIMEOUT:?}")]
     ReceiverStalled,
     #[error("the backup was cancelled")]
@@ -193,9 +197,16 @@ impl BackupContext {
         let mut hold_limit = self.hold_limit.lock().await;
         let limit = hold_limit.get(Instant::now());
         let view = self.views.current().ok_or(Rejection::NoCluster)?;
-        let opening =
-            view.topology.shards.iter().map(|shard| CopySession::open(self, &view, shard, content, limit));
-        let leaders = try_join_all(opening).await?;
+        let open = |shard| CopySession::open(self, &view, shard, content, limit);
+        // Opening the coordinator's shard pauses cross-slot requests, so it must not wait for the others.
+        let shards = &view.topology.shards;
+        let has_epochs = view.topology.cross_slot() != CrossSlot::No;
+        let last = shards.iter().position(|shard| has_epochs && shard.slots.contains(Slot::FIRST));
+        let others = shards.iter().enumerate().filter(|(position, _)| Some(*position) != last);
+        let mut leaders = try_join_all(others.map(|(_, shard)| open(shard))).await?;
+        if let Some(position) = last {
+            leaders.insert(position, open(&shards[position]).await?);
+        }
 
         let began = Instant::now();
         let held = try_join_all(leaders.into_iter().map(CopySession::hold)).await?;
@@ -205,8 +216,17 @@ impl BackupContext {
 
         let (shards, copies): (Vec<ShardCut>, Vec<ReleasedShard>) = released?.into_iter().unzip();
         let topology = with_slots(&view.topology, &shards).ok_or(BackupError::SlotsInTransit)?;
+        if has_effects_in_transit(&shards) {
+            return Err(BackupError::EffectsInTransit);
+        }
         Ok((BackupCut { at_ms, topology, shards }, copies))
     }
+}
+
+/// Whether an outbox names a lock that is still held. Any other lock has no committed effects, so a restore drops it.
+fn has_effects_in_transit(cuts: &[ShardCut]) -> bool {
+    let mut locks = cuts.iter().filter_map(|cut| cut.lock);
+    locks.any(|lock| cuts.iter().any(|cut| cut.outbox.contains(&lock)))
 }
 
 /// The topology with the slots that the shards had at the cut, if each slot had one owner.
@@ -215,4 +235,27 @@ fn with_slots(topology: &Topology, cuts: &[ShardCut]) -> Option<Topology> {
     layout.shards.iter_mut().zip(cuts).for_each(|(shard, cut)| shard.slots.clone_from(&cut.slots));
     let owned: usize = cuts.iter().map(|cut| cut.slots.len()).sum();
     Topology::new(layout).ok().filter(|_| owned == SlotSet::all().len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::copy::LockName;
+    use kvorum_cluster::EpochId;
+
+    #[test]
+    fn only_a_committed_lock_spoils_a_cut() {
+        let released =
+            serde_json::json!({"slots": SlotSet::all(), "index": 1, "keys": 0, "held": Duration::ZERO});
+        let plain: ShardCut = serde_json::from_value(released).unwrap();
+        let name = |number| {
+            LockName::new(ShardId(1), 7, EpochId { shard: ShardId(0), group: 1, term: 1, number, version: 1 })
+        };
+        let coordinator = ShardCut { outbox: vec![name(1)], ..plain.clone() };
+        for (lock, expected) in [(None, false), (Some(name(1)), true), (Some(name(2)), false)] {
+            let cuts = [coordinator.clone(), ShardCut { lock, ..plain.clone() }];
+            let sent: Vec<ShardCut> = serde_json::from_slice(&json(&cuts)).unwrap();
+            assert_eq!(has_effects_in_transit(&sent), expected);
+        }
+    }
 }

@@ -1,6 +1,6 @@
-//! Keeps epochs away from a shard, for the last step of a slot migration or for the cut of a backup.
+//! Keeps epochs away from a shard, for the last step of a slot migration or for the cut of a backup or export.
 //!
-//! Only their progress depends on that: they check the replicated state themselves.
+//! Only the progress of a migration or backup depends on that: they check the replicated state themselves.
 
 use super::Shard;
 use kvorum_cluster::{EpochPart, ShardMachine};
@@ -16,7 +16,11 @@ const DELIVERY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// While it exists, the shard begins no epoch and takes no new lock.
 #[derive(Default, Debug)]
-pub struct EpochPause(Vec<OwnedRwLockWriteGuard<()>>);
+pub struct EpochPause {
+    guards: Vec<OwnedRwLockWriteGuard<()>>,
+    /// The wait has not timed out.
+    pub is_settled: bool,
+}
 
 impl Shard {
     /// Waits until this leader has no lock, no running epoch and no outbox, but at most for a second.
@@ -24,14 +28,14 @@ impl Shard {
         let epochs = self.epochs();
         let mut pause = EpochPause::default();
         let settle = async {
-            pause.0.push(Arc::clone(&epochs.coordinating).write_owned().await);
-            pause.0.push(Arc::clone(&epochs.locking).write_owned().await);
+            pause.guards.push(Arc::clone(&epochs.coordinating).write_owned().await);
+            pause.guards.push(Arc::clone(&epochs.locking).write_owned().await);
             let _ = epochs.subscribe().wait_for(|applied| applied.lock.is_none()).await;
             while !self.forget_delivered().await {
                 sleep(DELIVERY_INTERVAL).await;
             }
         };
-        let _ = timeout(PAUSE_TIMEOUT, settle).await;
+        pause.is_settled = timeout(PAUSE_TIMEOUT, settle).await.is_ok();
         pause
     }
 

@@ -110,7 +110,9 @@ fn download(mut connection: Connection, part: &Part, gauge: &Gauge) -> Result<(O
     }
     let offset = offset.parse().map_err(|_| ServerError::ExpectedInteger).on_server("PSYNC", &address)?;
     let file = File::create(part.snapshot()).in_file(&part.snapshot())?;
-    let received = snapshot::receive(&mut connection, &file, |bytes| gauge.done.add(bytes));
+    let received = snapshot::begin(&mut connection).and_then(|incoming| {
+        snapshot::receive(&mut connection, incoming, &file, |bytes| gauge.done.add(bytes))
+    });
     let snapshot_bytes = received.on_server("snapshot download", &address)?;
     let origin = Origin { replication_id: replication_id.clone(), offset, snapshot_bytes };
     part.set_origin(&origin).in_file(part.dir())?;
