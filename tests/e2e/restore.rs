@@ -1,5 +1,6 @@
 //! Restores of unusual states, the choice between clusters, and the setting `restore-from`.
 
+mod cross_slot;
 pub(super) mod pinned;
 
 use std::path::Path;

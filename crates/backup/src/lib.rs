@@ -23,7 +23,7 @@ mod store;
 mod take;
 mod visit;
 
-pub use archive::{FlushId, ParseTargetError, RecoveryTarget, Timeline};
+pub use archive::{FlushId, ParseTargetError, RecoveryTarget, TORN_TRANSACTIONS, Timeline};
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
 pub use read::{Backup, VerifyReport};

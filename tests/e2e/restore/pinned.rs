@@ -16,7 +16,7 @@ use crate::suite::point_in_time::archived;
 const HOME: u16 = 9284;
 
 /// One server with an endpoint.
-fn shape() -> Shape {
+pub(super) fn shape() -> Shape {
     Shape { servers: 1, leader_ports: true, ..Shape::default() }
 }
 
@@ -31,7 +31,7 @@ async fn call(cluster: &Cluster, db: u16, line: &str) -> Result<Value> {
     Ok(connect(cluster, 1, db).await?.call(&words(line)).await?)
 }
 
-async fn restored(from: &Path, flags: &str) -> Result<Cluster> {
+pub(super) async fn restored(from: &Path, flags: &str) -> Result<Cluster> {
     let mut cluster = prepare(shape())?;
     succeed(&mut restore(from, &cluster, &[1], flags))?;
     cluster.spawn_founders().await?;

@@ -10,6 +10,7 @@
 
 pub(crate) mod cursors;
 mod end;
+mod epochs;
 mod error;
 mod flushes;
 mod history;
@@ -28,6 +29,7 @@ mod undo;
 pub(crate) use end::check_end;
 pub(crate) use history::{History, end_ms, folder, supersedes, unusable_end};
 pub(crate) use record::{Base, Gap, Mark, ShardMark};
+pub use replay::TORN_TRANSACTIONS;
 pub(crate) use replay::materialize;
 pub(crate) use segment::SegmentBuilder;
 pub(crate) use target::Timestamp;

@@ -1,5 +1,6 @@
 //! Chooses the base and the mark for a time.
 
+use super::epochs::Stops;
 use super::error::{ArchiveError, Fault};
 use super::history::History;
 use super::record::{Base, Mark};
@@ -17,6 +18,8 @@ pub(super) struct ReplayPlan<'a> {
     pub(super) tail: Tail,
     /// Whether the tail ends before a shard's slots change.
     pub(super) keeps_slots: bool,
+    /// Where the tail before a flush ends early, so that it tears no cross-slot transaction.
+    pub(super) stops: Stops,
     /// The times of the marks after the base, up to `mark`.
     marks: Vec<u64>,
 }
@@ -72,7 +75,15 @@ impl<'a> ReplayPlan<'a> {
                 .map_err(|error| Fault { error, unaffected_ms: Some(mark.at_ms) })?,
             None => Tail::None,
         };
-        Ok(ReplayPlan { history: history.clone(), base, mark, tail, keeps_slots: false, marks })
+        Ok(ReplayPlan {
+            history: history.clone(),
+            base,
+            mark,
+            tail,
+            keeps_slots: false,
+            stops: Stops::new(),
+            marks,
+        })
     }
 
     /// The time up to which the result is complete and consistent.

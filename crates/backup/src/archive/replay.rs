@@ -3,6 +3,7 @@
 //! The data of a slot migration is in the target's log, so each shard replays alone, and only one is in memory
 //! at a time. The same archive and time give the same bytes on every machine.
 
+use super::epochs::{self, EpochStep};
 use super::error::{ArchiveError, Fault, ReplayError};
 use super::history::{History, folder};
 use super::plan::{ReplayPlan, TOLERANCE_MS, Tail};
@@ -13,7 +14,7 @@ use crate::manifest::{MANIFEST, Manifest, ShardFile};
 use crate::read::Backup;
 use crate::store::{NewFile, Store};
 use anyhow::Context;
-use kvorum_cluster::{Entry, Part, Shard, ShardMachine, SlotSet, Step};
+use kvorum_cluster::{CrossSlot, Entry, Part, Shard, ShardMachine, SlotSet, Step};
 use kvorum_keyspace::Purpose;
 use std::{fmt, io};
 
@@ -32,13 +33,19 @@ pub(crate) struct Replayed {
     stops_at_migration: bool,
     /// No mark shows that all writes before a flush are archived.
     lacks_next_mark: bool,
+    can_tear_transactions: bool,
 }
+
+/// The line with which a recovery begins if shards can end at different times while `cross-slot` is on.
+pub const TORN_TRANSACTIONS: &str = "Warning: cross-slot is on, and this recovery can keep a transaction on some \
+    shards and lose it on others. Restoring all shards from a backup, or to a time, keeps transactions whole.\n";
 
 #[derive(Debug)]
 struct ReplayedShard {
     file: ShardFile,
     entries: u64,
     clock_ms: u64,
+    epoch_steps: Vec<EpochStep>,
 }
 
 /// The clocks of marks and entries may differ by this much without being wrong.
@@ -100,24 +107,35 @@ pub(crate) fn materialize(
             later_topology = Some(next.topology.clone());
         }
     }
-    let stops_at_migration =
-        matches!(plan.tail, Tail::All | Tail::BeforeFlush(_)) && !each_slot_has_one_owner(&shards);
-    if stops_at_migration {
-        plan.keeps_slots = true;
-        later_topology = None;
-        shards = replay(&plan, Some(into)).map_err(explained)?;
+    // An earlier end can tear a migration, and the end before a migration can tear a transaction.
+    while matches!(plan.tail, Tail::All | Tail::BeforeFlush(_)) {
+        if !plan.keeps_slots && !each_slot_has_one_owner(&shards) {
+            plan.keeps_slots = true;
+            later_topology = None;
+        } else {
+            let stops = epochs::stops(shards.iter().flat_map(|shard| &shard.epoch_steps));
+            if stops.is_empty() {
+                break;
+            }
+            plan.stops.extend(stops);
+        }
+        let topology = later_topology.as_ref().unwrap_or(&plan.mark.topology);
+        shards = replay_shards(&plan, &topology.shards, Some(into)).map_err(explained)?;
     }
     let files = shards.iter().map(|shard| shard.file.clone()).collect();
     let manifest = Manifest::of(later_topology.as_ref().unwrap_or(&plan.mark.topology), reached_ms, files);
     into.put(MANIFEST, manifest.encode().as_bytes())?;
     let base_location = store.location(&plan.base.folder);
     Ok(Replayed {
+        can_tear_transactions: target == RecoveryTarget::EndOfLogs
+            && shards.len() > 1
+            && plan.mark.topology.cross_slot() != CrossSlot::No,
         manifest,
         reached,
         requested: target,
         base_location,
         shards,
-        stops_at_migration,
+        stops_at_migration: plan.keeps_slots,
         lacks_next_mark,
     })
 }
@@ -199,7 +217,11 @@ fn replay_shard(
             replay.apply_through(end, &|entry| offset.to_wall(entry.header.clock_ms) > *at_ms)?;
         }
         Tail::All => replay.apply_through(replay.last_archived()?, &is_excluded)?,
-        Tail::BeforeFlush(cut) => cut.approach(shard.group, replay, &is_excluded)?,
+        Tail::BeforeFlush(cut) => {
+            replay.stop = plan.stops.get(&shard.id).copied();
+            replay.epoch_steps = Some(Vec::new());
+            cut.approach(shard.group, replay, &is_excluded)?;
+        }
     }
     let mut file = empty_file(shard, &replay.machine);
     if let Some(into) = into {
@@ -210,6 +232,7 @@ fn replay_shard(
         file,
         entries: replay.next_index() - first_index,
         clock_ms: replay.machine.wall_ms(),
+        epoch_steps: replay.epoch_steps.take().unwrap_or_default(),
     };
     if let Tail::Until { next, .. } = &plan.tail {
         replay.reach(next)?;
@@ -243,7 +266,7 @@ pub(super) fn empty_file(shard: &Shard, machine: &ShardMachine) -> ShardFile {
     }
 }
 
-/// Writes the data without sessions, blocked commands, staged keys and incomplete writes.
+/// Writes the data without sessions, locks, blocked commands, staged keys and incomplete writes.
 fn write(machine: &ShardMachine, file: &mut ShardFile, into: &Store) -> anyhow::Result<()> {
     let mut writer = ShardWriter { out: into.create(&file.name())?, file };
     machine.frozen().snapshot().write(&mut writer)?;
@@ -270,6 +293,9 @@ impl io::Write for ShardWriter<'_> {
 
 impl fmt::Display for Replayed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.can_tear_transactions {
+            f.write_str(TORN_TRANSACTIONS)?;
+        }
         let entries: u64 = self.shards.iter().map(|shard| shard.entries).sum();
         writeln!(f, "Replayed {entries} log entries on backup {}.", self.base_location)?;
         let reached = Timestamp(self.manifest.at_ms);

@@ -1,5 +1,6 @@
 //! Applies the archived entries of one shard to its state machine, one segment at a time.
 
+use super::epochs::{self, EpochStep};
 use super::error::ArchiveError;
 use super::flushes::Flush;
 use super::history::History;
@@ -20,13 +21,27 @@ pub(super) struct ShardReplay<'a> {
     last_applied: Option<Position>,
     /// Of this flush's entry, only the commands before the flush are applied.
     pub(super) undone: Option<Flush>,
+    /// This entry and later ones are not applied.
+    pub(super) stop: Option<u64>,
+    /// If present, it collects the steps of epochs.
+    pub(super) epoch_steps: Option<Vec<EpochStep>>,
 }
 
 impl<'a> ShardReplay<'a> {
     pub(super) fn new(history: &'a History<'a>, shard: &'a Shard, machine: ShardMachine) -> ShardReplay<'a> {
         let segments = SegmentReader::new(history, shard.group);
         let defragmenter = ReplayDefragmenter::default();
-        ShardReplay { history, shard, machine, segments, defragmenter, last_applied: None, undone: None }
+        ShardReplay {
+            history,
+            shard,
+            machine,
+            segments,
+            defragmenter,
+            last_applied: None,
+            undone: None,
+            stop: None,
+            epoch_steps: None,
+        }
     }
 
     pub(super) fn next_index(&self) -> u64 {
@@ -56,6 +71,7 @@ impl<'a> ShardReplay<'a> {
         end: u64,
         stops: &dyn Fn(Entry<'_>) -> bool,
     ) -> Result<(), ArchiveError> {
+        let end = self.stop.map_or(end, |stop| end.min(stop - 1));
         while self.next_index() <= end {
             let (span, content) = self.segments.read(self.next_index(), end)?;
             let name = self.history.segment_name(self.shard.group, span);
@@ -88,10 +104,17 @@ impl<'a> ShardReplay<'a> {
         let before_flush = self.undone.filter(|flush| flush.index == index).and_then(|flush| {
             Some(Entry::decode(entry.data).ok()?.truncated(|part| flush.scope.is_flushed_by(part)))
         });
-        let outcome = match before_flush.as_deref().unwrap_or(entry.data) {
+        let data = before_flush.as_deref().unwrap_or(entry.data);
+        let locked = self.machine.epochs().lock().map(|lock| (lock.epoch, lock.id));
+        let outcome = match data {
             [] => self.machine.advance(index, term),
             data => self.machine.apply(index, term, data, &mut Unobserved),
         };
+        if let Some(steps) = &mut self.epoch_steps
+            && let Ok(applied) = Entry::decode(data)
+        {
+            steps.extend(epochs::steps_in(applied, (self.shard.id, index), locked, self.machine.epochs()));
+        }
         self.last_applied = Some(entry.position);
         outcome.map_err(|error| ArchiveError::Entry {
             object: self.history.store.location(name),

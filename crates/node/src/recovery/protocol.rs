@@ -51,6 +51,9 @@ pub struct RecoveryPlan {
     pub cluster_id: String,
     /// Its feature level.
     pub level: u16,
+    /// Whether the cluster has transactions that span shards.
+    #[serde(default)]
+    pub can_tear_transactions: bool,
     /// The shards, in order.
     pub shards: Vec<ShardPlan>,
     /// The servers that do not respond.

@@ -21,8 +21,9 @@ use crate::recovery::pinned_to;
 use futures::future::BoxFuture;
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
-    Address, Configure, Durability, Layout, MetaError, MetaMachine, Mode, NewServer, REPLICAS_PER_SERVER,
-    ServerId, Settlement, ShardId, ShardMachine, SlotSet, Successor, Topology, TopologyError, settle,
+    Address, Configure, CrossSlot, Durability, Layout, MetaError, MetaMachine, Mode, NewServer,
+    REPLICAS_PER_SERVER, ServerId, Settlement, ShardId, ShardMachine, SlotSet, Successor, Topology,
+    TopologyError, settle,
 };
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::wal::GroupId;
@@ -99,6 +100,8 @@ pub struct Recovery {
     pub new_cluster: Option<String>,
     /// The mode of the cluster.
     pub mode: Mode,
+    /// Its setting `cross-slot`.
+    pub cross_slot: CrossSlot,
     /// The durability of acknowledged writes.
     pub durability: Durability,
     /// Servers of the old cluster whose directories are missing, with their addresses.
@@ -231,6 +234,7 @@ pub fn recover<'a>(
             new_cluster,
             over_limit,
             mode: topology.mode,
+            cross_slot: topology.cross_slot(),
             durability: topology.durability,
             absent: absent.map(|server| (server.id, Address::new(&server.host, server.base_port))).collect(),
             shards,

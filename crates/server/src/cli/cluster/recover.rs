@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_cluster::{Address, ShardId};
+use kvorum_backup::TORN_TRANSACTIONS;
+use kvorum_cluster::{Address, CrossSlot, ShardId};
 use kvorum_config::{Config, Source};
 use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
@@ -113,7 +114,12 @@ fn now_ms() -> u64 {
 
 fn report(found: &Recovery, now_ms: u64) -> String {
     let Recovery { old_cluster, mode, durability, absent, shards, .. } = found;
-    let mut text = format!("Recoverable data of cluster {old_cluster} ({mode} mode, {durability}):\n\n");
+    let mut text = String::new();
+    if found.cross_slot != CrossSlot::No && shards.len() > 1 && shards.iter().any(|shard| !shard.is_complete)
+    {
+        let _ = writeln!(text, "{TORN_TRANSACTIONS}");
+    }
+    let _ = writeln!(text, "Recoverable data of cluster {old_cluster} ({mode} mode, {durability}):\n");
     let rows = shards.iter().map(|shard| {
         let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let last_ms = Some(shard.clock_ms).filter(|clock_ms| *clock_ms > 0);
@@ -247,7 +253,8 @@ mod tests {
     fn the_report_gives_the_age_of_the_data_and_possible_losses() {
         let whole = RecoveredShard { absent: Vec::new(), is_complete: true, ..shard(1) };
         let lost = RecoveredShard { from: None, clock_ms: 0, keys: 0, ..shard(2) };
-        let found = Recovery {
+        let mut found = Recovery {
+            cross_slot: CrossSlot::No,
             old_cluster: "c0ffee".to_owned(),
             new_cluster: None,
             over_limit: None,
@@ -276,6 +283,10 @@ Shard 2 is LOST: no replica was found. It would start empty.
 No data directory was given for server 2 ([::1]:7200) and server 3 (c:7300).
 "
         );
+        found.cross_slot = CrossSlot::Yes;
+        assert!(report(&found, 0).starts_with(TORN_TRANSACTIONS));
+        found.shards.iter_mut().for_each(|shard| shard.is_complete = true);
+        assert!(!report(&found, 0).contains(TORN_TRANSACTIONS));
     }
 
     #[test]
@@ -294,6 +305,7 @@ No data directory was given for server 2 ([::1]:7200) and server 3 (c:7300).
                 over_limit: None,
                 has_meta_majority,
                 mode: Mode::Standalone,
+                cross_slot: CrossSlot::No,
                 durability: Durability::QuorumFsync,
                 absent: Vec::new(),
                 shards: vec![RecoveredShard { is_complete: true, ..shard(0) }],

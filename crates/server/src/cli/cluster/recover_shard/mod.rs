@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use kvorum_backup::{SelectedBackup, utc};
+use kvorum_backup::{SelectedBackup, TORN_TRANSACTIONS, utc};
 use kvorum_cluster::{Configure, RecoverySource, ServerId, ShardId};
 use kvorum_node::{
     AdminClient, AdminError, RecoveryPlan, RecoveryRejection, RecoveryRequest, ShardPlan, ShardRequest,
@@ -83,6 +83,9 @@ impl RecoverCommand {
             commits: false,
         };
         let survey = self.send(&request)?;
+        if survey.can_tear_transactions {
+            print(TORN_TRANSACTIONS)?;
+        }
         if let Some(server) =
             survey.silent.difference(&request.stopped).next().filter(|_| args.accept_data_loss)
         {
