@@ -13,9 +13,8 @@ use std::rc::Rc;
 
 pub(super) type Words = Vec<Vec<u8>>;
 
-/// Words are separated by blanks. In a word, `~` stands for a blank.
 pub(super) fn words(line: &str) -> Words {
-    line.split(' ').map(|word| word.replace('~', " ").into_bytes()).collect()
+    line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
 pub(super) fn args(words: &Words) -> Vec<&[u8]> {
