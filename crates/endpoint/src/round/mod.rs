@@ -23,7 +23,7 @@ pub use wait::{Wait, wait};
 use crate::{BatchOptions, Message, Outcome, PendingBatch, Router, Routes, ScriptRoutes, ShardBatch};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use job::{Flights, Job, JobResult};
+use job::{Cancellation, Flights, Job, JobResult};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{blocking, transaction::Transaction};
 use kvorum_keyspace::{Args, Command, Flags, Slot, Watched};
@@ -276,7 +276,7 @@ impl<S: Shards> Rounds<S> {
         if let Some((kind, command, options)) = self.queue.start_job() {
             let job = Job::new(shards.clone(), command, options);
             self.job = Some(RunningJob { flights: Arc::clone(&job.flights), result: job.run(kind).boxed() });
-            return;
+            return self.cancel_job();
         }
         let postpones_signal = self.queue.plan(&mut |ticket, batch| {
             let pending = shards.send(ticket.target.shard, batch);
@@ -295,6 +295,15 @@ impl<S: Shards> Rounds<S> {
             for (_, pending) in &self.flights {
                 S::cancel(pending);
             }
+            self.cancel_job();
+        }
+    }
+
+    /// Tells the job if the wait of its command is over.
+    fn cancel_job(&self) {
+        if let (Some(job), Some(Blocked::Cancelled { with_error })) = (&self.job, &self.blocked) {
+            let cancellation = if *with_error { Cancellation::WithError } else { Cancellation::WithNull };
+            job.flights.cancel(cancellation, S::cancel);
         }
     }
 

@@ -1,11 +1,12 @@
 //! Commands that need several steps or several shards. A job starts when all earlier commands of its
 //! connection have replies.
 
+mod blocking;
 mod flights;
 mod keys;
 mod scripts;
 
-pub(super) use flights::Flights;
+pub(super) use flights::{Cancellation, Flights};
 
 use super::reply::{self, NOT_SERVED, Reply};
 use super::{RoundOptions, Shards};
@@ -37,6 +38,8 @@ pub(super) enum JobKind {
     FetchScripts,
     /// Prepares a blocking read: fixes its position, so that a resubmission skips nothing.
     ResolveIds,
+    /// Runs a blocking command whose keys are in several slots.
+    Block,
 }
 
 impl JobKind {
@@ -141,6 +144,7 @@ impl<S: Shards> Job<S> {
             JobKind::AddLibraries => self.add_libraries(args).await,
             JobKind::RemoveLibraries => self.remove_libraries(args).await,
             JobKind::Kill => self.kill(args).await,
+            JobKind::Block => self.block(args).await,
             JobKind::OnShard(shard) => self.on_shard(shard, self.batch(args)).await,
             JobKind::FetchScripts => return JobResult::Fetched { has_all: self.fetch_scripts(args).await },
             JobKind::ResolveIds => return self.resolve_ids(args).await,

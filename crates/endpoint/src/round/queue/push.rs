@@ -69,9 +69,6 @@ impl Queue {
     }
 
     /// Adds a command whose keys are in several slots of database 0, while `cross-slot` is on.
-    ///
-    /// A command that asks to wait becomes one attempt on the coordinator, which answers null if there is nothing. A
-    /// job that waits for its keys belongs ahead of this, and sends each attempt with [`Scope::Cluster`].
     #[inline(never)]
     fn push_across_slots(&mut self, command: &'static Command, args: Args<'_>) -> Result<Merge, Error> {
         let split = |queue: &mut Queue, layout: Layout| {
@@ -93,8 +90,10 @@ impl Queue {
             merge = split(self, layout)?.validated();
             part.state = State::Unused;
         }
-        span.needs_coordinator =
-            command.flags.has(Flags::BLOCKING) && blocking::timeout_index(command, args).is_some();
+        if command.flags.has(Flags::BLOCKING) && blocking::timeout_index(command, args).is_some() {
+            span.needs_coordinator = true;
+            part.state = State::NeedsJob(JobKind::Block);
+        }
         part.span = Some(span);
         routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
         if command.flags.has(Flags::RUNS_SCRIPT) {

@@ -5,6 +5,7 @@
 use super::{Part, Queue, State, Target, Ticket};
 use crate::Routes;
 use crate::round::classify::KEYLESS_SLOT;
+use crate::round::job::JobKind;
 use crate::round::reply::{CLUSTER_DOWN, Reply};
 use crate::script_routes::ScriptCall;
 use kvorum_cluster::ShardId;
@@ -97,7 +98,7 @@ impl Queue {
         self.has_spans
             && self.options.batch.tracking
             && (self.head..self.parts.len()).any(|index| {
-                matches!(self.parts[index].state, State::Waiting)
+                matches!(self.parts[index].state, State::Waiting | State::NeedsJob(JobKind::Block))
                     && self.goes_to_coordinator(index)
                     && is_read(index)
             })

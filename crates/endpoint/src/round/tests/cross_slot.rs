@@ -8,13 +8,13 @@ use std::time::Duration;
 /// Increments a key that it does not declare.
 const UNDECLARED: &str = "EVAL return~redis.call('incr',ARGV[1]) 1";
 
-fn client_of(model: Model) -> Client {
+pub(super) fn client_of(model: Model) -> Client {
     let mut client = Client::of(model);
     client.options.may_cross_slots = true;
     client
 }
 
-fn cluster(cross_slot: CrossSlot, seed: u64) -> Client {
+pub(super) fn cluster(cross_slot: CrossSlot, seed: u64) -> Client {
     let client = client_of(Model::new(Mode::Cluster, seed));
     client.world().set_cross_slot(cross_slot);
     client
@@ -59,7 +59,7 @@ fn a_request_goes_to_the_shard_that_has_all_its_slots_or_else_to_the_coordinator
         ("WATCH b; SET c 1", "c0:1", "c0:1"),
         ("EVAL return~1 2 a d", "2:1", "2:1"),
         ("EVAL return~1 2 a c", "c0:1", "c0:1"),
-        ("BLPOP a d 0", "c0:1", "c0:1"),
+        ("XREAD STREAMS a c 0 0", "c0:1", "c0:1"),
         ("MGET a d", "2:1", "2:1"),
         ("MGET a c", "1:1 2:1", "c0:1"),
         ("DEL a d", "2:2", "2:1"),

@@ -1,6 +1,7 @@
-//! Tests of rounds. This file has the client, `properties` the seeded tests, `cross_slot` those of
-//! that setting, and `cases` the others.
+//! Tests of rounds. This file has the client, `properties` the seeded tests, `cross_slot` and `blocking`
+//! those across slots, and `cases` the others.
 
+mod blocking;
 mod cases;
 mod cross_slot;
 mod model;

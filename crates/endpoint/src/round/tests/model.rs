@@ -220,7 +220,9 @@ impl World {
                     self.written.insert(*slot, Instant::now());
                 }
             }
-            let is_shared = self.routes.cross_slot != CrossSlot::No && !item.command.flags.has(Flags::ROUTED);
+            let client_command = routed::unwrapped(item.command, &args).0;
+            let is_shared = self.routes.cross_slot != CrossSlot::No
+                && (!item.command.flags.has(Flags::ROUTED) || client_command.flags.has(Flags::BLOCKING));
             let keyspace = &mut self.shards[if is_shared { 0 } else { usize::from(shard.0) }].0;
             let supervisor = item.command.runs_lua(&args).then(|| Supervisor::new(Leader));
             let context = Context {
