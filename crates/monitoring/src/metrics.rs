@@ -13,7 +13,7 @@ use kvorum_frontend::{
     MemoryReport, OomCause, PortSnapshot, PortStatus, ProxyStatus, ServerSnapshot, ServerStatus, TlsStatus,
     process_start, redis_version,
 };
-use kvorum_node::{Buckets, Metrics, Node, Shard};
+use kvorum_node::{Buckets, CrossSlotStats, Metrics, Node, Shard};
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::BTreeMap;
@@ -74,6 +74,7 @@ pub(crate) fn render(node: &Node, status: &ServerStatus, health: impl FnOnce(&mu
             port(&label, &data_port, &mut out);
             if let Some(shard) = node.shard(id) {
                 database_sizes(&label, &shard, &mut out);
+                cross_slot(&label, &shard.cross_slot_stats(), &mut out);
             }
             rejection_metrics(&label, node.shard(id), &data_port, &mut out);
         }
@@ -243,6 +244,44 @@ fn database_sizes(id: &str, shard: &Shard, out: &mut dyn Metrics) {
             &[("shard", id), ("db", &db.to_string())],
             totals.bytes as f64,
         );
+    }
+}
+
+/// What a replica has done as the coordinator of cross-slot requests, and what their locks have cost it.
+fn cross_slot(shard: &str, stats: &CrossSlotStats, out: &mut dyn Metrics) {
+    for (name, help, value) in [
+        (
+            "kvorum_cross_slot_epochs_total",
+            "Groups of cross-slot requests that ran together.",
+            stats.epochs as f64,
+        ),
+        (
+            "kvorum_cross_slot_aborted_epochs_total",
+            "Epochs that a shard interrupted, or that could not commit.",
+            stats.aborted_epochs as f64,
+        ),
+        (
+            "kvorum_cross_slot_busy_seconds_total",
+            "Time that the coordinator ran epochs.",
+            stats.busy.as_secs_f64(),
+        ),
+    ] {
+        out.counter(name, help, &[("shard", shard)], value);
+    }
+    let age = stats.lock.map_or(0.0, |lock| lock.age.as_secs_f64());
+    let help = "Age of the lock that a cross-slot request holds; 0 without one.";
+    out.gauge("kvorum_cross_slot_lock_age_seconds", help, &[("shard", shard)], age);
+    for (&command, &count) in &stats.requests {
+        let labels = [("shard", shard), ("command", command)];
+        let help = "Requests that the coordinator answered, by command.";
+        out.counter("kvorum_cross_slot_requests_total", help, &labels, count as f64);
+    }
+    for (&command, waits) in &stats.lock_waits {
+        let labels = [("shard", shard), ("command", command)];
+        let help = "Waits for the lock of a cross-slot request, by the waiting command.";
+        out.counter("kvorum_cross_slot_lock_waits_total", help, &labels, waits.count as f64);
+        let help = "Time spent waiting for the locks of cross-slot requests, by the waiting command.";
+        out.counter("kvorum_cross_slot_lock_wait_seconds_total", help, &labels, waits.time.as_secs_f64());
     }
 }
 

@@ -7,7 +7,9 @@ import { onOverview } from "../lib/overview.js"
 import { Table, numberColumn } from "../lib/table.js"
 
 /** @typedef {{ name: string, calls: number, rejected: number, failed: number, total_ms: number, p50_ms: number | null, p99_ms: number | null }} Command */
-/** @typedef {{ now_ms: number, commands: Command[], errors: Record<string, number>, feature_probes: number, missing: number[] }} Statistics */
+/** @typedef {{ requests: number, lock_waits: number, lock_wait_ms: number }} CrossSlotCost */
+/** @typedef {{ epochs: number, aborted_epochs: number, busy_ms: number, commands: Record<string, CrossSlotCost> }} CrossSlot */
+/** @typedef {{ now_ms: number, commands: Command[], errors: Record<string, number>, feature_probes: number, cross_slot: CrossSlot, missing: number[] }} Statistics */
 /** @typedef {[string, number]} Count */
 
 const REDIRECTION = "a redirection; normal for cluster clients"
@@ -69,6 +71,29 @@ function columnsOf(now, before) {
   ]
 }
 
+/**
+ * Stays hidden until a request has spanned shards.
+ * @returns {[HTMLElement, (totals: CrossSlot) => void]}
+ */
+function crossSlotSection() {
+  /** @type {Table<[string, CrossSlotCost]>} */
+  const table = new Table("Cross-slot requests")
+  const note = h("p.soft.note", null)
+  const section = h("section", null, table.element, note)
+  section.hidden = true
+  return [section, ({ epochs, aborted_epochs, busy_ms, commands }) => {
+    const rows = Object.entries(commands).sort((one, other) => other[1].requests - one[1].requests)
+    section.hidden = rows.length === 0
+    table.show([
+      { title: "Command", classes: ".text", value: ([name]) => name, cell: ([name]) => h("b", null, name) },
+      numberColumn("Coordinated", ([, cost]) => cost.requests, count),
+      numberColumn("Lock waits", ([, cost]) => cost.lock_waits, count),
+      numberColumn("Lock wait time", ([, cost]) => cost.lock_wait_ms, millis),
+    ], rows)
+    update(note, `Epochs: ${count(epochs)}, of which ${count(aborted_epochs)} aborted. The coordinator was busy for ${millis(busy_ms)}. A pinned database or a hash tag avoids these costs.`)
+  }]
+}
+
 /** @param {HTMLElement} root */
 export function mount(root) {
   /** @type {Table<Command>} */
@@ -80,9 +105,11 @@ export function mount(root) {
   const server = h("select", { "aria-label": "Server" })
   const notice = h("div", null)
   const login = h("div", null)
+  const [crossSlot, showCrossSlot] = crossSlotSection()
   commands.toolbar.append(server)
   root.append(
     h("section", null, notice, commands.element, h("p.soft.note", null, "Since each server's start, or CONFIG RESETSTAT. Unlike the total time, p50 and p99 include the wait before a command runs.")),
+    crossSlot,
     h("section.half", null, errors.element), h("section.half", null, unknown.element, login))
   /** @type {Statistics | null} */
   let before = null
@@ -96,6 +123,7 @@ export function mount(root) {
   function showStatistics(now) {
     commands.show(columnsOf(now, counted === server.value ? before : null), now.commands.sort((one, other) => other.calls - one.calls))
     showCounts(errors, "Code", { ...now.errors, ERR: (now.errors.ERR ?? 0) - now.feature_probes, "ERR (feature probe)": now.feature_probes })
+    showCrossSlot(now.cross_slot)
     before = now
     counted = server.value
   }

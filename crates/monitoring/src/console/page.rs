@@ -102,6 +102,7 @@ impl Console {
             balance::uneven(&view.topology, &shares.collect(), &peer),
             databases::outgrowing(&pinned, &servers, &shards, &peer),
             databases::clients(&view.topology, &reports, &peer),
+            crate::health::cross_slot::problems(&reports, &shards),
         ]
         .concat();
         let missing = self.node.shortages();
@@ -133,6 +134,7 @@ impl Console {
             }
             problems
         };
+        crate::health::cross_slot::explain_outage(&mut problems, &view.topology, &shards);
         let service = launcher::is_compose(&self.start_command).then(|| self.node.config().peer_host.clone());
         let requirements = ClientRequirements::of(&self.status, service.as_deref());
         for remedy in problems.iter_mut().flat_map(|problem| &mut problem.remedies) {

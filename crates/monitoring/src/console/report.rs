@@ -78,6 +78,7 @@ impl Console {
             rejected_select: self.status.rejected_select(),
             rejected_selects: self.status.rejected_selects(),
             has_cross_slot_errors: own.has_cross_slot_errors,
+            cross_slot: own.cross_slot.clone(),
             slow_ordering: self.status.slow_ordering(),
             has_slow_disk: machine::has_slow_disk(&own.samples),
             disk_full: self.node.is_disk_full(),

@@ -3,6 +3,7 @@
 use super::{Console, wall_ms};
 use crate::details;
 use crate::events::watch;
+use crate::health::cross_slot::{CoordinatorWatch, CrossSlotReport};
 use crate::health::databases::CrossSlotWatch;
 use crate::health::rejections::{ClientRejection, RejectionTracker};
 use crate::health::{balance, proofs};
@@ -40,6 +41,8 @@ pub(super) struct LocalState {
     pub(super) rejections: Vec<ClientRejection>,
     /// See `Report::has_cross_slot_errors`.
     pub(super) has_cross_slot_errors: bool,
+    /// See `Report::cross_slot`.
+    pub(super) cross_slot: CrossSlotReport,
     /// See `Report::databases`.
     pub(super) databases: Vec<DatabaseStatus>,
     /// See `Report::shares`.
@@ -106,6 +109,7 @@ impl Console {
         let mut confirmations = proofs::Confirmations::default();
         let mut rejections = RejectionTracker::default();
         let mut cross_slot = CrossSlotWatch::default();
+        let mut coordinator = CoordinatorWatch::default();
         let mut turn = tokio::time::interval(LOOK);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut leaks_step, mut step, mut exchange_at) = (0, 0, Instant::now() + EXCHANGE);
@@ -136,6 +140,7 @@ impl Console {
             self.own.lock().rejections = rejections.poll(&self.status, self.node.config());
             let has_cross_slot_errors = cross_slot.poll(self.status.endpoint().map(|port| port.snapshot()));
             self.own.lock().has_cross_slot_errors = has_cross_slot_errors;
+            self.own.lock().cross_slot = coordinator.poll(&self.node);
             if Instant::now() >= exchange_at {
                 exchange_at = Instant::now() + EXCHANGE;
                 let shares = self.node.view().map(|view| scales.look(&self.node, &view.topology, now_ms));

@@ -42,6 +42,7 @@ impl Console {
             "commands": sum.rows(),
             "errors": sum.errors,
             "feature_probes": sum.feature_probes,
+            "cross_slot": sum.cross_slot,
             "missing": missing,
         }))
     }
@@ -50,6 +51,9 @@ impl Console {
         let mut totals = CommandTotals::default();
         for port in self.status.data_ports().into_iter().map(|(_, port)| port).chain(self.status.endpoint()) {
             totals.add_port(port.snapshot());
+        }
+        for shard in self.node.shards_here() {
+            totals.cross_slot.add_replica(shard.cross_slot_stats());
         }
         totals
     }

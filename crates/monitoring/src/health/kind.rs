@@ -75,6 +75,10 @@ kinds! {
     SelectRejected = "select-rejected",
     /// An endpoint or proxy returned CROSSSLOT in the last ten minutes.
     CrossSlot = "cross-slot",
+    /// The coordinator of cross-slot requests was nearly always busy, in the last ten minutes.
+    CoordinatorBusy = "coordinator-busy",
+    /// Slots stay locked, because the coordinator's shard has no leader.
+    SlotsLocked = "slots-locked",
     /// A client's signals cost many round trips in the last ten minutes.
     SlowOrdering = "slow-ordering",
     /// A limit refused connections in the last ten seconds.

@@ -4,6 +4,7 @@
 pub(crate) mod balance;
 pub(crate) mod certificates;
 pub(crate) mod credentials;
+pub(crate) mod cross_slot;
 pub(crate) mod databases;
 pub(crate) mod deployment;
 mod foreign;

@@ -51,6 +51,8 @@ pub(crate) struct Report {
     pub(crate) rejected_selects: Vec<String>,
     /// Whether its endpoint or proxies have returned CROSSSLOT lately.
     pub(crate) has_cross_slot_errors: bool,
+    /// Its part in cross-slot requests.
+    pub(crate) cross_slot: super::cross_slot::CrossSlotReport,
     /// A client whose signals cost many round trips lately.
     pub(crate) slow_ordering: Option<String>,
     /// See [`has_slow_disk`](super::machine::has_slow_disk).

@@ -2,6 +2,7 @@
 
 use super::{Distribution, add, distribution, percentile_ms, short};
 use kvorum_frontend::PortSnapshot;
+use kvorum_node::CrossSlotStats;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -13,6 +14,63 @@ pub(crate) struct CommandTotals {
     pub(crate) errors: BTreeMap<String, u64>,
     /// See [`PortSnapshot::feature_probes`].
     pub(crate) feature_probes: u64,
+    pub(crate) cross_slot: CrossSlotTotals,
+}
+
+/// The cost of cross-slot requests, since each replica was opened.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CrossSlotTotals {
+    epochs: u64,
+    aborted_epochs: u64,
+    busy_ms: f64,
+    commands: BTreeMap<String, CrossSlotCounters>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct CrossSlotCounters {
+    requests: u64,
+    lock_waits: u64,
+    lock_wait_ms: f64,
+}
+
+impl CrossSlotTotals {
+    pub(crate) fn add_replica(&mut self, stats: CrossSlotStats) {
+        let mut commands = BTreeMap::<String, CrossSlotCounters>::new();
+        for (name, count) in stats.requests {
+            commands.entry(shown(name)).or_default().requests = count;
+        }
+        for (name, waits) in stats.lock_waits {
+            let counters = commands.entry(shown(name)).or_default();
+            counters.lock_waits = waits.count;
+            counters.lock_wait_ms = waits.time.as_secs_f64() * 1000.0;
+        }
+        let busy_ms = stats.busy.as_secs_f64() * 1000.0;
+        self.add(CrossSlotTotals {
+            epochs: stats.epochs,
+            aborted_epochs: stats.aborted_epochs,
+            busy_ms,
+            commands,
+        });
+    }
+
+    fn add(&mut self, other: CrossSlotTotals) {
+        self.epochs += other.epochs;
+        self.aborted_epochs += other.aborted_epochs;
+        self.busy_ms += other.busy_ms;
+        for (name, more) in other.commands {
+            let sum = self.commands.entry(name).or_default();
+            sum.requests += more.requests;
+            sum.lock_waits += more.lock_waits;
+            sum.lock_wait_ms += more.lock_wait_ms;
+        }
+    }
+}
+
+/// The name of a command as a client writes it.
+fn shown(name: &str) -> String {
+    name.to_uppercase().replace('|', " ")
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -54,6 +112,7 @@ impl CommandTotals {
             commands: commands.collect(),
             errors: port.errors.into_iter().collect(),
             feature_probes: port.feature_probes,
+            cross_slot: CrossSlotTotals::default(),
         });
     }
 
@@ -70,11 +129,12 @@ impl CommandTotals {
             *self.errors.entry(code).or_default() += count;
         }
         self.feature_probes += other.feature_probes;
+        self.cross_slot.add(other.cross_slot);
     }
 
     pub(crate) fn rows(&self) -> Vec<CommandRow> {
         let rows = self.commands.iter().map(|(name, counters)| CommandRow {
-            name: name.to_uppercase().replace('|', " "),
+            name: shown(name),
             calls: counters.calls,
             rejected: counters.rejected,
             failed: counters.failed,

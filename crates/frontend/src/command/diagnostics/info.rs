@@ -532,7 +532,7 @@ fn stats(facts: &Facts<'_>) -> String {
             ("pubsub_messages_lost", &facts.raft_status.lost_publications),
             ("kvorum_message_gaps", &facts.context.port.server.channels.gaps.count()),
         ],
-    )
+    ) + &super::cross_slot::info_fields(facts.context)
 }
 
 fn replication(facts: &Facts<'_>) -> String {

@@ -1,5 +1,6 @@
 //! Commands that report on a server, and DEBUG.
 
+mod cross_slot;
 pub(super) mod debug;
 pub(super) mod hotkeys;
 pub(crate) mod info;
