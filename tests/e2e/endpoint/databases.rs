@@ -8,13 +8,13 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
-use kvorum_testkit::wait::{self, TIMEOUT};
+use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 use tokio::net::UnixStream;
 
 use super::super::reshard::operate;
 use super::proxy::HOLD;
-use super::{call, start};
+use super::{call, expect, next, start};
 
 /// The keys `a`, `b` and `c` have slots of different shards.
 const STANDALONE_SEMANTICS: &str = r#"
@@ -72,30 +72,10 @@ const ALL_SHARDS: &str = r"
     SELECT 1; FCALL f 2 a b => (integer) 8
     FUNCTION FLUSH; SELECT 2; FCALL f 0 => Function not found";
 
-/// Runs lines of the form `COMMAND; COMMAND => part of the last reply`. Within an argument, `~` stands for a space.
-async fn expect(client: &mut Connection, script: &str) -> Result<()> {
-    for line in script.trim().lines().map(str::trim) {
-        let (commands, expected) = line.split_once(" => ").context("a line needs an expected reply")?;
-        let mut reply = Value::Null;
-        for command in commands.split("; ") {
-            ensure!(reply.error().is_none(), "{line}: got {reply}");
-            let args: Vec<_> =
-                command.split(' ').map(|it| it.replace('~', " ").replace("\\n", "\n")).collect();
-            reply = client.call_within(TIMEOUT, &args).await?;
-        }
-        ensure!(reply.to_string().contains(expected), "{line}: got {reply}");
-    }
-    Ok(())
-}
-
 async fn connect(addr: &str, db: u16) -> Result<Connection> {
     let mut client = Connection::open(addr).await?;
     expect(&mut client, &format!("SELECT {db} => OK")).await?;
     Ok(client)
-}
-
-async fn next(client: &mut Connection) -> Result<String> {
-    Ok(client.receive_within(TIMEOUT).await?.context("nothing arrived")?.to_string())
 }
 
 /// The databases that INFO lists, with their numbers of keys.

@@ -4,6 +4,7 @@
 
 mod caches;
 mod connections;
+mod cross_slot;
 mod databases;
 mod events;
 mod failover;
@@ -20,7 +21,7 @@ mod rejections;
 mod rounds;
 mod state;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Cluster, Connection, Network, Shape, Value};
@@ -50,4 +51,24 @@ async fn start(mut shape: Shape, settings: &[&str]) -> Result<Cluster> {
 /// Sends a command whose arguments are separated by spaces, and returns its reply.
 async fn call(connection: &mut Connection, command: &str) -> Result<Value> {
     connection.call_within(TIMEOUT, &words(command)).await.with_context(|| command.to_owned())
+}
+
+/// Runs lines of the form `COMMAND; COMMAND => part of the last reply`. Within an argument, `~` stands for a space.
+async fn expect(client: &mut Connection, script: &str) -> Result<()> {
+    for line in script.trim().lines().map(str::trim) {
+        let (commands, expected) = line.split_once(" => ").context("a line needs an expected reply")?;
+        let mut reply = Value::Null;
+        for command in commands.split("; ") {
+            ensure!(reply.error().is_none(), "{line}: got {reply}");
+            let args: Vec<_> =
+                command.split(' ').map(|it| it.replace('~', " ").replace("\\n", "\n")).collect();
+            reply = client.call_within(TIMEOUT, &args).await?;
+        }
+        ensure!(reply.to_string().contains(expected), "{line}: got {reply}");
+    }
+    Ok(())
+}
+
+async fn next(client: &mut Connection) -> Result<String> {
+    Ok(client.receive_within(TIMEOUT).await?.context("nothing arrived")?.to_string())
 }
