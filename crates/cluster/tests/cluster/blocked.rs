@@ -87,19 +87,19 @@ fn a_blocked_claim_wakes_when_an_entry_is_idle() {
 
 #[test]
 fn a_wait_for_a_key_ends_with_data_and_consumes_none() {
-    for (command, write, count) in [
-        ("BLPOP k 0", "RPUSH k x", "LLEN k"),
-        ("BLMPOP 0 1 k LEFT COUNT 2", "RPUSH k x", "LLEN k"),
-        ("BLMOVE k other LEFT LEFT 0", "RPUSH k x", "LLEN k"),
-        ("BZPOPMAX k 0", "ZADD k 1 x", "ZCARD k"),
-        ("XREAD BLOCK 0 STREAMS k 0", "XADD k 1 f v", "XLEN k"),
+    for (command, write) in [
+        ("BLPOP k 0", "RPUSH k x"),
+        ("BLMPOP 0 1 k LEFT COUNT 2", "RPUSH k x"),
+        ("BLMOVE k other LEFT LEFT 0", "RPUSH k x"),
+        ("BZPOPMAX k 0", "ZADD k 1 x"),
+        ("XREAD BLOCK 0 STREAMS k 0", "XADD k 1 f v"),
     ] {
         let mut shard = Standalone::new();
         let wait = format!("await-key k {command}");
         shard.run(&[&wait]);
         assert_eq!(shard.run(&["SET k x", "DEL k", "RPUSH other x"]).len(), 3, "{command}");
         assert_eq!(shard.run(&[write]).len(), 2, "{command}");
-        assert_eq!(shard.run(&[&wait, count]), [":1", ":1"], "{command}");
+        assert_eq!(shard.run(&[&wait, "DEL k"]), [":1", ":1"], "{command}");
         assert_eq!(shard.machine.keyspace().waiters(), 0, "{command}");
     }
 }
@@ -113,7 +113,8 @@ fn a_wait_for_a_group_registers_its_consumer_and_ends_with_the_stream() {
     assert_eq!(shard.run(&["XADD s 1 f v"]), ["$1-0", ":1"]);
     assert_eq!(shard.run(&["XREADGROUP GROUP g c STREAMS s >"])[0], "*1");
     assert_eq!(shard.run(&["await-key s XREADGROUP GROUP g c BLOCK 0 STREAMS s 0"]), [":1"]);
-    assert_eq!(shard.run(&["XPENDING s g - + 1"]).last().unwrap(), ":1", "the history was not delivered");
+    let claimed = shard.run(&["XREADGROUP GROUP g c CLAIM 0 STREAMS s >"]);
+    assert_eq!(claimed.last().unwrap(), ":1", "the wait has not counted as a delivery");
     shard.run(&[WAIT]);
     assert_eq!(shard.run(&["DEL s"]), [":1", ":1"]);
 }
@@ -128,5 +129,5 @@ fn a_wait_for_a_key_ends_at_once_if_its_command_would_fail() {
     for line in ["k BLPOP k list 0", "k BLPOP list 0", "list LPOP list 1"] {
         assert_eq!(shard.run(&[format!("await-key {line}")]), ["-ERR syntax error"], "{line}");
     }
-    assert_eq!(shard.run(&["LLEN list"]), [":1"]);
+    assert_eq!(shard.run(&["DEL list"]), [":1"]);
 }
