@@ -26,9 +26,10 @@ use tokio::time::{Instant, sleep};
 /// The feed ends after this time without a subscriber, or sooner if other commands may need its connection.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 const IDLE_TIME_WITHOUT_SPARE: Duration = Duration::from_millis(500);
-/// A request ends after this many bytes, counting [`COUNT_BYTES`] for each name.
+/// A request ends after this many bytes, counting [`COUNT_BYTES`] for each name. A busy server that takes too long
+/// for one seems hung, and the feed would begin again on the next one, and so on.
 const REQUEST_BYTES: usize = 256 << 10;
-const COUNT_BYTES: usize = 32;
+const COUNT_BYTES: usize = 256;
 
 type Name = (Kind, Bytes);
 

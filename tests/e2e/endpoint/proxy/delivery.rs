@@ -1,7 +1,5 @@
 //! Messages and notifications arrive exactly once while a server fails, and a proxy's subscribers share a connection.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::info_fields;
@@ -177,9 +175,9 @@ async fn calls(endpoint: &mut Connection, command: &str) -> Result<u64> {
     Ok(line.trim_start_matches("calls=").split(',').next().unwrap_or_default().parse()?)
 }
 
-/// A subscription that needs more than half of `maxmemory-clients 8mb`. Its names sort before any word.
-fn too_many_names() -> Vec<String> {
-    ["SUBSCRIBE".to_owned()].into_iter().chain((0..17_000).map(|number| number.to_string())).collect()
+/// A subscription to names that sort before any word. Each takes a server about 260 bytes.
+fn subscribe_to(names: usize) -> Vec<String> {
+    ["SUBSCRIBE".to_owned()].into_iter().chain((0..names).map(|number| number.to_string())).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -221,11 +219,21 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     }
     assert_eq!(receive(&mut fast, 1).await?, [text.as_str()]);
     read_until_closed(&mut slow).await?;
+    await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 0").await
+}
 
-    // A message that is too large for any subscriber costs only those of its channel.
+/// It has one server. On a busy machine these requests stall a server for seconds, so the proxy would move to
+/// another one, which reports a gap instead of the large message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oversized_messages_and_names_disconnect_only_their_subscribers() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "quorum-fsync"), &[]).await?;
+    let proxy = Proxy::start(&cluster, &[HOLD, "--client-output-buffer-limit=pubsub 1mb 0 0"]).await?;
+    let mut endpoint = cluster.connect_endpoint(1).await?;
     let mut bystander = subscribe(proxy.connect().await?, "news").await?;
+    let mut flooded = subscribe(proxy.connect().await?, "bulk").await?;
+    // A message that is too large for any subscriber costs only those of its channel.
     endpoint.call_within(TIMEOUT, &["PUBLISH", "bulk", &"x".repeat(65 << 20)]).await?;
-    expect_closed(&mut fast).await?;
+    expect_closed(&mut flooded).await?;
     // So does a name that is too long for the server.
     expect(&mut endpoint, "CONFIG SET proto-max-bulk-len 1mb => OK").await?;
     let mut greedy = proxy.connect().await?;
@@ -234,7 +242,7 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     // And so do names that would use up the server's memory for clients.
     expect(&mut endpoint, "CONFIG SET maxmemory-clients 8mb => OK").await?;
     let mut greedy = proxy.connect().await?;
-    greedy.send(&too_many_names()).await?;
+    greedy.send(&subscribe_to(17_000)).await?;
     expect_closed(&mut greedy).await?;
     expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
     assert_eq!(receive(&mut bystander, 1).await?, ["again"]);
@@ -243,22 +251,26 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reconnecting_feed_restores_its_names_before_it_adds_new_ones() -> Result<()> {
-    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &["maxmemory-clients = '8mb'"]).await?;
-    let proxy = Proxy::start(&cluster, &[HOLD]).await?;
+    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &["maxmemory-clients = '256kb'"]).await?;
+    let proxy = Proxy::start(&cluster, &["--failover-hold-ms=2000"]).await?;
     let mut old = subscribe(proxy.connect().await?, "news").await?;
-    let mut joining = subscribe(proxy.connect().await?, "other").await?;
+    let leaving = subscribe(proxy.connect().await?, "news").await?;
     let mut greedy = subscribe(proxy.connect().await?, "other").await?;
     cluster.inflict(&Fault::Kill(1))?;
     // A changed count does not make a name new.
-    joining.send(&["SUBSCRIBE", "news"]).await?;
-    greedy.send(&too_many_names()).await?;
-    for waiting in [&mut joining, &mut greedy] {
-        assert_eq!(waiting.receive_within(Duration::from_millis(250)).await?, None);
-    }
+    drop(leaving);
+    // After the hold time, the proxy confirms UNSUBSCRIBE and the rest of its pipeline without a server.
+    let pipeline = [words("UNSUBSCRIBE other"), words(&subscribe_to(550).join(" "))];
+    let replies = greedy.pipeline_within(TIMEOUT, &pipeline).await?;
+    ensure!(replies.iter().all(|reply| reply.error().is_none()), "{replies:?}");
     cluster.heal()?;
-    expect_closed(&mut greedy).await?;
-    ensure!(next(&mut joining).await?.contains("subscribe"));
-    expect(&mut cluster.connect_endpoint(1).await?, "PUBLISH news again => (integer) 2").await?;
+    read_until_closed(&mut greedy).await?;
+    let mut endpoint = cluster.connect_endpoint(1).await?;
+    wait::until("the feed is back", async || {
+        expect(&mut endpoint, "PUBSUB NUMSUB 0 => (integer) 0\nPUBSUB NUMSUB news => (integer) 1").await
+    })
+    .await?;
+    expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
     assert_eq!(receive(&mut old, 1).await?, ["again"]);
     Ok(())
 }
