@@ -3,6 +3,8 @@
 //! The keys `b` and `f` are on shard 0, `c` and `g` on shard 1, and `a` and `d` on shard 2.
 
 mod bank;
+mod blocking;
+mod operation;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
