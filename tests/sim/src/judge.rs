@@ -4,6 +4,7 @@
 //! Facts about replicas come from the node's [`Observer`] (every applied entry) and from regular samples of every process;
 //! facts about clients come from their histories. No function here reads a clock.
 
+use crate::endpoint::cross_slot::Cuts;
 use kvorum_cluster::{Durability, Entry, Part, ReplicaId, ShardId, ShardMachine, SlotSet, Step, Topology};
 use kvorum_node::{Observer, Role, Status};
 use kvorum_testkit::check::counter::{self, Increment};
@@ -19,6 +20,7 @@ pub(crate) struct Checker {
     facts: Mutex<Facts>,
     steps: broadcast::Sender<&'static str>,
     pub(crate) durability: Durability,
+    pub(crate) cuts: Mutex<Cuts>,
 }
 
 #[derive(Default)]
@@ -52,7 +54,12 @@ struct Applied {
 
 impl Checker {
     pub(crate) fn new(durability: Durability) -> Checker {
-        Checker { facts: Mutex::default(), steps: broadcast::Sender::new(1024), durability }
+        Checker {
+            facts: Mutex::default(),
+            steps: broadcast::Sender::new(1024),
+            durability,
+            cuts: Mutex::default(),
+        }
     }
 
     /// The keys of pinned databases that were compared after a migration.
@@ -163,7 +170,10 @@ impl Observer for Checker {
             }
             _ => Ok(()),
         });
-        let outcome = outcome.and_then(|()| if is_newest { migrations.observe(machine) } else { Ok(()) });
+        let outcome = outcome.and_then(|()| match is_newest {
+            true => migrations.observe(machine).and_then(|()| self.cuts.lock().observe(shard, machine)),
+            false => Ok(()),
+        });
         if let Err(text) = outcome {
             let part = entry.and_then(|entry| Entry::decode(entry).ok()).map(|entry| entry.parts().count());
             violation.get_or_insert(format!("{text} (parts: {part:?})"));

@@ -132,6 +132,9 @@ struct Variant {
     /// Run publishers and subscribers at the endpoints instead, while one server at a time fails
     #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint"])]
     messages: bool,
+    /// Run clients of the endpoint whose requests use several shards instead, with faults that are aimed at epochs
+    #[arg(long, conflicts_with_all = ["long_promises", "lifecycle", "endpoint", "messages"])]
+    cross_slot: bool,
 }
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
@@ -150,6 +153,8 @@ fn main() -> Result<ExitCode> {
                 lifecycle::run(seed, trace)
             } else if variant.endpoint {
                 endpoint::run(seed, trace, variant.databases)
+            } else if variant.cross_slot {
+                endpoint::cross_slot::run(seed, trace, variant.moves)
             } else if variant.messages {
                 endpoint::messages::run(seed, trace)
             } else {
@@ -232,6 +237,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     command.args(variant.endpoint.then_some("--endpoint"));
     command.args(variant.databases.then_some("--databases"));
     command.args(variant.messages.then_some("--messages"));
+    command.args(variant.cross_slot.then_some("--cross-slot"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

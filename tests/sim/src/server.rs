@@ -14,6 +14,7 @@ use kvorum_node::{
 };
 use kvorum_raft::disk::MemoryDisk;
 use kvorum_raft::{Clock, Environment, LocalNetwork, Threads};
+use kvorum_testkit::random::Random;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -61,6 +62,9 @@ pub(crate) struct Settings {
 /// A stale read may miss writes that were acknowledged within this time before it.
 pub(crate) const STALE_BOUND: Duration = Duration::from_secs(1);
 
+/// The longest delay of a late request or reply. It exceeds the time for which a coordinator usually waits.
+const LATE: Duration = Duration::from_millis(250);
+
 /// A running server.
 #[derive(Clone)]
 pub(crate) struct Process {
@@ -78,6 +82,9 @@ pub(crate) struct Directory {
     processes: Arc<Mutex<BTreeMap<u64, Process>>>,
     /// Set when the next trial of a script is to be followed by a [`Detour`].
     pub(crate) detour: Arc<AtomicBool>,
+    /// While it is set, it delays the requests of epochs and their replies. They then pass partitions, so that a
+    /// coordinator which has lost its followers still reaches the participants.
+    pub(crate) late_epoch_calls: Arc<Mutex<Option<Random>>>,
 }
 
 impl Directory {
@@ -116,16 +123,35 @@ impl PeerRpc for SimPeerRpc {
         }
         let (from, network, directory) = (self.from, self.network.clone(), self.directory.clone());
         let to = addr.split(':').next().and_then(machine_at).unwrap_or(to.0);
+        let is_epoch = matches!(call, PeerCall::Epoch(_));
+        let delays = directory.late_epoch_calls.lock().as_mut().filter(|_| is_epoch).map(|random| {
+            [(); 2].map(|()| {
+                let longest = if random.chance(25) { LATE } else { LATE / 20 };
+                random.between(Duration::ZERO, longest)
+            })
+        });
+        let travel = async move |from, to, way: usize| match delays {
+            Some(delays) => {
+                tokio::time::sleep(delays[way]).await;
+                Ok(())
+            }
+            None => network.travel(from, to).await,
+        };
         let exchange = async move {
-            network.travel(from, to).await.map_err(|error| ControlError::NotSent(error.to_string()))?;
+            travel(from, to, 0).await.map_err(|error| ControlError::NotSent(error.to_string()))?;
             let process = directory.get(to).ok_or(ControlError::NotSent("nobody listens".to_owned()))?;
             let node = process.node.clone();
             let answer = process.environment.spawn(async move { node.answer(call).await });
             answer.await.map_err(|_| Indefinite::ShuttingDown)??;
-            network.travel(to, from).await.map_err(|error| Indefinite::Connection(error.to_string()))?;
+            travel(to, from, 1).await.map_err(|error| Indefinite::Connection(error.to_string()))?;
             Ok(())
         };
         async move {
+            // A late request arrives even after its sender has stopped waiting.
+            let exchange = match delays {
+                Some(_) => tokio::spawn(exchange).map(|done| done.expect("nothing aborts it")).boxed(),
+                None => exchange.boxed(),
+            };
             let outcome = tokio::time::timeout(timeout, exchange).await;
             outcome.unwrap_or_else(|_| Err(Indefinite::TimedOut.into()))
         }

@@ -126,7 +126,12 @@ async fn strike(
     Ok(())
 }
 
-async fn break_links(nemesis: &mut Nemesis, wires: &Wires, delays_requests: bool, random: &mut Random) {
+pub(super) async fn break_links(
+    nemesis: &mut Nemesis,
+    wires: &Wires,
+    delays_requests: bool,
+    random: &mut Random,
+) {
     for server in 1..=SERVERS {
         nemesis.set_delays(server, 30, 50);
     }
@@ -167,7 +172,7 @@ async fn lead_all(nemesis: &Nemesis, machine: u64) -> Result<(), String> {
     Ok(())
 }
 
-async fn until(nemesis: &Nemesis, what: &str, holds: impl Fn() -> bool) -> Result<(), String> {
+pub(super) async fn until(nemesis: &Nemesis, what: &str, holds: impl Fn() -> bool) -> Result<(), String> {
     let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         pause(nemesis, what, deadline).await?;

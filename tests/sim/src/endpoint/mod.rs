@@ -4,6 +4,7 @@
 //! clients must see no error. With an even seed, the usual random faults follow. Throughout, no write may
 //! run twice, every reply must be true, and the order of commands must hold.
 
+pub(crate) mod cross_slot;
 mod faults;
 mod history;
 pub(crate) mod messages;

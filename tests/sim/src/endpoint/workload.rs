@@ -29,7 +29,7 @@ const ID_BYTES: usize = 6;
 /// The machine of each client.
 const PRODUCERS: [u64; 6] = [HOME, HOME, HOME, HOME, 2, 3];
 const CONSUMERS: [u64; 4] = [HOME, HOME, HOME, 2];
-const DEFINITE_ERRORS: [&str; 5] = ["CLUSTERDOWN", "EXECABORT", "MISCONF", "OOM", "TRYAGAIN"];
+pub(super) const DEFINITE_ERRORS: [&str; 5] = ["CLUSTERDOWN", "EXECABORT", "MISCONF", "OOM", "TRYAGAIN"];
 
 /// The clients of a run. Clones share them.
 #[derive(Clone)]
