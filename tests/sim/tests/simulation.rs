@@ -97,6 +97,17 @@ fn subscribers_get_every_message_once_and_in_order() {
     assert_passes(&simulator(&["check", "--messages", "--first", &first_seed(), "--seeds", seeds]));
 }
 
+/// Every seed injects all aimed faults, and even seeds add random ones. The executor has a thread of its own, which
+/// must not make runs differ.
+#[test]
+fn cross_slot_requests_are_strictly_serializable() {
+    assert_passes(&simulator(&["gate", "--cross-slot", "--seed", "1"]));
+    let seeds = repetitions(by_stage("2", "60"), "2500");
+    let check = ["check", "--cross-slot", "--first", &first_seed(), "--seeds", seeds, "--moves"];
+    assert_passes(&simulator(&check[..check.len() - 1]));
+    assert_passes(&simulator(&check));
+}
+
 #[test]
 fn stepped_clocks_discard_nothing_silently() {
     assert_passes(&simulator(&["clocks", "--first", &first_seed(), "--seeds", by_stage("4", "20")]));
