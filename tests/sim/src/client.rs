@@ -604,6 +604,7 @@ async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
             Err(SubmitError::Unknown) => return Served::Told(Told::Unknown),
             Err(
                 SubmitError::TimedOut
+                | SubmitError::CrossSlot(_)
                 | SubmitError::SessionClosed
                 | SubmitError::TooLarge
                 | SubmitError::NeedsUpgrade(_)
