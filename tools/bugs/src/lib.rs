@@ -105,6 +105,12 @@ pub enum Bug {
     ResentMessagesAreDeliveredAgain,
     /// Followers do not hold the changes whose notifications the leader may not have delivered.
     OnlyLeadersKeepMessages,
+    /// A participant ends a lock after a while, without asking the coordinator.
+    LockTimer,
+    /// A commit does not record that its batches have run.
+    CommitMarksNoLane,
+    /// A write changes a locked slot.
+    WritesIgnoreLocks,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -126,7 +132,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 57] = [
+pub const BUGS: [(&str, Bug); 60] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -175,6 +181,9 @@ pub const BUGS: [(&str, Bug); 57] = [
     ("messages-are-not-resent", Bug::MessagesAreNotResent),
     ("resent-messages-are-delivered-again", Bug::ResentMessagesAreDeliveredAgain),
     ("only-leaders-keep-messages", Bug::OnlyLeadersKeepMessages),
+    ("lock-timer", Bug::LockTimer),
+    ("commit-marks-no-lane", Bug::CommitMarksNoLane),
+    ("writes-ignore-locks", Bug::WritesIgnoreLocks),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

@@ -1055,6 +1055,10 @@ impl ShardMachine {
     #[inline]
     fn check_write(&self, db: u16, command: &Command, args: Args<'_>) -> Result<Span, Refusal> {
         let span = self.check_ownership(db, command, args)?;
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::WritesIgnoreLocks) {
+            return Ok(span);
+        }
         self.check_lock(db, command, args).map(|()| span)
     }
 

@@ -30,6 +30,8 @@ pub(super) async fn watch(service: Arc<CrossSlotService>, shard: Shard) {
         // A shard gives up slot 0 only with an empty outbox, and commits nothing afterwards.
         let may_abort = service.is_removed(epoch.shard, epoch)
             || service.call_leader(epoch.shard, question, QUESTION_TIMEOUT).await.is_ok_and(|reply| reply.ok);
+        #[cfg(feature = "bugs")]
+        let may_abort = may_abort || kvorum_bugs::has(kvorum_bugs::Bug::LockTimer);
         if may_abort {
             shard.finish_epoch(abort.part, epoch).await;
         }

@@ -90,6 +90,10 @@ impl ShardMachine {
             return false;
         }
         for batch in batches {
+            #[cfg(feature = "bugs")]
+            if kvorum_bugs::has(kvorum_bugs::Bug::CommitMarksNoLane) {
+                continue;
+            }
             self.sessions.mark(batch.tag);
             observer.batch_committed(*batch);
         }

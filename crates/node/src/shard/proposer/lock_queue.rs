@@ -94,6 +94,10 @@ impl LockQueue {
 }
 
 fn first_locked(batch: &Batch, locked: &SlotSet) -> Option<usize> {
+    #[cfg(feature = "bugs")]
+    if kvorum_bugs::has(kvorum_bugs::Bug::WritesIgnoreLocks) {
+        return None;
+    }
     batch
         .commands()
         .position(|(command, db, args)| command.meets_lock(db, &args, &|slot| locked.contains(slot)))
