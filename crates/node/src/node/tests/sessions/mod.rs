@@ -1,5 +1,6 @@
 //! An endpoint learns what became of its batches, from the same leader or from its successor.
 
+mod cross_slot;
 mod large_replies;
 
 use super::*;

@@ -1,0 +1,183 @@
+//! The coordinator on three shards, whose keys are `b`, `c` and `a`, in that order.
+
+use super::*;
+use crate::shard::testing::Text;
+use futures::future::join_all;
+use kvorum_raft::NetworkFaults;
+
+const TRANSFER: &str = "INCR a & INCR b & INCR c";
+
+async fn cluster() -> (Town, Link) {
+    let town = Town::of(Durability::QuorumFsync, 3).await;
+    let leads = |server: u64| {
+        town.node(server).shard(ShardId(server as u16 - 1)).is_some_and(|it| it.serves_for_sure())
+    };
+    eventually("the preferred leaders", || (1..=3).all(leads).then_some(())).await;
+    let link = Link::open(&town).await;
+    (town, link)
+}
+
+impl Link {
+    fn coordinate(&mut self, lines: &[&str]) -> BoxFuture<'static, Result<String, SubmitError>> {
+        let (shard, batch) = (self.shard.clone(), self.batch(lines));
+        async move { Ok(text(shard.coordinate(batch, Vec::new(), client()).await?.contents().unwrap().encoded)) }.boxed()
+    }
+}
+
+impl Town {
+    async fn owner_of(&self, key: &str) -> Shard {
+        let slot = kvorum_keyspace::slot_of(key.as_bytes());
+        eventually("an owner", || {
+            self.replicas().into_iter().find(|it| it.serves_for_sure() && it.owns(slot))
+        })
+        .await
+    }
+
+    fn replicas(&self) -> Vec<Shard> {
+        let nodes = self.nodes.lock();
+        nodes.values().flat_map(|(node, _)| (0..4).filter_map(|id| node.shard(ShardId(id)))).collect()
+    }
+
+    async fn values(&self) -> Vec<String> {
+        let mut values = Vec::new();
+        for key in ["a", "b", "c"] {
+            let read = async || {
+                let mut out = Text::default();
+                self.owner_of(key)
+                    .await
+                    .read(&batch(&format!("GET {key}")), &mut out)
+                    .await
+                    .ok()
+                    .map(|()| out.0)
+            };
+            values.push(wait::until("a read", read).await.unwrap());
+        }
+        values
+    }
+
+    async fn settles(&self) {
+        let is_clean =
+            |replica: &Shard| replica.with_loaded(|machine| machine.epochs().is_empty()) == Some(true);
+        eventually("no lock and no outbox", || self.replicas().iter().all(is_clean).then_some(())).await;
+    }
+
+    fn delay_messages(&self, ms: u64) {
+        let delay = Duration::from_millis(ms);
+        self.network
+            .set_faults(NetworkFaults { shortest: delay, longest: delay, ..NetworkFaults::default() }, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_transactions_share_an_epoch() {
+    let (town, mut link) = cluster().await;
+    let replies = join_all((0..20).map(|_| link.coordinate(&[TRANSFER]))).await;
+    for (n, reply) in (1..).zip(replies) {
+        assert_eq!(reply.unwrap(), format!("*3 :{n} :{n} :{n}"));
+    }
+    let stats = link.shard.cross_slot_stats();
+    assert_eq!((stats.epochs, stats.requests["exec"]), (1, 20));
+    assert_eq!(town.values().await, ["20", "20", "20"]);
+    town.settles().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_runs_once_with_its_true_reply_whenever_a_leader_dies() {
+    let mut outcomes = BTreeSet::new();
+    for (victim, delay_ms) in
+        [1, 2].into_iter().flat_map(|victim| (0..7).map(move |step| (victim, 1 + 5 * step)))
+    {
+        let (mut town, mut link) = cluster().await;
+        town.delay_messages(3);
+        let running = tokio::spawn(link.coordinate(&[TRANSFER]));
+        sleep(Duration::from_millis(delay_ms)).await;
+        town.kill(victim);
+        let _ = timeout(Duration::from_secs(3), running).await;
+        let verdict = texts(&link.ask(&town).await).remove(0);
+        let value = if verdict == "NotRun" { "" } else { "1" };
+        assert!(["NotRun", "*3 :1 :1 :1"].contains(&&*verdict), "{verdict}");
+        assert_eq!(town.values().await, [value; 3], "server {victim} after {delay_ms} ms");
+        town.settles().await;
+        outcomes.insert((victim, value));
+    }
+    assert!(outcomes.contains(&(1, "")) && outcomes.contains(&(1, "1")), "{outcomes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_commands_on_locked_slots_wait_and_none_starves() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(3);
+    let owner = town.owner_of("a").await;
+    owner.read(&batch("GET a"), &mut Text::default()).await.unwrap();
+    let transfers = async {
+        for _ in 0..30 {
+            link.coordinate(&["INCRBY a 100 & INCR b"]).await.unwrap();
+        }
+    };
+    let others = async {
+        let reads = |line| owner.try_read(&batch(line), &mut Text::default());
+        eventually("a read of another slot", || owner.cross_slot_stats().lock.filter(|_| reads("GET d")))
+            .await;
+        assert!(!reads("GET a"));
+        let written = migration::run(&owner, &["INCR", "a"]).await.parse::<u64>().unwrap();
+        let scripted = migration::run(&owner, &["EVAL", "return redis.call('INCR', 'a')", "0"]).await;
+        (written, scripted.parse::<u64>().unwrap())
+    };
+    let ((), (written, scripted)) = tokio::join!(transfers, others);
+    assert!(
+        written % 100 == 1 && written > 100 && scripted % 100 == 2 && scripted < 2000,
+        "{written} {scripted}"
+    );
+    assert_eq!(town.values().await[0], "3002");
+    assert_eq!(owner.cross_slot_stats().lock_waits["incr"].count, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_is_down_fails_only_the_requests_that_need_it() {
+    let (town, mut link) = cluster().await;
+    let down = town.owner_of("a").await;
+    let pause = down.pause_epochs().await;
+    let (needing, other) = tokio::join!(link.coordinate(&[TRANSFER]), link.coordinate(&["INCR b & INCR c"]));
+    assert!(matches!(needing, Err(SubmitError::TimedOut)));
+    assert_eq!(other.unwrap(), "*2 :1 :1");
+    drop(pause);
+    assert_eq!(link.coordinate(&[TRANSFER]).await.unwrap(), "*3 :1 :2 :2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_script_with_thousands_of_undeclared_keys_fits_despite_latency() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(3);
+    let script = "EVAL for\ti=1,1000\tdo\tredis.call('SET','job:'..i,i)redis.call('RPUSH','a',i)end\treturn(redis.call('LLEN','a')) 0";
+    assert_eq!(link.coordinate(&[script]).await.unwrap(), ":1000");
+    let leaders = town.replicas().into_iter().filter(Shard::serves);
+    assert_eq!(leaders.map(|leader| leader.with_keyspace(|keyspace| keyspace.len(0))).sum::<usize>(), 1001);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_script_is_rolled_back_at_its_time_limit() {
+    let (town, mut link) = cluster().await;
+    let endless =
+        "EVAL redis.call('INCR','a')redis.call('INCR','c')while\ttrue\tdo\tstring.rep('x',99999)end 0";
+    let (stopped, next) = tokio::join!(link.coordinate(&[endless]), link.coordinate(&[TRANSFER]));
+    assert!(stopped.unwrap().contains("cross-slot-script-limit-ms"));
+    assert_eq!(next.unwrap(), "*3 :1 :1 :1");
+    town.settles().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn slots_migrate_between_epochs_that_never_rest() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(3);
+    let moving = [("15495".parse().unwrap(), ShardId(1)), ("0".parse().unwrap(), ShardId(2))];
+    town.node(1).reshard(Reshard::MoveSlots(moving.into()).into()).await.unwrap();
+    let mut committed = 0;
+    while town.topology().moves.end_of(2).is_none() {
+        committed += u32::from(link.coordinate(&[TRANSFER]).await.is_ok());
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert!(committed > 0);
+    assert_eq!(town.values().await, [(); 3].map(|()| committed.to_string()));
+    assert_eq!(town.owner_of("a").await.id(), ShardId(1));
+    town.settles().await;
+}
