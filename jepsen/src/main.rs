@@ -274,7 +274,9 @@ impl TestArgs {
         } else if self.workload == ["any"] {
             vec![possible[random.below(possible.len() as u64) as usize]]
         } else {
-            let find = |name: &String| workload::ALL.iter().find(|workload| workload.name == name);
+            let find = |name: &String| {
+                workload::ALL.iter().chain(workload::ACROSS_SLOTS).find(|workload| workload.name == name)
+            };
             let find = |name: &String| find(name).with_context(|| unknown("workload", name));
             self.workload.iter().map(find).collect::<Result<_>>()?
         };
@@ -385,8 +387,8 @@ fn worst(verdicts: &[(&str, Verdict)]) -> ExitCode {
 fn list() -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "Workloads of `test`:")?;
-    for workload::Kind { name, about, .. } in workload::ALL {
-        writeln!(out, "    {name:<12} {about}")?;
+    for workload::Kind { name, about, .. } in workload::ALL.iter().chain(workload::ACROSS_SLOTS) {
+        writeln!(out, "    {name:<13} {about}")?;
     }
     writeln!(out, "\nFaults of `test`:")?;
     for fault::Kind { name, about, .. } in fault::ALL {

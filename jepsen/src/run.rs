@@ -187,6 +187,12 @@ async fn run(plan: &Plan) -> Result<Record> {
     if plan.workload.needs_transactions {
         system.has_transactions().await?;
     }
+    if plan.workload.crosses_slots() {
+        let (System::Kvorum(cluster), Target::OneAddress { .. }) = (&system, &plan.target) else {
+            anyhow::bail!("the workload {} needs --via", plan.workload.name);
+        };
+        cluster.enable_cross_slot().await?;
+    }
     let mut entrances = Vec::from_iter(system.entrance(&plan.target).await?);
     if let (Some(_), System::Kvorum(cluster)) = (&plan.upgrade_from, &mut system) {
         // A proxy of each version serves half of the clients, so that both meet servers of both versions.

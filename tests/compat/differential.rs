@@ -4,7 +4,7 @@
 //! `cargo xtask fuzz differential` runs more of them. `KVORUM_SEED=n` repeats a run.
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::differential::{self, Pair};
+use kvorum_testkit::differential::{self, Pair, Scope};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::wait::Fatal;
@@ -16,36 +16,45 @@ const COMMANDS: u64 = 20_000;
 async fn random_commands_are_answered_as_redis_does() -> Result<()> {
     let cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
     let runtime = tokio::runtime::Handle::current();
-    compare_commands(COMMANDS, false, || tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0))))
+    compare_commands(COMMANDS, Scope::Standalone, || {
+        tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0)))
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_commands_go_through_an_endpoint_and_the_proxy() -> Result<()> {
     let cluster = super::with_steady_endpoints().await?;
-    compare_at_endpoints(&cluster, cluster.follower_of(0).await?, false).await
+    compare_at_endpoints(&cluster, cluster.follower_of(0).await?, Scope::Standalone).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_commands_go_through_an_endpoint_and_the_proxy_in_a_pinned_database() -> Result<()> {
-    compare_at_endpoints(&super::with_steady_shards().await?, 1, true).await
+    compare_at_endpoints(&super::with_steady_shards().await?, 1, Scope::Pinned).await
 }
 
-async fn compare_at_endpoints(cluster: &Cluster, server: u16, is_pinned: bool) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_commands_go_through_an_endpoint_and_the_proxy_across_shards() -> Result<()> {
+    let cluster = super::with_steady_shards().await?;
+    cluster.enable_cross_slot().await?;
+    compare_at_endpoints(&cluster, 1, Scope::Sharded).await
+}
+
+async fn compare_at_endpoints(cluster: &Cluster, server: u16, scope: Scope) -> Result<()> {
     let proxy = Proxy::start(cluster, &[]).await?;
     for (name, addr) in [("endpoint", cluster.leader_port(server)), ("proxy", proxy.addr())] {
         // A second lookup means that an error has revealed a failover.
         let mut addr = Some(addr);
         let find = || addr.take().context("a command found no leader").context(Fatal);
-        compare_commands(repetitions(COMMANDS / 2, COMMANDS), is_pinned, find).context(name)?;
+        compare_commands(repetitions(COMMANDS / 2, COMMANDS), scope, find).context(name)?;
     }
     Ok(())
 }
 
 /// `leader` returns the address to test, at first and after each failover.
-fn compare_commands(count: u64, is_pinned: bool, mut leader: impl FnMut() -> Result<String>) -> Result<()> {
+fn compare_commands(count: u64, scope: Scope, mut leader: impl FnMut() -> Result<String>) -> Result<()> {
     let (_, seed) = Random::for_run("differential");
     let redis = Redis::reference(&[])?;
-    let pair = Pair { ours: leader()?, redis: redis.addr(), is_pinned };
+    let pair = Pair { ours: leader()?, redis: redis.addr(), scope };
     let found = tokio::task::block_in_place(|| differential::run(pair, seed, count, 5, leader))?;
     eprintln!(
         "{} commands, {} exchanged dumps, {} interrupted",

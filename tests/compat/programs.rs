@@ -4,8 +4,8 @@
 //! They find three servers by Sentinel; those that can also use a cluster. The files in Python and Ruby are in `tests/compat/programs`. Every program
 //! goes through a leader transfer, during which it may see no error, the `kill -9` of a leader, and its return.
 
-#[path = "programs/pinned.rs"]
-mod pinned;
+#[path = "programs/frameworks.rs"]
+mod frameworks;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write, pipe};

@@ -51,8 +51,7 @@ async fn scenarios_that_need_root_hold() {
 /// Each workload has one kind of fault, so that a short run covers every kind.
 #[test]
 fn random_faults_cause_no_anomaly() {
-    let (mut random, _) = Random::for_run("jepsen");
-    let plans = [
+    assert_no_anomaly(&[
         ("register", "pause", Target::Kvorum(3)),
         ("set", "kill", Target::LeaderPorts(3)),
         ("append", "partition", Target::Kvorum(3)),
@@ -61,11 +60,29 @@ fn random_faults_cause_no_anomaly() {
         ("bank", "reshard", Target::Kvorum(3)),
         ("series", "reset", Target::Kvorum(3)),
         ("ids", "restart", Target::OneAddress { servers: 3, via: Via::Proxy, is_standalone: false }),
-    ]
-    .map(|(name, fault, target)| Plan {
-        workload: workload::ALL.iter().find(|workload| workload.name == name).expect(name),
-        target,
-        faults: vec![fault::ALL.iter().find(|kind| kind.name == fault).expect(fault)],
+    ]);
+}
+
+#[test]
+fn across_shards_requests_are_strictly_serializable() {
+    let via = |via| Target::OneAddress { servers: 3, via, is_standalone: false };
+    assert_no_anomaly(&[
+        ("cross-append", "partition pause reshard", via(Via::Proxy)),
+        ("cross-watch", "transfer reset reshard", via(Via::Endpoint)),
+        ("cross-bank", "kill reshard", via(Via::Proxy)),
+        ("cross-scripts", "restart pause reshard", via(Via::Proxy)),
+    ]);
+}
+
+/// Each run is a workload, its kinds of faults, and a target.
+fn assert_no_anomaly(runs: &[(&str, &str, Target)]) {
+    let (mut random, _) = Random::for_run("jepsen");
+    let workloads = || workload::ALL.iter().chain(workload::ACROSS_SLOTS);
+    let fault = |name| fault::ALL.iter().find(|kind| kind.name == name).expect(name);
+    let plans = runs.iter().map(|(name, faults, target)| Plan {
+        workload: workloads().find(|workload| workload.name == *name).expect(name),
+        target: target.clone(),
+        faults: faults.split(' ').map(fault).collect(),
         commands: None,
         length: Duration::from_secs(repetitions(8, 30)),
         clients: 12,
@@ -75,6 +92,7 @@ fn random_faults_cause_no_anomaly() {
         upgrade_from: None,
         report: binary::target_dir().join("jepsen").join(name),
     });
+    let plans: Vec<Plan> = plans.collect();
     // The loads have a fixed rate and mostly wait, so two run at a time.
     std::thread::scope(|scope| {
         for half in plans.chunks(plans.len().div_ceil(2)) {

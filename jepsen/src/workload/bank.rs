@@ -8,6 +8,7 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Outcome, Transaction};
 use kvorum_testkit::random::Random;
 
+use super::across_slots::{group_name, is_spread};
 use super::transaction::watched;
 use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, reads};
 
@@ -53,8 +54,13 @@ enum Op<const SCRIPTS: bool> {
     Transfer { bank: u64, from: usize, to: usize, amount: i64 },
 }
 
+/// Whether a bank is read by one MGET instead of a transaction.
+fn is_read_split(bank: u64) -> bool {
+    is_spread(bank) && bank.is_multiple_of(2)
+}
+
 fn account(bank: u64, number: usize) -> String {
-    format!("bank:{{{bank}}}:{number}")
+    format!("bank:{}:{number}", group_name(bank))
 }
 
 impl<const SCRIPTS: bool> fmt::Display for Op<SCRIPTS> {
@@ -66,6 +72,9 @@ impl<const SCRIPTS: bool> fmt::Display for Op<SCRIPTS> {
             Op::Transfer { bank, from, to, amount } if SCRIPTS => {
                 let (from, to) = (account(bank, from), account(bank, to));
                 write!(f, "EVAL transfer 2 {from} {to} {amount} {BEGIN}")
+            }
+            Op::Read { bank, .. } if is_read_split(bank) => {
+                write!(f, "MGET {} … {}", account(bank, 0), account(bank, ACCOUNTS - 1))
             }
             Op::Read { bank, .. } => {
                 write!(f, "MULTI; GET {} … GET {}; EXEC", account(bank, 0), account(bank, ACCOUNTS - 1))
@@ -136,6 +145,11 @@ impl<const SCRIPTS: bool> Workload for Bank<SCRIPTS> {
             return run_script(op, client).await;
         }
         let (Op::Read { bank, .. } | Op::Transfer { bank, .. }) = op;
+        if matches!(op, Op::Read { .. }) && is_read_split(bank) {
+            let keys = (0..ACCOUNTS).map(|number| account(bank, number));
+            let outcome = client.call(&Vec::from_iter(["MGET".to_owned()].into_iter().chain(keys))).await;
+            return Ending::of(outcome, |reply| Some(Op::Read { bank, balances: balances(reply)? }));
+        }
         let commands = |replies: &[Value]| match op {
             Op::Read { .. } => (0..ACCOUNTS).map(|n| words(&format!("GET {}", account(bank, n)))).collect(),
             Op::Transfer { from, to, amount, .. } => {

@@ -1,5 +1,6 @@
 //! Workloads: each generates operations, runs them, and judges the history of what happened.
 
+mod across_slots;
 mod bank;
 mod cache;
 mod cas;
@@ -34,6 +35,8 @@ pub(crate) use keys::Keys;
 pub(crate) use load::Line;
 pub use load::{Ended, Finishing, Start, Underway};
 
+pub use across_slots::ACROSS_SLOTS;
+
 /// A workload, as the command line knows it.
 #[derive(Debug)]
 pub struct Kind {
@@ -52,13 +55,18 @@ impl Kind {
         (self.name == followers::LINEARIZABLE.name).then_some("follower-reads = \"linearizable\"")
     }
 
+    /// Whether the cluster needs `cross-slot yes` for it.
+    pub(crate) fn crosses_slots(&self) -> bool {
+        ACROSS_SLOTS.iter().any(|kind| kind.name == self.name)
+    }
+
     /// Starts clients. The current runtime runs them.
     pub fn start(&self, start: Start) -> Box<dyn Underway> {
         (self.start)(start)
     }
 }
 
-/// All workloads.
+/// All workloads that every cluster runs.
 pub const ALL: &[Kind] = &[
     register::KIND,
     cas::KIND,

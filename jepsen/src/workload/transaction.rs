@@ -1,4 +1,4 @@
-//! Transactions that write and read: MULTI and EXEC. All keys of a transaction are in the same slot.
+//! Transactions that write and read: MULTI and EXEC. All keys of a transaction are in the same group.
 //!
 //! Two workloads differ only in the data type: `append` is Elle's list-append, `registers` its rw-register.
 
@@ -10,6 +10,7 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Outcome, Transaction};
 use kvorum_testkit::random::Random;
 
+use super::across_slots::group_name;
 use super::register::number;
 use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, nil_or, reads};
 
@@ -98,7 +99,7 @@ fn name(access: &Access) -> String {
         Access::Append(key, _) | Access::List(key, _) => ("list", key),
         Access::Write(key, _) | Access::Read(key, _) => ("registers", key),
     };
-    format!("{prefix}:{{{}}}:{}", key / KEYS, key % KEYS)
+    format!("{prefix}:{}:{}", group_name(key / KEYS), key % KEYS)
 }
 
 impl Txn {

@@ -9,6 +9,7 @@ use kvorum_testkit::client::{Client, Transaction};
 use kvorum_testkit::random::Random;
 use parking_lot::Mutex;
 
+use super::across_slots::is_spread;
 use super::register::number;
 use super::transaction::watched;
 use super::{CheckResult, Ending, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
@@ -105,7 +106,8 @@ impl Workload for Watch {
                 let old = Mutex::new(None);
                 let commands = |replies: &[Value]| {
                     *old.lock() = replies.last().cloned();
-                    vec![words(&format!("SET {name} {new}"))]
+                    let copy = is_spread(key).then(|| words(&format!("SET copy:{key} {new}")));
+                    [words(&format!("SET {name} {new}"))].into_iter().chain(copy).collect()
                 };
                 let before = vec![words(&format!("WATCH {name}")), words(&format!("GET {name}"))];
                 let outcome = client.transact(&name, &Transaction { before, commands: &commands }).await;
@@ -132,7 +134,11 @@ impl Workload for Watch {
 /// The update that took place, if `reply` to EXEC says so.
 fn update(key: u64, old: Option<&Value>, new: u64, reply: &Value) -> Option<Op> {
     let old = number(old?)?;
-    (reply.items()? == [Value::ok()]).then_some(Op::Update { key, old, new })
+    (reply.items()? == vec![Value::ok(); 1 + usize::from(is_spread(key))]).then_some(Op::Update {
+        key,
+        old,
+        new,
+    })
 }
 
 #[cfg(test)]

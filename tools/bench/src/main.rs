@@ -95,6 +95,8 @@ enum Bench {
     Endpoint(scenario::endpoint::Args),
     /// CPU time through a proxy: a pinned database relative to standalone mode, and database 0 relative to a baseline
     Pinned(scenario::endpoint::Args),
+    /// Throughput of transactions and scripts across shards, relative to the same in one slot
+    CrossSlot(scenario::endpoint::Args),
     /// Hit rates of a cache before and after a failover, and the cost of eviction, compared with a redis-server in the same run
     Cache(scenario::cache::Args),
     /// The cost of a read on a follower in each mode, compared with a Redis replica in the same run
@@ -192,6 +194,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Growth(args)) => block_on(scenario::growth::run(&args)),
         Task::Bench(Bench::Followers(args)) => block_on(scenario::followers::run(&args)),
         Task::Bench(Bench::Endpoint(args)) => block_on(scenario::endpoint::run(&args)),
+        Task::Bench(Bench::CrossSlot(args)) => block_on(scenario::endpoint::cross_slot::run(&args)),
         Task::Bench(Bench::Pinned(args)) => block_on(scenario::endpoint::pinned::run(&args)),
         Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),
         Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),

@@ -63,7 +63,7 @@ impl Tool {
             Tool::Redis6 => "Redis 6.2 (its redis-server in REDIS6, or micromamba or conda, to install it)",
             Tool::Redis8 => "Redis 8.6 (its redis-server in REDIS8, or micromamba or conda, to install it)",
             Tool::Python => "Python with the packages of tests/compat/requirements.txt",
-            Tool::Arq => "Python with the packages of tests/compat/programs/pinned/requirements-arq.txt",
+            Tool::Arq => "Python with the packages of tests/compat/programs/frameworks/requirements-arq.txt",
             Tool::Firewall => "ip, iptables and nsenter",
             Tool::Ps => "ps",
             Tool::Hiredis => "hiredis",
@@ -179,7 +179,7 @@ pub(crate) const PYTHON: PythonEnvironment =
     PythonEnvironment { name: "python", requirements: "tests/compat/requirements.txt" };
 pub(crate) const ARQ: PythonEnvironment = PythonEnvironment {
     name: "python-arq",
-    requirements: "tests/compat/programs/pinned/requirements-arq.txt",
+    requirements: "tests/compat/programs/frameworks/requirements-arq.txt",
 };
 
 impl PythonEnvironment {

@@ -418,8 +418,8 @@ pub struct Commands {
     payloads: Vec<Vec<u8>>,
     /// The milliseconds in the newest id of a stream's entry.
     newest_ms: u64,
-    /// Whether the commands must work in a pinned database.
-    pub(super) is_pinned: bool,
+    /// Where the commands must work.
+    pub(super) scope: super::Scope,
 }
 
 /// The forms of all commands.
@@ -441,7 +441,14 @@ impl Commands {
     /// Creates commands from `random`, without those whose name is in `missing`.
     pub fn new(random: Random, missing: &[&'static str]) -> Commands {
         let forms = all().filter(|form| !missing.contains(&form.name)).collect();
-        Commands { random, forms, keys: KEYS, payloads: Vec::new(), newest_ms: 1, is_pinned: false }
+        Commands {
+            random,
+            forms,
+            keys: KEYS,
+            payloads: Vec::new(),
+            newest_ms: 1,
+            scope: super::Scope::Standalone,
+        }
     }
 
     /// Creates commands on collections and streams under these keys.
@@ -484,7 +491,7 @@ impl Commands {
     pub fn command(&mut self) -> Vec<Vec<u8>> {
         loop {
             let argv = self.candidate();
-            let is_excluded = is_exception(&argv) || self.is_pinned && super::needs_standalone(&argv);
+            let is_excluded = is_exception(&argv) || self.scope.excludes(&argv);
             if !is_excluded {
                 return argv;
             }

@@ -60,19 +60,49 @@ pub struct Pair {
     pub ours: String,
     /// `host:port` of Redis.
     pub redis: String,
-    /// Whether [`run`] stays in database 1 of a cluster in cluster mode.
-    pub is_pinned: bool,
+    /// Where [`run`] sends its commands.
+    pub scope: Scope,
+}
+
+/// The part of a server that random commands use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// All databases, in standalone mode.
+    Standalone,
+    /// Database 1 in cluster mode.
+    Pinned,
+    /// Database 0 of several shards, with `cross-slot yes`.
+    Sharded,
+}
+
+impl Scope {
+    /// Whether the manual says that a command gets an error here.
+    fn excludes(self, argv: &[Vec<u8>]) -> bool {
+        let has = |word: &str| argv.iter().any(|other| other.eq_ignore_ascii_case(word.as_bytes()));
+        let uses_patterns = (is(argv, "SORT") || is(argv, "SORT_RO")) && (has("BY") || has("GET"));
+        match self {
+            Scope::Standalone => false,
+            Scope::Pinned => needs_standalone(argv),
+            Scope::Sharded => needs_standalone(argv) || is(argv, "DEBUG") || uses_patterns,
+        }
+    }
+
+    /// The same inside a transaction or a script.
+    fn excludes_nested(self, argv: &[Vec<u8>]) -> bool {
+        let on_all_shards = ["KEYS", "SCAN", "DBSIZE", "RANDOMKEY", "FLUSHDB", "SCRIPT", "FUNCTION"];
+        self == Scope::Sharded && on_all_shards.iter().any(|name| is(argv, name))
+    }
 }
 
 impl Pair {
     /// Servers that can run all commands.
     pub fn new(ours: String, redis: String) -> Pair {
-        Pair { ours, redis, is_pinned: false }
+        Pair { ours, redis, scope: Scope::Standalone }
     }
 
     /// New connections to our server and to Redis, with empty databases and default settings.
     fn clean(&self) -> Result<(Side, Side)> {
-        Ok((Side::clean(&self.ours, self.is_pinned)?, Side::clean(&self.redis, self.is_pinned)?))
+        Ok((Side::clean(&self.ours, self.scope)?, Side::clean(&self.redis, self.scope)?))
     }
 }
 
@@ -125,7 +155,7 @@ pub fn run(
     let mut seen = BTreeSet::new();
     while findings.commands < wanted && findings.differences.len() < most {
         let mut commands = Commands::new(random.fork(), &findings.missing);
-        commands.is_pinned = pair.is_pinned;
+        commands.scope = pair.scope;
         let mut history = Vec::new();
         match episode(&pair, &mut commands, &mut random, &mut history, &mut findings)? {
             None => {}
@@ -171,7 +201,7 @@ fn missing(pair: &Pair) -> Result<Vec<&'static str>> {
 struct Side([Plain; 2]);
 
 impl Side {
-    fn clean(addr: &str, is_pinned: bool) -> Result<Side> {
+    fn clean(addr: &str, scope: Scope) -> Result<Side> {
         let mut first = Plain::open(addr).with_context(|| format!("connecting to {addr}"))?;
         let defaults =
             "CONFIG SET slowlog-max-len 128 slowlog-log-slower-than 10000 latency-monitor-threshold 0";
@@ -179,7 +209,7 @@ impl Side {
         first.call(&["FLUSHALL"])?;
         let mut second = Plain::open(addr)?;
         second.call(&["HELLO", "3"])?;
-        if is_pinned {
+        if scope == Scope::Pinned {
             for connection in [&mut first, &mut second] {
                 ensure!(connection.call(&["SELECT", "1"])?.render() == "OK", "{addr} has no database 1");
             }
@@ -316,7 +346,14 @@ fn compare_keys(pair: &Pair, at: usize) -> Result<Option<Stop>> {
                 &[b"XINFO", b"STREAM", key],
                 &[b"XINFO", b"GROUPS", key],
             ];
-            for (look, [a, b]) in looks.iter().zip(both(&looks)?) {
+            let mut replies = both(&looks)?;
+            if pair.scope == Scope::Sharded && database == "0" {
+                // An endpoint runs DEBUG only in a pinned database.
+                let [dumps] =
+                    <[_; 1]>::try_from(both(&[&[b"DUMP", key]])?).expect("one reply for each request");
+                replies[4] = [digest_of(&pair.ours, &dumps[0])?, digest_of(&pair.redis, &dumps[1])?];
+            }
+            for (look, [a, b]) in looks.iter().zip(replies) {
                 let argv: Vec<Vec<u8>> = look.iter().map(|word| word.to_vec()).collect();
                 if !agree(&argv, &a, &b) {
                     return differ(&show(&argv), &a, &b);
@@ -325,6 +362,16 @@ fn compare_keys(pair: &Pair, at: usize) -> Result<Option<Stop>> {
         }
     }
     Ok(None)
+}
+
+/// The digest of a dumped value.
+fn digest_of(addr: &str, dump: &Reply) -> Result<Reply> {
+    let mut connection = Plain::open(addr)?;
+    connection.call(&["SELECT", SCRATCH_DATABASE])?;
+    connection.call(&[&b"RESTORE"[..], b"x", b"0", dump.bytes().unwrap_or_default(), b"REPLACE"])?;
+    let digest = connection.call(&["DEBUG", "DIGEST-VALUE", "x"])?;
+    connection.call(&["DEL", "x"])?;
+    Ok(digest)
 }
 
 /// Tests keys that expire on both servers.
@@ -384,7 +431,7 @@ fn expiry(pair: &Pair, history: &mut Vec<Sent>) -> Result<Option<Stop>> {
         }
         for line in lines.iter().filter(|line| !line.starts_with("DBSIZE")) {
             let argv: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-            if pair.is_pinned && needs_standalone(&argv) {
+            if pair.scope.excludes(&argv) {
                 continue;
             }
             let (ours, theirs) = (ours.0[0].call(&argv)?, redis.0[0].call(&argv)?);

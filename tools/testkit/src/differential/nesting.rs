@@ -46,7 +46,7 @@ pub(super) fn pipeline(commands: &mut Commands, random: &mut Random, mut count: 
             let command = if may_block {
                 blocking(commands, random)
             } else {
-                any_command(commands, requests.is_empty())
+                any_command(commands, requests.is_empty(), is_transaction || is_scripted)
             };
             requests.extend(preparation(&command));
             requests.push(if is_scripted { in_script(random, command) } else { command });
@@ -71,13 +71,13 @@ pub(super) fn called_command(argv: &[Vec<u8>]) -> &[Vec<u8>] {
     }
 }
 
-fn any_command(commands: &mut Commands, is_first: bool) -> Vec<Vec<u8>> {
+fn any_command(commands: &mut Commands, is_first: bool, is_nested: bool) -> Vec<Vec<u8>> {
     loop {
         let command = commands.command();
         let has = |word: &str| command.iter().any(|other| other.eq_ignore_ascii_case(word.as_bytes()));
         // Redis sends no reply to a failed login while earlier replies are in its buffer.
         let may_hang = has("AUTH") && !is_first;
-        if !may_hang {
+        if !(may_hang || is_nested && commands.scope.excludes_nested(&command)) {
             return command;
         }
     }

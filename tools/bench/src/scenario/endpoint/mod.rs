@@ -2,6 +2,7 @@
 //!
 //! One standalone cluster serves all paths in alternating rounds. A ratio is the median of the rounds' ratios.
 
+pub(crate) mod cross_slot;
 mod overheads;
 pub(crate) mod pinned;
 mod proxied;
@@ -46,7 +47,7 @@ const CASES: [Case; 5] = [
     Case { name: "GET and SET, pipeline 16", request: "GET @key: ; SET =key: #3", depth: 8, limits: None },
 ];
 
-/// Arguments of `cargo xtask bench endpoint` and `bench pinned`.
+/// Arguments of `cargo xtask bench endpoint`, `bench pinned` and `bench cross-slot`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Number of rounds; the result is their median

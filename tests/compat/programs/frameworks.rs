@@ -1,12 +1,11 @@
-//! Frameworks with default settings and `/1` in their URL, through a proxy of three shards.
+//! Frameworks with default settings through a proxy of three shards: with `/1` in their URL, and in database 0.
 //!
-//! Each runs jobs while its database loses its leader, moves, and loses its shard. One job is running throughout each
-//! fault, and others keep arriving. No program may see an error, and each job must run once. `pinned/job.py` describes
-//! the programs.
+//! Each runs jobs while leaders die and slots migrate. One job is running throughout each fault, and others keep
+//! arriving. No program may see an error, and each job must run once. `frameworks/job.py` describes the programs.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -26,88 +25,131 @@ const PACE: Duration = Duration::from_millis(20);
 /// The most jobs that wait, so that a slow worker catches up soon.
 const BACKLOG: usize = 20;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn arq() -> Result<()> {
-    runs_each_job_once(kvorum_xtask::tools::arq_python(), "with_arq.py").await
+/// A test for each framework in one database.
+macro_rules! each_framework {
+    ($database:expr) => {
+        each_framework! {
+            $database;
+            arq: kvorum_xtask::tools::arq_python(), "with_arq.py";
+            bullmq: binary::python()?, "with_bullmq.py";
+            celery: binary::python()?, "with_celery.py";
+            channels: binary::python()?, "with_channels.py";
+            django: binary::python()?, "with_django.py";
+            dramatiq: binary::python()?, "with_dramatiq.py";
+            rq: binary::python()?, "with_rq.py";
+            sidekiq: "ruby".into(), "with_sidekiq.rb";
+        }
+    };
+    ($database:expr; $($name:ident: $interpreter:expr, $file:literal;)*) => {
+        $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $name() -> Result<()> {
+            runs_each_job_once($database, $interpreter, $file).await
+        })*
+    };
+}
+
+mod pinned {
+    use super::{DATABASE, Result, binary, runs_each_job_once};
+
+    each_framework!(DATABASE);
+}
+
+mod sharded {
+    use super::{Result, binary, runs_each_job_once};
+
+    each_framework!(0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bullmq() -> Result<()> {
-    runs_each_job_once(binary::python()?, "with_bullmq.py").await
+async fn sharded_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queue() -> Result<()> {
+    let (_cluster, proxy) = start(0).await?;
+    let file = "bullmq_backlog.py";
+    let mut program = Program::start(file, command(&binary::python()?, file, &proxy, 0))?;
+    // Each wait ends as long as jobs keep running.
+    let mut last = String::new();
+    while last != "obliterated" {
+        wait::until("more jobs run", async || {
+            let line = program.says("").await?;
+            ensure!(std::mem::replace(&mut last, line) != last, "{last}");
+            Ok(())
+        })
+        .await?;
+    }
+    program.ends().await?;
+    assert_eq!(proxy.connect().await?.call(&["KEYS", "*"]).await?, Value::Array(Vec::new()));
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn celery() -> Result<()> {
-    runs_each_job_once(binary::python()?, "with_celery.py").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn channels() -> Result<()> {
-    runs_each_job_once(binary::python()?, "with_channels.py").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn django() -> Result<()> {
-    runs_each_job_once(binary::python()?, "with_django.py").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dramatiq() -> Result<()> {
-    runs_each_job_once(binary::python()?, "with_dramatiq.py").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rq() -> Result<()> {
-    runs_each_job_once(binary::python()?, "with_rq.py").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sidekiq() -> Result<()> {
-    runs_each_job_once("ruby".into(), "with_sidekiq.rb").await
-}
-
-async fn runs_each_job_once(interpreter: PathBuf, file: &'static str) -> Result<()> {
-    let mut cluster = Cluster::start(Shape::default()).await?;
+async fn start(database: u16) -> Result<(Cluster, Proxy)> {
+    let cluster = Cluster::start(Shape::default()).await?;
+    if database == 0 {
+        cluster.enable_cross_slot().await?;
+    }
     let proxy = Proxy::start(&cluster, &[]).await?;
+    Ok((cluster, proxy))
+}
+
+fn command(interpreter: &Path, file: &str, proxy: &Proxy, database: u16) -> Command {
+    let folder = workspace().join("tests/compat/programs");
+    let path = if database == 0 { String::new() } else { format!("/{database}") };
+    let mut command = Command::new(interpreter);
+    command.arg(file).current_dir(folder.join("frameworks"));
+    command.env("PYTHONPATH", &folder).env("PYTHONDONTWRITEBYTECODE", "1").env("PYTHONUNBUFFERED", "1");
+    command.env("REDIS_URL", format!("redis://{}{path}", proxy.addr()));
+    command
+}
+
+async fn runs_each_job_once(database: u16, interpreter: PathBuf, file: &'static str) -> Result<()> {
+    let (mut cluster, proxy) = start(database).await?;
     let ran = cluster.dir().join("ran");
     File::create(&ran)?;
-    let folder = workspace().join("tests/compat/programs");
     let program = || {
-        let mut command = Command::new(&interpreter);
-        command.arg(file).current_dir(folder.join("pinned"));
-        command.env("PYTHONPATH", &folder).env("PYTHONDONTWRITEBYTECODE", "1").env("PYTHONUNBUFFERED", "1");
-        command.env("REDIS_URL", format!("redis://{}/{DATABASE}", proxy.addr())).env("RAN", &ran);
+        let mut command = command(&interpreter, file, &proxy, database);
+        command.env("RAN", &ran);
         command
     };
     let workers = Workers::start(program().arg("worker"), cluster.dir().join("workers.log"))?;
     let jobs = Jobs { producer: Program::start(file, program())?, ran, sent: Vec::new() };
 
-    let outcome = run_through_faults(&mut cluster, jobs).await;
+    let outcome = match database {
+        0 => run_while_sharded(&mut cluster, jobs).await,
+        _ => run_while_pinned(&mut cluster, jobs).await,
+    };
     let log = fs::read_to_string(&workers.log)?;
     let sent = outcome.with_context(|| format!("the worker's log:\n{log}"))?;
     // A worker survives most errors, and is restarted after the others.
     ensure!(!log.contains("Error") && !log.contains("ERROR"), "the worker saw an error:\n{log}");
     let in_database_0 = proxy.connect().await?.call(&["DBSIZE"]).await?;
-    ensure!(in_database_0 == Value::Integer(0), "{in_database_0} keys in database 0");
+    ensure!(database == 0 || in_database_0 == Value::Integer(0), "{in_database_0} keys in database 0");
     eprintln!("programs: {file}: {sent} jobs ran once");
     Ok(())
 }
 
-/// Returns the number of jobs.
-async fn run_through_faults(cluster: &mut Cluster, mut jobs: Jobs) -> Result<usize> {
+/// Kills the coordinator and another leader, and adds a shard. Returns the number of jobs.
+async fn run_while_sharded(cluster: &mut Cluster, mut jobs: Jobs) -> Result<usize> {
+    for shard in [0, 2] {
+        jobs.run_during(&format!("kill-{shard}"), async || kill_leader(cluster, shard).await).await?;
+    }
+    jobs.run_during("add-shard", async || operate(cluster, "add-shard").map(drop)).await?;
+    jobs.finish().await
+}
+
+async fn kill_leader(cluster: &mut Cluster, shard: u16) -> Result<()> {
+    let leader = cluster.leader_of(shard).await?;
+    cluster.kill(leader)?;
+    cluster.leader_of(shard).await?;
+    cluster.spawn(leader)?;
+    cluster.ready().await
+}
+
+/// Takes the database's leader, moves it, and removes its shard. Returns the number of jobs.
+async fn run_while_pinned(cluster: &mut Cluster, mut jobs: Jobs) -> Result<usize> {
     let home = kvorum_keyspace::home_slot(DATABASE).context("a pinned database")?;
     let key_at_home = key_in("home", 0, |slot| slot == home.number());
     let first = cluster.shard_of_key(&key_at_home).await?;
     let second = (first + 1) % cluster.shape().shards;
 
-    let leader = cluster.leader_of(first).await?;
-    jobs.run_during("kill", async || {
-        cluster.kill(leader)?;
-        cluster.leader_of(first).await?;
-        cluster.spawn(leader)?;
-        cluster.ready().await
-    })
-    .await?;
+    jobs.run_during("kill", async || kill_leader(cluster, first).await).await?;
 
     let move_db = format!("move-db {DATABASE} --to {second}");
     jobs.run_during("move-db", async || operate(cluster, &move_db).map(drop)).await?;

@@ -1,4 +1,4 @@
-"""What the programs of `pinned.rs` share. Each is a producer of jobs, or with the argument `worker` runs them.
+"""What the programs of `frameworks.rs` share. Each is a producer of jobs, or with the argument `worker` runs them.
 
 The variable REDIS_URL is their only setting, apart from two jobs at a time. `with_sidekiq.rb` follows the same protocol.
 """
