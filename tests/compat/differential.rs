@@ -72,15 +72,16 @@ fn compare_commands(count: u64, scope: Scope, mut leader: impl FnMut() -> Result
 }
 
 /// Compares conversations on each endpoint with Redis. Every endpoint gets different ones.
-fn converse_on(endpoints: &[String], leader: Option<&str>, default_count: u64) -> Result<()> {
+fn converse_on(endpoints: &[String], leaders: &[String], default_count: u64) -> Result<()> {
     let (count, first_seed) = match std::env::var("KVORUM_CONVERSATIONS") {
         Ok(count) => (count.parse()?, Random::for_run("differential").1),
         Err(_) => (default_count, 1),
     };
     let redis = Redis::reference(&[])?;
     for (seed, endpoint) in (first_seed..).zip(endpoints) {
-        let pair = Pair::new(endpoint.clone(), redis.addr());
-        let differences = tokio::task::block_in_place(|| differential::converse(&pair, leader, seed, count))
+        let scope = if leaders.len() > 1 { Scope::Sharded } else { Scope::Standalone };
+        let pair = Pair { ours: endpoint.clone(), redis: redis.addr(), scope };
+        let differences = tokio::task::block_in_place(|| differential::converse(&pair, leaders, seed, count))
             .map_err(|error| error.context(format!("{endpoint}, seed {first_seed}")))?;
         ensure!(differences.is_empty(), "{endpoint}, seed {first_seed}\n\n{}", differences.join("\n\n"));
     }
@@ -90,7 +91,7 @@ fn converse_on(endpoints: &[String], leader: Option<&str>, default_count: u64) -
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_conversations_go_as_with_redis() -> Result<()> {
     let cluster = Cluster::start(Shape::standalone(1, "quorum-memory")).await?;
-    converse_on(&[cluster.leader(0).await?], None, 25)
+    converse_on(&[cluster.leader(0).await?], &[], 25)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,7 +102,21 @@ async fn random_conversations_go_through_endpoints_and_the_proxy() -> Result<()>
     let cluster = Cluster::start(shape).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     let leader = cluster.leader(0).await?;
-    converse_on(&[&cluster.leader_endpoints().await?[..], &[proxy.addr()]].concat(), Some(&leader), 8)
+    converse_on(&[&cluster.leader_endpoints().await?[..], &[proxy.addr()]].concat(), &[leader], 8)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_conversations_go_through_an_endpoint_and_the_proxy_across_shards() -> Result<()> {
+    let mut shape = Shape { servers: 1, shards: 3, mode: "cluster", ..super::steady_endpoints() };
+    shape.settings.push("threads = 1".to_owned());
+    let cluster = Cluster::start(shape).await?;
+    cluster.enable_cross_slot().await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let mut leaders = Vec::new();
+    for shard in 0..3 {
+        leaders.push(cluster.leader(shard).await?);
+    }
+    converse_on(&[cluster.leader_port(1), proxy.addr()], &leaders, 6)
 }
 
 #[test]

@@ -51,7 +51,7 @@ async fn compare_conversations(args: &Differential, program: &Path) -> Result<()
     let cluster = Cluster::start_program(program, Shape::standalone(1, "quorum-memory")).await?;
     let redis = Redis::reference(&[])?;
     let pair = Pair::new(cluster.leader(0).await?, redis.addr());
-    let converse = || differential::converse(&pair, None, args.seed, args.conversations);
+    let converse = || differential::converse(&pair, &[], args.seed, args.conversations);
     let differences = tokio::task::block_in_place(converse)?;
     ensure!(differences.is_empty(), "{} conversations differ", differences.len());
     println!("seed {}: {} conversations compared, 0 differences", args.seed, args.conversations);

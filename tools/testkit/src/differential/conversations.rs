@@ -8,13 +8,15 @@
 //!
 //! An endpoint gets keyspace notifications from the leader asynchronously. There, a [`Barrier`] awaits them before the
 //! markers and before a subscription to them changes, and their order is compared apart from that of published messages.
+//! With several shards, only the notifications for one key have an order.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
 use super::worker::Worker;
-use super::{Commands, Pair, is, nesting, reduces, show, typed};
+use super::{Commands, Pair, Scope, is, nesting, reduces, show, typed};
 use crate::client::blocking::Plain;
 use crate::client::connection::encode;
 use crate::client::reply::Reply;
@@ -188,16 +190,16 @@ struct Heard {
 }
 
 /// Holds `count` conversations with both servers. Returns a short form of those in which they differ.
-/// If our address is an endpoint or a proxy, `leader` is the data port of the leader behind it.
+/// If our address is an endpoint or a proxy, `leaders` has the data port of each shard's leader.
 ///
 /// # Errors
 /// When a server does not answer.
-pub fn converse(pair: &Pair, leader: Option<&str>, seed: u64, count: u64) -> Result<Vec<String>> {
+pub fn converse(pair: &Pair, leaders: &[String], seed: u64, count: u64) -> Result<Vec<String>> {
     let (mut random, mut differences) = (Random::new(seed), Vec::new());
     for _ in 0..count {
-        let conversation = Conversation::random(&mut random, leader.is_none());
-        if let Some(difference) = conversation.difference(pair, leader)? {
-            let reduced = conversation.shrink(pair, leader, difference)?;
+        let conversation = Conversation::random(&mut random, leaders.is_empty(), pair.scope);
+        if let Some(difference) = conversation.difference(pair, leaders)? {
+            let reduced = conversation.shrink(pair, leaders, difference)?;
             eprintln!("{reduced}\n");
             differences.push(reduced);
         }
@@ -254,13 +256,17 @@ fn changes_notifications(group: &Group) -> bool {
 }
 
 impl Conversation {
-    fn random(random: &mut Random, has_worker: bool) -> Conversation {
+    fn random(random: &mut Random, has_worker: bool, scope: Scope) -> Conversation {
         let mut collections = Commands::on_collections(random.fork(), KEYS);
         let watches = random.chance(40);
         let is_allowed = |group: &Group| {
             let ends_watch =
                 group.iter().any(|argv| calls_any(argv, NOT_WITH_WATCH) || calls_any(argv, ON_GROUPS));
-            !(watches && ends_watch)
+            let is_excluded = |argv: &Vec<Vec<u8>>| {
+                scope.excludes(nesting::called_command(argv))
+                    || group.len() > 1 && scope.excludes_nested(argv)
+            };
+            !(watches && ends_watch || group.iter().any(is_excluded))
         };
         let mut group = |random: &mut Random| match random.below(10) {
             0 if random.chance(30) => group_of(random, if watches { &["WATCH key"] } else { &["FLUSHALL"] }),
@@ -294,14 +300,17 @@ impl Conversation {
     }
 
     /// The first step in which the servers differ, and what was heard in it.
-    fn difference(&self, pair: &Pair, leader: Option<&str>) -> Result<Option<(usize, String)>> {
+    fn difference(&self, pair: &Pair, leaders: &[String]) -> Result<Option<(usize, String)>> {
         let (mut ours, mut redis) = (Talkers::meet(&pair.ours, self)?, Talkers::meet(&pair.redis, self)?);
-        ours.barrier = leader.map(|leader| Barrier::open(&pair.ours, leader)).transpose()?;
-        ours.separates_notifications = leader.is_some() && !self.events.is_empty();
+        ours.barrier = (!leaders.is_empty()).then(|| Barrier::open(&pair.ours, leaders)).transpose()?;
+        ours.separates_notifications = !leaders.is_empty() && !self.events.is_empty();
         redis.separates_notifications = ours.separates_notifications;
         for (at, step) in self.steps.iter().enumerate() {
-            let theirs = redis.take(step).with_context(|| format!("Redis, {step:?}"))?;
+            let mut theirs = redis.take(step).with_context(|| format!("Redis, {step:?}"))?;
             let mut heard = ours.take(step).with_context(|| format!("after\n{}", self.script(at + 1)))?;
+            if pair.scope == Scope::Sharded {
+                heard.iter_mut().chain(&mut theirs).for_each(Heard::order_by_key);
+            }
             for (heard, theirs) in heard.iter_mut().zip(&theirs).filter(|_| ours.may_be_told_more) {
                 if theirs.invalidations.iter().all(|told| heard.invalidations.contains(told)) {
                     heard.invalidations.clone_from(&theirs.invalidations);
@@ -312,7 +321,7 @@ impl Conversation {
                 return Ok(Some((at, format!("# {n} heard: {:?}\n# at Redis: {:?}", ours[n], theirs[n]))));
             }
         }
-        if leader.is_some() {
+        if !leaders.is_empty() {
             return Ok(None);
         }
         let ours = ours.error_statistics()?;
@@ -321,12 +330,7 @@ impl Conversation {
             .then(|| (self.steps.len() - 1, format!("# counted: {ours:?}\n# at Redis: {theirs:?}"))))
     }
 
-    fn shrink(
-        mut self,
-        pair: &Pair,
-        leader: Option<&str>,
-        (at, mut heard): (usize, String),
-    ) -> Result<String> {
+    fn shrink(mut self, pair: &Pair, leaders: &[String], (at, mut heard): (usize, String)) -> Result<String> {
         self.steps.truncate(at + 1);
         if !reduces() {
             return Ok(self.report(&heard));
@@ -336,7 +340,7 @@ impl Conversation {
             while from + length < self.steps.len() {
                 let mut without = self.clone();
                 without.steps.drain(from..from + length);
-                if let Some((at, smaller)) = without.difference(pair, leader)? {
+                if let Some((at, smaller)) = without.difference(pair, leaders)? {
                     without.steps.truncate(at + 1);
                     self = without;
                     heard = smaller;
@@ -355,7 +359,7 @@ impl Conversation {
                 };
                 step.groups.drain(gone);
                 step.wait.take_if(|_| step.groups.is_empty());
-                if let Some((at, smaller)) = without.difference(pair, leader)? {
+                if let Some((at, smaller)) = without.difference(pair, leaders)? {
                     without.steps.truncate(at + 1);
                     (self, heard) = (without, smaller);
                 }
@@ -389,14 +393,18 @@ impl Conversation {
 /// Waits for the messages on their way to an endpoint, by publishing one behind them on each path.
 struct Barrier {
     subscriber: Plain,
-    publishers: [Plain; 2],
+    publishers: Vec<Plain>,
 }
 
 impl Barrier {
-    fn open(endpoint: &str, leader: &str) -> Result<Barrier> {
+    fn open(endpoint: &str, leaders: &[String]) -> Result<Barrier> {
         let mut subscriber = Plain::open_endpoint(endpoint)?;
         subscriber.call(&["SUBSCRIBE", MARKER])?;
-        Ok(Barrier { subscriber, publishers: [Plain::open_endpoint(endpoint)?, Plain::open(leader)?] })
+        let mut publishers = vec![Plain::open_endpoint(endpoint)?];
+        for leader in leaders {
+            publishers.push(Plain::open(leader)?);
+        }
+        Ok(Barrier { subscriber, publishers })
     }
 
     fn wait(&mut self) -> Result<()> {
@@ -571,6 +579,21 @@ impl Drop for Talkers {
 }
 
 impl Heard {
+    /// Forgets the order of notifications and invalidations for different keys, and how the latter were grouped.
+    fn order_by_key(&mut self) {
+        self.messages.sort_by_cached_key(|message| {
+            let key = match message.split_once("__keyspace@0__:") {
+                Some((_, rest)) => rest.split('"').next(),
+                None => message.rsplit('"').nth(1).filter(|_| message.contains(NOTIFICATIONS)),
+            };
+            key.map(str::to_owned)
+        });
+        let lists =
+            self.invalidations.iter().filter_map(|told| told.trim_end_matches(']').rsplit('[').next());
+        let keys: BTreeSet<&str> = lists.flat_map(|keys| keys.split(", ")).collect();
+        self.invalidations = keys.into_iter().map(str::to_owned).collect();
+    }
+
     /// Returns whether this is the marker.
     fn add(&mut self, reply: Reply) -> bool {
         let word = |at: usize| match &reply {
