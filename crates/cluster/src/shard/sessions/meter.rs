@@ -101,6 +101,7 @@ impl Sink for MeteredSink<'_> {
         permits(&mut, args: Args<'_>, is_attempt: bool) -> Outcome;
         readable(&, args: Args<'_>) -> Option<Readable>;
         expects_all_shards(&) -> bool;
+        crosses_slots(&) -> bool;
         is_script(&) -> bool;
         server_command(&, args: Args<'_>) -> Option<&'static Command>;
         serve(&mut, command: &'static Command, call: (u16, Args<'_>), resp3: bool, script: &mut dyn Sink) -> Outcome;
