@@ -210,7 +210,9 @@ struct Call<'a> {
 fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
     let context = data.context();
     if let Some(flags) = call.permissions {
-        if flags.no_cluster && context.owns.is_some() && !out.crosses_slots() {
+        // A script that every replica runs must not depend on the sink.
+        let may_cross_slots = context.logs_effects() && out.crosses_slots();
+        if flags.no_cluster && context.owns.is_some() && !may_cross_slots {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
         if !flags.no_writes && data.is_read_only() {
