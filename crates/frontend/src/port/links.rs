@@ -66,7 +66,8 @@ impl Links {
 
     /// Whether this server's leaders run commands that use several slots.
     pub(crate) fn accepts_cross_slot(&self) -> bool {
-        match *self.cross_slot.lock() {
+        let state = *self.cross_slot.lock();
+        match state {
             CrossSlotState::Off => false,
             CrossSlotState::On => true,
             CrossSlotState::OffSince(since) => since.elapsed() < CROSS_SLOT_GRACE,

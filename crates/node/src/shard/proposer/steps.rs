@@ -106,7 +106,7 @@ impl Controls {
     /// Waits for the next input. With `holds_steps`, steps are queued instead of returned; with `holds_locks`, those
     /// that begin a lock. Cancel-safe.
     pub(super) async fn next(&mut self, holds_steps: bool, holds_locks: bool) -> MigrationInput {
-        let is_due = |steps: &Steps| !holds_steps && !(holds_locks && steps.begins_lock());
+        let is_due = |steps: &Steps| !(holds_steps || holds_locks && steps.begins_lock());
         if let Some(steps) = self.waiting.iter().position(is_due).and_then(|n| self.waiting.remove(n)) {
             return MigrationInput::Steps(steps);
         }
