@@ -213,20 +213,20 @@ impl Keyspace {
             });
         }
         let Some(redo) = &mut self.redo else { return };
-        let (mut slot, mut spans_slots, mut is_exported) = (None, false, false);
+        let (mut stays, mut moves) = (false, false);
         command.for_each_key(args, &mut |key| {
-            let own = placement_slot(ran.db, slot_of(key));
-            spans_slots |= *slot.get_or_insert(own) != own;
-            is_exported |= redo.exported[own.index()];
+            let is_exported = redo.is_exported(ran.db, slot_of(key));
+            stays |= !is_exported;
+            moves |= is_exported;
         });
-        match (slot, command.name) {
+        match (stays, moves, command.name) {
             // Its leader had admitted it before the migration began.
-            _ if spans_slots && is_exported => redo.interrupt("a command has used several slots"),
-            (Some(_), _) if !is_exported => {}
-            (Some(_), _) | (None, "flushall" | "flushdb") => redo.command(args, ran),
-            (None, "script-add" | "library-add") => {}
-            (None, _) if command.is_scripting() => {}
-            (None, _) => redo.interrupt("a command without keys has changed data"),
+            (true, true, _) => redo.interrupt("a command has also used a slot that stays"),
+            (true, false, _) => {}
+            (false, true, _) | (.., "flushall" | "flushdb") => redo.command(args, ran),
+            (.., "script-add" | "library-add") => {}
+            _ if command.is_scripting() => {}
+            _ => redo.interrupt("a command without keys has changed data"),
         }
     }
 }
