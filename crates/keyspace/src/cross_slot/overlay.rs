@@ -178,7 +178,7 @@ impl Overlay {
             return Err(Fault::Request(error.clone()));
         }
         // The first change of a long string copies all of it.
-        if matches!(command.group, "string" | "bitmap") {
+        if command.flags.has(Flags::DENYOOM) {
             let edited = command.accesses(args).find(|(_, access)| access.starts_with("RW"));
             let key = edited.map(|(index, _)| args[index]);
             let record = key.and_then(|key| self.keyspace.tables(0).get(key, self.keyspace.locate(key)));
