@@ -30,6 +30,11 @@ impl PortRole {
         matches!(self, PortRole::Endpoint | PortRole::Proxy(_))
     }
 
+    /// Whether INFO shows the counters of the port's own replica. An endpoint adds up those of the leaders.
+    pub(crate) fn reports_replica_counters(&self) -> bool {
+        matches!(self, PortRole::Data)
+    }
+
     pub(crate) fn is_sentinel(&self) -> bool {
         matches!(self, PortRole::Sentinel)
     }

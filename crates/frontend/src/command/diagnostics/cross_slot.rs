@@ -5,10 +5,12 @@ use kvorum_cluster::CrossSlot;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// The lines of a data port's section `stats`, while `cross-slot` is on. An endpoint adds up those of the leaders.
+/// The lines of a data port's section `stats`, while `cross-slot` is on.
 pub(super) fn info_fields(context: PortContext<'_>) -> String {
     let is_on = context.replica.is_some_and(|replica| replica.view().topology.cross_slot() != CrossSlot::No);
-    let Some(shard) = (is_on && !context.port.role.is_endpoint()).then(|| context.shard()).flatten() else {
+    let Some(shard) =
+        (is_on && context.port.role.reports_replica_counters()).then(|| context.shard()).flatten()
+    else {
         return String::new();
     };
     let stats = shard.cross_slot_stats();
