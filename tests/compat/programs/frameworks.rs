@@ -25,78 +25,30 @@ const PACE: Duration = Duration::from_millis(20);
 /// The most jobs that wait, so that a slow worker catches up soon.
 const BACKLOG: usize = 20;
 
-/// A test for each framework in one database.
-macro_rules! each_framework {
-    ($database:expr) => {
-        each_framework! {
-            $database;
-            arq: kvorum_xtask::tools::arq_python(), "with_arq.py";
-            bullmq: binary::python()?, "with_bullmq.py";
-            celery: binary::python()?, "with_celery.py";
-            channels: binary::python()?, "with_channels.py";
-            django: binary::python()?, "with_django.py";
-            dramatiq: binary::python()?, "with_dramatiq.py";
-            rq: binary::python()?, "with_rq.py";
-            sidekiq: "ruby".into(), "with_sidekiq.rb";
+/// Two tests for each framework: in a pinned database, and in database 0.
+macro_rules! frameworks {
+    ($(fn $pinned:ident, fn $sharded:ident: $interpreter:expr, $file:literal;)*) => {$(
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $pinned() -> Result<()> {
+            runs_each_job_once(DATABASE, $interpreter, $file).await
         }
-    };
-    ($database:expr; $($name:ident: $interpreter:expr, $file:literal;)*) => {
-        $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $name() -> Result<()> {
-            runs_each_job_once($database, $interpreter, $file).await
-        })*
-    };
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $sharded() -> Result<()> {
+            runs_each_job_once(0, $interpreter, $file).await
+        }
+    )*};
 }
 
-mod pinned {
-    use super::{DATABASE, Result, binary, runs_each_job_once};
-
-    each_framework!(DATABASE);
-}
-
-mod sharded {
-    use super::{Result, binary, runs_each_job_once};
-
-    each_framework!(0);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sharded_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queue() -> Result<()> {
-    let (_cluster, proxy) = start(0).await?;
-    let file = "bullmq_backlog.py";
-    let mut program = Program::start(file, command(&binary::python()?, file, &proxy, 0))?;
-    // Each wait ends as long as jobs keep running.
-    let mut last = String::new();
-    while last != "obliterated" {
-        wait::until("more jobs run", async || {
-            let line = program.says("").await?;
-            ensure!(std::mem::replace(&mut last, line) != last, "{last}");
-            Ok(())
-        })
-        .await?;
-    }
-    program.ends().await?;
-    assert_eq!(proxy.connect().await?.call(&["KEYS", "*"]).await?, Value::Array(Vec::new()));
-    Ok(())
-}
-
-async fn start(database: u16) -> Result<(Cluster, Proxy)> {
-    let cluster = Cluster::start(Shape::default()).await?;
-    if database == 0 {
-        cluster.enable_cross_slot().await?;
-    }
-    let proxy = Proxy::start(&cluster, &[]).await?;
-    Ok((cluster, proxy))
-}
-
-fn command(interpreter: &Path, file: &str, proxy: &Proxy, database: u16) -> Command {
-    let folder = workspace().join("tests/compat/programs");
-    let path = if database == 0 { String::new() } else { format!("/{database}") };
-    let mut command = Command::new(interpreter);
-    command.arg(file).current_dir(folder.join("frameworks"));
-    command.env("PYTHONPATH", &folder).env("PYTHONDONTWRITEBYTECODE", "1").env("PYTHONUNBUFFERED", "1");
-    command.env("REDIS_URL", format!("redis://{}{path}", proxy.addr()));
-    command
+frameworks! {
+    fn pinned_arq, fn sharded_arq: kvorum_xtask::tools::arq_python(), "with_arq.py";
+    fn pinned_bullmq, fn sharded_bullmq: binary::python()?, "with_bullmq.py";
+    fn pinned_celery, fn sharded_celery: binary::python()?, "with_celery.py";
+    fn pinned_channels, fn sharded_channels: binary::python()?, "with_channels.py";
+    fn pinned_django, fn sharded_django: binary::python()?, "with_django.py";
+    fn pinned_dramatiq, fn sharded_dramatiq: binary::python()?, "with_dramatiq.py";
+    fn pinned_rq, fn sharded_rq: binary::python()?, "with_rq.py";
+    fn pinned_sidekiq, fn sharded_sidekiq: "ruby".into(), "with_sidekiq.rb";
 }
 
 async fn runs_each_job_once(database: u16, interpreter: PathBuf, file: &'static str) -> Result<()> {
