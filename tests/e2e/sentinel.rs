@@ -421,7 +421,9 @@ async fn redis_cli_hears_of_failovers_in_standalone_mode() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_cli_hears_of_failovers_of_one_of_three_shards() -> Result<()> {
-    told_by_redis_cli(Shape { durability: "quorum-memory", ..Shape::default() }, "shard-0").await
+    // Balancing would transfer the shard to the server that returns, and SENTINEL FAILOVER might undo that.
+    let settings = vec!["leader-balance = false".to_owned()];
+    told_by_redis_cli(Shape { durability: "quorum-memory", settings, ..Shape::default() }, "shard-0").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
