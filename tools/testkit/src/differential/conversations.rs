@@ -290,7 +290,8 @@ impl Conversation {
             }
             Step {
                 speaker: random.below(2) as usize,
-                is_paused: wait.is_none() && random.chance(5),
+                // An endpoint rejects CLIENT PAUSE in cluster mode.
+                is_paused: wait.is_none() && random.chance(5) && scope == Scope::Standalone,
                 groups,
                 wait,
             }

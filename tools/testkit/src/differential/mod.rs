@@ -80,10 +80,13 @@ impl Scope {
     fn excludes(self, argv: &[Vec<u8>]) -> bool {
         let has = |word: &str| argv.iter().any(|other| other.eq_ignore_ascii_case(word.as_bytes()));
         let uses_patterns = (is(argv, "SORT") || is(argv, "SORT_RO")) && (has("BY") || has("GET"));
+        let is_store = |word: &&Vec<u8>| word.to_ascii_uppercase().starts_with(b"STORE");
+        let stores_twice = (is(argv, "GEORADIUS") || is(argv, "GEORADIUSBYMEMBER"))
+            && argv.iter().filter(is_store).count() > 1;
         match self {
             Scope::Standalone => false,
             Scope::Pinned => needs_standalone(argv),
-            Scope::Sharded => needs_standalone(argv) || is(argv, "DEBUG") || uses_patterns,
+            Scope::Sharded => needs_standalone(argv) || is(argv, "DEBUG") || uses_patterns || stores_twice,
         }
     }
 
