@@ -51,6 +51,45 @@ frameworks! {
     fn pinned_sidekiq, fn sharded_sidekiq: "ruby".into(), "with_sidekiq.rb";
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn across_shards_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queue() -> Result<()> {
+    let (_cluster, proxy) = start(0).await?;
+    let file = "bullmq_backlog.py";
+    let mut program = Program::start(file, command(&binary::python()?, file, &proxy, 0))?;
+    // Each wait ends as long as jobs keep running.
+    let mut last = String::new();
+    while last != "obliterated" {
+        wait::until("more jobs run", async || {
+            let line = program.says("").await?;
+            ensure!(std::mem::replace(&mut last, line) != last, "{last}");
+            Ok(())
+        })
+        .await?;
+    }
+    program.ends().await?;
+    assert_eq!(proxy.connect().await?.call(&["KEYS", "*"]).await?, Value::Array(Vec::new()));
+    Ok(())
+}
+
+async fn start(database: u16) -> Result<(Cluster, Proxy)> {
+    let cluster = Cluster::start(Shape::default()).await?;
+    if database == 0 {
+        cluster.enable_cross_slot().await?;
+    }
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    Ok((cluster, proxy))
+}
+
+fn command(interpreter: &Path, file: &str, proxy: &Proxy, database: u16) -> Command {
+    let folder = workspace().join("tests/compat/programs");
+    let path = if database == 0 { String::new() } else { format!("/{database}") };
+    let mut command = Command::new(interpreter);
+    command.arg(file).current_dir(folder.join("frameworks"));
+    command.env("PYTHONPATH", &folder).env("PYTHONDONTWRITEBYTECODE", "1").env("PYTHONUNBUFFERED", "1");
+    command.env("REDIS_URL", format!("redis://{}{path}", proxy.addr()));
+    command
+}
+
 async fn runs_each_job_once(database: u16, interpreter: PathBuf, file: &'static str) -> Result<()> {
     let (mut cluster, proxy) = start(database).await?;
     let ran = cluster.dir().join("ran");
