@@ -795,7 +795,6 @@ impl ShardMachine {
                         let prefetcher = (!witness.has_run_scripts())
                             .then(|| prefetcher.get_or_insert_with(|| RecordPrefetcher::new(entry)));
                         self.redo((n, &mut work), records, seeds.draw(), prefetcher, witness)?;
-                        self.note_joint_effects(records);
                         n += 1;
                     }
                 }

@@ -91,6 +91,7 @@ impl ShardMachine {
         let author = witness.sink(n, self).author();
         self.keyspace.set_author(author);
         let (mut records, mut garbage) = (records(effects), 0);
+        let changed_before = self.jointly_changed.len();
         let aside = Context { runner: witness.runner(), ..Context::default() };
         aside.run(effects.len() > LONG_BYTES, || {
             records.try_for_each(|record| {
@@ -106,6 +107,9 @@ impl ShardMachine {
                 Ok::<(), EntryError>(())
             })
         })?;
+        if self.jointly_changed[changed_before..].windows(2).all(|pair| pair[0] == pair[1]) {
+            self.jointly_changed.truncate(changed_before);
+        }
         witness.between_records(self);
         self.serve_waiters(seed, witness);
         witness.redone(self);
@@ -131,6 +135,9 @@ impl ShardMachine {
         let is_long = self.is_long(command, db, (&argv, key), work);
         witness.begins(command, is_long);
         let owns = owned_slots(self.configuration.as_ref(), db);
+        if owns.is_some() {
+            command.for_each_key(&argv, &mut |key| self.jointly_changed.push(kvorum_keyspace::slot_of(key)));
+        }
         let context = Context {
             owns: owns.as_ref().map(|owns| owns as _),
             is_pinned: self.is_pinned(db),

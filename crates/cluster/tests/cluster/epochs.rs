@@ -138,6 +138,18 @@ fn only_finish_changes_a_locked_slot() {
 }
 
 #[test]
+fn the_effects_of_a_script_are_joint_if_they_use_several_slots() {
+    let mut shard = Shard::new();
+    for (commands, joint) in
+        [(&["INCR b", "INCR c"][..], 2), (&["MSET b 1 c 1"], 2), (&["INCR b", "DEL b"], 0)]
+    {
+        let (index, effects) = (shard.next_index(), delivery(OWN, shard.epoch(1), 1, commands).effects);
+        shard.apply(|entry| entry.guard(index, 0).effects(&effects));
+        assert_eq!(shard.machine.jointly_changed(), &[slot_of(b"b"), slot_of(b"c")][..joint], "{commands:?}");
+    }
+}
+
+#[test]
 fn a_shard_has_one_lock_of_its_own_slots() {
     let mut shard = Shard::new();
     let (first, second) = (shard.epoch(1), shard.epoch(2));

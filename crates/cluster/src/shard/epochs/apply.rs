@@ -123,7 +123,6 @@ impl ShardMachine {
                 // Only a recovery takes a slot from a lock.
                 let Some(locked_ms) = lock.clock_of(slot).filter(|_| self.owns(slot)) else { continue };
                 self.clock_ms = locked_ms;
-                self.jointly_changed.push(slot);
             }
             self.redo_record(record, None, &mut work, observer)?;
             self.clock_ms = clock_ms;
@@ -131,22 +130,6 @@ impl ShardMachine {
         self.keyspace.set_budget(budget);
         self.serve_waiters(seed, observer);
         Ok(())
-    }
-
-    /// Notes the slots of a script's effects, if there are several.
-    pub(in crate::shard) fn note_joint_effects(&mut self, effects: &[u8]) {
-        if self.configuration.as_ref().is_some_and(|is| is.mode == Mode::Cluster) {
-            let start = self.jointly_changed.len();
-            let sharded = records(effects).flatten().take_while(|record| record.db == 0);
-            for slot in sharded.filter_map(|record| first_slot(&record.argv)) {
-                if self.jointly_changed[start..].last() != Some(&slot) {
-                    self.jointly_changed.push(slot);
-                }
-            }
-            if self.jointly_changed.len() == start + 1 {
-                self.jointly_changed.pop();
-            }
-        }
     }
 }
 
