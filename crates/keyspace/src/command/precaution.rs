@@ -21,9 +21,12 @@ pub enum Precaution {
 impl Writer<'_> {
     /// In a trial: rejects an absolute TTL that would vanish or shrink, because the shard's clock is ahead.
     pub(crate) fn admit_expiry(&self, command: &Command, args: Args<'_>) -> Outcome {
-        let Some(ahead_ms) = self.context().supervisor.and_then(|it| it.surroundings.clock_ahead_ms()) else {
-            return Ok(());
-        };
+        let ahead_ms = self.context().supervisor.and_then(|it| it.surroundings.clock_ahead_ms());
+        ahead_ms.map_or(Ok(()), |ahead_ms| self.admit_expiry_ahead(ahead_ms, command, args))
+    }
+
+    /// The same on a shard whose clock is known to be ahead by this much.
+    pub(crate) fn admit_expiry_ahead(&self, ahead_ms: u64, command: &Command, args: Args<'_>) -> Outcome {
         if command.absolute_expiry(args) <= Some(self.wall_ms().saturating_sub(ahead_ms).cast_signed()) {
             return Ok(());
         }

@@ -27,6 +27,8 @@ pub struct Overlay {
     shared_bytes: u64,
     other_bytes: u64,
     is_full: Option<Error>,
+    /// By how much the shard's clock is ahead of the servers' clocks, if it is.
+    pub clock_ahead_ms: Option<u64>,
     reply_bytes: usize,
     /// These replace the shard's counters during a write, which is counted when the shard repeats it.
     spare_counters: (Arc<ReadCounters>, Arc<HotKeys>),
@@ -47,6 +49,7 @@ impl Overlay {
             tombstones: Tombstones::default(),
             other_bytes: 0,
             is_full: None,
+            clock_ahead_ms: None,
             reply_bytes: 0,
             spare_counters: (reads, hot_keys),
         };
@@ -198,6 +201,9 @@ impl Overlay {
         out: &mut Recorder,
     ) -> Outcome {
         let mut writer = self.keyspace.writer(0, clock_ms, seed).within(context);
+        if let Some(ahead_ms) = self.clock_ahead_ms {
+            writer.admit_expiry_ahead(ahead_ms, command, args)?;
+        }
         writer.admit_part(command, args)?;
         let outcome = writer.run((command, run), args, out);
         // The log has no budget, so it would do more.

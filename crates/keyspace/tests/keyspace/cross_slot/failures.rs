@@ -43,6 +43,15 @@ fn what_runs_on_one_full_server_runs_on_a_full_shard() {
 }
 
 #[test]
+fn an_absolute_ttl_is_rejected_while_the_clock_is_ahead() {
+    let mut shards = Shards::new();
+    shards.clock_ahead_ms = Some(60_000);
+    let reply = shards.reply(multi(&["SET a 1 EX 9", "SET b 1 EXAT 9000000000"]));
+    assert!(reply.contains("OK") && reply.contains("clock is 60 s ahead"), "{reply}");
+    assert_eq!([shards.line("EXISTS a"), shards.line("EXISTS b")], ["(integer) 1", "(integer) 0"]);
+}
+
+#[test]
 fn the_budget_counts_the_slots_that_are_not_locked() {
     let mut shards = Shards::new();
     shards.line("SETRANGE {b}large 1000000 x");

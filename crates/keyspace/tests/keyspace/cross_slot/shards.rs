@@ -158,6 +158,7 @@ pub(super) struct Shards {
     /// The conditions of the next epochs.
     pub(super) is_full: [Option<Error>; 3],
     pub(super) budget: Budget,
+    pub(super) clock_ahead_ms: Option<u64>,
     pub(super) halt: Option<Halt>,
     pub(super) is_epoch_full: bool,
     pub(super) max_rounds: Option<usize>,
@@ -268,6 +269,7 @@ impl Participants for Shards {
                 overlay.add_slots(&shard.keyspace, std::iter::once(call.slot));
                 overlay.limit(&shard.keyspace, self.budget, self.is_full[index].clone());
             }
+            overlay.clock_ahead_ms = self.clock_ahead_ms;
             let answer = overlay.run(&call, shard.now_ms, |work| work());
             if answer.has_changed {
                 self.effects.push(call);

@@ -103,6 +103,7 @@ impl Shard {
             Some((own, lock.clone()))
         });
         let (mut own, lock) = prepared.ok_or(TryError::NotReady)?;
+        own.overlay.clock_ahead_ms = self.clock().ahead_ms();
         let _scratch = self.epoch_scratch();
         let (mut answers, mut reply_bytes) = (Vec::new(), 0);
         for call in calls {
