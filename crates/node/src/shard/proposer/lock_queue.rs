@@ -22,8 +22,8 @@ pub(super) struct LockQueue {
 }
 
 impl LockQueue {
-    pub(super) fn held(&self) -> &[Submission] {
-        &self.held
+    pub(super) fn held(&mut self) -> &mut [Submission] {
+        &mut self.held
     }
 
     /// Whether a batch that has waited for a lock is not proposed yet.

@@ -227,7 +227,8 @@ impl ProposerTask {
     }
 
     async fn propose_scripts(&mut self, batches: usize) -> Event {
-        let proposed = self.proposer.try_scripts(&mut self.waiting, batches, &mut self.uploads).await;
+        let unproposed = (&mut self.waiting, self.lock_queue.held());
+        let proposed = self.proposer.try_scripts(unproposed, batches, &mut self.uploads).await;
         self.lock_queue.sort(&self.proposer, &mut self.waiting);
         let Some((batches, proposal)) = proposed else {
             self.start_upload();

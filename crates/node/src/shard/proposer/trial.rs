@@ -44,10 +44,10 @@ impl Proposer {
     }
 
     /// Tries the first `length` batches. Removes those that it answers or proposes from `waiting`, and
-    /// returns the number proposed.
+    /// returns the number proposed. `held` are the batches that wait for a lock.
     pub(super) async fn try_scripts(
         &self,
-        waiting: &mut Vec<Submission>,
+        (waiting, held): (&mut Vec<Submission>, &mut [Submission]),
         length: usize,
         uploads: &mut Uploads,
     ) -> Option<(usize, InFlight)> {
@@ -118,7 +118,7 @@ impl Proposer {
         self.replica.after_trial().await;
         if is_large {
             stall.get_or_insert_with(|| self.replica.scripts.stall(&taken[0]));
-            uploads.displace(waiting);
+            uploads.displace(waiting.iter_mut().chain(held));
         }
         let entry = self.guarded(header, next_index, parts.parts(), is_large).await;
         drop(stall);

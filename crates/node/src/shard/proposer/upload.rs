@@ -105,10 +105,11 @@ impl Uploads {
     }
 
     /// A script entry is about to replace the chunks in the log, so their write must be uploaded again.
-    pub(super) fn displace(&mut self, waiting: &mut [Submission]) {
+    pub(super) fn displace<'a>(&mut self, unproposed: impl Iterator<Item = &'a mut Submission>) {
         self.is_displaced = self.running.is_some();
-        self.has_priority |= self.is_displaced || waiting.iter().any(Submission::is_uploaded);
-        for submission in waiting {
+        self.has_priority |= self.is_displaced;
+        for submission in unproposed {
+            self.has_priority |= submission.is_uploaded();
             submission.upload_again();
         }
     }
