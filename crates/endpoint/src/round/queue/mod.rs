@@ -84,7 +84,7 @@ struct Part {
 }
 
 impl Part {
-    /// Whether it is a script that has declared or used several slots.
+    /// Whether it is a script that declares several slots, or is not trusted to stay in one.
     fn is_cross_slot_script(&self) -> bool {
         self.runs_script && self.span.is_some()
     }
@@ -230,6 +230,7 @@ impl Queue {
         self.take_outcome(ticket, batch, outcome, out);
         if let Some(recalled) = recalled {
             self.review(ticket, len, &recalled, quiet_us);
+            self.record_stays(ticket, len);
         }
     }
 

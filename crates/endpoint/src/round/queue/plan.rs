@@ -3,7 +3,7 @@
 //! - O1: a part never passes an earlier one with which it shares a slot.
 //! - O2: a signal is sent only if every earlier part without a reply is in its own batch.
 //! - O3: no part is sent while an earlier one is in flight from a previous round, or waits for a job.
-//! - O4: a cross-slot script is a signal, and only parts of its own batch follow it.
+//! - O4: a script that may cross slots is a signal, and only parts of its own batch follow it.
 //! - O5: only repeatable reads follow a split read on its slots, until it is validated.
 
 use super::repeat::SlotBits;

@@ -6,7 +6,7 @@ use crate::round::classify::{self, KEYLESS_SLOT, KeySlots};
 use crate::round::job::JobKind;
 use crate::round::reply::{CROSS_SLOT, Reply};
 use crate::round::split::{Layout, Merge};
-use crate::script_routes::Crossed;
+use crate::script_routes::{ScriptCall, ScriptRoute};
 use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Routes, Scope};
 use kvorum_cluster::{CrossSlot, Mode, ShardId};
 use kvorum_keyspace::command::transaction::{self, Transaction};
@@ -111,8 +111,9 @@ impl Queue {
         }
         part.runs_script = true;
         self.commands.options.scope = Scope::Shard { reports_quiet: false };
-        if let Some(crossed) = self.script_routes.find(slot, command, args) {
-            part.widen(slot).needs_coordinator = crossed == Crossed::Recently;
+        let route = self.script_routes.route(ScriptCall::of(slot, command, args));
+        if route != ScriptRoute::Trusted {
+            part.widen(slot).needs_coordinator = route == ScriptRoute::Coordinator;
         }
     }
 

@@ -98,7 +98,7 @@ impl Queue {
         true
     }
 
-    /// Repeats the reads behind a script that has turned out to need other slots. Reads ahead of a write that
+    /// Repeats the reads behind a trusted script that has turned out to need other slots. Reads ahead of a write that
     /// has been sent keep their replies, because they would see that write.
     pub(super) fn repeat_reads_behind(&mut self, script: usize) {
         for request in (script + 1..self.requests.len()).rev() {

@@ -122,9 +122,21 @@ impl Queue {
             }
         }
         if let Some(call) = call {
-            self.script_routes.record(call);
+            self.script_routes.record_crossing(call);
             self.repeat_reads_behind(self.parts[first].request);
         }
+    }
+
+    /// Notes the scripts of a settled batch that have not needed the coordinator.
+    pub(super) fn record_stays(&self, ticket: &Ticket, len: usize) {
+        let has_stayed = |index: &usize| {
+            !ticket.target.is_coordinator
+                && matches!(&self.parts[*index].state, State::Done(reply) if !reply.is_error())
+        };
+        let stayed = (0..len).map(|position| ticket.part(position)).filter(has_stayed);
+        stayed
+            .filter_map(|index| self.script_call(index))
+            .for_each(|call| self.script_routes.record_stay(call));
     }
 
     fn script_call(&self, index: usize) -> Option<ScriptCall> {

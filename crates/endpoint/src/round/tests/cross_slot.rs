@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::Scope;
+use crate::script_routes::TRUSTED_AFTER;
 use kvorum_cluster::CrossSlot;
 use std::time::Duration;
 
@@ -130,6 +131,7 @@ fn a_watch_is_void_once_its_slot_has_another_owner() {
 async fn a_script_that_has_needed_the_coordinator_keeps_its_place() {
     let mut client = cluster(CrossSlot::Yes, 1);
     let script = format!("{UNDECLARED} c a");
+    earn_trust(&mut client);
     // The read has passed the script, and is repeated.
     assert_eq!(client.rounds_of(&[&script, &script, "GET a"]), ["1:2 2:1", "c0:2", "2:1"]);
     assert_eq!(client.out.replies, [":1", ":2", "$1 2"]);
@@ -140,8 +142,31 @@ async fn a_script_that_has_needed_the_coordinator_keeps_its_place() {
 }
 
 #[test]
+fn no_write_passes_a_new_script() {
+    let mut client = cluster(CrossSlot::Yes, 1);
+    assert_eq!(client.rounds_of(&[&format!("{UNDECLARED} c a"), "SET a 7"]), ["1:1", "c0:1", "2:1"]);
+    assert_eq!([client.out.replies[0].clone(), client.call("GET a")], [":1", "$1 7"]);
+}
+
+#[test]
+fn a_script_that_stays_in_its_slot_soon_shares_its_round() {
+    let mut client = cluster(CrossSlot::Yes, 1);
+    let pipeline = [&format!("{UNDECLARED} c c"), "SET a 1"];
+    assert_eq!(client.rounds_of(&pipeline), ["1:1", "2:1"]);
+    earn_trust(&mut client);
+    assert_eq!(client.rounds_of(&pipeline), ["1:1 2:1"]);
+}
+
+fn earn_trust(client: &mut Client) {
+    for _ in 0..TRUSTED_AFTER {
+        client.call(&format!("{UNDECLARED} g g"));
+    }
+}
+
+#[test]
 fn a_read_is_not_repeated_behind_a_later_write() {
     let mut client = cluster(CrossSlot::Yes, 1);
+    earn_trust(&mut client);
     client.rounds_of(&[&format!("{UNDECLARED} c b"), "GET a", "SET a 1"]);
     assert_eq!(client.out.replies, [":1", "$-1", "+OK"]);
 }
