@@ -58,6 +58,7 @@ impl SlotSet {
     }
 
     /// Whether the slot is in the set.
+    #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
         let after = self.ranges.partition_point(|&(start, _)| start <= slot.number());
         after > 0 && slot.number() <= self.ranges[after - 1].1

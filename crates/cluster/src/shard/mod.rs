@@ -702,7 +702,10 @@ impl ShardMachine {
                 return if batch.is_none() { Ok(()) } else { Err(EntryError::MalformedBatch) };
             }
             let mut keys = self.fetch(&group);
-            self.uses.prefetch(&keys);
+            // A pinned database has only one counter.
+            if matches!(group.last(), Some(Ok(Part::Command { db: 0, .. }))) {
+                self.uses.prefetch(&keys);
+            }
             for (at, part) in group.drain(..).enumerate() {
                 let is_skipped = match (&mut batch, &part) {
                     (Some(batch), Ok(part)) => self.skips_part(batch, part)?,
@@ -1068,6 +1071,7 @@ impl ShardMachine {
         if must_wait { Err(Refusal::SlotLocked) } else { Ok(()) }
     }
 
+    #[inline]
     fn check_ownership(&self, db: u16, command: &Command, args: Args<'_>) -> Result<Span, Refusal> {
         if self.stopped || self.configuration.is_none() {
             return Err(Refusal::NotConfigured);
@@ -1085,6 +1089,12 @@ impl ShardMachine {
         if owned_slots(self.configuration.as_ref(), db).is_none() {
             return Ok(Span::One);
         }
+        self.check_slots(command, args)
+    }
+
+    /// The ownership of a command in the sharded database.
+    #[inline(never)]
+    fn check_slots(&self, command: &Command, args: Args<'_>) -> Result<Span, Refusal> {
         let (mut foreign, mut last, mut span) = (None, None, Span::One);
         command.for_each_key(args, &mut |key| {
             let slot = slot_of(key);

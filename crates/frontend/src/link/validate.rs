@@ -93,7 +93,12 @@ impl Validator<'_> {
             if request.databases.len() > 1 && (may_block() || command.kills_scripts()) {
                 return Err(NOT_ALONE);
             }
-            match verdict.and_then(|()| self.check_slots(command, db, &args)) {
+            // All commands of a pinned database have the same slot.
+            let is_owned =
+                db != 0 && index > 0 && checked.batch.len() == index && request.databases[index - 1] == db;
+            match verdict
+                .and_then(|()| if is_owned { Ok(false) } else { self.check_slots(command, db, &args) })
+            {
                 Err(Fault::Malformed(error)) => return Err(error),
                 Ok(has_several_slots) if checked.batch.len() == index => {
                     if has_several_slots && command.is_write() {
