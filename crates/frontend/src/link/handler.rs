@@ -13,7 +13,7 @@ use kvorum_endpoint::wire::{
     BatchRequest, Frame, FrameReader, FrameWriter, LinkError, LinkSocket, PART_BYTES, Request, Response,
     Status, Tag,
 };
-use kvorum_endpoint::{LinkStream, Outcome, PING_INTERVAL, Scope};
+use kvorum_endpoint::{LinkStream, Outcome, PING_INTERVAL};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -259,8 +259,7 @@ impl Handler {
         let job = batch::run(Arc::clone(&self.link), self.session.get(session), frame.clone());
         let finished = move |status| Finished { tag, session, bytes, is_large, status };
         // These may copy much or wait for the shard's lock.
-        let needs_own_task =
-            is_call || checks_scripts || is_large || matches!(request.scope, Scope::Shard { .. });
+        let needs_own_task = is_call || checks_scripts || is_large;
         self.running.push(if needs_own_task {
             tokio::spawn(job).map(move |status| finished(status.unwrap_or(Status::InDoubt))).boxed()
         } else {

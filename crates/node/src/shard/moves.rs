@@ -5,7 +5,7 @@ use super::proposer::steps::{Control, Pause, StepError, Steps};
 use crate::memory::staging::Handovers;
 use crate::shard::load::Load;
 use bytes::Bytes;
-use kvorum_cluster::{MoveState, Phase, SettingValues, SlotSet, Step};
+use kvorum_cluster::{MoveState, SettingValues, SlotSet, Step};
 use kvorum_keyspace::{Keyspace, Slot};
 use std::pin::pin;
 use std::time::Duration;
@@ -50,11 +50,6 @@ impl Shard {
 
     pub(crate) fn handovers(&self) -> &Handovers {
         &self.0.replica.memory.handovers
-    }
-
-    /// Whether a slot migration from this shard is running.
-    pub fn is_sending_slots(&self) -> bool {
-        self.0.replica.with(|machine| machine.last_move().is_some_and(|last| last.phase == Phase::Sending))
     }
 
     /// Whether no cross-slot request keeps these slots from leaving.

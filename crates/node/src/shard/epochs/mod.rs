@@ -19,7 +19,7 @@ use super::batch::Batch;
 use super::proposer::steps::{Control, LockedSlots, StepError, Steps};
 use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use bytes::Bytes;
-use kvorum_cluster::{EpochId, Epochs, ShardId, ShardMachine, SlotSet};
+use kvorum_cluster::{EpochId, Epochs, Phase, ShardId, ShardMachine, SlotSet};
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -39,6 +39,7 @@ pub(crate) struct LocalEpochs {
     /// Whether that has a lock, and whether it has anything.
     has_lock: AtomicBool,
     is_active: AtomicBool,
+    is_sending_slots: AtomicBool,
     /// The slots of the `Lock` entries in flight.
     proposed: Arc<Mutex<Vec<Arc<SlotSet>>>>,
     overlay: Mutex<Option<participant::EpochOverlay>>,
@@ -99,6 +100,7 @@ impl LocalEpochs {
             applied: watch::Sender::default(),
             has_lock: AtomicBool::new(false),
             is_active: AtomicBool::new(false),
+            is_sending_slots: AtomicBool::new(false),
             proposed: Arc::default(),
             overlay: Mutex::default(),
             locking: Arc::default(),
@@ -114,6 +116,8 @@ impl LocalEpochs {
     /// Follows an applied entry or an installed snapshot, before any read sees it.
     #[inline]
     pub(crate) fn update(&self, machine: &ShardMachine) {
+        let is_sending = machine.last_move().is_some_and(|last| last.phase == Phase::Sending);
+        self.is_sending_slots.store(is_sending, Ordering::Relaxed);
         if !machine.jointly_changed().is_empty() {
             self.changes.record(machine.jointly_changed(), self.environment.now());
         }
