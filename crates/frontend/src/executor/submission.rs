@@ -123,6 +123,7 @@ impl Submission for InOwnTask<'_> {
 pub(crate) struct Coordinated<'a> {
     pub(crate) shard: &'a Shard,
     pub(crate) watched_on: &'a [(Slot, ShardId)],
+    pub(crate) is_tracking: bool,
     pub(crate) out: Box<BatchOutcome>,
 }
 
@@ -134,7 +135,10 @@ impl Submission for Coordinated<'_> {
     }
 
     async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
-        Ok(own(self.shard.coordinate(take(batch), self.watched_on.to_vec(), self.out).await?))
+        Ok(own(self
+            .shard
+            .coordinate(take(batch), self.watched_on.to_vec(), self.is_tracking, self.out)
+            .await?))
     }
 }
 

@@ -107,7 +107,8 @@ impl<'a> Job<'a> {
             let mut out = self.sink(&origin);
             let ended = if let Scope::Cluster { watched_on } = self.scope {
                 out.reads_other_shards();
-                let submission = Coordinated { shard: self.shard, watched_on, out };
+                let submission =
+                    Coordinated { shard: self.shard, watched_on, is_tracking: self.request.tracking, out };
                 Box::pin(execute(&origin, &mut batch, &commands, BatchTimes::now(), submission)).await
             } else {
                 out.crosses_slots = !matches!(self.scope, Scope::Slot);

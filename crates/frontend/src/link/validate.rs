@@ -266,7 +266,7 @@ fn check_coordinated(owned: &SlotSet, command: &Command, db: u16, args: Args<'_>
     if db != 0 || !has_keys || command.flags.has(Flags::ROUTED) || command.flags.has(Flags::WATCHES) {
         return Err(NOT_COORDINATED.into());
     }
-    if !Slot::new(0).is_some_and(|slot| owned.contains(slot)) {
+    if !owned.contains(Slot::FIRST) {
         return Err(rejected(Error::new(route::NOT_SERVED)));
     }
     cross_slot::check(command, args).map_err(rejected)

@@ -96,8 +96,7 @@ pub(crate) fn problems(reports: &BTreeMap<u64, Report>, shards: &[ShardRow]) -> 
 
 /// Tells the operator that the coordinator is among the shards without a leader.
 pub(crate) fn explain_outage(problems: &mut [Problem], topology: &Topology, shards: &[ShardRow]) {
-    let first = Slot::new(0).expect("0 is a slot");
-    let coordinator = topology.shards.iter().find(|shard| shard.slots.contains(first));
+    let coordinator = topology.shard_of_slot(Slot::FIRST);
     let is_down = |row: &&ShardRow| {
         coordinator.is_some_and(|shard| shard.id.0 == row.id) && row.leaderless_since_ms.is_some()
     };

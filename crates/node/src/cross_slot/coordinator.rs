@@ -26,7 +26,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 /// An outbox is cleaned after this time without an epoch. A follower that has one checks as often whether it leads.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A shard has this long to answer, beside four usual rounds.
-const PATIENCE: Duration = Duration::from_millis(100);
+const ROUND_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A batch in the queue.
 pub(super) struct Job {
@@ -45,27 +45,27 @@ impl Job {
 }
 
 /// What a coordinator has learned in its term.
-pub(super) struct Tenure {
+pub(super) struct TermState {
     pub(super) deliveries: Arc<Deliveries>,
     epochs: u64,
     /// A moving average of the time that locking takes.
     pub(super) usual_round: Duration,
     /// Slots that a migration has taken from their owner in the topology, and until when they are left alone.
-    pub(super) homeless: Option<(SlotSet, Instant)>,
+    pub(super) unowned: Option<(SlotSet, Instant)>,
     /// A lower limit for the requests of the next epoch, because their replies were too large.
     pub(super) next_requests: Option<usize>,
 }
 
-impl Tenure {
-    pub(super) fn patience(&self) -> Duration {
-        PATIENCE + 4 * self.usual_round
+impl TermState {
+    pub(super) fn round_timeout(&self) -> Duration {
+        ROUND_TIMEOUT + 4 * self.usual_round
     }
 
     /// Whether an epoch may lock a slot.
     pub(super) fn is_ready(&self, topology: &Topology, slot: Slot) -> bool {
-        let is_homeless = self.homeless.as_ref().is_some_and(|(slots, _)| slots.contains(slot));
+        let is_unowned = self.unowned.as_ref().is_some_and(|(slots, _)| slots.contains(slot));
         let unsettled = self.deliveries.unsettled.borrow();
-        !is_homeless && topology.shard_of_slot(slot).is_some_and(|shard| !unsettled.contains(&shard.id))
+        !is_unowned && topology.shard_of_slot(slot).is_some_and(|shard| !unsettled.contains(&shard.id))
     }
 }
 
@@ -73,12 +73,12 @@ pub(super) struct Coordinator {
     service: Arc<CrossSlotService>,
     shard: Shard,
     queue: Vec<Job>,
-    tenure: Option<Tenure>,
+    state: Option<TermState>,
 }
 
 impl Coordinator {
     pub(super) fn new(service: Arc<CrossSlotService>, shard: Shard) -> Coordinator {
-        Coordinator { service, shard, queue: Vec::new(), tenure: None }
+        Coordinator { service, shard, queue: Vec::new(), state: None }
     }
 
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<QueuedBatch>) {
@@ -105,7 +105,7 @@ impl Coordinator {
                 }
                 is_idle = false;
             }
-            if is_idle && self.tenure.is_some() {
+            if is_idle && self.state.is_some() {
                 self.shard.forget_delivered().await;
             }
         }
@@ -117,32 +117,32 @@ impl Coordinator {
         self.follow_term();
         let view =
             self.service.views.current().filter(|_| self.queue.is_empty() || self.shard.owns(Slot::FIRST));
-        let (Some(view), Some(tenure)) = (view, &mut self.tenure) else {
+        let (Some(view), Some(state)) = (view, &mut self.state) else {
             self.queue.drain(..).for_each(|job| job.fail(SubmitError::TimedOut));
             return false;
         };
-        let jobs = choose(&mut self.queue, tenure, &view.topology);
+        let jobs = choose(&mut self.queue, state, &view.topology);
         if jobs.is_empty() {
             return false;
         }
-        tenure.epochs += 1;
+        state.epochs += 1;
         let id = EpochId {
             shard: self.shard.id(),
             group: self.shard.group_id(),
-            term: tenure.deliveries.term,
-            number: tenure.epochs,
+            term: state.deliveries.term,
+            number: state.epochs,
             version: view.topology.version,
         };
-        let unanswered = Epoch::new(id, tenure, Arc::clone(&view.topology), jobs).run().await;
+        let unanswered = Epoch::new(id, state, Arc::clone(&view.topology), jobs).run().await;
         self.queue.splice(..0, unanswered);
         true
     }
 
-    /// Ends the tenure of an earlier term. A new one begins with the deliveries that earlier leaders have left.
+    /// Drops the state of an earlier term. A new term begins with the deliveries that earlier leaders have left.
     fn follow_term(&mut self) {
-        self.tenure.take_if(|tenure| !self.shard.leads_in(tenure.deliveries.term));
+        self.state.take_if(|state| !self.shard.leads_in(state.deliveries.term));
         let term = self.shard.status().term;
-        if self.tenure.is_some() || !self.shard.serves() || !self.shard.leads_in(term) {
+        if self.state.is_some() || !self.shard.serves() || !self.shard.leads_in(term) {
             return;
         }
         let deliveries = Arc::new(Deliveries {
@@ -154,25 +154,25 @@ impl Coordinator {
         for delivery in
             self.shard.with_loaded(|machine| machine.epochs().outbox().to_vec()).unwrap_or_default()
         {
-            deliveries.start(delivery, 4 * PATIENCE);
+            deliveries.start(delivery, 4 * ROUND_TIMEOUT);
         }
-        self.tenure = Some(Tenure {
+        self.state = Some(TermState {
             deliveries,
             epochs: 0,
             usual_round: Duration::ZERO,
-            homeless: None,
+            unowned: None,
             next_requests: None,
         });
     }
 }
 
 /// Takes the jobs of the next epoch out of the queue, each with the number of its commands that take part.
-fn choose(queue: &mut Vec<Job>, tenure: &mut Tenure, topology: &Topology) -> Vec<(Job, usize)> {
+fn choose(queue: &mut Vec<Job>, state: &mut TermState, topology: &Topology) -> Vec<(Job, usize)> {
     let now = Instant::now();
-    tenure.homeless.take_if(|(_, until)| *until <= now);
-    let mut room = (tenure.next_requests.take().unwrap_or(EPOCH_REQUESTS), EPOCH_BYTES);
-    let is_home_ready = !tenure.deliveries.unsettled.borrow().contains(&tenure.deliveries.coordinator.id());
-    let is_ready = |slot: &Slot| tenure.is_ready(topology, *slot);
+    state.unowned.take_if(|(_, until)| *until <= now);
+    let mut room = (state.next_requests.take().unwrap_or(EPOCH_REQUESTS), EPOCH_BYTES);
+    let is_home_ready = !state.deliveries.unsettled.borrow().contains(&state.deliveries.coordinator.id());
+    let is_ready = |slot: &Slot| state.is_ready(topology, *slot);
     let mut chosen = Vec::new();
     for mut job in std::mem::take(queue) {
         let QueuedBatch { batch, slots, reply, .. } = &job.queued;

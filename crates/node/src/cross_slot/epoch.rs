@@ -1,14 +1,15 @@
 //! Runs one epoch: locks and tries round by round, commits the requests that are complete, and ends the locks.
 
-use super::coordinator::{Job, Tenure};
+use super::coordinator::{Job, TermState};
 use super::executor::{Executor, Task, Turn};
 use super::ledger::{Ledger, Site, Step, Stop};
 use super::protocol;
 use crate::shard::Shard;
+use crate::shard::epochs::ProposerClaim;
 use crate::shard::proposer::submission::SubmitError;
 use futures::future::join_all;
 use kvorum_cluster::{
-    CROSS_SLOT_SCRIPT_LIMIT, CommittedBatch, Delivery, EpochId, EpochPart, SlotSet, Topology,
+    CROSS_SLOT_SCRIPT_LIMIT, CommittedBatch, Delivery, EpochId, EpochPart, ShardId, SlotSet, Topology,
 };
 use kvorum_keyspace::Slot;
 use kvorum_keyspace::command::transaction::refused;
@@ -28,16 +29,18 @@ const COMMIT_BYTES: usize = kvorum_raft::ENTRY_BYTES - (256 << 10);
 /// The pause before a commit is proposed again.
 const COMMIT_RETRY: Duration = Duration::from_millis(20);
 /// How long a slot is left alone after its owner in the topology has denied it.
-const HOMELESS_TIME: Duration = Duration::from_millis(20);
+const UNOWNED_TIME: Duration = Duration::from_millis(20);
 
 const REPLIES_TOO_LARGE: &[u8] =
     b"ERR A cross-slot request may read at most 16 MiB from one shard at a time, so \
     it has changed nothing; use a hash tag or a pinned database";
+const PANICKED: &[u8] = b"ERR The request has changed nothing: internal error, see the server's log";
 
 pub(super) struct Epoch<'t> {
     id: EpochId,
-    tenure: &'t mut Tenure,
+    state: &'t mut TermState,
     shard: Shard,
+    claim: Option<ProposerClaim>,
     topology: Arc<Topology>,
     ledger: Ledger,
     /// Each with the number of its commands that take part. Together, these are the epoch's requests.
@@ -68,32 +71,41 @@ struct Share {
 impl<'t> Epoch<'t> {
     pub(super) fn new(
         id: EpochId,
-        tenure: &'t mut Tenure,
+        state: &'t mut TermState,
         topology: Arc<Topology>,
         jobs: Vec<(Job, usize)>,
     ) -> Epoch<'t> {
         let declared = jobs.iter().flat_map(|(job, count)| job.queued.slots[..*count].iter().flatten());
-        let ledger = Ledger::new(id, Arc::clone(&topology), declared.copied().collect());
+        let shard = state.deliveries.coordinator.clone();
+        let claim = shard.claim_proposer();
+        let ledger = Ledger::new(id, Arc::clone(&topology), declared.copied().collect(), claim.is_none());
         let attempts = jobs.iter().map(|(job, _)| job.attempts).max().unwrap_or(0);
-        let timeout = tenure.patience() * (1 << attempts);
-        let shard = tenure.deliveries.coordinator.clone();
-        Epoch { id, tenure, shard, topology, ledger, jobs, timeout, stop: None }
+        let timeout = state.round_timeout() * (1 << attempts);
+        Epoch { id, state, shard, claim, topology, ledger, jobs, timeout, stop: None }
     }
 
     /// Returns the jobs that have to run again.
     pub(super) async fn run(mut self) -> Vec<Job> {
-        let began = self.tenure.deliveries.service.local.environment().now();
+        let began = self.state.deliveries.service.local.environment().now();
         *self.shard.epochs().undecided.lock() = Some(self.id);
         let (tasks, progress) = self.execute().await;
         let (shares, completed) = self.collect_replies(tasks, progress);
         let decision = self.decide(&shares, completed).await;
+        self.claim = None;
+        let mut finishing = Vec::new();
         if decision != Decision::Unknown {
             *self.shard.epochs().undecided.lock() = None;
-            self.finish(decision, completed).await;
+            finishing = self.finish(decision, completed);
         }
+        if self.jobs.iter().any(|(job, _)| job.queued.is_tracking) {
+            // Invalidations should accompany the reply.
+            self.await_shards(std::mem::take(&mut finishing)).await;
+        }
+        let unanswered = self.answer(&shares, decision);
+        self.await_shards(finishing).await;
         let is_aborted = self.stop.is_some() || matches!(decision, Decision::Aborted | Decision::Unknown);
         self.shard.epochs().record_epoch(began, is_aborted);
-        self.answer(&shares, decision)
+        unanswered
     }
 
     async fn execute(&mut self) -> (Vec<Task>, Progress) {
@@ -102,7 +114,7 @@ impl<'t> Epoch<'t> {
             self.jobs.iter().flat_map(|(job, count)| (0..*count).map(|n| task_of(job, n, &self.topology)));
         let script_limit =
             Duration::from_millis(self.topology.setting(CROSS_SLOT_SCRIPT_LIMIT).cast_unsigned());
-        let environment = self.tenure.deliveries.service.local.environment();
+        let environment = self.state.deliveries.service.local.environment();
         let mut executor =
             Executor::start(environment, (&self.shard, self.id.term), script_limit, tasks.collect());
         loop {
@@ -113,7 +125,7 @@ impl<'t> Epoch<'t> {
                         None => self.round(calls).await,
                     };
                     self.stop = answers.as_ref().err().copied();
-                    let is_old = began.elapsed() > EPOCH_TIME + 8 * self.tenure.usual_round;
+                    let is_old = began.elapsed() > EPOCH_TIME + 8 * self.state.usual_round;
                     executor.resume(
                         answers.map_err(|_| Interrupted),
                         is_old || self.ledger.effect_bytes() > EPOCH_BYTES,
@@ -122,7 +134,7 @@ impl<'t> Epoch<'t> {
                 Turn::Done(tasks, progress) => return (tasks, progress),
                 Turn::Panicked => {
                     error!("a cross-slot request has panicked; please report this bug");
-                    self.stop = Some(Stop::Unready(None));
+                    self.stop = Some(Stop::Panicked);
                     return (Vec::new(), Progress { completed: 0, failure: None });
                 }
             }
@@ -130,8 +142,8 @@ impl<'t> Epoch<'t> {
     }
 
     async fn round(&mut self, calls: Vec<Call>) -> Result<Vec<Answer>, Stop> {
-        let service = Arc::clone(&self.tenure.deliveries.service);
-        let is_ready = |slot| self.tenure.is_ready(&self.topology, slot);
+        let service = Arc::clone(&self.state.deliveries.service);
+        let is_ready = |slot| self.state.is_ready(&self.topology, slot);
         let has_locked = |shard, lock, slots: &SlotSet| {
             service.shards.get(shard).is_some_and(|replica| replica.has_locked((self.id, lock), slots))
         };
@@ -154,20 +166,20 @@ impl<'t> Epoch<'t> {
         let (mut answers, mut stop) = (Vec::new(), None);
         for (step, reply) in steps.into_iter().zip(replies) {
             let reply = reply.unwrap_or_default();
-            self.note_homeless(&reply);
+            self.note_unowned(&reply);
             stop = self.ledger.record(step, reply, &mut answers).err().or(stop);
         }
         stop.map_or(Ok(()), Err)?;
         if locks {
-            self.tenure.usual_round = (7 * self.tenure.usual_round + began.elapsed()) / 8;
+            self.state.usual_round = (7 * self.state.usual_round + began.elapsed()) / 8;
         }
         answers.sort_unstable_by_key(|(position, _)| *position);
         Ok(answers.into_iter().map(|(_, answer)| answer).collect())
     }
 
-    fn note_homeless(&mut self, reply: &rpc::EpochReply) {
+    fn note_unowned(&mut self, reply: &rpc::EpochReply) {
         if let Some(slots) = reply.foreign_slots.parse::<SlotSet>().ok().filter(|slots| !slots.is_empty()) {
-            self.tenure.homeless = Some((slots, Instant::now() + HOMELESS_TIME));
+            self.state.unowned = Some((slots, Instant::now() + UNOWNED_TIME));
         }
     }
 
@@ -177,11 +189,14 @@ impl<'t> Epoch<'t> {
         tasks: Vec<Task>,
         Progress { completed, failure }: Progress,
     ) -> (Vec<Share>, usize) {
+        if self.stop == Some(Stop::Panicked) {
+            return (self.reject_panicked(), 0);
+        }
         let mut failure = failure.map(|error| error.text().to_vec());
         if let Some(Stop::TooLarge(request)) = self.stop {
             match (request as usize).saturating_sub(completed) {
                 0 => failure = tasks.get(completed).map(|task| refused(task.command, REPLIES_TOO_LARGE)),
-                fitting => self.tenure.next_requests = Some(fitting),
+                fitting => self.state.next_requests = Some(fitting),
             }
         }
         let effect_bytes = self.ledger.effect_bytes_by_request(completed);
@@ -210,6 +225,14 @@ impl<'t> Epoch<'t> {
             self.jobs[owners[request as usize]].0.awaits = Some(slot);
         }
         (shares, completed)
+    }
+
+    /// Which request has panicked is unknown, so the first one of each batch fails.
+    fn reject_panicked(&mut self) -> Vec<Share> {
+        for (Job { queued, .. }, _) in &mut self.jobs {
+            queued.out.error(&refused(queued.batch.command(0), PANICKED));
+        }
+        vec![Share { answered: 1, has_effects: false }; self.jobs.len()]
     }
 
     async fn decide(&mut self, shares: &[Share], completed: usize) -> Decision {
@@ -258,28 +281,33 @@ impl<'t> Epoch<'t> {
         (!records.is_empty()).then(|| protocol::encode(&commit))
     }
 
-    /// Waits a moment for the shards, so that the client's next command finds no lock, and has its invalidations.
-    async fn finish(&mut self, decision: Decision, completed: usize) {
+    /// Starts to end the locks, and returns their shards.
+    fn finish(&mut self, decision: Decision, completed: usize) -> Vec<ShardId> {
         let is_committed = decision == Decision::Committed;
         let mut deliveries: Vec<Delivery<'_>> =
             self.ledger.deliveries(if is_committed { completed } else { 0 });
         deliveries.retain(|delivery| !is_committed || delivery.shard != self.id.shard);
         let shards: Vec<_> = deliveries.iter().map(|delivery| delivery.shard).collect();
         for delivery in deliveries {
-            self.tenure.deliveries.start(delivery, 4 * self.tenure.patience());
+            self.state.deliveries.start(delivery, 4 * self.state.round_timeout());
         }
+        shards
+    }
+
+    /// Waits a moment for these shards, so that the next epoch can use them.
+    async fn await_shards(&mut self, shards: Vec<ShardId>) {
         if self.stop.is_none() {
-            let mut unsettled = self.tenure.deliveries.unsettled.subscribe();
+            let mut unsettled = self.state.deliveries.unsettled.subscribe();
             let settled =
                 unsettled.wait_for(|unsettled| shards.iter().all(|shard| !unsettled.contains(shard)));
-            let _ = timeout(self.tenure.patience(), settled).await;
+            let _ = timeout(self.state.round_timeout(), settled).await;
         }
     }
 
-    fn answer(self, shares: &[Share], decision: Decision) -> Vec<Job> {
+    fn answer(&mut self, shares: &[Share], decision: Decision) -> Vec<Job> {
         let mut unanswered = Vec::new();
         let mut is_first = true;
-        for ((mut job, _), share) in self.jobs.into_iter().zip(shares) {
+        for ((mut job, _), share) in self.jobs.drain(..).zip(shares) {
             let counts = matches!(decision, Decision::Committed | Decision::Confirmed);
             if decision == Decision::Unknown && share.has_effects {
                 job.fail(SubmitError::Unknown);

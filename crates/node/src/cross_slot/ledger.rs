@@ -25,6 +25,8 @@ pub(super) struct Ledger {
     participants: BTreeMap<ShardId, Participant>,
     /// The slots that the first round locks, beside those of its calls.
     declared: Option<Vec<Slot>>,
+    /// Whether that round also locks the coordinator's shard, at least without slots.
+    locks_home: bool,
     effect_bytes: usize,
 }
 
@@ -68,6 +70,8 @@ pub(super) enum Stop {
     Unready(Option<(u32, Slot)>),
     /// The replies up to this request are too large for one round.
     TooLarge(u32),
+    /// The thread that makes the calls has panicked.
+    Panicked,
 }
 
 impl Step {
@@ -82,8 +86,20 @@ impl Step {
 }
 
 impl Ledger {
-    pub(super) fn new(epoch: EpochId, topology: Arc<Topology>, declared: Vec<Slot>) -> Ledger {
-        Ledger { epoch, topology, participants: BTreeMap::new(), declared: Some(declared), effect_bytes: 0 }
+    pub(super) fn new(
+        epoch: EpochId,
+        topology: Arc<Topology>,
+        declared: Vec<Slot>,
+        locks_home: bool,
+    ) -> Ledger {
+        Ledger {
+            epoch,
+            topology,
+            participants: BTreeMap::new(),
+            declared: Some(declared),
+            locks_home,
+            effect_bytes: 0,
+        }
     }
 
     /// Divides calls among the shards. `is_ready` says whether a slot may be locked, and `has_locked` whether this
@@ -107,8 +123,9 @@ impl Ledger {
             for slot in declared {
                 self.step_for(&mut steps, slot);
             }
-            // The lock keeps long scripts of the coordinator's own shard from delaying the commit.
-            steps.entry(self.epoch.shard).or_insert_with(|| new_step(self.epoch.shard));
+            if self.locks_home {
+                steps.entry(self.epoch.shard).or_insert_with(|| new_step(self.epoch.shard));
+            }
         }
         for step in steps.values_mut() {
             let participant = self.participants.entry(step.shard).or_default();

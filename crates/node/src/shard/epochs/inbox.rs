@@ -17,6 +17,8 @@ pub(crate) struct QueuedBatch {
     /// For each command, the slots of the keys that it declares or watches.
     pub(crate) slots: Vec<Vec<Slot>>,
     pub(crate) watched_on: Vec<(Slot, ShardId)>,
+    /// Whether its client has CLIENT TRACKING on.
+    pub(crate) is_tracking: bool,
     pub(crate) out: Box<dyn ReplySink>,
     pub(crate) reply: ReplySender,
 }
@@ -37,7 +39,7 @@ impl Default for Inbox {
 impl Shard {
     /// Runs a session's batch on all shards that it needs, each command atomically. This replica must lead the
     /// shard of slot 0. The replies may cover only the first commands. A transaction gets null if a slot that it
-    /// watches has another owner than `watched_on` says.
+    /// watches has another owner than `watched_on` says. With `is_tracking`, the replies wait for the invalidations.
     ///
     /// # Errors
     /// See [`SubmitError`]. With [`SubmitError::TimedOut`], a shard that the first command needs is not ready.
@@ -45,6 +47,7 @@ impl Shard {
         &self,
         batch: Batch,
         watched_on: Vec<(Slot, ShardId)>,
+        is_tracking: bool,
         out: Box<dyn ReplySink>,
     ) -> Result<Box<dyn ReplySink>, SubmitError> {
         if !self.0.replica.active_level().supports(Feature::CrossSlot) {
@@ -62,7 +65,7 @@ impl Shard {
             slots
         });
         let (reply, replied) = oneshot::channel();
-        let queued = QueuedBatch { slots: slots.collect(), batch, watched_on, out, reply };
+        let queued = QueuedBatch { slots: slots.collect(), batch, watched_on, is_tracking, out, reply };
         if self.epochs().inbox.sender.try_send(queued).is_err() {
             return Err(SubmitError::TimedOut);
         }

@@ -42,6 +42,8 @@ pub(crate) struct LocalEpochs {
     is_sending_slots: AtomicBool,
     /// The slots of the `Lock` entries in flight.
     proposed: Arc<Mutex<Vec<Arc<SlotSet>>>>,
+    /// Whether a batch waits for the end of a lock, or a long script runs.
+    is_contended: AtomicBool,
     overlay: Mutex<Option<participant::EpochOverlay>>,
     /// Read while a new lock is proposed, and written during a pause.
     locking: Arc<RwLock<()>>,
@@ -92,6 +94,19 @@ impl Drop for ProposedLock {
     }
 }
 
+/// Acts on the coordinator's proposer like a lock without slots, but needs no entry.
+pub(crate) struct ProposerClaim {
+    lock: Option<ProposedLock>,
+    shard: Shard,
+}
+
+impl Drop for ProposerClaim {
+    fn drop(&mut self) {
+        self.lock = None;
+        let _ = self.shard.0.controls.send(Control::Wake);
+    }
+}
+
 impl LocalEpochs {
     pub(crate) fn new(environment: Environment, pool: &MemoryPool) -> LocalEpochs {
         LocalEpochs {
@@ -102,6 +117,7 @@ impl LocalEpochs {
             is_active: AtomicBool::new(false),
             is_sending_slots: AtomicBool::new(false),
             proposed: Arc::default(),
+            is_contended: AtomicBool::new(false),
             overlay: Mutex::default(),
             locking: Arc::default(),
             coordinating: Arc::default(),
@@ -175,6 +191,19 @@ impl LocalEpochs {
         proposed.into_iter().chain(applied).reduce(|all, next| all.with(&next))
     }
 
+    /// Whether the proposer may begin a long script. Either this sees a [`ProposerClaim`], or the claim fails.
+    pub(crate) fn may_stall(&self) -> bool {
+        self.set_contended(true);
+        self.locked_slots().is_none()
+    }
+
+    #[inline]
+    pub(crate) fn set_contended(&self, is_contended: bool) {
+        if self.is_contended.load(Ordering::Relaxed) != is_contended {
+            self.is_contended.store(is_contended, Ordering::SeqCst);
+        }
+    }
+
     pub(crate) fn expect_lock(&self, slots: SlotSet) -> ProposedLock {
         let slots = Arc::new(slots);
         self.proposed.lock().push(Arc::clone(&slots));
@@ -191,6 +220,18 @@ pub(super) fn lock_wait_limit(batch: &Batch, write_timeout: Duration) -> Duratio
 impl Shard {
     pub(crate) fn epochs(&self) -> &LocalEpochs {
         &self.0.replica.epochs
+    }
+
+    /// Whether a slot migration from this shard is running. Multi-slot writes then go to the coordinator.
+    pub fn is_sending_slots(&self) -> bool {
+        self.epochs().is_sending_slots.load(Ordering::Relaxed)
+    }
+
+    /// Keeps long scripts from delaying an epoch's commit. `None` if the epoch must queue for a real lock instead.
+    pub(crate) fn claim_proposer(&self) -> Option<ProposerClaim> {
+        let claim =
+            ProposerClaim { lock: Some(self.epochs().expect_lock(SlotSet::EMPTY)), shard: self.clone() };
+        (!self.epochs().is_contended.load(Ordering::SeqCst)).then_some(claim)
     }
 
     /// Takes encoded epoch parts through the log, in one entry. Returns its index.

@@ -22,6 +22,8 @@ pub(crate) enum Control {
     Pause(Pause),
     /// Writes wait while the redo stream has reached this offset.
     LimitRedo(Option<u64>),
+    /// Held batches may be free now.
+    Wake,
 }
 
 /// Steps for one entry.
@@ -133,6 +135,7 @@ impl Controls {
                     Event::Paused
                 }
                 Control::LimitRedo(offset) => Event::RedoLimitChanged(offset),
+                Control::Wake => Event::Woken,
             },
         };
         MigrationInput::Event(event)

@@ -127,6 +127,7 @@ impl ProposerTask {
         let may_receive = self.waiting.len() < QUEUE_BATCHES && !self.uploads.has_priority();
         let is_draining = self.scheduler.is_draining();
         let holds_locks = self.lock_queue.precedes_next_lock(&self.waiting);
+        self.proposer.replica.epochs.set_contended(holds_locks);
         let polls_log = is_draining && self.in_flight.is_empty();
         Some(tokio::select! {
             biased;

@@ -68,7 +68,7 @@ impl Proposer {
                 return tried;
             }
             // A long script would delay the end of the lock, and with it all cross-slot requests.
-            if self.replica.epochs.has_lock() {
+            if !self.replica.epochs.may_stall() {
                 return Tried { halt: Some(Halt::SlotLocked), ..tried };
             }
             stall = Some(self.replica.scripts.stall(&taken[0]));

@@ -20,7 +20,10 @@ async fn cluster() -> (Town, Link) {
 impl Link {
     fn coordinate(&mut self, lines: &[&str]) -> BoxFuture<'static, Result<String, SubmitError>> {
         let (shard, batch) = (self.shard.clone(), self.batch(lines));
-        async move { Ok(text(shard.coordinate(batch, Vec::new(), client()).await?.contents().unwrap().encoded)) }.boxed()
+        async move {
+            Ok(text(shard.coordinate(batch, Vec::new(), false, client()).await?.contents().unwrap().encoded))
+        }
+        .boxed()
     }
 }
 
@@ -130,6 +133,18 @@ async fn only_commands_on_locked_slots_wait_and_none_starves() {
     );
     assert_eq!(town.values().await[0], "3002");
     assert_eq!(owner.cross_slot_stats().lock_waits["incr"].count, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_script_on_the_coordinators_shard_waits_for_one_epoch() {
+    let (_town, link) = cluster().await;
+    let claim = link.shard.claim_proposer().unwrap();
+    let long = ["EVAL", "for i = 1, 3000000 do end return redis.call('INCR', KEYS[1])", "1", "b"];
+    let mut script = migration::run(&link.shard, &long).boxed_local();
+    assert!(timeout(Duration::from_millis(200), &mut script).await.is_err());
+    assert!(link.shard.claim_proposer().is_none(), "the next epoch queues behind the script");
+    drop(claim);
+    assert_eq!(script.await, "1");
 }
 
 #[tokio::test(start_paused = true)]
