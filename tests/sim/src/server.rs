@@ -82,9 +82,11 @@ pub(crate) struct Directory {
     processes: Arc<Mutex<BTreeMap<u64, Process>>>,
     /// Set when the next trial of a script is to be followed by a [`Detour`].
     pub(crate) detour: Arc<AtomicBool>,
-    /// While it is set, it delays the requests of epochs and their replies. They then pass partitions, so that a
+    /// While it is set, it delays the requests of epochs and their replies, and repeats some. They pass partitions, so that a
     /// coordinator which has lost its followers still reaches the participants.
     pub(crate) late_epoch_calls: Arc<Mutex<Option<Random>>>,
+    /// While it is set, participants also ask this machine about their locks, as if their views were outdated.
+    pub(crate) former_coordinator: Arc<Mutex<Option<u64>>>,
 }
 
 impl Directory {
@@ -123,6 +125,10 @@ impl PeerRpc for SimPeerRpc {
         }
         let (from, network, directory) = (self.from, self.network.clone(), self.directory.clone());
         let to = addr.split(':').next().and_then(machine_at).unwrap_or(to.0);
+        let is_question = matches!(&call, PeerCall::Epoch(exchange) if exchange.request().is_question);
+        let is_misled =
+            is_question && directory.late_epoch_calls.lock().as_mut().is_some_and(|it| it.chance(40));
+        let to = directory.former_coordinator.lock().filter(|_| is_misled).unwrap_or(to);
         let is_epoch = matches!(call, PeerCall::Epoch(_));
         let delays = directory.late_epoch_calls.lock().as_mut().filter(|_| is_epoch).map(|random| {
             [(); 2].map(|()| {
@@ -130,6 +136,18 @@ impl PeerRpc for SimPeerRpc {
                 random.between(Duration::ZERO, longest)
             })
         });
+        if let (PeerCall::Epoch(request), Some(random)) = (&call, directory.late_epoch_calls.lock().as_mut())
+            && random.chance(25)
+        {
+            let (copy, delay) = (PeerCall::Epoch(request.duplicate()), random.between(Duration::ZERO, LATE));
+            let directory = directory.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                if let Some(Process { node, environment, .. }) = directory.get(to) {
+                    environment.spawn(async move { node.answer(copy).await });
+                }
+            });
+        }
         let travel = async move |from, to, way: usize| match delays {
             Some(delays) => {
                 tokio::time::sleep(delays[way]).await;

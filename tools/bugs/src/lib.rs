@@ -111,6 +111,38 @@ pub enum Bug {
     CommitMarksNoLane,
     /// A write changes a locked slot.
     WritesIgnoreLocks,
+    /// A linearizable read does not wait for a locked slot.
+    ReadsIgnoreLocks,
+    /// The calls of a round do not see what earlier rounds of their epoch have changed.
+    TryOmitsEarlierEffects,
+    /// An epoch commits although the sessions of its batches are closed.
+    CommitIgnoresClosedSessions,
+    /// An epoch commits if the session of any of its batches is open.
+    CommitNeedsOneOpenSession,
+    /// A coordinator lets a participant abort an epoch that may still commit.
+    UndecidedEpochAborted,
+    /// A former coordinator lets a participant abort an epoch of its successor.
+    DeposedCoordinatorAborts,
+    /// A repeated `Finish` applies its effects to a repeated `Lock`.
+    FinishMatchesOnlyEpoch,
+    /// A new coordinator has no outbox.
+    OutboxLostInFailover,
+    /// A participant keeps a lock until a coordinator ends it.
+    ParticipantNeverAsks,
+    /// An epoch without effects is answered although its coordinator may be deposed.
+    ReadOnlyEpochUnconfirmed,
+    /// A slot migration takes locked slots away.
+    ReleaseIgnoresLocks,
+    /// Expired keys are removed from locked slots.
+    LockedKeysExpire,
+    /// The effects of an epoch are applied at another time than they were tried at.
+    FinishUsesCurrentClock,
+    /// A slot that is added to a lock gets the time of the lock's first slots.
+    AddedSlotGetsFirstClock,
+    /// A split read is accepted although a transaction has changed its slots meanwhile.
+    SplitReadUnvalidated,
+    /// A request goes on after a shard has rejected one of its calls for lack of memory.
+    MemoryErrorTearsRequest,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -132,7 +164,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 60] = [
+pub const BUGS: [(&str, Bug); 76] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -184,6 +216,22 @@ pub const BUGS: [(&str, Bug); 60] = [
     ("lock-timer", Bug::LockTimer),
     ("commit-marks-no-lane", Bug::CommitMarksNoLane),
     ("writes-ignore-locks", Bug::WritesIgnoreLocks),
+    ("reads-ignore-locks", Bug::ReadsIgnoreLocks),
+    ("try-omits-earlier-effects", Bug::TryOmitsEarlierEffects),
+    ("commit-ignores-closed-sessions", Bug::CommitIgnoresClosedSessions),
+    ("commit-needs-one-open-session", Bug::CommitNeedsOneOpenSession),
+    ("undecided-epoch-aborted", Bug::UndecidedEpochAborted),
+    ("deposed-coordinator-aborts", Bug::DeposedCoordinatorAborts),
+    ("finish-matches-only-epoch", Bug::FinishMatchesOnlyEpoch),
+    ("outbox-lost-in-failover", Bug::OutboxLostInFailover),
+    ("participant-never-asks", Bug::ParticipantNeverAsks),
+    ("read-only-epoch-unconfirmed", Bug::ReadOnlyEpochUnconfirmed),
+    ("release-ignores-locks", Bug::ReleaseIgnoresLocks),
+    ("locked-keys-expire", Bug::LockedKeysExpire),
+    ("finish-uses-current-clock", Bug::FinishUsesCurrentClock),
+    ("added-slot-gets-first-clock", Bug::AddedSlotGetsFirstClock),
+    ("split-read-unvalidated", Bug::SplitReadUnvalidated),
+    ("memory-error-tears-request", Bug::MemoryErrorTearsRequest),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

@@ -442,7 +442,10 @@ impl ShardMachine {
         };
         let now_ms = terms.now_ms;
         self.check_ownership(db, command, args)?;
-        if !terms.is_stale {
+        let heeds_lock = !terms.is_stale;
+        #[cfg(feature = "bugs")]
+        let heeds_lock = heeds_lock && !kvorum_bugs::has(kvorum_bugs::Bug::ReadsIgnoreLocks);
+        if heeds_lock {
             self.check_lock(db, command, args)?;
         }
         if db >= self.keyspace.databases() {
@@ -626,6 +629,10 @@ impl ShardMachine {
             // The leader that began to send the write no longer leads. It also had the clients that wait.
             self.assembly = None;
             self.close_sessions(None, &mut Unobserved);
+            #[cfg(feature = "bugs")]
+            if kvorum_bugs::has(kvorum_bugs::Bug::OutboxLostInFailover) {
+                self.epochs.outbox.clear();
+            }
             #[cfg(feature = "bugs")]
             if kvorum_bugs::has(kvorum_bugs::Bug::OldWaitersServed) {
                 return Ok(());

@@ -166,6 +166,10 @@ impl Reply {
         match bytes.pop() {
             Some(DONE) => Ok(Reply(Ok(bytes))),
             Some(COMMAND_FAILED) => Ok(Reply(Err(Error::owned(bytes)))),
+            #[cfg(feature = "bugs")]
+            Some(REQUEST_FAILED) if kvorum_bugs::has(kvorum_bugs::Bug::MemoryErrorTearsRequest) => {
+                Ok(Reply(Err(Error::owned(bytes))))
+            }
             Some(REQUEST_FAILED) => Err(Fault::Request(Error::owned(bytes))),
             Some(EPOCH_FULL) => Err(Fault::EpochFull),
             _ => Err(Fault::Request(MALFORMED)),

@@ -355,6 +355,8 @@ impl Keyspace {
     fn next_unlocked_due(&self) -> Option<(u64, u16, Locator)> {
         self.next_due(|db, database| match self.locked {
             None => database.next_due(),
+            #[cfg(feature = "bugs")]
+            Some(_) if kvorum_bugs::has(kvorum_bugs::Bug::LockedKeysExpire) => database.next_due(),
             Some(_) => database.first_deadlines().find(|(_, at)| !self.is_locked(db, at.slot)),
         })
     }

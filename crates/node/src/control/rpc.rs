@@ -62,6 +62,20 @@ pub struct Exchange<R: Rpc> {
 }
 
 impl<R: Rpc> Exchange<R> {
+    /// For a simulated network that treats some requests differently.
+    pub fn request(&self) -> &R {
+        &self.request
+    }
+
+    /// The same request, for a simulated network that repeats it. Nobody gets its response.
+    #[must_use]
+    pub fn duplicate(&self) -> Exchange<R>
+    where
+        R: Clone,
+    {
+        Exchange { request: self.request.clone(), responder: oneshot::channel().0 }
+    }
+
     /// Runs `handler` on the request, and passes its response to the caller.
     pub(crate) async fn complete<E, F>(self, handler: impl FnOnce(R) -> F) -> Result<(), E>
     where

@@ -238,6 +238,10 @@ impl<'t> Epoch<'t> {
     async fn decide(&mut self, shares: &[Share], completed: usize) -> Decision {
         let shard = self.shard.clone();
         let Some(commit) = self.commit_part(shares, completed) else {
+            #[cfg(feature = "bugs")]
+            if kvorum_bugs::has(kvorum_bugs::Bug::ReadOnlyEpochUnconfirmed) {
+                return Decision::Confirmed;
+            }
             // Only a later leader could have aborted a lock, and let the epoch see half of another write.
             let has_led = shard.confirm_leadership().await.is_ok() && shard.leads_in(self.id.term);
             return if has_led { Decision::Confirmed } else { Decision::Aborted };

@@ -25,6 +25,10 @@ pub(super) async fn watch(service: Arc<CrossSlotService>, shard: Shard) {
         if has_ended || !shard.serves() {
             continue;
         }
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::ParticipantNeverAsks) {
+            continue;
+        }
         let abort = protocol::request(&EpochPart::Finish(Delivery::abort(shard.id(), epoch, id)));
         let question = rpc::EpochRequest { is_question: true, ..abort.clone() };
         // A shard gives up slot 0 only with an empty outbox, and commits nothing afterwards.

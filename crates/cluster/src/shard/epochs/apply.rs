@@ -13,6 +13,8 @@ impl ShardMachine {
     /// Whether a slot migration may take these slots away now.
     pub fn may_release(&self, slots: &SlotSet) -> bool {
         let is_locked = self.epochs.lock().is_some_and(|lock| !lock.slots().within(slots).is_empty());
+        #[cfg(feature = "bugs")]
+        let is_locked = is_locked && !kvorum_bugs::has(kvorum_bugs::Bug::ReleaseIgnoresLocks);
         // A shard that no longer coordinates may be removed.
         let owes_effects = slots.contains(Slot::FIRST) && !self.epochs.outbox.is_empty();
         !is_locked && !owes_effects
@@ -71,8 +73,14 @@ impl ShardMachine {
         let lock = self.epochs.lock.get_or_insert(Lock { epoch, id: index, grants: Vec::new() });
         let slots = slots.without(&lock.slots());
         self.keyspace.lock_slots(slots.iter());
+        let clock_ms = self.clock_ms;
+        #[cfg(feature = "bugs")]
+        let clock_ms = match lock.grants.first() {
+            Some(first) if kvorum_bugs::has(kvorum_bugs::Bug::AddedSlotGetsFirstClock) => first.clock_ms,
+            _ => clock_ms,
+        };
         if !slots.is_empty() {
-            lock.grants.push(Grant { clock_ms: self.clock_ms, slots });
+            lock.grants.push(Grant { clock_ms, slots });
         }
     }
 
@@ -86,7 +94,13 @@ impl ShardMachine {
         // A later leader may have told a participant to abort.
         let is_current =
             epoch.term == self.term && self.configured().is_some_and(|is| is.group == epoch.group);
-        if !is_current || !batches.iter().all(|batch| self.sessions.admit(batch.tag).is_ok()) {
+        let mut is_open = |batch: &CommittedBatch<'_>| self.sessions.admit(batch.tag).is_ok();
+        let are_open = batches.iter().all(&mut is_open);
+        #[cfg(feature = "bugs")]
+        let are_open = are_open
+            || kvorum_bugs::has(kvorum_bugs::Bug::CommitIgnoresClosedSessions)
+            || kvorum_bugs::has(kvorum_bugs::Bug::CommitNeedsOneOpenSession) && batches.iter().any(is_open);
+        if !is_current || !are_open {
             return false;
         }
         for batch in batches {
@@ -108,8 +122,10 @@ impl ShardMachine {
         observer: &mut dyn ApplyObserver,
     ) -> Result<(), EntryError> {
         // A repeated `Lock` may have locked the slots again, under another ID.
-        let is_named =
-            |lock: &mut Lock| lock.epoch == delivery.epoch && [0, lock.id].contains(&delivery.lock);
+        let id = delivery.lock;
+        #[cfg(feature = "bugs")]
+        let id = if kvorum_bugs::has(kvorum_bugs::Bug::FinishMatchesOnlyEpoch) { 0 } else { id };
+        let is_named = |lock: &mut Lock| lock.epoch == delivery.epoch && [0, lock.id].contains(&id);
         let Some(lock) = self.epochs.lock.take_if(is_named) else { return Ok(()) };
         self.keyspace.unlock_slots();
         // The epoch is committed, so no limit may change its effects.
@@ -122,6 +138,12 @@ impl ShardMachine {
             if let Some(slot) = first_slot(&record.argv) {
                 // Only a recovery takes a slot from a lock.
                 let Some(locked_ms) = lock.clock_of(slot).filter(|_| self.owns(slot)) else { continue };
+                #[cfg(feature = "bugs")]
+                let locked_ms = if kvorum_bugs::has(kvorum_bugs::Bug::FinishUsesCurrentClock) {
+                    clock_ms
+                } else {
+                    locked_ms
+                };
                 self.clock_ms = locked_ms;
             }
             self.redo_record(record, None, &mut work, observer)?;

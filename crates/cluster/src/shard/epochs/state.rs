@@ -12,7 +12,7 @@ use kvorum_keyspace::argv::put_varint;
 pub struct Epochs {
     pub(super) lock: Option<Lock>,
     /// At most one for each shard. A later one replaces it, because its epoch has found the earlier lock gone.
-    pub(super) outbox: Vec<Delivery<'static>>,
+    pub(in crate::shard) outbox: Vec<Delivery<'static>>,
     /// Not replicated: a replica that has loaded a snapshot does not know it.
     pub(super) last_commit: Option<EpochId>,
 }
@@ -85,6 +85,10 @@ impl Epochs {
         // Terms of different groups cannot be compared, but a retired group has a lower ID.
         let is_newer = (epoch.group, epoch.term) > (group, term);
         let is_committed = self.outbox.iter().any(|it| (it.shard, it.epoch, it.lock) == (shard, epoch, lock));
+        #[cfg(feature = "bugs")]
+        let is_newer = is_newer && !kvorum_bugs::has(kvorum_bugs::Bug::DeposedCoordinatorAborts);
+        #[cfg(feature = "bugs")]
+        let undecided = undecided.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::UndecidedEpochAborted));
         if is_committed || is_newer || undecided == Some(epoch) { LockFate::Keep } else { LockFate::Abort }
     }
 

@@ -85,6 +85,8 @@ impl Shard {
         if kept.is_none() && position > 0 {
             return Err(TryError::NotReady);
         }
+        #[cfg(feature = "bugs")]
+        let kept = kept.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::TryOmitsEarlierEffects));
         let (budget, is_full) = self.0.admission.limits();
         let prepared = replica.with(|machine| {
             let lock = lock_of(machine, name)?;

@@ -27,6 +27,10 @@ impl Shard {
     pub async fn pause_epochs(&self) -> EpochPause {
         let epochs = self.epochs();
         let mut pause = EpochPause::default();
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::ReleaseIgnoresLocks) {
+            return pause;
+        }
         let settle = async {
             pause.guards.push(Arc::clone(&epochs.coordinating).write_owned().await);
             pause.guards.push(Arc::clone(&epochs.locking).write_owned().await);

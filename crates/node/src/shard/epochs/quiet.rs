@@ -37,6 +37,10 @@ impl LocalEpochs {
 impl Shard {
     /// For at least this long, no write has changed one of these slots atomically with another slot.
     pub fn quiet_for(&self, slots: impl Iterator<Item = Slot>) -> Duration {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::SplitReadUnvalidated) {
+            return Duration::MAX;
+        }
         let JointChanges { by_slot, known_since } = &self.epochs().changes;
         let changed = slots.filter_map(|slot| Some(by_slot.get()?[slot.index()].load(SeqCst)));
         let last = changed.fold(known_since.load(SeqCst), u64::max);

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 /// The longest pause between two pipelines of a client.
 const PACE: Duration = Duration::from_millis(120);
 /// The machine and the role of each client.
-const CLIENTS: [(u64, Role); 10] = [
+const CLIENTS: [(u64, Role); 12] = [
     (HOME, Role::Mixed),
     (HOME, Role::Mixed),
     (HOME, Role::Direct),
@@ -31,8 +31,10 @@ const CLIENTS: [(u64, Role); 10] = [
     (HOME, Role::Blocking),
     (2, Role::Mixed),
     (2, Role::Direct),
+    (2, Role::Auditing),
     (3, Role::Mixed),
     (3, Role::Direct),
+    (3, Role::Auditing),
 ];
 /// The error of a script that was rolled back, because slow rounds have used up its time.
 const SCRIPT_LIMIT: &str = "cross-slot-script-limit-ms";
@@ -45,6 +47,8 @@ enum Role {
     Direct,
     /// Sends split reads at a high rate, so that some come between the effects of a transaction.
     Reading,
+    /// Sends only requests without effects, which even a deposed coordinator can run.
+    Auditing,
     Watching,
     Blocking,
 }
@@ -191,6 +195,7 @@ impl Client {
         match role {
             Role::Watching => return self.watch().await,
             Role::Reading => pipeline.push(Request::plain(Step::Balances)),
+            Role::Auditing => pipeline.push(requests::audit(random)),
             Role::Direct => pipeline.push(requests::without_coordinator(random)),
             Role::Blocking if random.chance(50) => pipeline.push(Request::plain(Step::Pop)),
             Role::Blocking => {

@@ -19,6 +19,8 @@ use tokio::time::{Instant, sleep};
 
 /// Long enough for most clients to send a request.
 const BUILD_UP: Duration = Duration::from_millis(150);
+/// How long a deposed coordinator goes on, including the election of its successor.
+const TWO_COORDINATORS: Duration = Duration::from_millis(2500);
 /// The most shards of a run.
 const SHARDS: usize = 4;
 
@@ -27,6 +29,8 @@ enum Fault {
     Kill,
     Pause,
     Partition,
+    /// A partition that lasts, so that two coordinators reach the participants.
+    Depose,
     Transfer,
     /// The next leader knows the lock and the outbox only from a snapshot.
     Snapshot,
@@ -48,10 +52,10 @@ pub(super) async fn strike_all(
     clients: &Clients,
     random: &mut Random,
 ) -> Result<(), String> {
-    use Fault::{Kill, LostReplies, Partition, Pause, Reset, Snapshot, Transfer};
+    use Fault::{Depose, Kill, LostReplies, Partition, Pause, Reset, Snapshot, Transfer};
     use Victim::{Coordinator, Participant};
     let mut faults = Vec::from(
-        [Kill, Pause, Partition, Transfer, Transfer, Snapshot, Reset, LostReplies]
+        [Kill, Pause, Partition, Depose, Transfer, Transfer, Snapshot, Reset, LostReplies]
             .map(|it| (it, Coordinator)),
     );
     faults.extend([[Kill, Pause, Partition][random.below(3) as usize], Snapshot].map(|it| (it, Participant)));
@@ -61,7 +65,7 @@ pub(super) async fn strike_all(
         if nemesis.leader_of(shard) == Some(HOME) {
             transfer(nemesis, shard, None).await;
         }
-        let is_slow = random.chance(60);
+        let is_slow = random.chance(60) || matches!(fault, Depose);
         *nemesis.directory.late_epoch_calls.lock() = is_slow.then(|| random.fork());
         sleep(BUILD_UP).await;
         let is_committed = random.chance(50);
@@ -118,6 +122,12 @@ async fn strike(
         Fault::Kill => nemesis.kill(leader),
         Fault::Pause => nemesis.suspend(leader),
         Fault::Partition => nemesis.network.isolate(leader),
+        Fault::Depose => {
+            nemesis.network.isolate(leader);
+            *nemesis.directory.former_coordinator.lock() = Some(leader);
+            sleep(TWO_COORDINATORS).await;
+            *nemesis.directory.former_coordinator.lock() = None;
+        }
         Fault::Transfer => transfer(nemesis, shard, None).await,
         Fault::Snapshot => {
             let replica = |machine| Some((machine, nemesis.directory.get(machine)?.node.shard(shard)?));

@@ -178,7 +178,7 @@ pub(super) fn across_slots(random: &mut Random) -> Vec<Request> {
         6 => vec![Append(a), Push(queue), Append(b)],
         7 => vec![Append(a), Move { queue, blocks: false }, Length(b)],
         8 => vec![Length(a), Balances],
-        9 => (0..ACCOUNTS).map(Length).chain([Balance(a), Ttl(a), Ttl(b)]).collect(),
+        9 => (0..ACCOUNTS).flat_map(|n| [Length(n), Ttl(n)]).chain([Balance(a)]).collect(),
         10 | 11 => vec![Length(a), Length(b), Length(c)],
         12 => return vec![Request::plain(Push(queue)), Request::plain(Move { queue, blocks: false })],
         13 => return vec![Request::plain(Create(None)), Request::plain(Rename)],
@@ -190,6 +190,11 @@ pub(super) fn across_slots(random: &mut Random) -> Vec<Request> {
     };
     requests.push(Request::atomic(steps, random));
     requests
+}
+
+/// A script that reads one account after another.
+pub(super) fn audit(random: &mut Random) -> Request {
+    Request { form: Form::Script(1), steps: some_accounts(random).map(Step::Length).into() }
 }
 
 /// A request that never waits for the coordinator, unless a lock holds it back.
