@@ -12,12 +12,17 @@ const PING: u8 = 6;
 const NOT_RUN: &str = "\x01";
 const UNKNOWN: &str = "\x03";
 const CANCELLED: &str = "\x04";
+const ONE_SLOT: (u8, &[u8]) = (1, b"");
+const ONE_SHARD: (u8, &[u8]) = (8, b"\0");
+const ALL_SHARDS: (u8, &[u8]) = (9, b"\0");
 
 struct Link {
     connection: Connection,
     /// The encoded ID and token of the session.
     key: Vec<u8>,
     number: usize,
+    /// The kind of its batches, and the fields that follow their tags.
+    scope: (u8, &'static [u8]),
 }
 
 fn varint(number: usize) -> Vec<u8> {
@@ -51,7 +56,8 @@ fn assert_has(reply: impl std::fmt::Debug, expected: &str) {
 
 impl Link {
     async fn open(cluster: &Cluster, user: &str) -> Result<Link> {
-        let mut link = Link { connection: log_in(cluster, user).await?, key: Vec::new(), number: 0 };
+        let mut link =
+            Link { connection: log_in(cluster, user).await?, key: Vec::new(), number: 0, scope: ONE_SLOT };
         assert_eq!(call(&mut link.connection, "KVORUM LINK 1").await?, Value::ok());
         link.write(&[2, 0, 0]).await?;
         link.opened().await?;
@@ -90,8 +96,16 @@ impl Link {
     async fn send(&mut self, is_call: bool, db: u8, commands: &[Vec<u8>]) -> Result<()> {
         self.number += 1;
         let session = &self.key[..self.key.len() - 17];
-        let header =
-            [&[1], &self.tag()[..], session, &[is_call.into()], b"\0\0\0\0\x01\0\x07\x05admin\0\0"].concat();
+        let (kind, fields) = self.scope;
+        let header = [
+            &[kind],
+            &self.tag()[..],
+            fields,
+            session,
+            &[is_call.into()],
+            b"\0\0\0\0\x01\0\x07\x05admin\0\0",
+        ]
+        .concat();
         let message = [header, varint(commands.len()), vec![db; commands.len()], commands.concat()].concat();
         for part in message.chunks(1 << 16) {
             self.write(&[&[0, 1], &varint(message.len())[..], part].concat()).await?;
@@ -142,6 +156,7 @@ async fn links_are_validated_authorized_and_bounded() -> Result<()> {
     let admin = &mut log_in(&cluster, "admin").await?;
     the_handshake_is_checked(&cluster, admin).await?;
     malformed_batches_run_nothing(&cluster, admin).await?;
+    batches_across_slots_are_checked(&cluster, admin).await?;
     a_link_has_only_its_own_permissions(&cluster, admin).await?;
     only_the_token_closes_and_queries_a_session(&cluster).await?;
     a_verdict_does_not_overtake_a_large_reply(&cluster, admin).await?;
@@ -255,6 +270,32 @@ async fn malformed_batches_run_nothing(cluster: &Cluster, admin: &mut Connection
     assert_eq!(call(admin, "DBSIZE").await?, Value::Integer(0));
     assert_has(link.run("DECR a").await?, ":-1");
     assert_has(call(admin, "INFO commandstats").await?, "cmdstat_decr:calls=1,");
+    Ok(())
+}
+
+async fn batches_across_slots_are_checked(cluster: &Cluster, admin: &mut Connection) -> Result<()> {
+    let mut link = Link::open(cluster, "app").await?;
+    for scope in [ONE_SHARD, ALL_SHARDS] {
+        link.scope = scope;
+        assert_has(link.run("MSET app1 1 app2 2").await?, "+OK");
+        assert_has(link.run("MSET app1 3 secret 3").await?, "NOPERM");
+        assert_has(link.batch(&[transaction("exec-reads", [0, 0], "MGET app1 secret")]).await?, "NOPERM");
+        assert_has(link.run("EVAL redis.call('set','secret',1) 2 app1 app2").await?, "ACL failure in script");
+    }
+    let mut link = Link::open(cluster, "admin").await?;
+    link.scope = ONE_SHARD;
+    assert_has(link.run("BLPOP a b 0").await?, "CROSSSLOT");
+    link.scope = ALL_SHARDS;
+    for command in ["FLUSHALL", "WATCH a b"] {
+        assert_has(link.run(command).await?, "the coordinator does not run");
+    }
+    link.send(false, 1, &[packed("SET a 1")]).await?;
+    assert_has(link.status().await?, "the coordinator does not run");
+    for (read, value) in
+        [("GETDEL app1", Value::bulk("1")), ("GETDEL app2", Value::bulk("2")), ("GET secret", Value::Null)]
+    {
+        assert_eq!(call(admin, read).await?, value);
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 
 mod bank;
 mod blocking;
+mod latency;
 mod operation;
 
 use anyhow::{Context, Result, ensure};
