@@ -188,10 +188,9 @@ async fn run(plan: &Plan) -> Result<Record> {
         system.has_transactions().await?;
     }
     if plan.workload.crosses_slots() {
-        let (System::Kvorum(cluster), Target::OneAddress { .. }) = (&system, &plan.target) else {
-            anyhow::bail!("the workload {} needs --via", plan.workload.name);
-        };
-        cluster.enable_cross_slot().await?;
+        let has_one_address =
+            matches!((&system, &plan.target), (System::Kvorum(_), Target::OneAddress { .. }));
+        anyhow::ensure!(has_one_address, "the workload {} needs --via", plan.workload.name);
     }
     let mut entrances = Vec::from_iter(system.entrance(&plan.target).await?);
     if let (Some(_), System::Kvorum(cluster)) = (&plan.upgrade_from, &mut system) {

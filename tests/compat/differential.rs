@@ -35,7 +35,6 @@ async fn random_commands_go_through_an_endpoint_and_the_proxy_in_a_pinned_databa
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_commands_go_through_an_endpoint_and_the_proxy_across_shards() -> Result<()> {
     let cluster = super::with_steady_shards().await?;
-    cluster.enable_cross_slot().await?;
     compare_at_endpoints(&cluster, 1, Scope::Sharded).await
 }
 
@@ -110,7 +109,6 @@ async fn random_conversations_go_through_an_endpoint_and_the_proxy_across_shards
     let mut shape = Shape { servers: 1, shards: 3, mode: "cluster", ..super::steady_endpoints() };
     shape.settings.push("threads = 1".to_owned());
     let cluster = Cluster::start(shape).await?;
-    cluster.enable_cross_slot().await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     let mut leaders = Vec::new();
     for shard in 0..3 {

@@ -120,7 +120,13 @@ async fn the_proxy_is_logged_and_offered_by_the_console() -> Result<()> {
     let port = place.base() + 900;
     let playground = place.start(&["--servers", "1", "--proxy-port", &port.to_string()])?;
     let mut client = Connection::open(&format!("127.0.0.1:{port}")).await?;
-    client.call(&["RENAME", "a", "b"]).await?;
+    assert_eq!(client.call(&["MSETNX", "a", "1", "b", "2"]).await?, Value::Integer(1));
+    assert_eq!(client.call(&["CONFIG", "SET", "cross-slot", "no"]).await?, Value::ok());
+    wait::until("the proxy has the setting", async || {
+        let reply = client.call(&["MSETNX", "a", "1", "b", "2"]).await;
+        reply.is_ok_and(|reply| reply.to_string().contains("CROSSSLOT"))
+    })
+    .await?;
     wait::blocking("the warning is printed", || {
         playground.said().contains("rejected a command with CROSSSLOT")
     })?;

@@ -310,9 +310,9 @@ pub const SETTINGS: &[ClusterSetting] = &[
         old_name: None,
         about: "With `yes`, endpoints and proxies run transactions, scripts and multi-key commands across the \
                 slots of database 0. `atomic` also makes MGET, MSET, DEL and EXISTS atomic. `no` returns `CROSSSLOT`; \
-                restart the clients after switching to it",
+                restart the clients after switching to it. An upgraded cluster keeps `no`",
         unit: Unit::Word(&["no", "yes", "atomic"]),
-        default: 0,
+        default: 1,
         range: 0..=2,
         in_shards: false,
         level: Feature::CrossSlot.level(),
@@ -590,9 +590,13 @@ impl ClusterSetting {
     }
 }
 
+/// The settings that are on by default only in clusters that were created with their feature.
+const OFF_AFTER_UPGRADE: [(&str, Feature); 2] =
+    [(ADAPTIVE_HOLD, Feature::AdaptiveHold), (CROSS_SLOT, Feature::CrossSlot)];
+
 /// The value of a setting among those that were changed. An unknown name has the value 0.
 fn value_of(changed: &SettingValues, name: &str, level: u16) -> i64 {
-    if name == ADAPTIVE_HOLD && !level.supports(Feature::AdaptiveHold) {
+    if OFF_AFTER_UPGRADE.iter().any(|(own, feature)| !level.supports(*feature) && *own == name) {
         return 0;
     }
     let former = || {
@@ -607,8 +611,10 @@ fn value_of(changed: &SettingValues, name: &str, level: u16) -> i64 {
 
 /// Stores the values that a cluster keeps when it moves to a level at which new clusters have other defaults.
 pub fn keep_former_defaults(changed: &mut SettingValues, from_level: u16, to_level: u16) {
-    if to_level.supports(Feature::AdaptiveHold) && !from_level.supports(Feature::AdaptiveHold) {
-        changed.entry(ADAPTIVE_HOLD.to_owned()).or_insert(0.into());
+    for (name, feature) in OFF_AFTER_UPGRADE {
+        if to_level.supports(feature) && !from_level.supports(feature) {
+            changed.entry(name.to_owned()).or_insert(0.into());
+        }
     }
 }
 

@@ -53,7 +53,7 @@ frameworks! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn across_shards_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queue() -> Result<()> {
-    let (_cluster, proxy) = start(0).await?;
+    let (_cluster, proxy) = start().await?;
     let file = "bullmq_backlog.py";
     let mut program = Program::start(file, command(&binary::python()?, file, &proxy, 0))?;
     // Each wait ends as long as jobs keep running.
@@ -71,11 +71,8 @@ async fn across_shards_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queu
     Ok(())
 }
 
-async fn start(database: u16) -> Result<(Cluster, Proxy)> {
+async fn start() -> Result<(Cluster, Proxy)> {
     let cluster = Cluster::start(Shape::default()).await?;
-    if database == 0 {
-        cluster.enable_cross_slot().await?;
-    }
     let proxy = Proxy::start(&cluster, &[]).await?;
     Ok((cluster, proxy))
 }
@@ -91,7 +88,7 @@ fn command(interpreter: &Path, file: &str, proxy: &Proxy, database: u16) -> Comm
 }
 
 async fn runs_each_job_once(database: u16, interpreter: PathBuf, file: &'static str) -> Result<()> {
-    let (mut cluster, proxy) = start(database).await?;
+    let (mut cluster, proxy) = start().await?;
     let ran = cluster.dir().join("ran");
     File::create(&ran)?;
     let program = || {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Proxy, Shape, Value};
@@ -39,7 +40,7 @@ async fn await_blocked(observer: &mut Connection) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_keeps_its_state_and_order_across_shards() -> Result<()> {
-    let cluster = sharded(&[]).await?;
+    let cluster = sharded(&[NO_CROSS_SLOT]).await?;
     // The keys a, b and c belong to different shards.
     for (requests, expected) in [
         ("INCR a;PING;INCR b;PUBLISH room x;INCR c;INCR a", ":1 +PONG :1 :0 :1 :2"),

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_keyspace::home_slot;
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::key_in;
+use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::wait;
@@ -87,7 +88,7 @@ fn listed(info: &Value) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pinned_database_is_one_redis() -> Result<()> {
-    let cluster = start(Shape { servers: 1, ..Shape::default() }, &[]).await?;
+    let cluster = start(Shape { servers: 1, ..Shape::default() }, &[NO_CROSS_SLOT]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let socket = Connection::over(UnixStream::connect(cluster.unix_socket(1)).await?);
     let mut clients = [
@@ -324,6 +325,7 @@ async fn open_connections_and_links_learn_that_databases_are_enabled() -> Result
     })
     .await?;
     operate(&cluster, "upgrade --finish")?;
+    expect(&mut cluster.connect_endpoint(1).await?, "RENAME a b => CROSSSLOT").await?;
     operate(&cluster, "enable-databases --yes")?;
     wait::until("the proxy has the databases", async || connect(&proxy.addr(), 1).await).await?;
     for client in &mut clients {

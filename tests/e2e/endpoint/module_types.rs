@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::Proxy;
 use kvorum_testkit::client::connection::{encode, words};
+use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::wait::TIMEOUT;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -92,7 +93,7 @@ async fn check_events(writer: &mut RawClient, addr: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_slots_and_events_are_right_on_every_route() -> Result<()> {
-    let cluster = sharded(&[STABLE_LEADERS]).await?;
+    let cluster = sharded(&[STABLE_LEADERS, NO_CROSS_SLOT]).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     let endpoint = cluster.leader_port(cluster.follower_of(0).await?);
     let deepest = format!("{}{}", "[".repeat(127), "]".repeat(127));

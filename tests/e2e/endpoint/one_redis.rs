@@ -4,6 +4,7 @@ use super::{call, sharded, standalone};
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http::{self, Exposition};
+use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::wait::{TIMEOUT, until};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Proxy, Value};
@@ -54,7 +55,7 @@ async fn connect_all(cluster: &Cluster, proxy: &Proxy) -> Result<Vec<Connection>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_shards_look_like_one_redis() -> Result<()> {
-    let mut cluster = sharded(&[]).await?;
+    let mut cluster = sharded(&[NO_CROSS_SLOT]).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     let clients = &mut connect_all(&cluster, &proxy).await?;
     info_adds_up_the_shards(clients).await?;

@@ -1,6 +1,7 @@
 //! What follows a rejected SELECT or WATCH on the same connection.
 
 use anyhow::Result;
+use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::{Connection, Proxy, Shape, wait};
 
 use super::{call, start};
@@ -55,7 +56,7 @@ async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_known_cross_slot_watch_aborts_only_transactions_on_its_keys() -> Result<()> {
-    let cluster = start(Shape { servers: 1, shards: 1, ..Shape::default() }, &[]).await?;
+    let cluster = start(Shape { servers: 1, shards: 1, ..Shape::default() }, &[NO_CROSS_SLOT]).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     for mut client in
         [proxy.connect().await?, cluster.connect_endpoint(1).await?, cluster.connect(1, 0).await?]

@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::http::{self, Exposition};
+use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, wait};
@@ -65,7 +66,9 @@ fn assert_has(text: &str, part: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn databases_are_shown_and_moved() -> Result<()> {
-    let mut cluster = Cluster::start(shape(3)).await?;
+    let mut shape = shape(3);
+    shape.settings.push(NO_CROSS_SLOT.to_owned());
+    let mut cluster = Cluster::start(shape).await?;
     let client = &mut cluster.connect_endpoint(1).await?;
     ensure!(say(client, "RENAME a b").await?.contains("CROSSSLOT"));
     let leader = cluster.leader_of(1).await?;

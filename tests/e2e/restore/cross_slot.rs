@@ -51,7 +51,6 @@ async fn backups_the_archive_and_exports_have_each_transfer_whole() -> Result<()
     let settings = vec![format!("backup-to = {archive:?}"), "backup-log = true".to_owned()];
     let cluster = Cluster::start(Shape { settings, ..shape() }).await?;
     let mut admin = connect(&cluster, 1, 0).await?;
-    assert_eq!(admin.call(&words("CONFIG SET cross-slot yes")).await?, Value::ok());
     wait::until("transfers work", async || transfer(&mut admin, 1).await).await?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();

@@ -56,13 +56,15 @@ fn the_level_of_the_topology_rises_when_all_servers_are_named_and_never_falls() 
 }
 
 #[test]
-fn the_adaptive_hold_is_on_in_a_new_cluster_and_off_after_an_upgrade() {
-    assert_eq!(meta(4).topology().unwrap().setting(ADAPTIVE_HOLD), 1);
+fn the_adaptive_hold_and_cross_slot_are_on_in_a_new_cluster_and_off_after_an_upgrade() {
     let raise = MetaCommand::RaiseLevel { level: 4, servers: [1, 2, 3].map(ServerId).into() };
     let released = meta(3).topology().unwrap();
-    assert_eq!(released.setting(ADAPTIVE_HOLD), 0);
-    assert_eq!(after(&released, &raise).setting(ADAPTIVE_HOLD), 0);
-    assert_eq!(recovered(&released).unwrap().setting(ADAPTIVE_HOLD), 0);
+    for name in [ADAPTIVE_HOLD, CROSS_SLOT] {
+        assert_eq!(meta(4).topology().unwrap().setting(name), 1);
+        assert_eq!(released.setting(name), 0);
+        assert_eq!(after(&released, &raise).setting(name), 0);
+        assert_eq!(recovered(&released).unwrap().setting(name), 0);
+    }
     assert_eq!(raise.applied_to(&meta(4).topology().unwrap()), Ok(None));
 }
 
@@ -74,7 +76,6 @@ fn a_recovered_cluster_keeps_its_cross_slot_setting() {
             after(&new, &MetaCommand::Set { settings: [(CROSS_SLOT.to_owned(), mode.into())].into() });
         assert_eq!(recovered(&source).unwrap().setting(CROSS_SLOT), mode);
     }
-    assert_eq!(recovered(&meta(3).topology().unwrap()).unwrap().setting(CROSS_SLOT), 0);
 }
 
 #[test]

@@ -59,11 +59,10 @@ const PERMISSIONS: &str = r"
     EVAL redis.call('get','c')return(redis.call('get','b')) 1 a => ACL failure in script
     RESET; EXISTS b => (integer) 0";
 
-/// Three shards and a proxy, with `cross-slot yes`.
+/// Three shards and a proxy, with the default of `cross-slot`.
 async fn enabled(servers: u16) -> Result<(Cluster, Proxy)> {
     let cluster = start(Shape { servers, durability: "quorum-memory", ..Shape::default() }, &[]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
-    switch(&cluster, &proxy, "yes", "(integer) 0").await?;
     Ok((cluster, proxy))
 }
 
@@ -118,7 +117,7 @@ async fn scripts_reach_the_coordinator(client: &mut Connection) -> Result<()> {
 
 async fn pipelines_keep_their_order(client: &mut Connection) -> Result<()> {
     let script = "EVAL return(redis.call('incrby','c',redis.call('get','a'))) 1 a";
-    expect(client, &format!("FLUSHALL; SET a 0; {script} => (integer) 0")).await?;
+    expect(client, "FLUSHALL => OK").await?;
     let mut pipeline = Vec::new();
     let mut expected = Vec::new();
     for n in 1..=20 {

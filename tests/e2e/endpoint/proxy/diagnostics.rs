@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::http::{self, Exposition};
+use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value, wait};
 
@@ -75,7 +76,7 @@ async fn sum_of_servers(cluster: &Cluster, name: &str, label: (&str, &str)) -> R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_counts_exactly_like_an_endpoint() -> Result<()> {
-    let cluster = sharded(&[]).await?;
+    let cluster = sharded(&[NO_CROSS_SLOT]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut direct = cluster.connect_endpoint(1).await?;
     expect(&mut direct, "ACL SETUSER app on >secret ~n +@all -@admin => OK").await?;

@@ -43,6 +43,9 @@ const USUAL_SENTINEL_PORT: u16 = 26_379;
 const LEADER_PORTS: u16 = 900;
 const LOG_TAIL_LINES: usize = 40;
 
+/// The setting with which endpoints and proxies return `CROSSSLOT`, as after an upgrade.
+pub const NO_CROSS_SLOT: &str = "cross-slot = \"no\"";
+
 /// The cluster to start.
 #[derive(Clone, Debug)]
 pub struct Shape {

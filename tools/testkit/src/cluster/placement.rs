@@ -93,32 +93,6 @@ impl Cluster {
         wait::until(&format!("shard {to} owns slot {slot}"), has_moved).await
     }
 
-    /// Sets `cross-slot` to `yes`, and waits until every server and its endpoint know it.
-    ///
-    /// # Errors
-    /// When the setting is rejected, or has not arrived after [`wait::TIMEOUT`].
-    pub async fn enable_cross_slot(&self) -> Result<()> {
-        let reply = self.connect(1, 0).await?.call(&["CONFIG", "SET", "cross-slot", "yes"]).await?;
-        ensure!(reply.to_string() == "OK", "CONFIG SET cross-slot: {reply}");
-        for server in self.running() {
-            wait::until(&format!("server {server} allows requests across slots"), async || {
-                let reply = self.connect(server, 0).await?.call(&["CONFIG", "GET", "cross-slot"]).await?;
-                ensure!(reply.to_string().contains("yes"), "{reply}");
-                if self.shape.leader_ports {
-                    let reply = self
-                        .connect_endpoint(server)
-                        .await?
-                        .call(&["SINTERCARD", "2", "{a}-", "{b}-"])
-                        .await?;
-                    ensure!(reply.to_string() == "(integer) 0", "{reply}");
-                }
-                Ok(())
-            })
-            .await?;
-        }
-        Ok(())
-    }
-
     /// The running servers that no inflicted fault pauses or isolates.
     fn healthy(&self) -> Vec<u16> {
         let mut servers = self.running();

@@ -479,8 +479,8 @@ fn how_to_connect(
     if *mode == Mode::Cluster {
         let _ = writeln!(
             text,
-            "  keys      transactions and scripts need a database number in the URL, such as /1, a common hash tag, \
-             or CONFIG SET cross-slot yes"
+            "  keys      transactions and scripts are fastest with a database number in the URL, such as /1, or a \
+             common hash tag"
         );
         let _ = writeln!(text, "  nodes     {cli} cluster nodes");
     }

@@ -64,7 +64,6 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     println!("{CONNECTIONS} clients, quorum-fsync, median of {} rounds; {}\n", args.rounds, args.program);
     for shards in [3, 12] {
         let cluster = start(&program, Shape { shards, ..Shape::default() }).await?;
-        cluster.enable_cross_slot().await?;
         let subject = Subject::ours("Kvorum", &cluster)?.through(&cluster.leader_port(LEADER), None)?;
         println!("{}", measure(args, &format!("{shards} shards"), &subject).await?);
         println!("{}\n", lone_transaction(args, &subject).await?);
