@@ -64,9 +64,7 @@ pub(super) fn run(
     options: Options,
     out: &mut dyn Sink,
 ) -> Result<(), Fault> {
-    // RENAME and SMOVE run when memory is full, although the commands that they become would not.
-    let options =
-        options | Options::of_sink(out) | Options::MAY_GROW.when(!command.flags.has(Flags::DENYOOM));
+    let options = options | Options::of_sink(out);
     let mut calls = Vec::new();
     if let Some(plan) = plan(caller, command, args, options, &mut calls) {
         return plan.reply(&caller.exchange(calls)?, out);

@@ -27,6 +27,8 @@ pub struct Overlay {
     shared_bytes: u64,
     other_bytes: u64,
     is_full: Option<Error>,
+    /// The last request that has found room here. It may go on when it has filled the shard.
+    admitted: Option<u32>,
     /// By how much the shard's clock is ahead of the servers' clocks, if it is.
     pub clock_ahead_ms: Option<u64>,
     reply_bytes: usize,
@@ -49,6 +51,7 @@ impl Overlay {
             tombstones: Tombstones::default(),
             other_bytes: 0,
             is_full: None,
+            admitted: None,
             clock_ahead_ms: None,
             reply_bytes: 0,
             spare_counters: (reads, hot_keys),
@@ -126,6 +129,7 @@ impl Overlay {
         let mut copy = Overlay::new(&self.keyspace);
         copy.add_slots(&self.keyspace, std::iter::once(slot));
         copy.is_full.clone_from(&self.is_full);
+        copy.admitted = self.admitted;
         copy
     }
 
@@ -153,7 +157,7 @@ impl Overlay {
                 Ok(context.run(is_long, || run(&reader, &args, out))?)
             }
             Run::Write(run) => {
-                self.admit(command, &args, Options(call.options))?;
+                self.admit(command, &args, call)?;
                 self.swap_counters();
                 let write = || self.write((command, run), &args, (clock_ms, call.seed), context, out);
                 let outcome = context.run(is_long, write);
@@ -174,20 +178,22 @@ impl Overlay {
         }
     }
 
-    fn admit(&self, command: &Command, args: Args<'_>, options: Options) -> Result<(), Fault> {
-        if let Some(error) = self.is_full.as_ref().filter(|_| command.flags.has(Flags::DENYOOM))
-            && !(options.has(Options::MAY_GROW) && is_memory_error(error.text()))
-        {
-            return Err(Fault::Request(error.clone()));
+    fn admit(&mut self, command: &Command, args: Args<'_>, call: &Call) -> Result<(), Fault> {
+        if !command.flags.has(Flags::DENYOOM) {
+            return Ok(());
+        }
+        let may_grow = Options(call.options).has(Options::MAY_GROW) || self.admitted == Some(call.request);
+        match &self.is_full {
+            None => self.admitted = Some(call.request),
+            Some(error) if may_grow && is_memory_error(error.text()) => {}
+            Some(error) => return Err(Fault::Request(error.clone())),
         }
         // The first change of a long string copies all of it.
-        if command.flags.has(Flags::DENYOOM) {
-            let edited = command.accesses(args).find(|(_, access)| access.starts_with("RW"));
-            let key = edited.map(|(index, _)| args[index]);
-            let record = key.and_then(|key| self.keyspace.tables(0).get(key, self.keyspace.locate(key)));
-            if let Some(Content::Flat(bytes)) = record.map(|record| record.content) {
-                self.keyspace.hold(bytes.len())?;
-            }
+        let edited = command.accesses(args).find(|(_, access)| access.starts_with("RW"));
+        let key = edited.map(|(index, _)| args[index]);
+        let record = key.and_then(|key| self.keyspace.tables(0).get(key, self.keyspace.locate(key)));
+        if let Some(Content::Flat(bytes)) = record.map(|record| record.content) {
+            self.keyspace.hold(bytes.len())?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use super::caller::Caller;
 use super::{check, command};
 use crate::command::remote::{self, Remote};
 use crate::keyspace::scripts::Sha;
-use crate::{Args, Command, Context, Error, Halt, Outcome, Sink, Slot, SplitMix64, Supervisor};
+use crate::{Args, Command, Context, Error, Flags, Halt, Outcome, Sink, Slot, SplitMix64, Supervisor};
 use std::rc::Rc;
 
 const TOO_SLOW: Error = Error::new(
@@ -26,7 +26,7 @@ pub(super) fn run(
         caller,
         supervisor,
         may_write: command.is_write(),
-        has_written: false,
+        began_shrinking: None,
         fault: None,
         is_stopped: false,
     };
@@ -43,7 +43,8 @@ struct Script<'s, 'c> {
     caller: &'s mut Caller<'c>,
     supervisor: &'s Supervisor,
     may_write: bool,
-    has_written: bool,
+    /// Whether its first write is one that runs when memory is full.
+    began_shrinking: Option<bool>,
     /// Why the request cannot go on.
     fault: Option<Fault>,
     is_stopped: bool,
@@ -71,9 +72,11 @@ impl Remote for Script<'_, '_> {
 
     fn call(&mut self, command: &Command, args: Args<'_>, allows_oom: bool, reply: &mut dyn Sink) -> Outcome {
         check(command, args)?;
-        // As in Redis, a script that has written goes on when memory is full.
-        let options = Options::MAY_GROW.when(allows_oom || self.has_written);
-        self.has_written |= command.is_write();
+        // As in Redis, the first write decides whether a script runs when memory is full.
+        let options = Options::MAY_GROW.when(allows_oom || self.began_shrinking == Some(true));
+        if command.is_write() {
+            self.began_shrinking.get_or_insert(!command.flags.has(Flags::DENYOOM));
+        }
         let result = command::run(self.caller, command, args, options, reply);
         self.outcome(result)
     }

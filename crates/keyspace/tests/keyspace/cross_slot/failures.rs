@@ -25,21 +25,33 @@ fn a_full_shard_fails_the_whole_request() {
     assert!(failure(&mut shards, words("LMOVE b g LEFT LEFT")).starts_with("(error) OOM"));
     assert!(failure(&mut shards, words("MSETNX {b}1 1 g 1")).starts_with("(error) OOM"));
     assert!(failure(&mut shards, eval("redis.pcall('SET', 'g', 1) redis.call('DEL', 'b')")).contains("OOM"));
+    assert!(
+        failure(&mut shards, eval("redis.call('SET', '{b}1', 1) redis.call('SET', 'g', 1)")).contains("OOM")
+    );
+    assert!(failure(&mut shards, words("RENAME b g")).starts_with("(error) OOM"));
     let error = failure(&mut shards, multi(&["INCR a", "DEL b", "SET g 1"]));
     assert!(error.starts_with("(error) EXECABORT Transaction discarded because of: OOM"), "{error}");
 }
 
 #[test]
-fn what_runs_on_one_full_server_runs_on_a_full_shard() {
+fn a_script_that_begins_by_removing_data_runs_on_a_full_shard() {
     let mut shards = Shards::new();
-    shards.line("SADD b x y");
+    let script = || eval("redis.call('DEL', 'b') return redis.call('INCR', 'g')");
     shards.is_full[2] = Some(Error::OVER_MAX_MEMORY);
-    assert_eq!(shards.reply(words("SMOVE b g x")), "(integer) 1");
-    assert_eq!(shards.reply(words("RENAME b g")), "OK");
-    assert_eq!(shards.reply(eval("redis.call('DEL', 'g') return redis.call('INCR', 'g')")), "(integer) 1");
+    assert_eq!(shards.reply(script()), "(integer) 1");
+    assert_eq!(shards.reply(words("RENAME g b")), "OK");
 
-    shards.is_full[1] = Some(Error::new("MISCONF the disk is full"));
-    assert!(failure(&mut shards, words("RENAME g b")).contains("MISCONF"));
+    shards.is_full[2] = Some(Error::new("MISCONF the disk is full"));
+    assert!(failure(&mut shards, script()).contains("MISCONF"));
+}
+
+#[test]
+fn a_script_goes_on_when_it_has_filled_a_shard_itself() {
+    let mut shards = Shards::new();
+    shards.budget = Budget { max_memory: 500_000, ..Budget::NONE };
+    let script = || eval("redis.call('SETRANGE', 'g', 600000, 'x') return redis.call('INCR', '{g}1')");
+    assert_eq!(shards.reply(script()), "(integer) 1");
+    assert!(failure(&mut shards, script()).contains("OOM"));
 }
 
 #[test]
