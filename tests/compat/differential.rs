@@ -1,7 +1,7 @@
 //! Runs twenty thousand random commands on three servers in standalone mode and on Redis 8.6. The replies must
-//! be equal. So must the replies and messages in random conversations of two connections; `KVORUM_CONVERSATIONS` is their number.
+//! be equal. So must the replies and messages in random conversations of two connections.
 //!
-//! `cargo xtask fuzz differential` runs more of them. `KVORUM_SEED=n` repeats a run.
+//! `KVORUM_COMMANDS` and `KVORUM_CONVERSATIONS` set their numbers for each endpoint. `KVORUM_SEED=n` repeats a run.
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::differential::{self, Pair, Scope};
@@ -39,12 +39,16 @@ async fn random_commands_go_through_an_endpoint_and_the_proxy_across_shards() ->
 }
 
 async fn compare_at_endpoints(cluster: &Cluster, server: u16, scope: Scope) -> Result<()> {
+    let count = match std::env::var("KVORUM_COMMANDS") {
+        Ok(count) => count.parse()?,
+        Err(_) => repetitions(COMMANDS / 2, COMMANDS),
+    };
     let proxy = Proxy::start(cluster, &[]).await?;
     for (name, addr) in [("endpoint", cluster.leader_port(server)), ("proxy", proxy.addr())] {
         // A second lookup means that an error has revealed a failover.
         let mut addr = Some(addr);
         let find = || addr.take().context("a command found no leader").context(Fatal);
-        compare_commands(repetitions(COMMANDS / 2, COMMANDS), scope, find).context(name)?;
+        compare_commands(count, scope, find).context(name)?;
     }
     Ok(())
 }

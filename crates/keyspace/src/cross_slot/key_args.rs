@@ -39,7 +39,10 @@ impl<'a> KeyArgs<'a> {
             Some(len) => tail.len() == len,
             None => *head.split_off_last()? == itoa::Buffer::new().format(count).as_bytes(),
         };
-        is_valid.then_some(KeyArgs { head, has_number: tail_len.is_none(), items, item_len, ids, tail })
+        let args_per_key = item_len + usize::from(has_ids);
+        let fits_arity = args.len() - (count - 1) * args_per_key >= usize::from(command.arity.unsigned_abs());
+        let keys = KeyArgs { head, has_number: tail_len.is_none(), items, item_len, ids, tail };
+        (is_valid && fits_arity).then_some(keys)
     }
 
     pub(super) fn len(&self) -> usize {

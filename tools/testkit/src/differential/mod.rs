@@ -83,10 +83,18 @@ impl Scope {
         let is_store = |word: &&Vec<u8>| word.to_ascii_uppercase().starts_with(b"STORE");
         let stores_twice = (is(argv, "GEORADIUS") || is(argv, "GEORADIUSBYMEMBER"))
             && argv.iter().filter(is_store).count() > 1;
+        let is_invalid_copy =
+            is(argv, "COPY") && argv.iter().skip(3).any(|word| !word.eq_ignore_ascii_case(b"REPLACE"));
         match self {
             Scope::Standalone => false,
             Scope::Pinned => needs_standalone(argv),
-            Scope::Sharded => needs_standalone(argv) || is(argv, "DEBUG") || uses_patterns || stores_twice,
+            Scope::Sharded => {
+                needs_standalone(argv)
+                    || is(argv, "DEBUG")
+                    || uses_patterns
+                    || stores_twice
+                    || is_invalid_copy
+            }
         }
     }
 

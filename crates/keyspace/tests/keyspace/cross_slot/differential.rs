@@ -23,7 +23,7 @@ const MULTI_KEY: &str = r##"MGET @s @s @*; MSET @s # @s #; MSET @s # @s # @s; MS
     LCS @s @s; LCS @s @s IDX; BITOP AND|OR|XOR|NOT|DIFF @s @s @s; DEL @* @*; UNLINK @* @*; EXISTS @* @* @*; TOUCH @* @*;
     RENAME @* @*; RENAME @h @h; RENAME @x @x; RENAME @t @t; RENAMENX @* @*; COPY @* @*; COPY @* @* REPLACE; SORT list|set ALPHA|DESC STORE @l;
     SORT list|set BY nosort STORE @*; LMOVE @l @l LEFT|RIGHT|x LEFT|RIGHT; RPOPLPUSH @l @l; BLMOVE @l @l left|right left|right 0|-1; BRPOPLPUSH @l @l 1|x;
-    LMPOP 2|3 @l @l LEFT|RIGHT COUNT #; BLMPOP 0|x 2 @l @l LEFT; BLPOP @l @l @l 0|-1; BRPOP @l @l 0; SMOVE @e @e #|m#;
+    LMPOP 2|3 @l @l LEFT|RIGHT COUNT #; LMPOP 3 @l @l @l; BLMPOP 0|x 2 @l @l LEFT; BLPOP @l @l @l 0|-1; BRPOP @l @l 0; SMOVE @e @e #|m#;
     SINTER @e @e; SUNION @e @e @e; SDIFF @e @e; SINTERCARD 2 @e @e LIMIT #; SINTERSTORE @e @e @e; SUNIONSTORE @* @e @e; SDIFFSTORE @e @e @e;
     ZMPOP 2 @z @z MIN|MAX COUNT #; BZMPOP 0 2|2x @z @z MIN; BZPOPMIN @z @z 0; BZPOPMAX @z @z 0; ZRANGESTORE @z @z 0 #; ZUNION 2 @z @e WITHSCORES;
     ZINTER 2 @z @z WEIGHTS # #; ZDIFF 2 @z @z; ZINTERCARD 2 @z @z; ZUNIONSTORE @* 2 @z @z; ZINTERSTORE @z 2 @z @z AGGREGATE MAX; ZDIFFSTORE @z 2 @z @e;
