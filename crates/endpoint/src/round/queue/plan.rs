@@ -5,6 +5,7 @@
 //! - O3: no part is sent while an earlier one is in flight from a previous round, or waits for a job.
 //! - O4: a script that may cross slots is a signal, and only parts of its own batch follow it.
 //! - O5: only repeatable reads follow a split read on its slots, until it is validated.
+//! - O6: any other script may use all slots of its shard, so it keeps its order with the parts that can reach them.
 
 use super::repeat::SlotBits;
 use super::{LARGE_BYTES, Part, Queue, State, Target, Ticket};
@@ -56,6 +57,8 @@ struct CrossSlotOrder {
     has_unvalidated: bool,
     /// The batch that has a cross-slot script.
     script_in: Option<Target>,
+    /// Whether a batch for an owner has a script.
+    has_script: bool,
 }
 
 impl Queue {
@@ -88,6 +91,7 @@ impl Queue {
         let mut drafts: Vec<Draft> = Vec::new();
         let mut postpones_signal = false;
         let mut postponed = SlotBits::default();
+        let mut postponed_in: Vec<Target> = Vec::new();
         let mut cross_slot = self.has_spans.then(Box::<CrossSlotOrder>::default);
         let mut so_far = Unanswered::None;
         // The parts of a split command are not ordered among themselves.
@@ -117,7 +121,9 @@ impl Queue {
                 }
             };
             let slot = self.commands.get(index).slot.unwrap_or(KEYLESS_SLOT);
-            let mut must_wait = postponed.contains(slot);
+            let mut must_wait = postponed.contains(slot)
+                || part.runs_script
+                    && postponed_in.iter().any(|other| other.is_coordinator || *other == target);
             if let Some(order) = &cross_slot {
                 target = order.shortcut(self, index).unwrap_or(target);
                 must_wait |= postponed.contains_any(self.slots(index))
@@ -133,6 +139,12 @@ impl Queue {
                     break;
                 }
                 postpones_signal |= !must_wait && !is_strict;
+                if part.runs_script {
+                    break;
+                }
+                if !postponed_in.contains(&target) {
+                    postponed_in.push(target);
+                }
                 postponed.add(self.slots(index).chain([slot]));
                 so_far = Unanswered::Scattered;
                 continue;
@@ -245,7 +257,7 @@ impl CrossSlotOrder {
         self.coordinator.filter(|_| may_join && self.coordinated.contains_any(queue.slots(index)))
     }
 
-    /// Whether O1, O4 or O5 keeps a part out of this batch.
+    /// Whether O1, O4, O5 or O6 keeps a part out of this batch.
     fn holds(&self, queue: &Queue, index: usize, target: Target) -> bool {
         let part = &queue.parts[index];
         let elsewhere = if target.is_coordinator { &self.direct } else { &self.coordinated };
@@ -253,6 +265,11 @@ impl CrossSlotOrder {
             || part.runs_script || part.needs_all_slots || self.unvalidated.contains_any(queue.slots(index));
         elsewhere.contains_any(queue.slots(index))
             || self.script_in.is_some_and(|batch| batch != target)
+            || if target.is_coordinator {
+                self.has_script
+            } else {
+                part.runs_script && self.coordinator.is_some()
+            }
             || self.has_unvalidated && !queue.is_repeatable(part.request) && may_use_unvalidated()
     }
 
@@ -262,6 +279,7 @@ impl CrossSlotOrder {
             self.coordinated.add(queue.slots(index));
         } else {
             self.direct.add(queue.slots(index));
+            self.has_script |= queue.parts[index].runs_script;
         }
         if queue.parts[index].is_cross_slot_script() {
             self.script_in = Some(target);

@@ -145,7 +145,8 @@ async fn a_script_that_has_needed_the_coordinator_keeps_its_place() {
 fn no_write_passes_a_new_script() {
     let mut client = cluster(CrossSlot::Yes, 1);
     assert_eq!(client.rounds_of(&[&format!("{UNDECLARED} c a"), "SET a 7"]), ["1:1", "c0:1", "2:1"]);
-    assert_eq!([client.out.replies[0].clone(), client.call("GET a")], [":1", "$1 7"]);
+    assert_eq!(std::mem::take(&mut client.out.replies), [":1", "+OK"]);
+    assert_eq!(client.call("GET a"), "$1 7");
 }
 
 #[test]
@@ -155,6 +156,16 @@ fn a_script_that_stays_in_its_slot_soon_shares_its_round() {
     assert_eq!(client.rounds_of(&pipeline), ["1:1", "2:1"]);
     earn_trust(&mut client);
     assert_eq!(client.rounds_of(&pipeline), ["1:1 2:1"]);
+}
+
+#[test]
+fn a_trusted_script_keeps_its_order_with_all_that_can_reach_its_shard() {
+    let mut client = cluster(CrossSlot::Yes, 1);
+    earn_trust(&mut client);
+    let script = format!("{UNDECLARED} c g");
+    assert_eq!(client.rounds_of(&["SET g 5; SET a 5", &script]), ["c0:1", "1:1"]);
+    assert_eq!(client.rounds_of(&[&script, "SET g 9; SET a 9"]), ["1:1", "c0:1"]);
+    assert_eq!(client.rounds_of(&["SET a 1", "RPUSH {g}list 1", &script]), ["2:1", "1:2"]);
 }
 
 fn earn_trust(client: &mut Client) {

@@ -258,13 +258,16 @@ impl World {
         (replies.count > 0).then_some(Outcome::Replies(replies))
     }
 
-    /// A script that has `ARGV` in its source stands for one that needs another shard.
+    /// A script that has `ARGV` in its source uses its last argument as a key.
     fn first_for_coordinator(&mut self, shard: ShardId, batch: &ShardBatch) -> Option<usize> {
         let Scope::Shard { .. } = batch.options.scope else { return None };
         let is_sending_slots = shard.0 == 1 && self.misbehaves(2);
         batch.iter().position(|item| {
             let is_script = item.command.flags.has(Flags::RUNS_SCRIPT);
-            is_script && item.args()[1].windows(4).any(|word| word == b"ARGV")
+            let args = item.args();
+            is_script
+                && args[1].windows(4).any(|word| word == b"ARGV")
+                && !self.shards[usize::from(shard.0)].1.contains(slot_of(args[args.len() - 1]))
                 || is_sending_slots && item.command.is_write() && slots_of(item).len() > 1
         })
     }
