@@ -25,7 +25,7 @@ const TRANSACTIONS: &str = r#"
     WATCH g; SET g 1; DEL g; MULTI; INCR a; EXEC => (nil)
     MGET a b c d => ["3", "3", "2", "2"]
     EXISTS a b g a => (integer) 3
-    MULTI; SET a 0; SET b 0; DBSIZE => covers all shards
+    MULTI; SET a 0; SET b 0; DBSIZE => pinned database
     EXEC => EXECABORT"#;
 
 const COMMANDS: &str = r#"
@@ -37,6 +37,7 @@ const COMMANDS: &str = r#"
     LMOVE a g LEFT LEFT; LMOVE a d LEFT LEFT => "y"
     MULTI; LRANGE g 0 -1; LRANGE d 0 -1; EXISTS a; EXEC => [["x"], ["y"], (integer) 0]
     DEL a b c d g; SADD a 1 2; SADD b 2 3; SINTERSTORE c a b; SMEMBERS c => "2"
+    SORT c BY w* => pinned database
     TS.CREATERULE a b AGGREGATION sum 1 => pinned database"#;
 
 const SCRIPTS: &str = r#"
