@@ -26,7 +26,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 /// An outbox is cleaned after this time without an epoch. A follower that has one checks as often whether it leads.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A shard has this long to answer, beside four usual rounds.
-const ROUND_TIMEOUT: Duration = Duration::from_millis(100);
+pub(super) const ROUND_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A batch in the queue.
 pub(super) struct Job {
@@ -125,6 +125,7 @@ impl Coordinator {
         if jobs.is_empty() {
             return false;
         }
+        state.next_requests = None;
         state.epochs += 1;
         let id = EpochId {
             shard: self.shard.id(),
@@ -150,6 +151,7 @@ impl Coordinator {
             coordinator: self.shard.clone(),
             term,
             unsettled: watch::Sender::default(),
+            slow_shards: parking_lot::Mutex::default(),
         });
         for delivery in
             self.shard.with_loaded(|machine| machine.epochs().outbox().to_vec()).unwrap_or_default()
@@ -170,7 +172,7 @@ impl Coordinator {
 fn choose(queue: &mut Vec<Job>, state: &mut TermState, topology: &Topology) -> Vec<(Job, usize)> {
     let now = Instant::now();
     state.unowned.take_if(|(_, until)| *until <= now);
-    let mut room = (state.next_requests.take().unwrap_or(EPOCH_REQUESTS), EPOCH_BYTES);
+    let mut room = (state.next_requests.unwrap_or(EPOCH_REQUESTS), EPOCH_BYTES);
     let is_home_ready = !state.deliveries.unsettled.borrow().contains(&state.deliveries.coordinator.id());
     let is_ready = |slot: &Slot| state.is_ready(topology, *slot);
     let mut chosen = Vec::new();

@@ -150,7 +150,9 @@ impl<'t> Epoch<'t> {
         let steps = self.ledger.plan(calls, is_ready, has_locked)?;
         let began = Instant::now();
         let send = |step: &Step| {
-            let (request, shard, timeout) = (self.ledger.request(step), step.shard, self.timeout);
+            let (request, shard) = (self.ledger.request(step), step.shard);
+            let slow = self.state.deliveries.slow_shards.lock().get(&shard).copied();
+            let timeout = self.timeout.max(slow.unwrap_or_default());
             let replica = (step.site == Site::ThisServer).then(|| service.shards.get(shard));
             let service = &service;
             async move {

@@ -5,6 +5,7 @@ use crate::shard::Shard;
 use kvorum_cluster::{Delivery, EpochPart};
 use kvorum_proto::admin as rpc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -23,6 +24,7 @@ pub(super) async fn watch(service: Arc<CrossSlotService>, shard: Shard) {
         let has_ended =
             timeout(QUESTION_INTERVAL, applied.wait_for(|now| now.lock_id() != Some(id))).await.is_ok();
         if has_ended || !shard.serves() {
+            shard.epochs().is_stranded.store(false, Ordering::Relaxed);
             continue;
         }
         #[cfg(feature = "bugs")]
@@ -32,8 +34,11 @@ pub(super) async fn watch(service: Arc<CrossSlotService>, shard: Shard) {
         let abort = protocol::request(&EpochPart::Finish(Delivery::abort(shard.id(), epoch, id)));
         let question = rpc::EpochRequest { is_question: true, ..abort.clone() };
         // A shard gives up slot 0 only with an empty outbox, and commits nothing afterwards.
-        let may_abort = service.is_removed(epoch.shard, epoch)
-            || service.call_leader(epoch.shard, question, QUESTION_TIMEOUT).await.is_ok_and(|reply| reply.ok);
+        let may_abort = service.is_removed(epoch.shard, epoch) || {
+            let reply = service.call_leader(epoch.shard, question, QUESTION_TIMEOUT).await;
+            shard.epochs().is_stranded.store(reply.is_err(), Ordering::Relaxed);
+            reply.is_ok_and(|reply| reply.ok)
+        };
         #[cfg(feature = "bugs")]
         let may_abort = may_abort || kvorum_bugs::has(kvorum_bugs::Bug::LockTimer);
         if may_abort {

@@ -44,6 +44,8 @@ pub(crate) struct LocalEpochs {
     proposed: Arc<Mutex<Vec<Arc<SlotSet>>>>,
     /// Whether a batch waits for the end of a lock, or a long script runs.
     is_contended: AtomicBool,
+    /// Whether the coordinator of the current lock does not answer.
+    pub(crate) is_stranded: AtomicBool,
     overlay: Mutex<Option<participant::EpochOverlay>>,
     /// Read while a new lock is proposed, and written during a pause.
     locking: Arc<RwLock<()>>,
@@ -118,6 +120,7 @@ impl LocalEpochs {
             is_sending_slots: AtomicBool::new(false),
             proposed: Arc::default(),
             is_contended: AtomicBool::new(false),
+            is_stranded: AtomicBool::new(false),
             overlay: Mutex::default(),
             locking: Arc::default(),
             coordinating: Arc::default(),
@@ -194,7 +197,7 @@ impl LocalEpochs {
     /// Whether the proposer may begin a long script. Either this sees a [`ProposerClaim`], or the claim fails.
     pub(crate) fn may_stall(&self) -> bool {
         self.set_contended(true);
-        self.locked_slots().is_none()
+        self.locked_slots().is_none() || self.is_stranded.load(Ordering::Relaxed)
     }
 
     #[inline]

@@ -78,10 +78,10 @@ async fn concurrent_transactions_share_an_epoch() {
     for (n, reply) in (1..).zip(replies) {
         assert_eq!(reply.unwrap(), format!("*3 :{n} :{n} :{n}"));
     }
-    let stats = link.shard.cross_slot_stats();
-    assert_eq!((stats.epochs, stats.requests["exec"]), (1, 20));
     assert_eq!(town.values().await, ["20", "20", "20"]);
     town.settles().await;
+    let stats = link.shard.cross_slot_stats();
+    assert_eq!((stats.epochs, stats.requests["exec"]), (1, 20));
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,6 +148,49 @@ async fn a_long_script_on_the_coordinators_shard_waits_for_one_epoch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn long_scripts_run_beside_a_lock_whose_coordinator_is_down() {
+    let (town, _link) = cluster().await;
+    let owner = town.owner_of("a").await;
+    let unreachable = ShardId(9);
+    let epoch = kvorum_cluster::EpochId {
+        shard: unreachable,
+        group: owner.group_id(),
+        term: 1,
+        number: 1,
+        version: u64::MAX,
+    };
+    let slots: kvorum_cluster::SlotSet = "15495".parse().unwrap();
+    let mut part = Vec::new();
+    kvorum_cluster::EpochPart::Lock { epoch, extends: 0, slots: slots.clone() }.put(&mut part);
+    owner.lock_slots(part.into(), (epoch, 0, slots)).await.unwrap();
+    sleep(Duration::from_millis(200)).await;
+    let long = |key| ["EVAL", "for i = 1, 3000000 do end return redis.call('INCR', ARGV[1])", "0", key];
+    assert_eq!(migration::run(&owner, &long("d")).await, "1");
+    assert!(timeout(Duration::from_millis(200), migration::run(&owner, &long("a"))).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_has_been_slow_gets_more_time() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(80);
+    let first = link.coordinate(&[TRANSFER]).await;
+    assert!(matches!(first, Err(SubmitError::TimedOut)), "{first:?}");
+    town.settles().await;
+    assert_eq!(link.coordinate(&[TRANSFER]).await.unwrap(), "*3 :1 :1 :1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_whose_replies_exceed_one_round_take_turns() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(3);
+    link.coordinate(&["SETRANGE a 4000000 x & SET b x"]).await.unwrap();
+    let reads = join_all((0..6).map(|_| link.coordinate(&["GET a & GET b"])));
+    for reply in timeout(Duration::from_secs(1), reads).await.unwrap() {
+        assert!(reply.unwrap().len() > 4_000_000);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shard_that_is_down_fails_only_the_requests_that_need_it() {
     let (town, mut link) = cluster().await;
     let down = town.owner_of("a").await;
@@ -165,6 +208,7 @@ async fn a_script_with_thousands_of_undeclared_keys_fits_despite_latency() {
     town.delay_messages(3);
     let script = "EVAL for\ti=1,1000\tdo\tredis.call('SET','job:'..i,i)redis.call('RPUSH','a',i)end\treturn(redis.call('LLEN','a')) 0";
     assert_eq!(link.coordinate(&[script]).await.unwrap(), ":1000");
+    town.settles().await;
     let leaders = town.replicas().into_iter().filter(Shard::serves);
     assert_eq!(leaders.map(|leader| leader.with_keyspace(|keyspace| keyspace.len(0))).sum::<usize>(), 1001);
 }
