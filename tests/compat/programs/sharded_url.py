@@ -39,12 +39,7 @@ def plain_client(url: str, protocol: int) -> None:
         transaction.incr("{user}:a")
         transaction.incr("{user}:b")
         assert transaction.execute() == [1, 1]
-    try:
-        client.rename("key:1", "key:2")
-    except redis.exceptions.ClusterCrossSlotError:
-        pass
-    else:
-        raise AssertionError("RENAME across slots succeeded")
+    assert client.rename("key:1", "renamed") and client.rename("renamed", "key:1")
 
     with client.pubsub() as subscriber:
         subscriber.subscribe(f"news:{protocol}")
