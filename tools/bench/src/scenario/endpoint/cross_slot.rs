@@ -1,19 +1,13 @@
 //! `bench cross-slot`: requests across shards through an endpoint, relative to the same requests in one slot.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use kvorum_testkit::Shape;
-use kvorum_testkit::loadgen::Pace;
 use kvorum_testkit::loadgen::template::Template;
 
 use super::{Args, LEADER, start};
 use crate::harness::figures::{Rounds, digits};
 use crate::harness::report::Table;
 use crate::harness::workload::{CONNECTIONS, KEYS, Load, Subject, closed};
-
-/// At this rate, each transaction finds the previous one finished.
-const LONE_PER_SECOND: u64 = 100;
 
 /// A row of the result.
 struct Case {
@@ -66,7 +60,6 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         let cluster = start(&program, Shape { shards, ..Shape::default() }).await?;
         let subject = Subject::ours("Kvorum", &cluster)?.through(&cluster.leader_port(LEADER), None)?;
         println!("{}", measure(args, &format!("{shards} shards"), &subject).await?);
-        println!("{}\n", lone_transaction(args, &subject).await?);
     }
     Ok(())
 }
@@ -91,20 +84,4 @@ async fn measure(args: &Args, title: &str, subject: &Subject) -> Result<Table> {
         table.row([case.name.to_owned(), rates.spread(row, 0).shown(digits), rate, cpu]);
     }
     Ok(table)
-}
-
-/// The median duration of a transaction on an otherwise idle cluster.
-async fn lone_transaction(args: &Args, subject: &Subject) -> Result<String> {
-    let length = Duration::from_secs_f64(args.length.seconds);
-    let pace = Pace::Open { per_second: LONE_PER_SECOND, warm_up: length / 10, length };
-    let mut latency_us = Rounds::new(1, 2);
-    for _ in 0..args.rounds {
-        for (column, request) in TRANSFER.requests.into_iter().enumerate() {
-            let load = Load { connections: 1, ..Load::new(1, pace) };
-            let outcome = subject.measure(&Template::parse(request), "", load).await?;
-            latency_us.push(0, column, outcome.load.latency.percentile(50.0).as_secs_f64() * 1e6);
-        }
-    }
-    let (one_slot, ratios) = (latency_us.spread(0, 0).shown(digits), latency_us.ratios(0, 1, 0));
-    Ok(format!("A lone MULTI takes {one_slot} µs in one slot, and {ratios} times that across shards."))
 }
