@@ -11,8 +11,10 @@ use hunts::SeededRun;
 /// When this many seeds do not show a bug, the test fails.
 const SEEDS: u64 = 200;
 /// Bugs that the simulation cannot show: its clients read nothing between a change and the message about it, and send no script that works too
-/// long. Its entries are too small for a learner to lag. `tests/sim/README.md` tells how they are found.
-const LEFT_OUT: [&str; 3] = ["lagging-learner-promoted", "changes-told-early", "half-script-kept"];
+/// long. Its entries are too small for a learner to lag, and its deposed coordinators soon wait for an entry.
+/// `tests/sim/README.md` tells how they are found.
+const LEFT_OUT: [&str; 4] =
+    ["lagging-learner-promoted", "changes-told-early", "half-script-kept", "read-only-epoch-unconfirmed"];
 /// Changes of behaviour that no single version can show. Each comes with the level and the name of the
 /// recording in the corpus that detects it.
 const CHANGES: [(&str, u16, &str); 9] = [

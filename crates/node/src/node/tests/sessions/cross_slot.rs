@@ -191,6 +191,19 @@ async fn requests_whose_replies_exceed_one_round_take_turns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_partitioned_coordinator_answers_no_read() {
+    let (town, mut link) = cluster().await;
+    let read = "EVAL return(1) 0";
+    assert_eq!(link.coordinate(&[read]).await.unwrap(), ":1");
+    town.settles().await;
+    sleep(Duration::from_millis(200)).await;
+    town.network.isolate(1);
+    sleep(Duration::from_secs(2)).await;
+    let outcome = timeout(Duration::from_secs(5), link.coordinate(&[read])).await;
+    assert!(!matches!(outcome, Ok(Ok(_))), "{outcome:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shard_that_is_down_fails_only_the_requests_that_need_it() {
     let (town, mut link) = cluster().await;
     let down = town.owner_of("a").await;
