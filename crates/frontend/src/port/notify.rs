@@ -15,7 +15,7 @@ fn event(name: &'static str) -> Option<(u8, &'static str)> {
     let class = match name {
         "flushdb" | "unflushdb" | "swapdb" | "moved-out" | "xreadgroup" | "xack" | "xclaim"
         | "xautoclaim" => return None,
-        series::UNANNOUNCED => return None,
+        "bitfield" | series::UNANNOUNCED => return None,
         // The events of a push and a pop follow it.
         "lmove" => return None,
         _ if name.starts_with("script") || name.starts_with("func") => return None,

@@ -430,11 +430,14 @@ fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
         writer.reencode(key, |_, _| Encoding::Edited);
         return Ok(());
     }
+    // Redis extends the string even if every write fails, but does not announce that.
+    let event =
+        if operations.0.iter().any(|one| one.run(string).1.is_some()) { "setbit" } else { "bitfield" };
     writer.keyspace().admit_extension(len, end)?;
     out.array(operations.0.len());
     writer.will_patch(key, operations.0.iter().map(|one| one.field.at / 8..one.field.end_byte()));
     writer.quietly(is_same, |writer| {
-        writer.named("setbit").change(key, "bitfield", &args[2..], |data, _| {
+        writer.named(event).change(key, "bitfield", &args[2..], |data, _| {
             let string = data.flat_mut();
             extend_to(string, end);
             for one in &operations.0 {

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
+mod bitmaps;
 mod copies;
 mod cross_slot;
 mod dumps;
