@@ -61,14 +61,14 @@ pub fn check_queued(routes: &Routes, command: &Command, db: u16, args: Args<'_>)
         return Err(other_database("FLUSHALL in a transaction"));
     }
     if needs_all_slots(command, db) && !has_one_owner(routes) {
-        return Err(unsupported(routes, db, routed::SPANS_SHARDS));
+        return Err(rejection(routes, command, db, routed::SPANS_SHARDS));
     }
     Ok(())
 }
 
-/// While `cross-slot` is on, one error that names the remedy replaces those of cluster mode.
-fn unsupported(routes: &Routes, db: u16, otherwise: Error) -> Error {
-    if db == 0 && routes.cross_slot != CrossSlot::No { cross_slot::UNSUPPORTED } else { otherwise }
+/// See [`cross_slot::rejection`].
+pub(super) fn rejection(routes: &Routes, command: &Command, db: u16, error: Error) -> Error {
+    cross_slot::rejection(command, error, db == 0 && routes.cross_slot != CrossSlot::No)
 }
 
 /// Rejects what an endpoint does not run in cluster mode, apart from CROSSSLOT.
@@ -82,10 +82,8 @@ pub(super) fn check_cluster_mode(
     if command.name.starts_with("debug|") && (db == 0 || command.name == "debug|digest") {
         return Err(Error::new("ERR DEBUG is not allowed on the endpoint in cluster mode; use a data port"));
     }
-    match command.refusal_in_cluster(args, db, routes.databases) {
-        Some(error) if command.flags.has(Flags::SORTS) => Err(unsupported(routes, db, error)),
-        refusal => refusal.map_or(Ok(()), Err),
-    }
+    let refusal = command.refusal_in_cluster(args, db, routes.databases);
+    refusal.map_or(Ok(()), |error| Err(rejection(routes, command, db, error)))
 }
 
 /// Whether a command in a transaction would have a partial result on one of several shards. Other shards find

@@ -66,6 +66,13 @@ impl Spread {
     }
 }
 
+/// The error for a command that cluster mode rejects with `error`. A client that may cross slots gets
+/// [`UNSUPPORTED`] if the reason is the command's slots, because that names the remedy.
+pub fn rejection(command: &Command, error: Error, crosses_slots: bool) -> Error {
+    let needs_slots = command.flags.has(Flags::SORTS) || error == routed::SPANS_SHARDS;
+    if crosses_slots && needs_slots { UNSUPPORTED } else { error }
+}
+
 /// Checks that a command, or each command of a transaction, can be part of a cross-slot request. `args` must fit its arity.
 ///
 /// # Errors
@@ -82,7 +89,7 @@ pub fn check(command: &Command, args: Args<'_>) -> Outcome {
     }
     let is_spread = || Spread::of(command, args) == Spread::Several;
     if let Some(error) = command.refusal_in_cluster(args, 0, DATABASES) {
-        return Err(if command.flags.has(Flags::SORTS) { UNSUPPORTED } else { error });
+        return Err(rejection(command, error, true));
     }
     let changes_scripts =
         command.is_scripting() && command.is_write() && !command.flags.has(Flags::RUNS_SCRIPT);

@@ -19,7 +19,7 @@ mod recording;
 mod script;
 mod values;
 
-pub use crate::command::across::{UNSUPPORTED, check};
+pub use crate::command::across::{UNSUPPORTED, check, rejection};
 use crate::{Args, Command, Error, Sink, Supervisor};
 pub use call::{Answer, Call, MAX_EPOCH_REPLY_BYTES};
 pub use epoch::run;

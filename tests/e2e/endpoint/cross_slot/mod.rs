@@ -46,6 +46,8 @@ const SCRIPTS: &str = r#"
     EVAL redis.call('incr',KEYS[1])return(redis.call('incr',ARGV[1])) 1 a c => (integer) 3
     EVAL return(redis.call('mget','a','d')) 1 a => ["3", (nil)]
     EVAL_RO return(redis.call('get','c')) 1 a => "3"
+    EVAL return(redis.call('sort','d','by','w*')) 1 d => pinned database
+    EVAL return(redis.call('dbsize')) 1 d => pinned database
     MULTI; INCR a; EVAL return(redis.call('get','c')) 1 a; EXEC => [(integer) 4, "3"]
     FUNCTION LOAD REPLACE #!lua~name=lib\nredis.register_function('f',function(k)return(redis.call('mget',k[1],k[2]))end) => lib
     FCALL f 2 a c => ["4", "3"]"#;

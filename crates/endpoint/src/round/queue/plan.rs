@@ -178,7 +178,8 @@ impl Queue {
         };
         let target = target.ok_or_else(|| Reply::error(NOT_SERVED))?;
         if needs_all_slots && !classify::has_one_owner(routes) {
-            return Err(Reply::error(transaction::refused(command.command, routed::SPANS_SHARDS.text())));
+            let error = classify::rejection(routes, command.command, command.db, routed::SPANS_SHARDS);
+            return Err(Reply::error(transaction::refused(command.command, error.text())));
         }
         // Versions are sequences of one shard, and mean nothing on another.
         let has_moved = match span {

@@ -159,7 +159,9 @@ impl<'d, 'k> Access<'d, 'k> {
         // Such a command may use keys of other slots, so the target of a move cannot repeat it. Logs of level 1 have scripts that ran it.
         if self.context.owns.is_some() && self.data.keyspace().rules.level.supports(Feature::SlotMigration) {
             // The caller may be a client of a data port, which sees one database.
-            command.refusal_in_cluster(args, 0, 1).map_or(Ok(()), Err)?;
+            if let Some(error) = command.refusal_in_cluster(args, 0, 1) {
+                return Err(crate::cross_slot::rejection(command, error, self.crosses_slots));
+            }
         }
         if self.context.is_pinned {
             command.refusal_in_cluster(args, self.db, DATABASES).map_or(Ok(()), Err)?;

@@ -123,11 +123,11 @@ impl Supervised<'_, '_, '_> {
                 && routed::covers_all_keys(command)
                 && !(0..SLOTS).filter_map(Slot::new).all(owns)
             {
-                return Err(if self.access.crosses_slots {
-                    crate::cross_slot::UNSUPPORTED
-                } else {
-                    routed::SPANS_SHARDS
-                });
+                return Err(crate::cross_slot::rejection(
+                    command,
+                    routed::SPANS_SHARDS,
+                    self.access.crosses_slots,
+                ));
             }
         }
         let (db, began) = (self.access.db, self.out.begins_call());
