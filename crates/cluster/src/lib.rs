@@ -41,7 +41,9 @@ pub use settings::{
     UnknownSetting, WORK_PER_US, clock_offset, keep_former_defaults,
 };
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
-pub use shard::epochs::{CommittedBatch, Delivery, EpochId, EpochPart, Epochs, Grant, Lock, LockFate};
+pub use shard::epochs::{
+    CommittedBatch, Delivery, EpochCut, EpochId, EpochPart, Epochs, Grant, Lock, LockFate,
+};
 pub use shard::moves::{MoveState, Phase, Step};
 pub use shard::sessions::{
     BATCH_REPLY_BYTES, BatchEnd, BatchOptions, BatchRejection, BatchTag, LoggedReply, SESSION_EXPIRY_MS,

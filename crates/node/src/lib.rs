@@ -103,7 +103,7 @@ pub use peer::wait::{ReplicaCount, WaitKind};
 pub use recovery::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Revoker, Served, Waiter};
-pub use shard::copy::{CopyError, LockName, ReplayPoint, ShardCut};
+pub use shard::copy::{CopyError, ReplayPoint, ShardCut};
 pub use shard::databases::{DatabaseStatus, Databases};
 pub use shard::debug::{DebugCopy, DebugError};
 pub use shard::epochs::{CrossSlotStats, EpochPause, HeldLock, LockWaits};

@@ -143,6 +143,12 @@ pub enum Bug {
     SplitReadUnvalidated,
     /// A request goes on after a shard has rejected one of its calls for lack of memory.
     MemoryErrorTearsRequest,
+    /// A coordinator that leads again commits an epoch of its earlier term.
+    CommitOfOldTerm,
+    /// A backup accepts a cut at which a shard lacks committed effects.
+    CutIgnoresOutbox,
+    /// A cross-slot request keeps its order in a pipeline only on its first slot.
+    OrderIgnoresOtherSlots,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -164,7 +170,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 76] = [
+pub const BUGS: [(&str, Bug); 79] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -232,6 +238,9 @@ pub const BUGS: [(&str, Bug); 76] = [
     ("added-slot-gets-first-clock", Bug::AddedSlotGetsFirstClock),
     ("split-read-unvalidated", Bug::SplitReadUnvalidated),
     ("memory-error-tears-request", Bug::MemoryErrorTearsRequest),
+    ("commit-of-old-term", Bug::CommitOfOldTerm),
+    ("cut-ignores-outbox", Bug::CutIgnoresOutbox),
+    ("order-ignores-other-slots", Bug::OrderIgnoresOtherSlots),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

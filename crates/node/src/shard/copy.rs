@@ -4,7 +4,7 @@
 
 use super::Shard;
 use crate::memory::copies::{CopyKind, CopyStream, ReplicaCopies};
-use kvorum_cluster::{EpochId, ShardId, ShardMachine, SlotSet};
+use kvorum_cluster::{EpochCut, ShardMachine, SlotSet};
 use kvorum_keyspace::CopyHost;
 use kvorum_raft::AppliedLog;
 use kvorum_raft::wal::Position;
@@ -34,27 +34,9 @@ pub struct ShardCut {
     /// `None` from a leader whose version has no log archive.
     #[serde(default)]
     pub replay: Option<ReplayPoint>,
-    /// The lock of cross-slot requests that it holds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lock: Option<LockName>,
-    /// The locks whose committed effects are in its outbox.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub outbox: Vec<LockName>,
-}
-
-/// Identifies a lock of cross-slot requests. The epoch's group tells apart IDs that repeat after a recovery.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct LockName {
-    shard: ShardId,
-    id: u64,
-    /// Group, term and number.
-    epoch: [u64; 3],
-}
-
-impl LockName {
-    pub(crate) fn new(shard: ShardId, id: u64, epoch: EpochId) -> LockName {
-        LockName { shard, id, epoch: [epoch.group, epoch.term, epoch.number] }
-    }
+    /// Empty from a leader whose version has no cross-slot requests.
+    #[serde(flatten)]
+    pub epochs: EpochCut,
 }
 
 /// Identifies the last entry of a [`ShardCut`], and the state after it.
@@ -146,10 +128,8 @@ impl Shard {
     pub(crate) fn describe_cut(&self, position: Position) -> ShardCut {
         self.0.replica.with(|machine| {
             let keyspace = machine.keyspace();
-            let epochs = machine.epochs();
             ShardCut {
-                lock: epochs.lock().map(|lock| LockName::new(self.id(), lock.id, lock.epoch)),
-                outbox: epochs.outbox().iter().map(|it| LockName::new(it.shard, it.lock, it.epoch)).collect(),
+                epochs: EpochCut::of(self.id(), machine.epochs()),
                 slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
                 index: position.index,
                 keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),

@@ -100,6 +100,12 @@ impl ShardMachine {
         let are_open = are_open
             || kvorum_bugs::has(kvorum_bugs::Bug::CommitIgnoresClosedSessions)
             || kvorum_bugs::has(kvorum_bugs::Bug::CommitNeedsOneOpenSession) && batches.iter().any(is_open);
+        // The new term has closed the sessions, which is a second guard.
+        #[cfg(feature = "bugs")]
+        let (is_current, are_open) = match kvorum_bugs::has(kvorum_bugs::Bug::CommitOfOldTerm) {
+            true => (true, are_open || !is_current),
+            false => (is_current, are_open),
+        };
         if !is_current || !are_open {
             return false;
         }

@@ -5,8 +5,10 @@
 //! its lock; no timer does. Every part may come twice or late, and then changes no data.
 
 mod apply;
+mod cut;
 mod part;
 mod state;
 
+pub use cut::EpochCut;
 pub use part::{CommittedBatch, Delivery, EpochId, EpochPart};
 pub use state::{Epochs, Grant, Lock, LockFate};

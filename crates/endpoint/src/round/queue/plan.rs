@@ -264,7 +264,14 @@ impl CrossSlotOrder {
         let elsewhere = if target.is_coordinator { &self.direct } else { &self.coordinated };
         let may_use_unvalidated =
             || part.runs_script || part.needs_all_slots || self.unvalidated.contains_any(queue.slots(index));
-        elsewhere.contains_any(queue.slots(index))
+        let slots = queue.slots(index);
+        #[cfg(feature = "bugs")]
+        let slots = slots.take(if kvorum_bugs::has(kvorum_bugs::Bug::OrderIgnoresOtherSlots) {
+            1
+        } else {
+            usize::MAX
+        });
+        elsewhere.contains_any(slots)
             || self.script_in.is_some_and(|batch| batch != target)
             || if target.is_coordinator {
                 self.has_script

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
 use hold_limit::HoldLimit;
-use kvorum_cluster::{CrossSlot, ServerId, ShardId, SlotSet, Topology};
+use kvorum_cluster::{CrossSlot, EpochCut, ServerId, ShardId, SlotSet, Topology};
 use kvorum_keyspace::Slot;
 use kvorum_proto::admin as rpc;
 use progress::RunningBackups;
@@ -216,17 +216,11 @@ impl BackupContext {
 
         let (shards, copies): (Vec<ShardCut>, Vec<ReleasedShard>) = released?.into_iter().unzip();
         let topology = with_slots(&view.topology, &shards).ok_or(BackupError::SlotsInTransit)?;
-        if has_effects_in_transit(&shards) {
+        if EpochCut::has_effects_in_transit(shards.iter().map(|cut| &cut.epochs)) {
             return Err(BackupError::EffectsInTransit);
         }
         Ok((BackupCut { at_ms, topology, shards }, copies))
     }
-}
-
-/// Whether an outbox names a lock that is still held. Any other lock has no committed effects, so a restore drops it.
-fn has_effects_in_transit(cuts: &[ShardCut]) -> bool {
-    let mut locks = cuts.iter().filter_map(|cut| cut.lock);
-    locks.any(|lock| cuts.iter().any(|cut| cut.outbox.contains(&lock)))
 }
 
 /// The topology with the slots that the shards had at the cut, if each slot had one owner.
@@ -240,22 +234,20 @@ fn with_slots(topology: &Topology, cuts: &[ShardCut]) -> Option<Topology> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::copy::LockName;
-    use kvorum_cluster::EpochId;
+    use serde_json::json;
 
     #[test]
-    fn only_a_committed_lock_spoils_a_cut() {
-        let released =
-            serde_json::json!({"slots": SlotSet::all(), "index": 1, "keys": 0, "held": Duration::ZERO});
-        let plain: ShardCut = serde_json::from_value(released).unwrap();
-        let name = |number| {
-            LockName::new(ShardId(1), 7, EpochId { shard: ShardId(0), group: 1, term: 1, number, version: 1 })
+    fn a_cut_keeps_its_lock_and_outbox_between_servers() {
+        let cut = |field: &str, value| {
+            let sent =
+                json!({"slots": SlotSet::all(), "index": 1, "keys": 0, "held": Duration::ZERO, field: value});
+            serde_json::from_slice::<ShardCut>(&json(&serde_json::from_value::<ShardCut>(sent).unwrap()))
         };
-        let coordinator = ShardCut { outbox: vec![name(1)], ..plain.clone() };
-        for (lock, expected) in [(None, false), (Some(name(1)), true), (Some(name(2)), false)] {
-            let cuts = [coordinator.clone(), ShardCut { lock, ..plain.clone() }];
-            let sent: Vec<ShardCut> = serde_json::from_slice(&json(&cuts)).unwrap();
-            assert_eq!(has_effects_in_transit(&sent), expected);
-        }
+        let name = json!({"shard": 1, "id": 7, "epoch": [1, 1, 1]});
+        let [released, locked, coordinator] =
+            [cut("keys", json!(0)), cut("lock", name.clone()), cut("outbox", json!([name]))]
+                .map(|cut| cut.unwrap().epochs);
+        assert_eq!(released, EpochCut::default());
+        assert!(EpochCut::has_effects_in_transit([locked, coordinator].iter()));
     }
 }

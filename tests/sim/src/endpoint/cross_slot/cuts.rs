@@ -2,7 +2,7 @@
 
 use super::requests::{ACCOUNTS, balance_key};
 use crate::nemesis::Nemesis;
-use kvorum_cluster::{EpochId, ShardId, ShardMachine};
+use kvorum_cluster::{EpochCut, ShardId, ShardMachine};
 use kvorum_keyspace::{lookup, slot_of};
 use kvorum_resp::{Protocol, RespSink};
 use std::collections::BTreeMap;
@@ -20,8 +20,7 @@ pub(crate) struct Cuts {
 struct ShardState {
     /// Those of the accounts that it owns.
     balances: Vec<i64>,
-    lock: Option<(EpochId, u64)>,
-    outbox: Vec<(ShardId, (EpochId, u64))>,
+    epochs: EpochCut,
 }
 
 impl Cuts {
@@ -34,12 +33,7 @@ impl Cuts {
         if !self.is_enabled {
             return Ok(());
         }
-        let epochs = machine.epochs();
-        let state = ShardState {
-            balances: balances(machine),
-            lock: epochs.lock().map(|lock| (lock.epoch, lock.id)),
-            outbox: epochs.outbox().iter().map(|it| (it.shard, (it.epoch, it.lock))).collect(),
-        };
+        let state = ShardState { balances: balances(machine), epochs: EpochCut::of(shard, machine.epochs()) };
         self.shards.insert(shard, state);
         let balances = || self.shards.values().flat_map(|shard| &shard.balances);
         if self.is_torn() {
@@ -53,20 +47,19 @@ impl Cuts {
         Ok(())
     }
 
-    /// Whether an outbox names a lock that is still held.
+    /// Whether a backup would reject this cut.
     pub(super) fn is_torn(&self) -> bool {
-        let mut deliveries = self.shards.values().flat_map(|shard| &shard.outbox);
-        deliveries.any(|(shard, lock)| self.shards.get(shard).is_some_and(|it| it.lock == Some(*lock)))
+        EpochCut::has_effects_in_transit(self.shards.values().map(|shard| &shard.epochs))
     }
 
     pub(super) fn locks(&self) -> usize {
-        self.shards.values().filter(|shard| shard.lock.is_some()).count()
+        self.shards.values().filter(|shard| shard.epochs.has_lock()).count()
     }
 
     pub(super) fn invariant_nothing_is_left(&self, nemesis: &Nemesis) -> Result<(), String> {
         let topology = nemesis.topology().ok_or("nobody has a topology")?;
         let mut shards = self.shards.iter().filter(|(id, _)| topology.shard(**id).is_some());
-        match shards.find(|(_, shard)| shard.lock.is_some() || !shard.outbox.is_empty()) {
+        match shards.find(|(_, shard)| shard.epochs != EpochCut::default()) {
             Some(shard) => Err(format!("no lock or outbox is left: {shard:?}")),
             None => Ok(()),
         }

@@ -32,6 +32,8 @@ enum Fault {
     /// A partition that lasts, so that two coordinators reach the participants.
     Depose,
     Transfer,
+    /// Two transfers, so that the coordinator leads again while an epoch of its earlier term runs.
+    Return,
     /// The next leader knows the lock and the outbox only from a snapshot.
     Snapshot,
     /// The links of the endpoints break, so their sessions close.
@@ -52,10 +54,10 @@ pub(super) async fn strike_all(
     clients: &Clients,
     random: &mut Random,
 ) -> Result<(), String> {
-    use Fault::{Depose, Kill, LostReplies, Partition, Pause, Reset, Snapshot, Transfer};
+    use Fault::{Depose, Kill, LostReplies, Partition, Pause, Reset, Return, Snapshot, Transfer};
     use Victim::{Coordinator, Participant};
     let mut faults = Vec::from(
-        [Kill, Pause, Partition, Depose, Transfer, Transfer, Snapshot, Reset, LostReplies]
+        [Kill, Pause, Partition, Depose, Transfer, Return, Snapshot, Reset, LostReplies]
             .map(|it| (it, Coordinator)),
     );
     faults.extend([[Kill, Pause, Partition][random.below(3) as usize], Snapshot].map(|it| (it, Participant)));
@@ -65,7 +67,7 @@ pub(super) async fn strike_all(
         if nemesis.leader_of(shard) == Some(HOME) {
             transfer(nemesis, shard, None).await;
         }
-        let is_slow = random.chance(60) || matches!(fault, Depose);
+        let is_slow = random.chance(60) || matches!(fault, Depose | Return);
         *nemesis.directory.late_epoch_calls.lock() = is_slow.then(|| random.fork());
         sleep(BUILD_UP).await;
         let is_committed = random.chance(50);
@@ -129,6 +131,15 @@ async fn strike(
             *nemesis.directory.former_coordinator.lock() = None;
         }
         Fault::Transfer => transfer(nemesis, shard, None).await,
+        Fault::Return => {
+            let replica = nemesis.directory.get(leader).and_then(|it| Some(it.node.shard(shard)?.replica()));
+            transfer(nemesis, shard, None).await;
+            let deadline = Instant::now() + BUILD_UP;
+            while nemesis.leader_of(shard).is_none_or(|next| next == leader) && Instant::now() < deadline {
+                sleep(Duration::from_millis(1)).await;
+            }
+            transfer(nemesis, shard, replica).await;
+        }
         Fault::Snapshot => {
             let replica = |machine| Some((machine, nemesis.directory.get(machine)?.node.shard(shard)?));
             let mut others = nemesis.machines.keys().copied().filter(|it| ![HOME, leader].contains(it));
