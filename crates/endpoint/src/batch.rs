@@ -40,7 +40,7 @@ pub struct BatchOptions {
     /// Run nothing if the shard lacks a script: see [`Outcome::MissingScript`](crate::Outcome::MissingScript).
     pub checks_scripts: bool,
     /// Slots that the shard must own, in addition to those of the commands.
-    pub slots: Option<SlotSet>,
+    pub slots: Option<Box<SlotSet>>,
     /// The maximum size of all replies, in bytes.
     pub reply_limit: Option<usize>,
     /// When the batch stops waiting for a leader, if that is before the hold time is over. Leaders never see it.
@@ -64,7 +64,7 @@ pub enum Scope {
     /// gets null at once if there is nothing.
     Cluster {
         /// For each watched slot, in ascending order, the shard that answered its WATCH.
-        watched_on: Vec<(Slot, ShardId)>,
+        watched_on: Arc<Vec<(Slot, ShardId)>>,
     },
 }
 
@@ -93,6 +93,9 @@ pub struct ShardBatch {
     items: Vec<Item>,
     has_writes: bool,
 }
+
+// Each command moves its batch many times, and the compiler calls `memcpy` for a larger one.
+const _: () = assert!(size_of::<ShardBatch>() <= 128);
 
 #[derive(Clone, Copy, Debug)]
 struct Item {

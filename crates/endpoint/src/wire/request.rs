@@ -8,6 +8,7 @@ use kvorum_cluster::{SESSION_LANES, SessionKey, ShardId};
 use kvorum_keyspace::{SLOTS, Slot};
 use kvorum_resp::Protocol;
 use smallvec::SmallVec;
+use std::sync::Arc;
 
 const BATCH: u8 = 1;
 const OPEN: u8 = 2;
@@ -183,7 +184,9 @@ impl<'a> BatchRequest<'a> {
             tag: fields.tag()?,
             scope: match kind {
                 SHARD_BATCH => Scope::Shard { reports_quiet: fields.flag()? },
-                CLUSTER_BATCH => Scope::Cluster { watched_on: fields.list(SLOTS.into(), decode_owner)? },
+                CLUSTER_BATCH => {
+                    Scope::Cluster { watched_on: Arc::new(fields.list(SLOTS.into(), decode_owner)?) }
+                }
                 _ => Scope::Slot,
             },
             session: fields.number()?,

@@ -29,7 +29,10 @@ fn requests() -> Vec<Request<'static>> {
     let watched_on = vec![(Slot::new(0).unwrap(), ShardId(300)), (Slot::new(16_383).unwrap(), ShardId(0))];
     vec![
         Request::Batch(BatchRequest { scope: Scope::Shard { reports_quiet: true }, ..batch.clone() }),
-        Request::Batch(BatchRequest { scope: Scope::Cluster { watched_on }, ..batch.clone() }),
+        Request::Batch(BatchRequest {
+            scope: Scope::Cluster { watched_on: watched_on.into() },
+            ..batch.clone()
+        }),
         Request::Batch(batch),
         Request::Open { previous: Some(KEY), unanswered: vec![Tag { lane: 0, number: 1 }, TAG] },
         Request::Forget(KEY),

@@ -78,7 +78,7 @@ impl Shard {
         piece: Bytes,
     ) -> impl Future<Output = Result<u64, StepError>> {
         let (applied, outcome) = oneshot::channel();
-        let _ = self.0.controls.send(Control::Propose(Steps { steps, piece, ..Steps::new(applied) }));
+        let _ = self.0.controls.send(Steps { steps, piece, ..Steps::new(applied) }.into());
         let outcome = timeout(self.0.write_timeout, outcome);
         async { outcome.await.ok().and_then(Result::ok).unwrap_or(Err(StepError::NotLeader)) }
     }

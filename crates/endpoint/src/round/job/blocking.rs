@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use kvorum_keyspace::command::routed::{self, RoutedCommand};
 use kvorum_keyspace::{ArgVec, Args, Flags, Slot, slot_of};
+use std::sync::Arc;
 
 /// Each key takes a lane and two log entries.
 const MAX_KEYS: usize = 1024;
@@ -121,7 +122,7 @@ impl<S: Shards> Job<S> {
     async fn attempt(&self, args: Args<'_>) -> Reply {
         let mut batch = ShardBatch::new(self.options().clone());
         batch.push(self.command().command, 0, args, Some(KEYLESS_SLOT));
-        batch.options.scope = Scope::Cluster { watched_on: Vec::new() };
+        batch.options.scope = Scope::Cluster { watched_on: Arc::default() };
         self.reply_of(self.on_slot(KEYLESS_SLOT, batch).await)
     }
 

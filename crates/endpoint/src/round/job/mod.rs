@@ -194,7 +194,7 @@ impl<S: Shards> Job<S> {
         slots: Option<SlotSet>,
         mut batch: ShardBatch,
     ) -> impl Future<Output = Option<Reply>> + use<S> {
-        batch.options.slots = slots;
+        batch.options.slots = slots.map(Box::new);
         let pending = self.flights.track(self.shards.send(shard, batch));
         pending.map(|(batch, outcome)| Reply::of(outcome, batch.options.protocol))
     }

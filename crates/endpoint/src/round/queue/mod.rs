@@ -356,7 +356,10 @@ impl Queue {
                     replies.push(reply);
                 }
             }
-            let reply = request.merge.apply(request.command, &replies, shards);
+            let reply = match request.merge {
+                Merge::Whole if replies.len() == 1 => replies.swap_remove(0),
+                _ => request.merge.apply(request.command, &replies, shards),
+            };
             drop(replies);
             out.reply(request.command, &reply.encoded, reply.ran);
             self.answered += 1;

@@ -17,6 +17,7 @@ use crate::{MAX_BATCH_BYTES, Scope, ShardBatch};
 use kvorum_cluster::SlotSet;
 use kvorum_keyspace::Slot;
 use kvorum_keyspace::command::{routed, transaction};
+use std::sync::Arc;
 
 /// While this many bytes of replies wait for earlier ones, only those earlier commands are sent.
 const MAX_WAITING_REPLY_BYTES: usize = 1 << 20;
@@ -79,7 +80,7 @@ impl Queue {
         for Draft { target, mut batch, parts, mut slots, .. } in drafts {
             if !slots.is_empty() && batch.options.slots.is_none() {
                 slots.sort_unstable();
-                batch.options.slots = Some(slots.into_iter().collect());
+                batch.options.slots = Some(Box::new(slots.into_iter().collect()));
             }
             self.request_bytes += batch.size_bytes();
             send(Ticket { target, parts: Some(parts) }, batch);
@@ -201,7 +202,7 @@ impl Queue {
         draft.batch.push_packed(command.command, command.db, command.packed, slot);
         draft.batch.options.checks_scripts |= part.checks_script;
         if part.needs_all_slots {
-            draft.batch.options.slots = Some(SlotSet::all());
+            draft.batch.options.slots = Some(Box::new(SlotSet::all()));
         }
         // Its script exists nowhere, so it would fail the check of any batch that it shares.
         let expects_noscript = part.fetches > 0 && !part.checks_script;
@@ -217,13 +218,13 @@ impl Queue {
         let scope = &mut draft.batch.options.scope;
         if draft.target.is_coordinator {
             let mut watched_on = match std::mem::take(scope) {
-                Scope::Cluster { watched_on } => watched_on,
+                Scope::Cluster { watched_on } => Arc::unwrap_or_clone(watched_on),
                 Scope::Slot | Scope::Shard { .. } => Vec::new(),
             };
             watched_on.extend(part.span.iter().flat_map(|span| &span.watched_on));
             watched_on.sort_unstable();
             watched_on.dedup();
-            *scope = Scope::Cluster { watched_on };
+            *scope = Scope::Cluster { watched_on: Arc::new(watched_on) };
         } else if let Merge::Validated(read) = &mut self.requests[part.request].merge {
             read.on_send();
             *scope = Scope::Shard { reports_quiet: true };

@@ -122,7 +122,7 @@ fn a_reroute_chooses_the_path_anew() {
 fn a_watch_is_void_once_its_slot_has_another_owner() {
     let mut client = cluster(CrossSlot::Yes, 1);
     assert_eq!(client.call("WATCH b; WATCH f; GET a"), "*1 $-1");
-    let watched_on = vec![(slot_of(b"f"), ShardId(0)), (slot_of(b"b"), ShardId(0))];
+    let watched_on = vec![(slot_of(b"f"), ShardId(0)), (slot_of(b"b"), ShardId(0))].into();
     assert_eq!(client.world().log[0].options.scope, Scope::Cluster { watched_on });
     assert_eq!(client.call("WATCH b; WATCH c; GET a"), "*-1");
 }

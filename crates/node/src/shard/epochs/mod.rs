@@ -24,7 +24,7 @@ use kvorum_raft::Environment;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{RwLock, oneshot, watch};
 
@@ -40,8 +40,7 @@ pub(crate) struct LocalEpochs {
     has_lock: AtomicBool,
     is_active: AtomicBool,
     is_sending_slots: AtomicBool,
-    /// The slots of the `Lock` entries in flight.
-    proposed: Arc<Mutex<Vec<Arc<SlotSet>>>>,
+    proposed: Arc<LocksInFlight>,
     /// Whether a batch waits for the end of a lock, or a long script runs.
     is_contended: AtomicBool,
     /// Whether the coordinator of the current lock does not answer.
@@ -84,15 +83,24 @@ impl AppliedEpochs {
     }
 }
 
+/// The slots of the `Lock` entries in flight.
+#[derive(Default)]
+struct LocksInFlight {
+    slots: Mutex<Vec<Arc<SlotSet>>>,
+    /// Their number, which the proposer reads for every entry.
+    count: AtomicUsize,
+}
+
 /// Makes the proposer hold batches back from the slots of a `Lock` in flight.
 pub(crate) struct ProposedLock {
-    all: Arc<Mutex<Vec<Arc<SlotSet>>>>,
+    all: Arc<LocksInFlight>,
     slots: Arc<SlotSet>,
 }
 
 impl Drop for ProposedLock {
     fn drop(&mut self) {
-        self.all.lock().retain(|slots| !Arc::ptr_eq(slots, &self.slots));
+        self.all.slots.lock().retain(|slots| !Arc::ptr_eq(slots, &self.slots));
+        self.all.count.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -187,8 +195,18 @@ impl LocalEpochs {
     #[inline]
     pub(crate) fn locked_slots(&self) -> Option<SlotSet> {
         // In this order, because a proposal ends after it is applied.
-        let proposed =
-            self.proposed.lock().iter().map(|slots| (**slots).clone()).reduce(|all, next| all.with(&next));
+        let has_any = self.proposed.count.load(Ordering::SeqCst) > 0 || self.has_lock();
+        if has_any { self.merge_locks() } else { None }
+    }
+
+    fn merge_locks(&self) -> Option<SlotSet> {
+        let proposed = self
+            .proposed
+            .slots
+            .lock()
+            .iter()
+            .map(|slots| (**slots).clone())
+            .reduce(|all, next| all.with(&next));
         let applied =
             self.has_lock().then(|| Some(self.applied.borrow().lock.as_ref()?.slots.clone())).flatten();
         proposed.into_iter().chain(applied).reduce(|all, next| all.with(&next))
@@ -209,7 +227,8 @@ impl LocalEpochs {
 
     pub(crate) fn expect_lock(&self, slots: SlotSet) -> ProposedLock {
         let slots = Arc::new(slots);
-        self.proposed.lock().push(Arc::clone(&slots));
+        self.proposed.slots.lock().push(Arc::clone(&slots));
+        self.proposed.count.fetch_add(1, Ordering::SeqCst);
         ProposedLock { all: Arc::clone(&self.proposed), slots }
     }
 }
@@ -244,7 +263,7 @@ impl Shard {
 
     async fn log_locking(&self, epoch_parts: Bytes, locks: Option<LockedSlots>) -> Result<u64, StepError> {
         let (applied, outcome) = oneshot::channel();
-        let _ = self.0.controls.send(Control::Propose(Steps { epoch_parts, locks, ..Steps::new(applied) }));
+        let _ = self.0.controls.send(Steps { epoch_parts, locks, ..Steps::new(applied) }.into());
         let outcome = tokio::time::timeout(self.0.write_timeout, outcome).await;
         outcome.ok().and_then(Result::ok).unwrap_or(Err(StepError::NotLeader))
     }

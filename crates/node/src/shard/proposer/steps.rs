@@ -18,12 +18,19 @@ use tokio::sync::{mpsc, oneshot};
 
 /// A request to the proposer.
 pub(crate) enum Control {
-    Propose(Steps),
+    /// Boxed, because the proposer moves this type whenever it waits.
+    Propose(Box<Steps>),
     Pause(Pause),
     /// Writes wait while the redo stream has reached this offset.
     LimitRedo(Option<u64>),
     /// Held batches may be free now.
     Wake,
+}
+
+impl From<Steps> for Control {
+    fn from(steps: Steps) -> Control {
+        Control::Propose(Box::new(steps))
+    }
 }
 
 /// Steps for one entry.
@@ -87,7 +94,7 @@ pub(crate) enum StepError {
 /// The next thing that a slot migration needs from the proposer's task.
 pub(super) enum MigrationInput {
     /// Propose these steps.
-    Steps(Steps),
+    Steps(Box<Steps>),
     /// Pass this event to the scheduler.
     Event(Event),
 }
@@ -96,7 +103,7 @@ pub(super) enum MigrationInput {
 pub(super) struct Controls {
     requests: mpsc::UnboundedReceiver<Control>,
     pause: Option<Pause>,
-    waiting: VecDeque<Steps>,
+    waiting: VecDeque<Box<Steps>>,
     pub(super) in_flight: FutureSet<BoxFuture<'static, ()>>,
 }
 
@@ -109,7 +116,10 @@ impl Controls {
     /// that begin a lock. Cancel-safe.
     pub(super) async fn next(&mut self, holds_steps: bool, holds_locks: bool) -> MigrationInput {
         let is_due = |steps: &Steps| !(holds_steps || holds_locks && steps.begins_lock());
-        if let Some(steps) = self.waiting.iter().position(is_due).and_then(|n| self.waiting.remove(n)) {
+        if !self.waiting.is_empty()
+            && let Some(steps) =
+                self.waiting.iter().position(|steps| is_due(steps)).and_then(|n| self.waiting.remove(n))
+        {
             return MigrationInput::Steps(steps);
         }
         let resumed = async {

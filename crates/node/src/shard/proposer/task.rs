@@ -134,7 +134,7 @@ impl ProposerTask {
             Some(completion) = self.in_flight.next() => self.complete(completion),
             () = self.linger_timer.as_mut(), if self.scheduler.is_lingering() => Event::LingerExpired,
             input = self.controls.next(is_draining, holds_locks) => match input {
-                MigrationInput::Steps(steps) => Box::pin(self.propose_steps(steps)).await,
+                MigrationInput::Steps(steps) => Box::pin(self.propose_steps(*steps)).await,
                 MigrationInput::Event(event) => event,
             },
             received = self.submissions.recv_many(&mut self.waiting, QUEUE_BATCHES), if may_receive => {

@@ -216,7 +216,7 @@ impl SessionTask {
     fn propose(&self, sessions: Vec<SessionPart<'static>>) -> oneshot::Receiver<Result<u64, StepError>> {
         let (applied, outcome) = oneshot::channel();
         let steps = Steps { sessions, ..Steps::new(applied) };
-        let _ = self.controls.send(Control::Propose(steps));
+        let _ = self.controls.send(steps.into());
         outcome
     }
 }
