@@ -54,6 +54,10 @@ frameworks! {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn across_shards_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queue() -> Result<()> {
     let (_cluster, proxy) = start().await?;
+    // The default would measure this machine's speed. A test of the `node` crate checks it in simulated time.
+    let raised =
+        proxy.connect().await?.call(&["CONFIG", "SET", "cross-slot-script-limit-ms", "60000"]).await?;
+    assert_eq!(raised, Value::ok());
     let file = "bullmq_backlog.py";
     let mut program = Program::start(file, command(&binary::python()?, file, &proxy, 0))?;
     // Each wait ends as long as jobs keep running.
