@@ -129,7 +129,8 @@ pub(super) async fn answer_on(
 /// The order of the three looks matters: an epoch is in the outbox before it stops being undecided.
 fn fate_of(coordinator: &Shard, abort: &Delivery<'_>) -> LockFate {
     let status = coordinator.status();
-    let undecided = *coordinator.epochs().undecided.lock();
+    // A replica that leads again may remember an epoch of its earlier term, which can no longer commit.
+    let undecided = coordinator.epochs().undecided.lock().filter(|epoch| epoch.term == status.term);
     let fate = coordinator.with_loaded(|machine| {
         let own = (coordinator.group_id(), status.term);
         machine.epochs().fate(own, undecided, (abort.shard, abort.epoch, abort.lock))

@@ -170,6 +170,23 @@ async fn long_scripts_run_beside_a_lock_whose_coordinator_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_undecided_epoch_keeps_its_locks_only_during_its_term() {
+    let (town, link) = cluster().await;
+    let (owner, coordinator) = (town.owner_of("a").await, &link.shard);
+    for (term, is_kept) in [(coordinator.term() - 1, false), (coordinator.term(), true)] {
+        let group = coordinator.group_id();
+        let epoch = kvorum_cluster::EpochId { shard: coordinator.id(), group, term, number: 1, version: 1 };
+        *coordinator.epochs().undecided.lock() = Some(epoch);
+        let slots: kvorum_cluster::SlotSet = "15495".parse().unwrap();
+        let mut part = Vec::new();
+        kvorum_cluster::EpochPart::Lock { epoch, extends: 0, slots: slots.clone() }.put(&mut part);
+        owner.lock_slots(part.into(), (epoch, 0, slots)).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(owner.epochs().has_lock(), is_kept, "term {term}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shard_that_has_been_slow_gets_more_time() {
     let (town, mut link) = cluster().await;
     town.delay_messages(80);
