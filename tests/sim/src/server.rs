@@ -87,6 +87,8 @@ pub(crate) struct Directory {
     pub(crate) late_epoch_calls: Arc<Mutex<Option<Random>>>,
     /// While it is set, participants also ask this machine about their locks, as if their views were outdated.
     pub(crate) former_coordinator: Arc<Mutex<Option<u64>>>,
+    /// While it is set, the epoch of this machine gets no reply and no timeout, as if its task were not scheduled.
+    pub(crate) stalled_coordinator: Arc<Mutex<Option<u64>>>,
 }
 
 impl Directory {
@@ -155,6 +157,7 @@ impl PeerRpc for SimPeerRpc {
             }
             None => network.travel(from, to).await,
         };
+        let stalled = Arc::clone(&directory.stalled_coordinator);
         let exchange = async move {
             travel(from, to, 0).await.map_err(|error| ControlError::NotSent(error.to_string()))?;
             let process = directory.get(to).ok_or(ControlError::NotSent("nobody listens".to_owned()))?;
@@ -171,6 +174,9 @@ impl PeerRpc for SimPeerRpc {
                 None => exchange.boxed(),
             };
             let outcome = tokio::time::timeout(timeout, exchange).await;
+            while is_epoch && !is_question && *stalled.lock() == Some(from) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
             outcome.unwrap_or_else(|_| Err(Indefinite::TimedOut.into()))
         }
         .boxed()

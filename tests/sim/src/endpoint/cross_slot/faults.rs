@@ -67,10 +67,10 @@ pub(super) async fn strike_all(
         if nemesis.leader_of(shard) == Some(HOME) {
             transfer(nemesis, shard, None).await;
         }
-        let is_slow = random.chance(60) || matches!(fault, Depose | Return);
+        let is_slow = random.chance(60) || matches!(fault, Depose);
         *nemesis.directory.late_epoch_calls.lock() = is_slow.then(|| random.fork());
         sleep(BUILD_UP).await;
-        let is_committed = random.chance(50);
+        let is_committed = random.chance(50) && !matches!(fault, Return);
         await_epoch(nemesis, is_committed).await;
         // The balancer may have returned the leadership.
         if let Some(leader) = nemesis.leader_of(shard).filter(|leader| *leader != HOME) {
@@ -133,12 +133,16 @@ async fn strike(
         Fault::Transfer => transfer(nemesis, shard, None).await,
         Fault::Return => {
             let replica = nemesis.directory.get(leader).and_then(|it| Some(it.node.shard(shard)?.replica()));
-            transfer(nemesis, shard, None).await;
-            let deadline = Instant::now() + BUILD_UP;
-            while nemesis.leader_of(shard).is_none_or(|next| next == leader) && Instant::now() < deadline {
-                sleep(Duration::from_millis(1)).await;
+            *nemesis.directory.stalled_coordinator.lock() = Some(leader);
+            for to in [None, replica] {
+                let before = nemesis.leader_of(shard);
+                transfer(nemesis, shard, to).await;
+                let deadline = Instant::now() + BUILD_UP;
+                while [None, before].contains(&nemesis.leader_of(shard)) && Instant::now() < deadline {
+                    sleep(Duration::from_millis(1)).await;
+                }
             }
-            transfer(nemesis, shard, replica).await;
+            *nemesis.directory.stalled_coordinator.lock() = None;
         }
         Fault::Snapshot => {
             let replica = |machine| Some((machine, nemesis.directory.get(machine)?.node.shard(shard)?));
