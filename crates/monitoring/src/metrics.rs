@@ -233,9 +233,7 @@ fn port(shard: &str, port: &PortStatus, out: &mut Exposition) {
 
 /// The size of database 0 in a replica, and of each other database that has keys.
 fn database_sizes(id: &str, shard: &Shard, out: &mut dyn Metrics) {
-    let totals: Vec<_> = shard.with_keyspace(|keyspace| {
-        (0..keyspace.databases()).map(|db| keyspace.totals_of_database(db)).collect()
-    });
+    let (_, totals) = shard.contents();
     for (db, totals) in totals.iter().enumerate().filter(|(db, totals)| *db == 0 || totals.keys > 0) {
         let help = "Accounted size of the data in bytes, by database.";
         out.gauge(

@@ -31,6 +31,9 @@ impl Console {
         let memory: Vec<u64> =
             overview.shards.iter().map(|it| it.data.map_or(0, |data| data.bytes)).collect();
         for (server, report) in reports {
+            for migration in &mut overview.migrations {
+                migration.complete(&report.finished_migrations);
+            }
             for progress in &report.running_backups {
                 overview.running_backups.push(RunningBackup::estimate(
                     *server,

@@ -4,6 +4,7 @@ use super::{Console, millis, wall_ms};
 use crate::events::incidents::{Kind, incidents};
 use crate::events::journal::{Fact, Note, Notes};
 use crate::health::credentials::ClientRequirements;
+use crate::health::growth::Capacity;
 use crate::health::import::ImportState;
 use crate::health::kind::ProblemKind;
 use crate::health::machine;
@@ -13,8 +14,9 @@ use crate::health::quorum::InPlaceRecovery;
 use crate::health::{balance, databases, launcher, redundancy};
 use crate::history::Span;
 use crate::samples;
+use crate::samples::databases::DatabaseSize;
 use bytes::Bytes;
-use kvorum_cluster::{ServerId, View};
+use kvorum_cluster::{Mode, ServerId, View};
 use kvorum_frontend::process_start;
 use kvorum_node::Databases;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,8 +100,19 @@ impl Console {
         let peer = self.node.config().peer_addr();
         let sizes = Vec::from_iter(reports.values().flat_map(|report| report.databases.iter().copied()));
         let pinned = Databases::of(&view.topology, &sizes);
+        let shares = &shares.collect();
+        let capacity = Capacity {
+            servers: &servers,
+            shards: &shards,
+            reports: &reports,
+            shares,
+            has_pinned_databases: view.topology.has_pinned_databases(),
+            peer: &peer,
+        };
+        let may_reshard = view.topology.mode == Mode::Cluster && view.topology.moves.queue.is_empty();
         let advice = &[
-            balance::uneven(&view.topology, &shares.collect(), &peer),
+            if may_reshard { capacity.problems() } else { Vec::new() },
+            balance::uneven(&view.topology, shares, &peer),
             databases::outgrowing(&pinned, &servers, &shards, &peer),
             databases::clients(&view.topology, &reports, &peer),
             crate::health::cross_slot::problems(&reports, &shards),
@@ -166,6 +179,7 @@ impl Console {
             shards,
             moves: moves.chain(balance::moves(topology, &pinned, &reports)).collect(),
             databases: pinned,
+            database_sizes: DatabaseSize::sum(reports.values().flat_map(|report| &report.database_sizes)),
             migration: None,
             migrations: Vec::new(),
             running_backups: Vec::new(),
@@ -281,6 +295,7 @@ impl Console {
             servers: Vec::new(),
             shards: Vec::new(),
             databases: Databases::default(),
+            database_sizes: Vec::new(),
             moves: Vec::new(),
             migration: None,
             migrations: Vec::new(),

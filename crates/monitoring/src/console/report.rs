@@ -9,6 +9,7 @@ use crate::health::machine;
 use crate::health::overview::{PortReport, ReplicaReport, Report};
 use crate::history::{History, Span};
 use crate::import;
+use crate::jobs::migrations::FinishedMigration;
 use kvorum_cluster::{Feature, FeatureLevel, SettingValue, ShardId};
 use kvorum_frontend::{OomCause, PortStatus, process_start, wall_time};
 use std::time::Duration;
@@ -106,6 +107,9 @@ impl Console {
             unconfirmed: own.unconfirmed.clone(),
             shares: own.shares.clone(),
             databases: own.databases.clone(),
+            database_sizes: own.database_sizes.clone(),
+            thread_loads: own.thread_loads.clone(),
+            finished_migrations: FinishedMigration::observed_by(&self.node),
             migrations: self.node.migration_progress(),
             running_backups: self.node.running_backups(),
             replicas: replicas.collect(),

@@ -5,9 +5,11 @@ use crate::details;
 use crate::events::watch;
 use crate::health::cross_slot::{CoordinatorWatch, CrossSlotReport};
 use crate::health::databases::CrossSlotWatch;
+use crate::health::growth::{ThreadLoads, ThreadWatch};
 use crate::health::rejections::{ClientRejection, RejectionTracker};
 use crate::health::{balance, proofs};
 use crate::history::{History, News};
+use crate::samples::databases::DatabaseSize;
 use crate::samples::{SAMPLES, STEP_MS, Sample, Sampler};
 use kvorum_node::{DatabaseStatus, Shard, next_turn};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,6 +47,10 @@ pub(super) struct LocalState {
     pub(super) cross_slot: CrossSlotReport,
     /// See `Report::databases`.
     pub(super) databases: Vec<DatabaseStatus>,
+    /// See `Report::database_sizes`.
+    pub(super) database_sizes: Vec<DatabaseSize>,
+    /// See `Report::thread_loads`.
+    pub(super) thread_loads: ThreadLoads,
     /// See `Report::shares`.
     pub(super) shares: BTreeMap<u16, balance::Shares>,
     /// See `Report::rejected_peers`.
@@ -110,6 +116,7 @@ impl Console {
         let mut rejections = RejectionTracker::default();
         let mut cross_slot = CrossSlotWatch::default();
         let mut coordinator = CoordinatorWatch::default();
+        let mut threads = ThreadWatch::default();
         let mut turn = tokio::time::interval(LOOK);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut leaks_step, mut step, mut exchange_at) = (0, 0, Instant::now() + EXCHANGE);
@@ -141,6 +148,7 @@ impl Console {
             let has_cross_slot_errors = cross_slot.poll(self.status.endpoint().map(|port| port.snapshot()));
             self.own.lock().has_cross_slot_errors = has_cross_slot_errors;
             self.own.lock().cross_slot = coordinator.poll(&self.node);
+            self.own.lock().thread_loads = threads.poll(&self.node);
             if Instant::now() >= exchange_at {
                 exchange_at = Instant::now() + EXCHANGE;
                 let shares = self.node.view().map(|view| scales.look(&self.node, &view.topology, now_ms));
@@ -220,9 +228,11 @@ impl Console {
     fn sample(&self, sampler: &mut Sampler, now_ms: u64) {
         let ports = self.status.data_ports();
         let sample = sampler.sample(now_ms, ports, self.status.endpoint(), &self.node);
-        let led = self.node.shards_here().into_iter().filter(Shard::serves_for_sure);
-        let databases = led.flat_map(|shard| shard.databases()).collect();
+        let led = Vec::from_iter(self.node.shards_here().into_iter().filter(Shard::serves_for_sure));
+        let databases = led.iter().flat_map(Shard::databases).collect();
+        let database_sizes = led.iter().flat_map(DatabaseSize::on).collect();
         let mut own = self.own.lock();
+        own.database_sizes = database_sizes;
         own.databases = databases;
         keep(&mut own.samples, sample);
         own.rates.clone_from(&sampler.rates);

@@ -3,7 +3,7 @@
 use super::kind::ProblemKind;
 use super::overview::Report;
 use super::problems::{Found, Level, found, remedy};
-use kvorum_cluster::{MoveEnd, ShardId, Topology, Transfer};
+use kvorum_cluster::{Mode, MoveEnd, ShardId, Topology, Transfer};
 use kvorum_keyspace::{SLOTS, pinned_databases};
 use kvorum_node::{Databases, Node};
 use serde::{Deserialize, Serialize};
@@ -17,19 +17,19 @@ const LEAST_COMMANDS: u64 = 5_000;
 /// A figure of a shard, and the slot that has most of it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Share {
-    all: u64,
-    slot: u16,
-    of_slot: u64,
+    pub(super) all: u64,
+    pub(super) slot: u16,
+    pub(super) of_slot: u64,
     /// The part of `all` in the home slots of pinned databases.
     #[serde(default)]
-    pinned: u64,
+    pub(super) pinned: u64,
 }
 
 /// The figures of a shard between two looks of its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Shares {
-    bytes: Share,
-    commands_per_second: Share,
+    pub(super) bytes: Share,
+    pub(super) commands_per_second: Share,
 }
 
 /// Measures the shards that a server leads.
@@ -63,7 +63,7 @@ impl Share {
 impl Scales {
     pub(crate) fn look(&mut self, node: &Node, topology: &Topology, now_ms: u64) -> BTreeMap<u16, Shares> {
         let (before, mut all) = (std::mem::take(&mut self.last), BTreeMap::new());
-        for shard in topology.shards.iter().filter(|_| topology.shards.len() > 1) {
+        for shard in topology.shards.iter().filter(|_| topology.mode == Mode::Cluster) {
             let Some(replica) = node.shard(shard.id).filter(|replica| replica.serves_for_sure()) else {
                 continue;
             };
@@ -202,9 +202,7 @@ fn megabytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_cluster::{
-        Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerId,
-    };
+    use kvorum_cluster::{Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, NewServer, ServerId};
     use std::sync::Arc;
 
     fn topology() -> Arc<Topology> {

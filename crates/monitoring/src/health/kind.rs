@@ -65,6 +65,10 @@ kinds! {
     ShardMemoryLow = "shard-memory-low",
     /// A pinned database has most of the data of a shard that uses 75% of its limit and can evict few or no keys.
     DatabaseOutgrowing = "database-outgrowing",
+    /// A shard uses 75% of `maxmemory` or of a server's memory, and can evict few or no keys.
+    ShardOutgrowing = "shard-outgrowing",
+    /// The thread of a shard's leader was busy for 75% of the last minute.
+    ShardBusy = "shard-busy",
     /// A machine or container is almost out of memory.
     ServerMemoryLow = "server-memory-low",
     /// A port uses at least 90% of its connections.

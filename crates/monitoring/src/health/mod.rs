@@ -8,6 +8,7 @@ pub(crate) mod cross_slot;
 pub(crate) mod databases;
 pub(crate) mod deployment;
 mod foreign;
+pub(crate) mod growth;
 pub(crate) mod import;
 pub(crate) mod kind;
 pub(crate) mod launcher;

@@ -8,8 +8,9 @@ use super::problems::Problem;
 use super::rejections::ClientRejection;
 use crate::events::incidents::Incident;
 use crate::jobs::backups::RunningBackup;
-use crate::jobs::migrations::{MigrationProgress, MigrationRow};
+use crate::jobs::migrations::{FinishedMigration, MigrationProgress, MigrationRow};
 use crate::samples::Row;
+use crate::samples::databases::DatabaseSize;
 use kvorum_cluster::{ServerId, SettingValues, View};
 use kvorum_frontend::{MemoryReport, OomCause};
 use kvorum_node::{BackupProgress, DatabaseStatus, Databases, Occupancy, Progress, ReplicaStatus};
@@ -107,6 +108,12 @@ pub(crate) struct Report {
     pub(crate) shares: BTreeMap<u16, super::balance::Shares>,
     /// The pinned databases of the shards that it leads.
     pub(crate) databases: Vec<DatabaseStatus>,
+    /// Every database with keys, once for each shard that it leads.
+    pub(crate) database_sizes: Vec<DatabaseSize>,
+    /// How busy its shard threads are.
+    pub(crate) thread_loads: super::growth::ThreadLoads,
+    /// What it has observed of the finished slot migrations, by ID.
+    pub(crate) finished_migrations: BTreeMap<u64, FinishedMigration>,
     /// The slot migrations from the shards that it leads, by ID.
     pub(crate) migrations: BTreeMap<u64, Progress>,
     /// The backups that it coordinates.
@@ -175,6 +182,8 @@ pub struct Overview {
     pub shards: Vec<ShardRow>,
     /// The pinned databases, including empty ones.
     pub databases: Databases,
+    /// Every database with keys, in either mode.
+    pub(crate) database_sizes: Vec<DatabaseSize>,
     /// Replicas and slots that move or have to move, as text.
     pub moves: Vec<String>,
     /// The progress of slot migrations; `null` when there are none.

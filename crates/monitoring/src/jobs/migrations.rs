@@ -1,7 +1,7 @@
 //! The progress of slot migrations.
 
 use kvorum_cluster::{MoveEnd, Moves, Transfer};
-use kvorum_node::{Databases, Progress};
+use kvorum_node::{Databases, Node, Progress};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -46,9 +46,44 @@ pub(crate) struct MigrationRow {
     copied_bytes: Option<u64>,
     total_bytes: Option<u64>,
     error: Option<String>,
+    /// When it finished, and how long it had run.
+    ended_ms: Option<u64>,
+    duration_ms: Option<u64>,
+}
+
+/// What a server remembers of a finished slot migration, until it restarts. Only the source's leader knows the size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FinishedMigration {
+    bytes: Option<u64>,
+    ended_ms: Option<u64>,
+    duration_ms: Option<u64>,
+}
+
+impl FinishedMigration {
+    pub(crate) fn observed_by(node: &Node) -> BTreeMap<u64, FinishedMigration> {
+        let Some(view) = node.view() else { return BTreeMap::new() };
+        let mut stats = node.migration_stats(&view.topology);
+        stats.retain(|id, _| view.topology.moves.end_of(*id) == Some(&MoveEnd::Finished));
+        let finished = stats.into_iter().map(|(id, it)| {
+            let duration_ms =
+                it.ended_ms.zip(it.started_ms).map(|(ended, started)| ended.saturating_sub(started));
+            (id, FinishedMigration { bytes: it.copied_bytes, ended_ms: it.ended_ms, duration_ms })
+        });
+        finished.collect()
+    }
 }
 
 impl MigrationRow {
+    /// Fills in what one server remembers, if the migration has finished.
+    pub(crate) fn complete(&mut self, finished: &BTreeMap<u64, FinishedMigration>) {
+        let Some(known) = finished.get(&self.id).filter(|_| self.state == "finished") else { return };
+        self.total_bytes = self.total_bytes.max(known.bytes);
+        self.copied_bytes = self.total_bytes;
+        self.ended_ms = self.ended_ms.or(known.ended_ms);
+        self.duration_ms = self.duration_ms.max(known.duration_ms);
+    }
+
     fn new(id: u64, transfer: &Transfer, databases: &Databases, state: &str) -> MigrationRow {
         MigrationRow {
             id,

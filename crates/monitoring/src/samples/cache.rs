@@ -40,7 +40,6 @@ impl CacheFigures {
         &mut self,
         stats: &PortSnapshot,
         shard: &Shard,
-        slots: usize,
         before: Option<CacheTotals>,
     ) -> CacheTotals {
         let now = CacheTotals { keyspace: shard.with_keyspace(Keyspace::stats), calls: gets_and_sets(stats) };
@@ -57,8 +56,9 @@ impl CacheFigures {
             let occupancy = shard.occupancy();
             self.expired += grown(|totals| totals.keyspace.expired_keys);
             self.evicted += grown(|totals| totals.keyspace.evicted_keys);
+            let (slots, databases) = shard.contents();
             *self.led_slots.get_or_insert(0) += slots;
-            self.keys += occupancy.keys;
+            self.keys += databases.iter().map(|totals| totals.keys as u64).sum::<u64>();
             self.data_bytes += occupancy.bytes;
             self.limit_bytes = self.limit_bytes.saturating_add(occupancy.share.unwrap_or(0));
         }

@@ -6,6 +6,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod commands;
+pub(crate) mod databases;
 pub(crate) mod totals;
 
 use crate::samples::cache::{CacheFigures, CacheTotals};
@@ -167,9 +168,6 @@ impl Sampler {
         let mut sample = Sample { at_ms, step_ms, ..Sample::default() };
         let mut seen = BTreeMap::new();
         let mut cache = CacheFigures { led_slots: Some(0), ..CacheFigures::default() };
-        let view = node.view();
-        let slots_of =
-            |id| view.as_ref().and_then(|view| view.topology.shard(id)).map_or(0, |it| it.slots.len());
         self.rates.clear();
         let ports = ports.into_iter().map(|(shard, port)| (Some(shard), port));
         for (shard, port) in ports.chain(endpoint.map(|port| (None, port))) {
@@ -186,7 +184,7 @@ impl Sampler {
                 command_errors.saturating_sub(growth(totals.feature_probes, before.feature_probes));
             totals.cache = shard
                 .and_then(|id| node.shard(id))
-                .map(|replica| cache.add_shard(&stats, &replica, slots_of(replica.id()), before.cache));
+                .map(|replica| cache.add_shard(&stats, &replica, before.cache));
             sample.clients += port.connections() + port.proxied_connections();
             add(&mut sample.times, &growth_of_all(&totals.times, &before.times));
             self.rates.extend(shard.map(|id| (id.0, commands as f64 * 1000.0 / step_ms as f64)));

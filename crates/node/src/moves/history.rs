@@ -18,6 +18,8 @@ pub struct MigrationStats {
     pub attempts: u64,
     /// How long this server paused the source's writes.
     pub write_pause: Duration,
+    /// The accounted bytes that this server had copied when it proposed to release the slots.
+    pub copied_bytes: Option<u64>,
     stage: Stage,
 }
 

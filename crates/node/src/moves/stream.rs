@@ -177,6 +177,8 @@ impl Stream<'_> {
             let _ = moves.send_steps(wanted.transfer.target, steps, Bytes::new()).await;
         }
         self.pipeline.moves.check_room(shard, self.pipeline.wanted)?;
+        let Pipeline { moves, wanted, .. } = *self.pipeline;
+        moves.history.lock().record(wanted.id, |stats| stats.copied_bytes = Some(self.position.copied));
         step(shard, Step::Release { attempt, sequence, pieces }).await.map(drop)
     }
 

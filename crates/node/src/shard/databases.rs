@@ -2,7 +2,7 @@
 
 use super::Shard;
 use kvorum_cluster::{Mode, SlotSet, Topology};
-use kvorum_keyspace::{home_slot, pinned_databases};
+use kvorum_keyspace::{Totals, home_slot, pinned_databases};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -66,6 +66,16 @@ impl Databases {
 }
 
 impl Shard {
+    /// The number of slots that this replica has by its log, and the size of each database at the same moment.
+    /// The topology changes later than that during a slot migration.
+    pub fn contents(&self) -> (usize, Vec<Totals>) {
+        self.0.replica.with(|machine| {
+            let keyspace = machine.keyspace();
+            let sizes = (0..keyspace.databases()).map(|db| keyspace.totals_of_database(db));
+            (machine.configured().map_or(0, |it| it.slots.len()), sizes.collect())
+        })
+    }
+
     /// The pinned databases that this replica has by its log, also the empty ones.
     pub fn databases(&self) -> Vec<DatabaseStatus> {
         let found = self.0.replica.with_within(LOCK_TIMEOUT, |machine| {
