@@ -1,5 +1,6 @@
 //! The console's key browser and connection strings. This file tests who may see what.
 
+mod growth;
 mod pages;
 mod views;
 
@@ -210,12 +211,14 @@ async fn invalid_requests_name_the_cause() -> Result<()> {
     run(&mut admin, ["RPUSH list a"]).await?;
     for (path, cause) in [
         ("keys?db=x", "`db`"),
-        ("keys?db=16", "out of range"),
+        ("keys?db=16", "`db`: the number is out of range"),
         ("keys?cursor=-1", "`cursor`"),
         ("keys?cursor=0+COUNT+1000000", "`cursor`"),
         ("keys?type=tree", "`type`"),
         ("keys?count=1000000", "unknown parameter"),
         ("value", "missing parameter"),
+        ("series?key=list&span=-1", "`span`"),
+        ("series?key=list&aggregation=avg+1+FILTER", "`aggregation`"),
         ("value?key=list&cursor=18446744073709551615", "`cursor`"),
         (&format!("keys?match={}", "*".repeat(2049)), "2048 bytes"),
     ] {

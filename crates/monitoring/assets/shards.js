@@ -58,13 +58,13 @@ const COLUMNS = [
  * @param {import("./lib/overview.js").Server} server
  * @returns {Column}
  */
-function serverColumn({ id, up }) {
+function serverColumn({ id, up, zone }) {
   /** @param {Shard} shard */
   const states = shard => shard.replicas.filter(replica => replica.server === id).map(state)
   return {
     title: `Server ${id}`,
     classes: ".wide.replica",
-    note: up ? h("span.well", null, " ✓\u00a0up") : h("span.bad", null, " ✕\u00a0down"),
+    note: [up ? h("span.well", null, " ✓\u00a0up") : h("span.bad", null, " ✕\u00a0down"), zone && h("div.text", null, `zone ${zone}`)],
     value: shard => states(shard)[0]?.text ?? null,
     cell: shard => states(shard).map(({ style, sign, text }) => h("span" + style, null, sign, text))[0] ?? h("span.soft", null, "–"),
   }

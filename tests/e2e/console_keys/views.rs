@@ -8,11 +8,12 @@ use kvorum_testkit::cluster::{succeed, tls};
 use super::super::browser::views::{VISIBLE, check_rendering, click, enter, log_in, shows};
 use super::*;
 
-const MARKUP: &str = r#""'><img/src=x>"#;
-const LISTED: &str = "[...document.querySelectorAll('#key-list td a')].map(link => link.innerText)";
-const VALUE: &str = "document.getElementById('key-value').innerText";
+pub(super) const MARKUP: &str = r#""'><img/src=x>"#;
+pub(super) const LISTED: &str =
+    "[...document.querySelectorAll('#key-list td a')].map(link => link.innerText)";
+pub(super) const VALUE: &str = "document.getElementById('key-value').innerText";
 
-fn open(cluster: &Cluster, view: &str) -> Result<Page> {
+pub(super) fn open(cluster: &Cluster, view: &str) -> Result<Page> {
     Page::open(&format!("http://{}/#{view}", cluster.http_addr(1)), &cluster.dir().join("browser"))
 }
 

@@ -1,7 +1,7 @@
 /* Line charts over time, in a grid with a shared cursor. */
 
 import { h, svg, update } from "./dom.js"
-import { dateTime, span } from "./format.js"
+import { bytes, count, dateTime, span } from "./format.js"
 
 /** @typedef {number | null} Value Null where nothing was measured. */
 /** @typedef {{ name?: string, values: Value[] }} Series One value for each time of the grid. */
@@ -21,6 +21,9 @@ const HEIGHT = 100
 const LEFT = 58
 const LOWEST_MS = 0.01
 const COLORS = 9
+/** The distances of labels on the time axis, in seconds, and the pixels that a label needs. */
+const TIME_STEPS = [15, 30, 60, 120, 300, 600, 1800, 3600, 10800, 21600, 43200, 86400, 172800, 604800]
+const LABEL_WIDTH = 64
 
 /**
  * The time range. It lasts at least a minute, so that the first samples are not stretched.
@@ -30,6 +33,33 @@ function range(times) {
   const last = times[times.length - 1]
   const length = Math.max(60000, last - times[0])
   return { from: last - length, length }
+}
+
+/**
+ * Zero, and two to four round values, the last of which is at least `highest`.
+ * @param {number} highest
+ * @param {boolean} isWhole The values are counts.
+ */
+function valueTicks(highest, isWhole) {
+  const unit = 10 ** Math.floor(Math.log10(highest / 4))
+  const step = Math.max(Number(isWhole), [1, 2, 5].map(factor => factor * unit).find(step => 4 * step >= highest) ?? 10 * unit)
+  return Array.from({ length: Math.ceil(highest / step - 1e-9) + 1 }, (_, index) => index * step)
+}
+
+/**
+ * Round times with their labels. They leave room for the label at the right end.
+ * @param {{ from: number, length: number }} range
+ * @param {number} width
+ */
+function timeTicks({ from, length }, width) {
+  const label_ms = length * LABEL_WIDTH / (width - LEFT)
+  const step = 1000 * (TIME_STEPS.find(step => 1000 * step >= label_ms) ?? Math.max(...TIME_STEPS))
+  const ticks = []
+  for (let ms = Math.ceil(from / step) * step; ms < from + length - label_ms * 0.75; ms += step) {
+    const text = dateTime(ms)
+    ticks.push({ ms, text: ms % 86400000 === 0 ? text.slice(5, 10) : text.slice(11, step < 60000 ? 19 : 16) })
+  }
+  return ticks
 }
 
 /**
@@ -85,7 +115,9 @@ function draw({ title, series, format, log = false, compared, limited, floor = l
   }).filter((line, index) => compared || index === 0 || series.length <= 3 || line.peak > 0)
   const drawn = limited && lines[1].peak > 2 * lines[0].peak ? [lines[0]] : lines
   const highest = Math.max(0, ...drawn.map(line => line.peak))
-  const top = Math.max(highest * 1.06, floor)
+  const rules = log ? [0.1, 1, 10, 100, 1000, 10000].filter(value => value < Math.max(highest * 1.06, floor))
+    : valueTicks(Math.max(highest, floor), format === count || format === bytes)
+  const top = log ? Math.max(highest * 1.06, floor) : rules[rules.length - 1]
   /** @param {number} ms An event that is newer than the last sample is drawn at the right edge. */
   const x = ms => +(LEFT + Math.min(1, (ms - from) / length) * (width - LEFT)).toFixed(1)
   /** @param {number} value */
@@ -98,20 +130,20 @@ function draw({ title, series, format, log = false, compared, limited, floor = l
   const vertical = (kind, ms) => svg("line." + kind, { x1: x(ms), x2: x(ms), y1: 0, y2: HEIGHT })
   /** @param {number} ms */
   const clock = ms => dateTime(ms).slice(length > 12 * 3600000 ? 5 : 11)
-  const rules = log ? [0.1, 1, 10, 100, 1000, 10000].filter(value => value < top) : [highest]
   const legend = lines.map((line, index) => index === 0 && !compared
     ? h("span", null, h("strong", null, line.label), " ", h("span.soft", null, line.name))
     : h("span.soft", null, drawn.includes(line) && h("span" + line.color, { "aria-hidden": true }, "▬ "),
       compared ? [line.name, " ", h("b", null, line.label)] : `${line.label} ${line.name}`))
   return h("div", null, h("h2", null, title), h("p.legend", null, legend),
     svg("svg", { viewBox: `0 -17 ${width} 132`, role: "img", "aria-label": `${title}: at most ${format(highest)} in ${span(length)}` },
-      rules.map(rule => [svg("line.rule", { x1: LEFT, x2: width, y1: y(rule), y2: y(rule) }), svg("text", { x: 0, y: y(rule) + 4 }, format(rule))]),
+      rules.map(rule => [svg("line.rule", { x1: LEFT, x2: width, y1: y(rule), y2: y(rule) }), svg("text.value", { x: LEFT - 6, y: y(rule) + 4 }, format(rule))]),
       svg("line.rule", { x1: LEFT, x2: width, y1: HEIGHT, y2: HEIGHT }),
+      cursor === null && timeTicks({ from, length }, width).map(({ ms, text }) => [
+        svg("line.rule", { x1: x(ms), x2: x(ms), y1: 0, y2: HEIGHT + 3 }), svg("text.time", { x: x(ms), y: HEIGHT + 13 }, text)]),
       !log && !compared && svg("path.area", { d: lines[0].parts.map(part => `${path(part)}V${HEIGHT}H${x(part[0][0])}Z`).join("") }),
       drawn.map(line => svg("path.line" + line.color, { d: line.parts.map(path).join("") })),
       marks.map(ms => vertical("mark", ms)), tags(marks.map(x), width),
       cursor !== null && vertical("cursor", times[cursor]),
-      svg("text", { x: LEFT, y: HEIGHT + 13 }, clock(from).slice(0, -3)),
       svg("text", { x: width, y: HEIGHT + 13, "text-anchor": "end" }, cursor === null ? "now" : clock(times[cursor]))))
 }
 

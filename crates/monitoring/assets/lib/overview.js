@@ -27,6 +27,7 @@
  * @property {Replica[]} replicas
  */
 /** @typedef {{ db: number, shard: number, keys: number | null, bytes: number | null }} Database */
+/** @typedef {{ db: number, shards: number[], keys: number, bytes: number }} DatabaseSize */
 /** @typedef {{ copied_bytes: number, total_bytes: number | null, bytes_per_second: number | null, remaining_ms: number | null }} Progress */
 /**
  * @typedef {object} Migration
@@ -39,6 +40,8 @@
  * @property {number | null} copied_bytes
  * @property {number | null} total_bytes
  * @property {string | null} error
+ * @property {number | null} ended_ms
+ * @property {number | null} duration_ms
  */
 /**
  * @typedef {object} Overview
@@ -47,6 +50,7 @@
  * @property {Server[]} servers
  * @property {Shard[]} shards
  * @property {Database[]} databases
+ * @property {DatabaseSize[]} database_sizes
  * @property {(Progress & { running: number, queued: number, finished: number }) | null} migration
  * @property {Migration[]} migrations
  * @property {(Progress & { server: number, shards: number, finished_shards: number })[]} running_backups

@@ -2,7 +2,7 @@
 
 import { command, h, update } from "../lib/dom.js"
 import { feed } from "../lib/feed.js"
-import { bytes, count, dateTime } from "../lib/format.js"
+import { bytes, count, dateTime, millis, span } from "../lib/format.js"
 import { onOverview } from "../lib/overview.js"
 import { backupAge, backupProgress, bar, migrationProgress } from "../lib/progress.js"
 import { Table, numberColumn } from "../lib/table.js"
@@ -21,8 +21,10 @@ const MIGRATION_COLUMNS = [
     cell: ({ id, state, copied_bytes, total_bytes }) => state === "running" && bar(`Migration ${id}`, copied_bytes ?? 0, total_bytes) },
   numberColumn("Slots", migration => migration.slot_count, count),
   { title: "Databases", classes: ".wide", value: ({ databases }) => databases[0] ?? null, cell: ({ databases }) => databases.join(", ") || "–" },
-  numberColumn("Copied", migration => migration.copied_bytes, bytes),
+  numberColumn("Copied", migration => migration.copied_bytes, bytes, ".wide"),
   numberColumn("Total", migration => migration.total_bytes, bytes),
+  numberColumn("Duration", migration => migration.duration_ms, ms => ms < 60000 ? millis(Math.max(1, ms)) : span(ms)),
+  numberColumn("Finished (UTC)", migration => migration.ended_ms, dateTime, ".wide"),
 ]
 
 /**

@@ -59,13 +59,37 @@ const columnsOf = ({ shards, now_ms }) => [
   numberColumn("Uptime", ({ started_ms }) => started_ms && now_ms - started_ms, span, ".wide"),
 ]
 
+/**
+ * The columns for zones, each of which is the list of its servers.
+ * @param {import("../lib/overview.js").Overview} overview
+ * @returns {import("../lib/table.js").Column<Server[]>[]}
+ */
+function zoneColumns({ shards }) {
+  /** @type {(zone: Server[], id: number | null) => boolean} */
+  const has = (zone, id) => zone.some(server => server.id === id)
+  /** @type {(zone: Server[], field: string) => number} */
+  const memory = (zone, field) => zone.reduce((sum, server) => sum + (server.memory?.[field] ?? 0), 0)
+  return [
+    { title: "Zone", classes: ".text", value: ([{ zone }]) => zone, cell: ([{ zone }]) => zone ?? h("i.soft", null, "(none)") },
+    { title: "Servers", classes: ".text", value: zone => zone.length,
+      cell: zone => zone.map(({ id, up }) => h(up ? "span.chip" : "span.chip.bad", { title: up ? "up" : "down" }, !up && "✕", id)) },
+    numberColumn("Leaders", zone => shards.filter(shard => has(zone, shard.leader)).length, count),
+    numberColumn("Replicas", zone => shards.flatMap(shard => shard.replicas).filter(replica => has(zone, replica.server)).length, count, ".wide"),
+    numberColumn("Data", zone => memory(zone, "data"), bytes),
+    numberColumn("Data limit", zone => memory(zone, "data_limit") || null, bytes, ".wide"),
+  ]
+}
+
 /** @param {HTMLElement} root */
 export function mount(root) {
   /** @type {Table<Server>} */
   const table = new Table("Servers")
   const notice = h("div", null)
   const grid = new ChartGrid(h("section.charts", { tabindex: 0, "aria-label": "Metrics by server. Use the arrow keys to select a point in time." }))
-  root.append(h("section", null, table.element, notice), grid.element)
+  /** @type {Table<Server[]>} */
+  const zones = new Table("Zones")
+  const zoneSection = h("section", { id: "zones", hidden: true }, zones.element)
+  root.append(h("section", null, table.element, notice), zoneSection, grid.element)
   /** @type {Map<number, Map<number, Row>>} Rows by time and server. */
   const steps = new Map()
   const newest = () => Math.max(OVERLAP_MS, ...steps.keys())
@@ -86,7 +110,13 @@ export function mount(root) {
   }
 
   const stops = [
-    onOverview(overview => table.show(columnsOf(overview), overview.servers)),
+    onOverview(overview => {
+      const { servers } = overview
+      table.show(columnsOf(overview), servers)
+      const names = [...new Set(servers.map(server => server.zone))].sort()
+      zoneSection.hidden = names.every(name => name === null)
+      zones.show(zoneColumns(overview), names.map(name => servers.filter(server => server.zone === name)))
+    }),
     feed(() => `/console/servers?after=${newest() - OVERLAP_MS}`, notice, showCharts),
   ]
   return () => stops.forEach(stop => stop())

@@ -33,7 +33,9 @@ const ASSETS: &[(&str, &str)] = &[
     asset!("/views/keys/list.js"),
     asset!("/views/keys/parts.js"),
     asset!("/views/keys/plot.js"),
+    asset!("/views/keys/range.js"),
     asset!("/views/keys/value.js"),
+    asset!("/views/memory.js"),
     asset!("/views/servers.js"),
 ];
 

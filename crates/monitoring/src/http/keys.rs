@@ -3,7 +3,7 @@
 use super::exposure::Exposure;
 use super::{JSON, PLAIN, login, text};
 use crate::console::Console;
-use crate::key_browser::{self, BrowseError, BrowseQuery, Login, UserSession};
+use crate::key_browser::{self, BrowseError, BrowseQuery, Login, QueryError, UserSession};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
@@ -23,6 +23,8 @@ static SESSIONS: Semaphore = Semaphore::const_new(4);
 pub(super) enum Route {
     Keys,
     Value,
+    Series,
+    Prefixes,
 }
 
 impl Route {
@@ -30,6 +32,8 @@ impl Route {
         match path {
             "/console/keys" => Some(Route::Keys),
             "/console/value" => Some(Route::Value),
+            "/console/series" => Some(Route::Series),
+            "/console/prefixes" => Some(Route::Prefixes),
             _ => None,
         }
     }
@@ -61,10 +65,16 @@ async fn browse(route: Route, query: &str, login: &Login, console: &Console) -> 
     if !view.topology.level.supports(Feature::Sessions) {
         return Err(BrowseError::NeedsUpgrade);
     }
+    // A rejected SELECT would be reported as a problem of the cluster.
+    if query.db >= view.topology.databases {
+        return Err(QueryError::NoSuchDatabase.into());
+    }
     let mut session = UserSession::open(&console.status, login, query.db).await?;
     let json = match route {
         Route::Keys => serde_json::to_string(&key_browser::list_keys(&mut session, &view, &query).await?),
         Route::Value => serde_json::to_string(&key_browser::read_value(&mut session, &query).await?),
+        Route::Series => serde_json::to_string(&key_browser::aggregate_series(&mut session, &query).await?),
+        Route::Prefixes => serde_json::to_string(&key_browser::sample_prefixes(&mut session).await?),
     };
     Ok(json.expect("numbers and texts have a JSON form"))
 }

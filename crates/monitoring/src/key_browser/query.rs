@@ -6,6 +6,8 @@ use kvorum_keyspace::value::TYPE_NAMES;
 /// The longest cursor is a stream ID: two 64-bit numbers and a hyphen.
 const MAX_CURSOR_BYTES: usize = 41;
 
+const AGGREGATIONS: [&str; 5] = ["avg", "min", "max", "sum", "count"];
+
 #[derive(Default, Debug)]
 pub(crate) struct BrowseQuery {
     pub(crate) db: u16,
@@ -14,18 +16,27 @@ pub(crate) struct BrowseQuery {
     pub(super) pattern: Option<Vec<u8>>,
     pub(super) kind: Option<&'static str>,
     pub(super) key: Option<Vec<u8>>,
+    /// The length of a plot's range. `None` selects all samples.
+    pub(super) span_ms: Option<u64>,
+    pub(super) aggregation: Option<&'static str>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryError {
-    #[error("unknown parameter {0:?}: expected db, cursor, match, type or key")]
+    #[error("unknown parameter {0:?}: expected db, cursor, match, type, key, span or aggregation")]
     Unknown(String),
     #[error("invalid `db`: expected a database number")]
     Database,
+    #[error("invalid `db`: the number is out of range")]
+    NoSuchDatabase,
     #[error("invalid `cursor`: expected a non-negative integer, or an entry ID for a stream")]
     Cursor,
     #[error("invalid `type`: expected one of {}", TYPE_NAMES.join(", "))]
     Type,
+    #[error("invalid `span`: expected milliseconds")]
+    Span,
+    #[error("invalid `aggregation`: expected one of {}", AGGREGATIONS.join(", "))]
+    Aggregation,
     #[error("`{0}` exceeds the limit of {MAX_KEY_BYTES} bytes")]
     TooLong(&'static str),
     #[error("missing parameter `key`")]
@@ -41,7 +52,7 @@ impl BrowseQuery {
             let bytes: Vec<u8> = percent_encoding::percent_decode_str(&encoded.replace('+', " ")).collect();
             let value = String::from_utf8_lossy(&bytes);
             match name {
-                "db" | "cursor" | "match" | "type" if value.is_empty() => {}
+                "db" | "cursor" | "match" | "type" | "span" | "aggregation" if value.is_empty() => {}
                 "db" => query.db = value.parse().map_err(|_| QueryError::Database)?,
                 "cursor" if is_cursor(&bytes) => query.cursor = Some(value.into_owned()),
                 "cursor" => return Err(QueryError::Cursor),
@@ -51,6 +62,11 @@ impl BrowseQuery {
                         Some(TYPE_NAMES.iter().copied().find(|kind| *kind == value).ok_or(QueryError::Type)?)
                 }
                 "key" => query.key = Some(limited("key", unescape_key(&bytes))?),
+                "span" => query.span_ms = Some(value.parse().map_err(|_| QueryError::Span)?),
+                "aggregation" => {
+                    let known = AGGREGATIONS.into_iter().find(|name| *name == value);
+                    query.aggregation = Some(known.ok_or(QueryError::Aggregation)?);
+                }
                 _ => return Err(QueryError::Unknown(name.to_owned())),
             }
         }

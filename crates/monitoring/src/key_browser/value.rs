@@ -267,7 +267,7 @@ impl RawPage {
 }
 
 /// `options` are separated by spaces, which a validated cursor never contains.
-async fn call(
+pub(super) async fn call(
     session: &mut UserSession<'_>,
     command: &str,
     key: &[u8],

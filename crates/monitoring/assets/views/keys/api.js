@@ -8,12 +8,16 @@ import { getJson } from "../../lib/api.js"
 /** @typedef {{ user: string, databases: number, keys: KeySummary[], next: string | null, progress: number, unavailable_shards: number[] }} KeyPage */
 /** @typedef {{ text: string, binary: boolean, omitted_bytes: number }} Cell */
 /** @typedef {KeySummary & { type: string, length: number | null, labels: string[][], rows: Cell[][], next: string | null }} ValuePage */
+/** @typedef {{ bucket_ms: number, buckets: string[][] }} SeriesPlot */
 
 /** @param {Search & { cursor: string }} query */
 export const fetchKeys = query => /** @type {Promise<KeyPage>} */ (getJson(`/console/keys?${new URLSearchParams(query)}`))
 
 /** @param {{ db: string, key: string, cursor: string }} query */
 export const fetchValue = query => /** @type {Promise<ValuePage>} */ (getJson(`/console/value?${new URLSearchParams(query)}`))
+
+/** @param {{ db: string, key: string, cursor: string, span: string, aggregation: string }} query */
+export const fetchSeries = query => /** @type {Promise<SeriesPlot>} */ (getJson(`/console/series?${new URLSearchParams(query)}`))
 
 /** @returns {KeySelection} */
 export function currentSelection() {

@@ -1,4 +1,4 @@
-/* Plots one page of a time series. Unlike the overview's metrics, its samples can be irregular, negative or NaN. */
+/* Plots a part of a time series. Unlike the overview's metrics, its samples can be irregular, negative or NaN. */
 
 import { h, svg } from "../../lib/dom.js"
 
@@ -19,9 +19,23 @@ export function sampleTime(timestamp) {
  */
 const scale = (value, low, high) => high / 2 === low / 2 ? SIZE / 2 : (value / 2 - low / 2) / (high / 2 - low / 2) * SIZE
 
-/** @param {import("./api.js").Cell[][]} rows Timestamps and values, newest first. */
-export function plot(rows) {
-  const samples = rows.map(([time, value]) => ({ time: time.text, value: Number(value.text) })).reverse()
+/**
+ * Rounds to a hundredth of the range, which is what a plot can show.
+ * @param {number} value
+ * @param {number} low
+ * @param {number} high
+ */
+function rounded(value, low, high) {
+  const digits = low === high ? 8 : 3 + Math.ceil(Math.log10(Math.max(-low, high) / 2 / (high / 2 - low / 2)))
+  return +value.toPrecision(Math.min(15, Math.max(3, digits)))
+}
+
+/**
+ * @param {string[][]} rows Timestamps and values, newest first.
+ * @param {string} unit What a row is.
+ */
+export function plot(rows, unit, description = "") {
+  const samples = rows.map(([time, value]) => ({ time, value: Number(value) })).reverse()
   const values = samples.map(sample => sample.value).filter(Number.isFinite)
   if (!values.length) return null
   const low = Math.min(...values)
@@ -33,7 +47,7 @@ export function plot(rows) {
   const steps = points.map(({ x, y, value }, index) =>
     !Number.isFinite(value) ? "" : Number.isFinite(points[index - 1]?.value) ? `L${x} ${y}` : `M${x} ${y}h0`)
 
-  const summary = `${samples.length === 1 ? "1 sample" : `${samples.length.toLocaleString("en")} samples`}, min ${low}, max ${high}`
+  const summary = `${description}${samples.length.toLocaleString("en")} ${unit}${samples.length === 1 ? "" : "s"}, min ${rounded(low, low, high)}, max ${rounded(high, low, high)}`
   const caption = h("figcaption.soft", null, summary)
   const cursor = svg("path.cursor", null)
   const chart = svg("svg", { viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: "none", role: "img", "aria-label": summary },
@@ -53,6 +67,6 @@ export function plot(rows) {
     cursor.removeAttribute("d")
     caption.textContent = summary
   })
-  const ticks = [high, low / 2 + high / 2, low].map((value, index) => h("span", null, (low < high || index === 1) && +value.toPrecision(8)))
+  const ticks = [high, low / 2 + high / 2, low].map((value, index) => h("span", null, (low < high || index === 1) && rounded(value, low, high)))
   return h("figure", null, caption, h("div.y-axis", null, ticks), chart, h("div.x-axis", null, [first, last].map(time => h("span", null, sampleTime(time)))))
 }

@@ -4,7 +4,8 @@ import { h } from "../../lib/dom.js"
 import { bytes, count } from "../../lib/format.js"
 import { fetchValue, hashOf } from "./api.js"
 import { dataText, denied, pager, properties, TYPES } from "./parts.js"
-import { plot, sampleTime } from "./plot.js"
+import { sampleTime } from "./plot.js"
+import { rangePlot } from "./range.js"
 
 /** @typedef {import("./api.js").Cell} Cell */
 /** @typedef {import("./api.js").ValuePage} ValuePage */
@@ -14,12 +15,13 @@ import { plot, sampleTime } from "./plot.js"
  * @param {string} key
  */
 export function valuePanel(search, key) {
+  const plot = rangePlot({ db: search.db, key })
   const pages = pager(async cursor => {
     const page = await fetchValue({ db: search.db, key, cursor })
     const content = [
       facts(page),
       page.labels.length > 0 && h("p.labels", null, page.labels.map(label => dataText(label.join("=")))),
-      page.type === "TSDB-TYPE" && plot(page.rows),
+      page.type === "TSDB-TYPE" && plot(cursor, page.rows),
       h("div.rows", { tabindex: 0, "data-type": page.type }, TYPES[page.type].columns.length ? table(page) : cell(page.rows[0][0])),
     ]
     return { content, next: page.next, cursorName: TYPES[page.type].cursor }
