@@ -7,6 +7,7 @@
 mod connect;
 mod console;
 mod details;
+mod diagnostics;
 mod events;
 mod health;
 mod history;
@@ -19,6 +20,7 @@ mod metrics;
 mod samples;
 
 pub use console::Console;
+pub use diagnostics::{RecentLog, redact_text, write_log_fields};
 pub use events::incidents::{Incident, Kind as IncidentKind};
 pub use health::kind::ProblemKind;
 pub use health::overview::{ClusterRow, Overview, ReplicaRow, ServerRow, ShardRow};

@@ -4,15 +4,16 @@ use super::jobs::BackupStore;
 use super::sampling::keep;
 use super::{Console, millis, wall_ms};
 use crate::details::{self, Details};
+use crate::diagnostics::Diagnostics;
 use crate::events::journal::{Fact, Note};
 use crate::health::overview::{self, Report};
 use crate::history::Span;
-use crate::samples::Sample;
 use crate::samples::commands::CommandTotals;
+use crate::samples::{self, Sample};
 use futures::future::BoxFuture;
 use kvorum_cluster::ServerId;
 use kvorum_frontend::Permissions;
-use kvorum_node::AnswersConsole;
+use kvorum_node::{AdminClient, AdminError, AnswersConsole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -64,12 +65,13 @@ struct ConsoleRequest {
     farewell: Vec<Note>,
 }
 
-/// Data that is requested only while its view is open.
+/// Data that is requested only while its view is open, or for a bug report.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Topic {
     Commands,
     Backups,
+    Diagnostics,
 }
 
 /// The answer to a [`ConsoleRequest`].
@@ -84,6 +86,7 @@ pub(super) struct ConsoleResponse {
     pub(super) commands: Option<CommandTotals>,
     pub(super) backups: Option<BackupStore>,
     details: Option<Details>,
+    diagnostics: Option<Diagnostics>,
 }
 
 impl Console {
@@ -204,8 +207,28 @@ impl Console {
         match topic {
             Topic::Commands => response.commands = Some(self.own_commands()),
             Topic::Backups => response.backups = Some(self.own_backups()),
+            Topic::Diagnostics => {
+                let rows = samples::server_rows(&self.own.lock().samples, 0, u64::MAX);
+                let history = serde_json::json!({ "columns": samples::COLUMNS, "rows": rows });
+                response.diagnostics = Some(Diagnostics::of(self, history));
+            }
         }
         response
+    }
+
+    /// Requests a server's part of a debug bundle; `None` if its version has none.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub async fn fetch_diagnostics(
+        client: &mut AdminClient,
+        cluster_id: &str,
+    ) -> Result<Option<serde_json::Value>, AdminError> {
+        let request = ConsoleRequest { topic: Some(Topic::Diagnostics), ..ConsoleRequest::default() };
+        let response =
+            client.ask_console(cluster_id.to_owned(), serde_json::json!(request).to_string()).await?;
+        let response: ConsoleResponse = serde_json::from_str(&response).unwrap_or_default();
+        Ok(response.diagnostics.map(|diagnostics| serde_json::json!(diagnostics)))
     }
 
     fn other_servers(&self) -> Vec<ServerId> {

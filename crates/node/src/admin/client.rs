@@ -28,6 +28,9 @@ use tonic::{Code, Status, Streaming};
 /// Most bytes of the first part of a backup. JSON takes up to six for each byte of the users' rules.
 const CUT_BYTES: usize = 16 * kvorum_cluster::USERS_BYTES;
 
+/// Most bytes of a console's response, which can have the metrics of all shards.
+const CONSOLE_BYTES: usize = 256 << 20;
+
 /// The usual causes when a connection without TLS breaks.
 const PLAINTEXT_HINT: &str =
     "is this a peer port (base-port + 98)? If the cluster has a secret, pass it with --cluster-secret-file";
@@ -184,6 +187,22 @@ impl AdminClient {
             let json = reply.map_err(|status| self.error(&status))?.into_inner().json;
             serde_json::from_str(&json)
                 .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
+        })
+    }
+
+    /// Sends a request to the server's [console](crate::AnswersConsole), and returns the response.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn ask_console(
+        &mut self,
+        cluster_id: String,
+        question: String,
+    ) -> BoxFuture<'_, Result<String, AdminError>> {
+        Box::pin(async move {
+            let mut client = self.client.clone().max_decoding_message_size(CONSOLE_BYTES);
+            let reply = client.console(rpc::ConsoleRequest { cluster_id, question }).await;
+            Ok(reply.map_err(|status| self.error(&status))?.into_inner().answer)
         })
     }
 

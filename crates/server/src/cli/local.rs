@@ -1,4 +1,4 @@
-//! The server of this machine or container. Its configuration gives `kvorum cluster`, `backup`, `top`, `clients` and `healthcheck` their defaults.
+//! The server of this machine or container. Its configuration gives `kvorum cluster`, `backup`, `debug bundle`, `top`, `clients` and `healthcheck` their defaults.
 //!
 //! Contract: the password in its file is sent only when the command names no address.
 
@@ -38,6 +38,9 @@ pub(super) fn flags(matches: &ArgMatches) -> Vec<String> {
         Some(("cluster", matches)) => matches.subcommand().map_or(Ok(()), |(name, matches)| {
             of_admin(matches, matches!(name, "status" | "moves"), &mut flags)
         }),
+        Some(("debug", matches)) => {
+            matches.subcommand().map_or(Ok(()), |(_, matches)| of_admin(matches, true, &mut flags))
+        }
         Some(("backup", matches)) => of_admin(matches, true, &mut flags),
         Some(("top", matches)) if is_default(matches, "server") => of_top(matches, &mut flags),
         Some(("clients", matches)) if is_default(matches, "connect") => of_clients(matches, &mut flags),

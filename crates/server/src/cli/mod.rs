@@ -9,6 +9,7 @@ mod backup;
 mod clients;
 mod cluster;
 mod config;
+mod debug;
 mod dev;
 mod discovery;
 mod healthcheck;
@@ -104,6 +105,9 @@ enum Command {
     Clients(clients::Args),
     /// Monitor a cluster in the terminal: problems, leaders, metrics and events
     Top(top::Args),
+    /// Collect diagnostics for a bug report
+    #[command(subcommand)]
+    Debug(debug::Command),
     /// Check the health of the local server or proxy, for container runtimes and init systems
     Healthcheck(healthcheck::Args),
     /// Import data from an RDB file, an AOF or a running Redis server
@@ -140,6 +144,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Secret(args) => secret::run(&args),
         Command::Clients(args) => clients::run(&args),
         Command::Top(args) => top::run(&args),
+        Command::Debug(command) => debug::run(command),
         Command::Healthcheck(args) => healthcheck::run(&args),
         Command::Import(args) => show_during(|| kvorum_transfer::import::run(&args)).map_err(Into::into),
         Command::Export(args) => show_during(|| kvorum_transfer::export::run(&args)).map_err(Into::into),

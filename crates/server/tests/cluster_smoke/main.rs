@@ -3,6 +3,7 @@
 
 mod cluster_clients;
 mod data;
+mod debug_bundle;
 mod entrances;
 mod example_user;
 mod failover;

@@ -5,13 +5,16 @@ use std::io::{IsTerminal, stderr};
 
 use anyhow::{Result, anyhow};
 use tokio::sync::watch;
+use tracing::{Level, Metadata};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use kvorum_config::{Config, LogFormat, LogLevel};
+use kvorum_monitoring::{RecentLog, write_log_fields};
 
 /// Changes the level of this process's log.
 pub(crate) struct Log(reload::Handle<EnvFilter, Registry>);
@@ -34,9 +37,13 @@ pub(crate) fn start_with(
         LogFormat::Human => lines.with_ansi(colored).with_target(false).compact().fmt_fields(OneLine).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
+    let recent = RecentLog::default.with_filter(is_for_bundles);
+    let recent =
+        tracing_subscriber::fmt::layer().with_writer(recent).with_ansi(false).fmt_fields(WithoutData);
     Registry::default()
         .with(filter)
         .with(lines)
+        .with(recent)
         .try_init()
         .map_err(|e| anyhow!("cannot initialize logging: {e}"))?;
     Ok(Log(handle))
@@ -64,5 +71,24 @@ impl<'w> FormatFields<'w> for OneLine {
             true => write!(writer, "{}", letter.escape_default()),
             false => writer.write_char(letter),
         })
+    }
+}
+
+/// Requests are logged at the lower levels, and libraries may print any data. An error about a configuration file
+/// quotes the file, where any misplaced word may be a password.
+fn is_for_bundles(line: &Metadata<'_>) -> bool {
+    const READ_CONFIGURATION: [&str; 2] =
+        ["kvorum::cli::server::reload", "kvorum_frontend::command::admin::config::parameters"];
+    *line.level() <= Level::INFO
+        && line.target().starts_with("kvorum")
+        && !(READ_CONFIGURATION.contains(&line.target()) && line.fields().field("error").is_some())
+}
+
+/// The fields of the lines that `kvorum debug bundle` collects.
+struct WithoutData;
+
+impl<'w> FormatFields<'w> for WithoutData {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
+        writer.write_str(&write_log_fields(|visitor| fields.record(visitor)))
     }
 }
