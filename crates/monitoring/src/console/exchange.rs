@@ -210,7 +210,8 @@ impl Console {
             Topic::Diagnostics => {
                 let rows = samples::server_rows(&self.own.lock().samples, 0, u64::MAX);
                 let history = serde_json::json!({ "columns": samples::COLUMNS, "rows": rows });
-                response.diagnostics = Some(Diagnostics::of(self, history));
+                response.diagnostics =
+                    Some(Diagnostics::of(&self.node, &self.status, &self.problems(), history));
             }
         }
         response

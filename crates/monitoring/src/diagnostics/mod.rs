@@ -6,10 +6,12 @@ mod log;
 
 pub use log::{RecentLog, write_log_fields};
 
-use crate::console::Console;
+use crate::health::problems::Problem;
 use crate::metrics;
 use kvorum_cluster::SETTINGS;
 use kvorum_config::{ServerSetting, is_secret_setting, show_cluster_value};
+use kvorum_frontend::ServerStatus;
+use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -30,8 +32,12 @@ pub(crate) struct Diagnostics {
 }
 
 impl Diagnostics {
-    pub(crate) fn of(console: &Console, history: serde_json::Value) -> Diagnostics {
-        let Console { node, status, .. } = console;
+    pub(crate) fn of(
+        node: &Node,
+        status: &ServerStatus,
+        problems: &[Problem],
+        history: serde_json::Value,
+    ) -> Diagnostics {
         let settings = ServerSetting::all().iter().map(|setting| {
             let value = String::from_utf8_lossy(&setting.value(status.settings())).into_owned();
             let name = setting.name();
@@ -43,9 +49,8 @@ impl Diagnostics {
             let value = view.as_ref()?.topology.settings.get(setting.name)?;
             Some((setting.name.to_owned(), show_cluster_value(setting, value)))
         });
-        let metrics = metrics::render(node, status, |out| {
-            crate::health::metrics::report(node, &console.problems(), out)
-        });
+        let metrics =
+            metrics::render(node, status, |out| crate::health::metrics::report(node, problems, out));
         Diagnostics {
             settings: settings.collect(),
             cluster_settings: cluster_settings.collect(),

@@ -173,7 +173,8 @@ async fn long_scripts_run_beside_a_lock_whose_coordinator_is_down() {
 async fn an_undecided_epoch_keeps_its_locks_only_during_its_term() {
     let (town, link) = cluster().await;
     let (owner, coordinator) = (town.owner_of("a").await, &link.shard);
-    for (term, is_kept) in [(coordinator.term() - 1, false), (coordinator.term(), true)] {
+    let current = coordinator.status().term;
+    for (term, is_kept) in [(current - 1, false), (current, true)] {
         let group = coordinator.group_id();
         let epoch = kvorum_cluster::EpochId { shard: coordinator.id(), group, term, number: 1, version: 1 };
         *coordinator.epochs().undecided.lock() = Some(epoch);
