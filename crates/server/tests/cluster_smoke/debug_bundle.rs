@@ -42,7 +42,9 @@ async fn a_bundle_describes_each_server_without_keys_values_or_secrets() -> Resu
     }
     let config = cluster.dir().join(format!("server-{served}/kvorum.toml"));
     std::fs::write(&config, std::fs::read_to_string(&config)? + "planted-password = 1\n")?;
-    succeed(Command::new("sh").args(["-c", &format!("kill -HUP {}", cluster.pid(served).context("pid")?)]))?;
+    succeed(
+        Command::new("/bin/sh").args(["-c", &format!("kill -HUP {}", cluster.pid(served).context("pid")?)]),
+    )?;
     wait::until("the reload fails", async || {
         ensure!(cluster.log(served).contains("reload failed"));
         Ok(())
