@@ -44,10 +44,13 @@ def released_fields(pod: Any) -> Any:
 
 def changes_of_the_cluster_values_are_noticed(release: Release) -> None:
     release.upgrade()
-    contains(refusal(lambda: release.upgrade(cluster={"mode": "cluster"})), "would close port 6379")
     notes = release.upgrade(cluster={"mode": "cluster", "replicas": 2}, endpoint={"enabled": True}, settings={"maxmemory-polcy": "x"})
-    contains(notes, "cluster.mode was standalone", "cluster.replicas was 3", 'unknown setting "maxmemory-polcy"')
+    contains(notes, "cluster.mode was standalone", "cluster convert", "cluster.replicas was 3", 'unknown setting "maxmemory-polcy"')
+    check(release.get("service", "kvorum-endpoint")["spec"]["ports"][0]["targetPort"] == "redis", "the endpoint has no other name")
     contains(release.upgrade(cluster={"mode": "cluster", "shards": 6}), "cluster.shards was 3")
+    [container] = pod_template(release)["spec"]["containers"]
+    check(container["ports"][0] == {"name": "redis", "containerPort": 6379, "protocol": "TCP"}, "the Service has left the endpoint")
+    check({"name": "KVORUM_LEADER_PORT", "value": "6379"} in container["env"], "the endpoint is closed")
     manifest = render(release, serviceMonitor={"enabled": True, "apiVersion": "azmonitoring.coreos.com/v1"})
     contains(manifest, 'apiVersion: "azmonitoring.coreos.com/v1"', "fieldPath: spec.nodeName")
 

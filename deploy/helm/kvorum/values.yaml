@@ -21,6 +21,7 @@ terminationGracePeriodSeconds: 300
 # These values apply only when the cluster is created.
 cluster:
   # `standalone` for one shard, or `cluster` for several. Plain clients need `endpoint.enabled` in cluster mode.
+  # Keep `standalone` after `kvorum cluster convert`.
   mode: standalone
   # Initial number of shards, in cluster mode only.
   shards: 3

@@ -28,22 +28,29 @@ lowest, and waits only for those that it has passed. So unready pods at the top,
 {{- end -}}
 {{- end -}}
 
-{{/* One warning for each changed value under `cluster`. Fails if the change would close the clients' port. */}}
+{{/*
+Not empty if the Service targets the endpoint. Once it does, it stays there: the plain clients of a cluster that was
+converted from standalone mode could not follow the redirects of a base port.
+*/}}
+{{- define "kvorum.targetsEndpoint" -}}
+{{- if eq .Values.cluster.mode "standalone" }}yes{{ end -}}
+{{- range include "kvorum.installed" . | fromJson | dig "spec" "template" "spec" "containers" list -}}
+  {{- range .ports }}{{ if and (eq .name "redis") (eq (int .containerPort) 6379) }}yes{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* One warning for each changed value under `cluster`. */}}
 {{- define "kvorum.clusterChanges" -}}
 {{- range include "kvorum.installed" . | fromJson | dig "spec" "template" "spec" "containers" list -}}
   {{- $old := dict -}}
   {{- range .env }}{{ $_ := set $old .name .value }}{{ end -}}
   {{- $new := dict -}}
   {{- range include "kvorum.settings" $ | fromYamlArray }}{{ $_ := set $new .name .value }}{{ end -}}
-  {{- range .ports -}}
-    {{- if eq .name "redis" }}{{ $_ := set $old "mode" (ternary "standalone" "cluster" (eq (int .containerPort) 6379)) }}{{ end -}}
-  {{- end -}}
+  {{- $_ := set $old "mode" (ternary "cluster" "standalone" (hasKey $old "KVORUM_BOOTSTRAP_SHARDS")) -}}
   {{- $_ := set $new "mode" $.Values.cluster.mode -}}
-  {{- if and (eq (get $old "mode") "standalone") (not $new.KVORUM_LEADER_PORT) -}}
-    {{- fail "cluster.mode applies only when the cluster is created, and changing it would close port 6379. Keep cluster.mode=standalone" -}}
-  {{- end -}}
+  {{- $ofMode := ternary " The Service keeps targeting the endpoint. Use `kvorum cluster convert`." " The Service now targets the endpoint." (eq $old.mode "standalone") -}}
   {{- $variables := dict "mode" "mode" "shards" "KVORUM_BOOTSTRAP_SHARDS" "replicas" "KVORUM_BOOTSTRAP_REPLICAS" "durability" "KVORUM_BOOTSTRAP_DURABILITY" -}}
-  {{- $remedies := dict "mode" " The Service now targets another port." "shards" " Use `kvorum cluster add-shard` or `remove-shard`." "replicas" " Use `kvorum cluster replicas`." -}}
+  {{- $remedies := dict "mode" $ofMode "shards" " Use `kvorum cluster add-shard` or `remove-shard`." "replicas" " Use `kvorum cluster replicas`." -}}
   {{- range $name, $variable := $variables -}}
     {{- if and (get $old $variable) (get $new $variable) (ne (get $old $variable) (get $new $variable)) }}
 WARNING: cluster.{{ $name }} was {{ get $old $variable }}; changing it does not change the running cluster.{{ get $remedies $name }}

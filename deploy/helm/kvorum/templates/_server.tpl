@@ -32,8 +32,8 @@ spec:
       {{- include "kvorum.container" . | nindent 6 }}
       ports:
         # In cluster mode, the base port redirects clients to the ports of the other shards.
-        - {name: redis, containerPort: {{ ternary 6379 7100 (eq .Values.cluster.mode "standalone") }}}
-        {{- if and (.Values.endpoint).enabled (eq .Values.cluster.mode "cluster") }}
+        - {name: redis, containerPort: {{ ternary 7100 6379 (empty (include "kvorum.targetsEndpoint" .)) }}}
+        {{- if and (.Values.endpoint).enabled (not (include "kvorum.targetsEndpoint" .)) }}
         - {name: endpoint, containerPort: 6379}
         {{- end }}
         - {name: peer, containerPort: 7198}

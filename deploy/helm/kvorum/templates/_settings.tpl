@@ -11,7 +11,7 @@
   "zone" "$(POD_ZONE)"
   "shutdown-quorum-wait" (max 0 (sub (include "kvorum.gracePeriod" .) 30))
 -}}
-{{- if or (eq $cluster.mode "standalone") (.Values.endpoint).enabled -}}
+{{- if or (include "kvorum.targetsEndpoint" .) (.Values.endpoint).enabled -}}
   {{- /* The name of `endpoint-port` that older images understand too. */ -}}
   {{- $_ := set $settings "leader-port" 6379 -}}
 {{- end -}}

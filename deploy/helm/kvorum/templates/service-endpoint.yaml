@@ -10,5 +10,5 @@ spec:
   type: {{ .Values.endpoint.type | default "ClusterIP" }}
   selector: {{- include "kvorum.selector" . | nindent 4 }}
   ports:
-    - {name: redis, port: 6379, targetPort: {{ ternary "redis" "endpoint" (eq .Values.cluster.mode "standalone") }}}
+    - {name: redis, port: 6379, targetPort: {{ ternary "endpoint" "redis" (empty (include "kvorum.targetsEndpoint" .)) }}}
 {{- end }}

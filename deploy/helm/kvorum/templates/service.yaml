@@ -1,4 +1,4 @@
-# The Service for clients: the endpoints of the ready servers, or their base ports in cluster mode.
+# The Service for clients: the endpoints of the ready servers, or their base ports if the cluster was created in cluster mode.
 apiVersion: v1
 kind: Service
 metadata:
