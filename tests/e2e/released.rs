@@ -305,6 +305,22 @@ fn the_databases_of_a_standalone_backup_are_restored_into_shards() -> Result<()>
 }
 
 #[test]
+fn a_standalone_cluster_of_0_3_is_converted_and_gets_more_shards() -> Result<()> {
+    let mut released = Released::unpack("9df63f1", "standalone-killed")?;
+    let config = released.path("server-1/kvorum.toml");
+    let port = released.endpoint_port()?;
+    fs::write(&config, format!("{}endpoint-port = {port}\n", fs::read_to_string(&config)?))?;
+    released.start(&[1])?;
+    released.check()?;
+    let peer = format!("127.0.0.1:{}", released.base_port(1)? + 98);
+    for step in ["upgrade --finish", "convert --yes", "add-shard --count 2"] {
+        released.run(&Vec::from_iter(format!("cluster {step} --server {peer}").split(' ')))?;
+    }
+    ensure!(released.check_with(Client { seeds: vec![port], ..released.client()? })? > 500);
+    Ok(())
+}
+
+#[test]
 fn a_playground_of_0_2_continues_with_its_data_and_is_upgraded() -> Result<()> {
     continue_playground("0021cce-playground", 28)
 }

@@ -1,5 +1,6 @@
 //! Slots move and shards come and go, while clients work.
 
+pub(super) mod convert;
 mod databases;
 
 use std::process::{Command, Stdio};

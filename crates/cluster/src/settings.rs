@@ -1,6 +1,6 @@
 //! Settings of the whole cluster. The meta group's log has their values, so all servers have the same ones.
 
-use crate::{BASE_LEVEL, Feature, FeatureLevel, Layout, VERSION};
+use crate::{BASE_LEVEL, Feature, FeatureLevel, Layout, Mode, VERSION};
 use kvorum_keyspace::{
     ClockOffset, EncodingLimits, ErrorRate, FilterSettings, IdempotencyWindow, Order, POLICIES, Policy,
     SeriesSetting, SeriesSettings,
@@ -125,25 +125,53 @@ impl Layout {
     /// The setting [`CROSS_SLOT`], which has no effect in standalone mode.
     pub fn cross_slot(&self) -> CrossSlot {
         match (self.mode, self.setting(CROSS_SLOT)) {
-            (crate::Mode::Cluster, 1) => CrossSlot::Yes,
-            (crate::Mode::Cluster, 2) => CrossSlot::Atomic,
+            (Mode::Cluster, 1) => CrossSlot::Yes,
+            (Mode::Cluster, 2) => CrossSlot::Atomic,
             _ => CrossSlot::No,
+        }
+    }
+
+    /// Whether the cluster was in standalone mode before, so that its clients expect one Redis.
+    pub fn is_converted(&self) -> bool {
+        self.mode == Mode::Cluster && self.setting(CONVERTED) == 1
+    }
+
+    /// Turns standalone mode into cluster mode, with the settings that keep its clients working.
+    pub fn convert(&mut self) {
+        if std::mem::replace(&mut self.mode, Mode::Cluster) == Mode::Standalone {
+            self.settings.insert(CROSS_SLOT.to_owned(), (CrossSlot::Atomic as i64).into());
+            self.settings.insert(CONVERTED.to_owned(), 1.into());
         }
     }
 }
 
 /// Stored like a setting, but only `kvorum cluster correct-clock` changes it. Raising it by hand would move TTLs.
 pub const CLOCK_OFFSET: &str = "clock-offset-ms";
-const INTERNAL_SETTINGS: &[ClusterSetting] = &[ClusterSetting {
-    range: 0..=1 << 50,
-    ..of_feature(
-        Feature::ClockOffset,
-        CLOCK_OFFSET,
-        Unit::Count,
-        0,
-        "Lead of the shard clocks over the wall clocks",
-    )
-}];
+/// 1 after `kvorum cluster convert`. As a setting, it also reaches restored and recovered clusters.
+const CONVERTED: &str = "converted";
+const INTERNAL_SETTINGS: &[ClusterSetting] = &[
+    ClusterSetting {
+        range: 0..=1,
+        in_shards: false,
+        ..of_feature(
+            Feature::Conversion,
+            CONVERTED,
+            Unit::Count,
+            0,
+            "Whether the cluster was in standalone mode",
+        )
+    },
+    ClusterSetting {
+        range: 0..=1 << 50,
+        ..of_feature(
+            Feature::ClockOffset,
+            CLOCK_OFFSET,
+            Unit::Count,
+            0,
+            "Lead of the shard clocks over the wall clocks",
+        )
+    },
+];
 
 const HASH_ENTRIES: &str = "hash-max-listpack-entries";
 const HASH_VALUE: &str = "hash-max-listpack-value";
@@ -627,6 +655,11 @@ impl Layout {
     /// The value of a setting. An unknown name has the value 0.
     pub fn setting(&self, name: &str) -> i64 {
         value_of(&self.settings, name, self.level)
+    }
+
+    /// Whether new time series get compaction rules.
+    pub fn has_compaction_policy(&self) -> bool {
+        !series_settings(&self.settings).get(SeriesSetting::CompactionPolicy).is_empty()
     }
 
     /// The processor time that a script may take.

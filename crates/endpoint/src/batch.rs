@@ -39,6 +39,9 @@ pub struct BatchOptions {
     pub tracking: bool,
     /// Run nothing if the shard lacks a script: see [`Outcome::MissingScript`](crate::Outcome::MissingScript).
     pub checks_scripts: bool,
+    /// The batch was planned for standalone mode, without slots. After a conversion, it gets
+    /// [`Outcome::Reroute`](crate::Outcome::Reroute).
+    pub is_standalone: bool,
     /// Slots that the shard must own, in addition to those of the commands.
     pub slots: Option<Box<SlotSet>>,
     /// The maximum size of all replies, in bytes.

@@ -117,6 +117,8 @@ pub enum Feature {
     PinnedDatabases,
     /// Transactions, scripts and multi-key commands run across slots and shards.
     CrossSlot,
+    /// Standalone mode can become cluster mode, and a shard that owns all slots runs label queries by itself.
+    Conversion,
 }
 
 impl Feature {
@@ -174,7 +176,8 @@ impl Feature {
             | Feature::ReplyReferences
             | Feature::ProxyClients
             | Feature::PinnedDatabases
-            | Feature::CrossSlot => 4,
+            | Feature::CrossSlot
+            | Feature::Conversion => 4,
         }
     }
 }

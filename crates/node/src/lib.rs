@@ -88,10 +88,12 @@ pub use memory::defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
 pub use memory::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
 pub use meta::users::UsersError;
 pub use moves::{
-    MigrationStats, MovesStatus, PlannedMove, Progress, Reshard, ReshardPlan, ReshardRequest, Weight,
+    ConversionReport, CrossSlotRules, MigrationStats, MovesStatus, PlannedMove, Progress, Reshard,
+    ReshardPlan, ReshardRequest, Weight,
 };
 pub use node::Node;
 pub use peer::archive::{ArchiveCall, ArchiveTransport};
+pub use peer::client_uses::{ClientUse, StandaloneFeature};
 pub use peer::console::AnswersConsole;
 pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 pub use peer::lane::RESEND_TIME;

@@ -16,7 +16,7 @@ use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Proxy, Shape, Value, wait};
 use tokio::runtime::Handle;
 
-use super::super::reshard::operate;
+use super::super::reshard::{convert, operate};
 use super::{Program, Workers};
 
 const DATABASE: u16 = 1;
@@ -91,22 +91,52 @@ fn command(interpreter: &Path, file: &str, proxy: &Proxy, database: u16) -> Comm
     command
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn celery_sessions_and_counters_run_while_standalone_mode_grows_to_three_shards() -> Result<()> {
+    let mut cluster = Cluster::start(convert::shape(3)).await?;
+    let proxy = convert::start_proxy(&cluster).await?;
+    let mut load = convert::Load::start(&proxy.addr()).await?;
+    let grow = async |cluster: &mut Cluster, mut jobs: Jobs| {
+        for (number, step) in convert::STEPS.into_iter().enumerate() {
+            jobs.run_during(&format!("step-{number}"), async || {
+                convert::with_leader_kill(cluster, step).await
+            })
+            .await?;
+            load.progresses().await.context(step)?;
+        }
+        jobs.finish().await
+    };
+    run_jobs((&mut cluster, &proxy, 0), binary::python()?, "with_celery.py", grow).await?;
+    load.finish(&proxy.addr()).await
+}
+
 async fn runs_each_job_once(database: u16, interpreter: PathBuf, file: &'static str) -> Result<()> {
     let (mut cluster, proxy) = start().await?;
+    let faults = async |cluster: &mut Cluster, jobs| match database {
+        0 => run_while_sharded(cluster, jobs).await,
+        _ => run_while_pinned(cluster, jobs).await,
+    };
+    run_jobs((&mut cluster, &proxy, database), interpreter, file, faults).await
+}
+
+/// Starts a framework's worker and producer, and has `faults` send the jobs.
+async fn run_jobs(
+    (cluster, proxy, database): (&mut Cluster, &Proxy, u16),
+    interpreter: PathBuf,
+    file: &'static str,
+    faults: impl AsyncFnOnce(&mut Cluster, Jobs) -> Result<usize>,
+) -> Result<()> {
     let ran = cluster.dir().join("ran");
     File::create(&ran)?;
     let program = || {
-        let mut command = command(&interpreter, file, &proxy, database);
+        let mut command = command(&interpreter, file, proxy, database);
         command.env("RAN", &ran);
         command
     };
     let workers = Workers::start(program().arg("worker"), cluster.dir().join("workers.log"))?;
     let jobs = Jobs { producer: Program::start(file, program())?, ran, sent: Vec::new() };
 
-    let outcome = match database {
-        0 => run_while_sharded(&mut cluster, jobs).await,
-        _ => run_while_pinned(&mut cluster, jobs).await,
-    };
+    let outcome = faults(cluster, jobs).await;
     let log = fs::read_to_string(&workers.log)?;
     let sent = outcome.with_context(|| format!("the worker's log:\n{log}"))?;
     // A worker survives most errors, and is restarted after the others.

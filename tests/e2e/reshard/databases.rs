@@ -23,7 +23,7 @@ fn shape(servers: u16) -> Shape {
     Shape { servers, durability: "quorum-memory", settings, ..Shape::default() }.with_leader_endpoints()
 }
 
-async fn run(client: &mut Connection, lines: &str) -> Result<String> {
+pub(super) async fn run(client: &mut Connection, lines: &str) -> Result<String> {
     let mut reply = String::new();
     for line in lines.split("; ") {
         reply = say(client, line).await?;
@@ -60,7 +60,7 @@ fn placement(report: &Json) -> Json {
 
 /// Compares without regard to the width of columns.
 #[track_caller]
-fn assert_has(text: &str, part: &str) {
+pub(super) fn assert_has(text: &str, part: &str) {
     assert!(Vec::from_iter(text.split_whitespace()).join(" ").contains(part), "no `{part}` in:\n{text}");
 }
 

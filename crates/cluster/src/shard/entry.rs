@@ -133,7 +133,7 @@ pub struct Configure {
     pub shard: ShardId,
     /// Its Raft group; never changes.
     pub group: u64,
-    /// How the cluster looks to clients; in standalone mode the shard owns all slots. Never changes.
+    /// How the cluster looks to clients; in standalone mode the shard owns all slots. It may change to cluster mode.
     pub mode: Mode,
     /// Number of databases, at least one. In cluster mode, it may grow from 1 to [`DATABASES`].
     pub databases: u16,
@@ -163,9 +163,11 @@ impl Configure {
 
     /// Whether a shard can get this configuration after `old`, in the same Raft group or a new one.
     pub(super) fn may_follow(&self, old: &Configure) -> bool {
-        let constant = |is: &Configure| (is.shard, is.mode, is.hash_seed);
+        let constant = |is: &Configure| (is.shard, is.hash_seed);
         let enables = self.mode == Mode::Cluster && (old.databases, self.databases) == (1, DATABASES);
-        constant(self) == constant(old) && (self.databases == old.databases || enables)
+        constant(self) == constant(old)
+            && (self.mode == old.mode || self.mode == Mode::Cluster)
+            && (self.databases == old.databases || enables)
     }
 }
 

@@ -742,7 +742,7 @@ impl ShardMachine {
                     // They would change the effects of the epoch. The leader proposes them again.
                     Part::Configure(_) | Part::Shift { .. } if self.keyspace.has_lock() => {}
                     Part::Configure(configure) => {
-                        self.configure(*configure)?;
+                        self.configure(*configure, witness)?;
                         self.keyspace.set_budget(header.budget);
                         // The first configuration brings the secret seed of the hash.
                         keys.clear();
@@ -1032,7 +1032,7 @@ impl ShardMachine {
         all > work::SHORT
     }
 
-    fn configure(&mut self, mut new: Configure) -> Result<(), EntryError> {
+    fn configure(&mut self, mut new: Configure, clients: &mut dyn Clients) -> Result<(), EntryError> {
         settings::check(&new.settings)?;
         let Some(old) = &self.configuration else {
             self.keyspace = Keyspace::new(Settings { databases: new.databases, hash_seed: new.hash_seed });
@@ -1045,7 +1045,10 @@ impl ShardMachine {
             return Ok(());
         }
         let may_grow = self.level.supports(Feature::PinnedDatabases);
-        if new.group != old.group || !new.may_follow(old) || new.databases > old.databases && !may_grow {
+        let converts = new.mode != old.mode;
+        let is_too_early = new.databases > old.databases && !may_grow
+            || converts && !self.level.supports(Feature::Conversion);
+        if new.group != old.group || !new.may_follow(old) || is_too_early {
             return Err(EntryError::Reconfigured { version: new.version });
         }
         if new.databases > old.databases {
@@ -1055,6 +1058,11 @@ impl ShardMachine {
         // Its leader may have read the slots while a step of a move was in flight.
         if self.last_move.is_some() {
             new.slots.clone_from(&old.slots);
+        }
+        if converts {
+            // Batches and waiting commands of standalone mode may use any slots together, which a migration cannot follow.
+            self.close_sessions(None, clients);
+            self.keyspace.displace_waiters(&Vec::from_iter(new.slots.iter()), clients);
         }
         self.keyspace.set_limits(limits(&new.settings));
         self.configuration = Some(new);

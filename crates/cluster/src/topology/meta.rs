@@ -263,6 +263,8 @@ pub enum MetaCommand {
     },
     /// Gives a cluster in cluster mode the pinned databases 1 to 15. Changes nothing if it has several databases.
     EnableDatabases,
+    /// Turns standalone mode into cluster mode. Changes nothing in cluster mode.
+    Convert,
     /// Raises the active level of the cluster. Changes nothing if it has that level already, or a higher one.
     RaiseLevel {
         /// The new level.
@@ -377,6 +379,7 @@ impl MetaCommand {
             | MetaCommand::ChooseLeaderZone { .. }
             | MetaCommand::ResetChoices => Feature::AutomaticPlacement.level(),
             MetaCommand::EnableDatabases => Feature::PinnedDatabases.level(),
+            MetaCommand::Convert => Feature::Conversion.level(),
             MetaCommand::SetUsers { .. } => Feature::AclUsers.level(),
             MetaCommand::BackedUp { .. } => Feature::BackupTimes.level(),
             MetaCommand::KeepReplica { .. } => Feature::KeepReplica.level(),
@@ -652,6 +655,10 @@ impl MetaCommand {
                     return Err(MetaRefusal::MigrationInProgress);
                 }
                 layout.databases = kvorum_keyspace::DATABASES;
+                Ok(())
+            }),
+            MetaCommand::Convert => changed(topology, |layout| {
+                layout.convert();
                 Ok(())
             }),
             MetaCommand::RaiseLevel { level, servers } => changed(topology, |layout| {

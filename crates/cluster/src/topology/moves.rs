@@ -82,7 +82,7 @@ pub enum MoveEnd {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says it")]
 pub enum MoveRefusal {
-    #[error("a standalone cluster has one shard. Restore a backup with `kvorum restore --mode cluster`")]
+    #[error("a standalone cluster has one shard. Run `kvorum cluster convert` first")]
     Standalone,
     #[error("slots cannot be migrated until the upgrade is finished: run `kvorum cluster upgrade --finish`")]
     Level,

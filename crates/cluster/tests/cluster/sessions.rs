@@ -3,8 +3,8 @@
 use crate::support::{Rendered, growing, halting, pack};
 use kvorum_cluster::{
     BATCH_REPLY_BYTES, BatchOptions, BatchRejection, BatchTag, Configure, EntryBuilder, EntryError,
-    FEATURE_LEVEL, Header, LoggedReply, Phase, SESSION_EXPIRY_MS, SESSION_LANES, SessionKey, SessionPart,
-    ShardMachine, SplitMix64, Step, Unobserved,
+    FEATURE_LEVEL, Header, LoggedReply, Mode, Phase, SESSION_EXPIRY_MS, SESSION_LANES, SessionKey,
+    SessionPart, ShardMachine, SplitMix64, Step, Unobserved,
 };
 use kvorum_keyspace::command::blocking;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -378,4 +378,33 @@ fn lanes_report_exactly_the_batches_that_ran() {
             }
         }
     }
+}
+
+#[test]
+fn a_conversion_ends_sessions_and_waits_and_cannot_be_reversed() {
+    let topology = growing(3, 1);
+    let configuration =
+        |version, mode| Configure { version, mode, ..Configure::of(&topology, &topology.shards[0]) };
+    let standalone = |feature_level| {
+        let header = Header { feature_level, ..HEADER };
+        let mut shard = Shard { machine: ShardMachine::new(), header, term: 1, checks_snapshots: true };
+        shard.apply(|entry| entry.configure(&configuration(1, Mode::Standalone)));
+        shard
+    };
+    let fails = |mut shard: Shard, next: Configure| {
+        let entry = EntryBuilder::new(shard.header).configure(&next).clone().finish();
+        let outcome = shard.machine.apply(shard.next_index(), 1, &entry, &mut Unobserved);
+        assert_eq!(outcome, Err(EntryError::Reconfigured { version: next.version }));
+    };
+    fails(standalone(3), configuration(2, Mode::Cluster));
+
+    let mut shard = standalone(FEATURE_LEVEL);
+    let session = shard.open();
+    shard.run(tag(session, 0, 1), "BLPOP a b 0");
+    shard.apply(|entry| entry.command(0, &pack("BLMOVE a c LEFT LEFT 0")));
+    shard.apply(|entry| entry.configure(&configuration(2, Mode::Cluster)));
+    assert_eq!(shard.has_run(session, 0, 1), Some(false));
+    shard.apply(|entry| entry.command(0, &pack("RPUSH a 1 2")));
+    assert_eq!(shard.apply(|entry| entry.command(0, &pack("RPUSH a 3"))), "(integer) 3");
+    fails(shard, configuration(3, Mode::Standalone));
 }

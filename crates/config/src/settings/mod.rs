@@ -483,7 +483,7 @@ settings! {
         /// Disconnects subscribers that may have missed messages. Recommended if they invalidate caches [default: false]
         pubsub_disconnect_on_gap: bool = false;
         /// CLUSTER subcommands that the endpoint answers: `none`, `slots`, or `full` to add NODES and SHARDS.
-        /// `auto` means `none` in standalone mode and `slots` in cluster mode [default: auto]
+        /// `auto` means `none` in standalone mode and after a conversion, and otherwise `slots` [default: auto]
         endpoint_topology: EndpointTopology = EndpointTopology::Auto;
         /// `host:port` in the endpoint's CLUSTER replies, for cluster clients behind NAT or a load balancer
         /// [default: ]

@@ -5,6 +5,7 @@ use crate::replies::Outcome;
 use crate::routes::Routes;
 use crate::stats::increment;
 use crate::wire::{Request, Tag};
+use kvorum_cluster::{Feature, FeatureLevel, Mode};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -85,12 +86,16 @@ impl ShardLink {
             Session::Open(slots) => flight.batch.is_within(slots),
             _ => flight.kind == Kind::Kill && matches!(self.connection, Connection::Up(_)),
         };
-        if can_send {
+        if flight.batch.options.is_standalone && routes.mode == Mode::Cluster {
+            self.finish(lane, Outcome::Reroute);
+        } else if can_send {
             self.counter += 1;
             flight.number = Some(self.counter);
             self.sent_writes += usize::from(flight.kind == Kind::Write);
             let session = self.key.map_or(0, |key| key.id);
-            Request::Batch(flight.request(Tag { lane, number: self.counter }, session)).encode(&mut self.out);
+            let mut request = flight.request(Tag { lane, number: self.counter }, session);
+            request.is_standalone &= routes.level.supports(Feature::Conversion);
+            Request::Batch(request).encode(&mut self.out);
             increment(&self.stats.batches);
             self.send_cancellation(lane);
         } else if !routes.slots_of(self.shard).is_some_and(|slots| flight.batch.is_within(slots)) {

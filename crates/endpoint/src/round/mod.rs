@@ -182,8 +182,7 @@ impl<S: Shards> Rounds<S> {
 
     /// Like [`new`](Self::new), but reuses the buffers.
     pub fn reopen(&mut self, options: RoundOptions) {
-        self.queue.set_options(options);
-        self.queue.reroute(self.shards.routes());
+        self.queue.reopen(self.shards.routes(), options);
         self.is_closed = false;
         self.has_started = false;
         self.signal_waits = 0;

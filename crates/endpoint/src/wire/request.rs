@@ -19,7 +19,8 @@ const PING: u8 = 6;
 const SUBSCRIBE: u8 = 7;
 const SHARD_BATCH: u8 = 8;
 const CLUSTER_BATCH: u8 = 9;
-const BATCHES: [u8; 3] = [BATCH, SHARD_BATCH, CLUSTER_BATCH];
+const STANDALONE_BATCH: u8 = 10;
+const BATCHES: [u8; 4] = [BATCH, SHARD_BATCH, CLUSTER_BATCH, STANDALONE_BATCH];
 
 /// The maximum length of a client's address and name. Longer ones are cut.
 const LABEL_BYTES: usize = 256;
@@ -57,6 +58,8 @@ pub struct BatchRequest<'a> {
     pub session: u64,
     /// The slots that one command may use. It decides the kind of the message.
     pub scope: Scope,
+    /// With [`Scope::Slot`]: it runs only in standalone mode. Leaders below level 4 cannot decode it.
+    pub is_standalone: bool,
     /// The batch is one server command.
     pub is_call: bool,
     /// The encoding of the replies.
@@ -117,7 +120,7 @@ impl<'a> Request<'a> {
         }
         let mut fields = Decoder(&frame.bytes);
         let request = match fields.number()? {
-            kind @ (BATCH | SHARD_BATCH | CLUSTER_BATCH) => {
+            kind @ (BATCH | SHARD_BATCH | CLUSTER_BATCH | STANDALONE_BATCH) => {
                 Request::Batch(BatchRequest::decode(kind, &mut fields, &frame.bytes)?)
             }
             OPEN => {
@@ -145,6 +148,7 @@ impl<'a> BatchRequest<'a> {
     pub fn new(options: &'a BatchOptions) -> BatchRequest<'a> {
         BatchRequest {
             scope: options.scope.clone(),
+            is_standalone: options.is_standalone,
             protocol: options.protocol,
             no_touch: options.no_touch,
             tracking: options.tracking,
@@ -161,7 +165,9 @@ impl<'a> BatchRequest<'a> {
 
     fn encode<'b, 'c>(&self, out: &'b mut Encoder<'c>) -> &'b mut Encoder<'c> {
         match &self.scope {
-            Scope::Slot => out.number(BATCH).tag(self.tag),
+            Scope::Slot => {
+                out.number(if self.is_standalone { STANDALONE_BATCH } else { BATCH }).tag(self.tag)
+            }
             Scope::Shard { reports_quiet } => out.number(SHARD_BATCH).tag(self.tag).number(*reports_quiet),
             Scope::Cluster { watched_on } => out
                 .number(CLUSTER_BATCH)
@@ -189,6 +195,7 @@ impl<'a> BatchRequest<'a> {
                 }
                 _ => Scope::Slot,
             },
+            is_standalone: kind == STANDALONE_BATCH,
             session: fields.number()?,
             is_call: fields.flag()?,
             protocol: if fields.flag()? { Protocol::Resp3 } else { Protocol::Resp2 },

@@ -33,6 +33,7 @@ fn requests() -> Vec<Request<'static>> {
             scope: Scope::Cluster { watched_on: watched_on.into() },
             ..batch.clone()
         }),
+        Request::Batch(BatchRequest { is_standalone: true, ..batch.clone() }),
         Request::Batch(batch),
         Request::Open { previous: Some(KEY), unanswered: vec![Tag { lane: 0, number: 1 }, TAG] },
         Request::Forget(KEY),

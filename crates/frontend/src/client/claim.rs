@@ -39,6 +39,14 @@ impl Client {
         *self.claim.lock() = claim.map(Box::new);
     }
 
+    /// The host, user and name of the client of the current command. Its connections all have the same label.
+    pub(crate) fn label(&self) -> String {
+        let name = self.claim().map_or_else(|| self.name(), |claim| claim.name);
+        let shown = |text: &[u8]| text[..text.len().min(MAX_NAME_BYTES)].escape_ascii().to_string();
+        let host = self.shown_address().ip().to_canonical();
+        format!("host={host} user={} name={}", shown(self.login().name()), shown(&name))
+    }
+
     /// The address that MONITOR shows for the current command.
     pub(crate) fn shown_address(&self) -> SocketAddr {
         self.claim.lock().as_ref().map_or(self.peer, |claim| claim.address)

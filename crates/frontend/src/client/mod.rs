@@ -60,6 +60,8 @@ pub(crate) struct Client {
     pub(crate) awaits_admission: Flag,
     /// It is a connection from a proxy.
     pub(crate) is_internal: Flag,
+    /// That proxy cannot follow a conversion to cluster mode.
+    pub(crate) is_old_proxy: Flag,
     /// Set if it carries the subscriptions of a proxy's clients.
     pub(crate) feed: FeedSlot,
     /// The ID of the proxy's client whose command it runs; 0 for none.
@@ -229,6 +231,7 @@ impl Clients {
             is_endpoint: self.is_endpoint,
             awaits_admission: Flag::default(),
             is_internal: Flag::default(),
+            is_old_proxy: Flag::default(),
             feed: FeedSlot::default(),
             acts_for: AtomicU64::new(0),
             claim: Mutex::default(),

@@ -53,6 +53,7 @@ pub(crate) fn account(
     for slow in out.take_slow() {
         port.record_slow(slow, &caller.client());
     }
+    std::mem::take(&mut out.features).record(&port.server.standalone_uses, || caller.client().label());
     out.report_calls(&mut tally);
     caller.count_commands(tally.flush(&port.stats));
 }

@@ -56,7 +56,6 @@ pub(super) async fn run(link: Arc<Link>, session: Weak<ShardSession>, frame: Fra
     }
     let job = Job { link: &link, request: &request, scope, shard: &link.shard, session };
     if request.databases.iter().any(|db| (link.databases()..DATABASES).contains(db))
-        && link.mode == Mode::Cluster
         && let Err(stop) = Box::pin(job.await_databases()).await
     {
         return stop.into();
@@ -91,7 +90,9 @@ impl<'a> Job<'a> {
         // Permissions may change during a pause, so each attempt begins with the checks.
         loop {
             let mut origin = self.origin().await?;
-            let Checked { mut batch, commands, rejections, first_multi_slot_write } = self.check(&origin)?;
+            let Checked { mut batch, commands, rejections, first_multi_slot_write, features } =
+                self.check(&origin)?;
+            features.record(&origin.port.server.standalone_uses, || origin.client().label());
             if batch.is_empty() {
                 return Ok(self.reject(&origin, rejections));
             }
@@ -201,7 +202,15 @@ impl<'a> Job<'a> {
 
     fn check(&self, origin: &Origin<'_>) -> Result<Checked, Stop> {
         let session = self.session.upgrade();
-        let slots = session.as_deref().filter(|_| self.link.mode == Mode::Cluster).map(ShardSession::slots);
+        // During a conversion, the router or this shard may be the first to change its mode.
+        let slots = match session.as_deref() {
+            Some(session) if session.mode() == Mode::Cluster && self.request.is_standalone => {
+                return Err(Stop::NotRun);
+            }
+            Some(session) if session.mode() == Mode::Cluster => Some(session.slots()),
+            _ if self.scope.is_cluster() => return Err(Stop::NotRun),
+            _ => None,
+        };
         Validator { origin, databases: self.link.databases(), slots, scope: self.scope }
             .check()
             .map_err(Stop::Refused)

@@ -20,7 +20,6 @@ use crate::client::tracking::TrackingFeed;
 use crate::executor::large_replies::LargeReplies;
 use crate::port::{OpenPort, Port};
 use in_flight::InFlight;
-use kvorum_cluster::Mode;
 use kvorum_endpoint::LinkStream;
 use kvorum_node::{Node, Shard};
 pub(crate) use node::PEER_KEEPALIVE;
@@ -32,7 +31,6 @@ struct Link {
     open: Arc<dyn OpenPort>,
     node: Node,
     shard: Shard,
-    mode: Mode,
     /// The databases that the shard is known to have. In cluster mode, it may get more while the link is open.
     databases: AtomicU16,
     /// The connection of a proxy; `None` for a server.
@@ -79,7 +77,6 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
         Link {
             node,
             shard,
-            mode: context.mode(),
             databases: context.databases().into(),
             open: Arc::clone(&open),
             client,

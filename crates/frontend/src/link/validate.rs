@@ -9,6 +9,7 @@ use crate::command::session::check_offset;
 use crate::command::{self, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI};
 use crate::executor::CommandRuns;
 use crate::route;
+use crate::stats::standalone_uses::UsedFeatures;
 use kvorum_cluster::SlotSet;
 use kvorum_endpoint::{MAX_BATCH_BYTES, Scope, reply_len};
 use kvorum_keyspace::command::transaction::{self, Part};
@@ -49,6 +50,8 @@ pub(crate) struct Checked {
     pub(super) rejections: Vec<(&'static Command, Rejection)>,
     /// Its index in `batch`, unless that is for the coordinator.
     pub(super) first_multi_slot_write: Option<usize>,
+    /// What its commands need standalone mode for.
+    pub(super) features: UsedFeatures,
 }
 
 /// Why a well-formed command may not run.
@@ -103,6 +106,9 @@ impl Validator<'_> {
                 Ok(has_several_slots) if checked.batch.len() == index => {
                     if has_several_slots && command.is_write() {
                         checked.first_multi_slot_write.get_or_insert(index);
+                    }
+                    if self.slots.is_none() {
+                        checked.features.add_request(command, db, &args, request.tag.number);
                     }
                     checked.batch.push_packed(command, db, &start[..start.len() - rest.len()]);
                     checked.commands.push(command);

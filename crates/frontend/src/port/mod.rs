@@ -336,6 +336,19 @@ impl PortContext<'_> {
         self.layout().map_or(Mode::Cluster, |(mode, _)| mode)
     }
 
+    /// The mode that the cluster was created in. After a conversion, CLUSTER at an endpoint still follows it.
+    pub(crate) fn original_mode(&self) -> Mode {
+        let is_converted = match self.replica.map(Backend::view) {
+            Some(view) => view.topology.is_converted(),
+            None => {
+                let endpoint = self.port.server.all_ports.endpoint();
+                endpoint
+                    .is_some_and(|endpoint| endpoint.routers().is_some_and(|routers| routers.is_converted()))
+            }
+        };
+        if is_converted { Mode::Standalone } else { self.mode() }
+    }
+
     /// Number of databases. A data port hides the pinned ones, because a cluster client would route them by key.
     pub(crate) fn databases(&self) -> u16 {
         if self.shown_mode() == Mode::Cluster { 1 } else { self.all_databases() }

@@ -11,6 +11,7 @@ use crate::port::{OpenPort, Port};
 use crate::stats::costs::CommandCost;
 use crate::stats::errors::ErrorCounts;
 use crate::stats::slowlog::SlowCommand;
+use crate::stats::standalone_uses::UsedFeatures;
 use crate::stats::{Tally, clock};
 use bytes::Bytes;
 use kvorum_keyspace::{Args, Called, Command, Error, KeyMiss, Outcome, Severity, Sink, Slot, Watched};
@@ -60,6 +61,8 @@ pub(crate) struct BatchOutcome {
     has_published: bool,
     /// The commands that transactions and scripts have run.
     calls: Tally,
+    /// What the commands of scripts and transactions need standalone mode for.
+    pub(crate) features: UsedFeatures,
     /// The `OOM` errors that scripts have caught.
     caught_oom: u64,
     /// The errors inside replies, and those that scripts have caught.
@@ -454,6 +457,7 @@ impl Sink for BatchOutcome {
     fn called(&mut self, Called { command, db, args, began, error, in_script }: Called<'_>) {
         let took = self.uptime().saturating_sub(Duration::from_nanos(began));
         self.calls.call(command, 1, took);
+        self.features.add_nested(command, db, args);
         if let Some(error) = error {
             self.calls.fail(command, error.text());
         }
@@ -549,6 +553,7 @@ impl ReplySink for BatchOutcome {
         self.publications.append(&mut draft.publications);
         self.misses.extend(draft.misses.drain(..).map(|miss| KeyMiss { effects: UNPLACED, ..miss }));
         self.calls.take_from(&mut draft.calls);
+        self.features.extend(draft.features);
         self.caught_oom += draft.caught_oom;
         for (code, count) in draft.inner_errors.iter() {
             self.inner_errors.add(code.as_bytes(), count);

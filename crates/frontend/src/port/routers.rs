@@ -15,6 +15,11 @@ pub(crate) trait Routers: Send + Sync {
     fn layout(&self) -> Option<(Mode, u16)> {
         None
     }
+
+    /// Whether the cluster was converted from standalone mode, for a process without a node.
+    fn is_converted(&self) -> bool {
+        false
+    }
 }
 
 /// The routers of a server: one for each thread, so that no command changes threads on its way to a link.

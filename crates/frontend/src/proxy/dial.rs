@@ -3,7 +3,7 @@
 use super::error::UpstreamError;
 use crate::client::monitor::OUTBOX_BYTES;
 use crate::command::proxy_protocol::clients::claim_prefix;
-use crate::command::proxy_protocol::for_proxy::{POLL_TIME, Status};
+use crate::command::proxy_protocol::for_proxy::{FOLLOWS_CONVERSION, POLL_TIME, Status};
 use kvorum_cluster::{Address, Feature, FeatureLevel};
 use kvorum_config::UpstreamTls;
 use kvorum_keyspace::Error;
@@ -154,7 +154,8 @@ impl ServerConnection {
     /// is over. `report` has the answer to the previous question and the number of clients. Returns the next
     /// question, which is empty if there is none. A connection with an empty report gets no questions.
     pub(super) async fn poll(&mut self, report: &[&[u8]]) -> Result<Vec<u8>, UpstreamError> {
-        let args = [&b"KVORUM"[..], b"STATUS", self.digest.as_bytes()];
+        let mark = if self.status.level.supports(Feature::Conversion) { FOLLOWS_CONVERSION } else { b"" };
+        let args = [&b"KVORUM"[..], b"STATUS", &[mark, self.digest.as_bytes()].concat()];
         self.resp.queue(&[&args[..], report].concat());
         let reply = timeout(POLL_TIME + POLL_GRACE, self.resp.read_reply()).await??;
         if *reply.element(1) != Reply::Null {

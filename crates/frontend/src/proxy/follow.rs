@@ -246,8 +246,8 @@ async fn observe(
 ) -> Result<Infallible, UpstreamError> {
     loop {
         let status = &connection.status;
-        shared.layout.get_or_init(|| (status.mode, status.databases));
         shared.record_features(status);
+        shared.layout.get_or_init(|| (status.mode, status.databases));
         let is_current = shared.servers.view().is_none_or(|view| status.version >= view.version);
         if !status.needs_login && is_current && shared.accounts.get(DEFAULT).is_none() {
             shared.open_account(DEFAULT, None, status)?;

@@ -80,6 +80,7 @@ impl Generation {
             refusals: Mutex::default(),
             layout: OnceLock::new(),
             has_pinned_databases: Flag::default(),
+            is_converted: Flag::default(),
             resends: Flag::default(),
             counters: Counters::default(),
             stopping: blueprint.stopping.clone(),

@@ -148,10 +148,12 @@ struct Shared {
     contact: Mutex<Result<Status, Failures>>,
     /// Why the proxy does not switch to the other clusters that answer in place of its own.
     refusals: Mutex<Vec<String>>,
-    /// The cluster's mode and number of databases, without the pinned ones.
+    /// The cluster's first known mode and number of databases, without the pinned ones.
     layout: OnceLock<(Mode, u16)>,
     /// Whether a server has reported pinned databases, which a running cluster may get.
     has_pinned_databases: Flag,
+    /// Whether a server has reported a conversion from standalone mode.
+    is_converted: Flag,
     /// Whether a server has reported a feature level that has feeds and resends messages.
     resends: Flag,
     counters: Counters,
@@ -189,6 +191,9 @@ impl Shared {
     }
 
     fn record_features(&self, status: &Status) {
+        if status.is_converted {
+            self.is_converted.set(true);
+        }
         if status.has_pinned_databases {
             self.has_pinned_databases.set(true);
         }

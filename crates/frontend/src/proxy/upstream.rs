@@ -136,8 +136,12 @@ impl Routers for ClusterUpstream {
     }
 
     fn layout(&self) -> Option<(Mode, u16)> {
-        let (mode, databases) = *self.shared.layout.get()?;
-        Some((mode, if self.shared.has_pinned_databases.is_on() { DATABASES } else { databases }))
+        let first = *self.shared.layout.get()?;
+        Some(if self.shared.has_pinned_databases.is_on() { (Mode::Cluster, DATABASES) } else { first })
+    }
+
+    fn is_converted(&self) -> bool {
+        self.shared.is_converted.is_on()
     }
 }
 

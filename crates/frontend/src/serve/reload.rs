@@ -85,6 +85,7 @@ impl LiveSettings {
     pub(crate) fn context(&self, control: Control, pool: MemoryPool, commit: &str) -> Arc<ServerContext> {
         Arc::new(ServerContext {
             notices: Notices::default(),
+            standalone_uses: Default::default(),
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,
             is_restoring: Flag::default(),

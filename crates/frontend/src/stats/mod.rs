@@ -15,6 +15,7 @@ pub(crate) mod latency;
 pub(crate) mod notices;
 pub(crate) mod report;
 pub(crate) mod slowlog;
+pub(crate) mod standalone_uses;
 mod unknown;
 
 use crate::limits::memory::rejections::{OomRejections, is_over_data_limit, without_abort};

@@ -521,7 +521,7 @@ impl Command {
     }
 
     /// Whether it is FLUSHALL.
-    pub(crate) fn flushes_all_databases(&self) -> bool {
+    pub fn flushes_all_databases(&self) -> bool {
         self.is_write() && self.flags.has(Flags::ALL_KEYS) && !self.flags.has(Flags::FLUSHES_DATABASE)
     }
 

@@ -211,6 +211,15 @@ pub fn level(args: Args<'_>) -> Result<u16, Vec<u8>> {
     args[2..].iter().map(level_of).try_fold(BASE_LEVEL, |highest, level| Ok(level?.max(highest)))
 }
 
+/// The database of each watched key and of each command on data.
+pub fn databases(args: Args<'_>) -> impl Iterator<Item = u16> {
+    let mut watched = args[1];
+    let of_command =
+        |packed: &&[u8]| argv::take_varint(&mut packed.strip_prefix(&[DATA])?).ok()?.try_into().ok();
+    std::iter::from_fn(move || Some(Watched::unpack(&mut watched).ok()?.db))
+        .chain(args[2..].iter().filter_map(of_command))
+}
+
 /// Calls `f` with each command on data, and its arguments.
 pub fn for_each_command(args: Args<'_>, f: &mut dyn FnMut(&Command, Args<'_>)) {
     for packed in args.iter().skip(2) {

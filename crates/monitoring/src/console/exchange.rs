@@ -337,4 +337,8 @@ impl AnswersConsole for ConsoleRpcHandler {
         let reports = self.0.upgrade().map(|console| console.reports()).unwrap_or_default();
         Vec::from_iter(BTreeSet::from_iter(reports.into_values().flat_map(|report| report.rejected_selects)))
     }
+
+    fn client_uses(&self) -> Vec<kvorum_node::ClientUse> {
+        self.0.upgrade().map(|console| console.status.client_uses()).unwrap_or_default()
+    }
 }

@@ -16,7 +16,7 @@ use crate::history::Span;
 use crate::samples;
 use crate::samples::databases::DatabaseSize;
 use bytes::Bytes;
-use kvorum_cluster::{Mode, ServerId, View};
+use kvorum_cluster::{ServerId, View};
 use kvorum_frontend::process_start;
 use kvorum_node::Databases;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,10 +106,11 @@ impl Console {
             shards: &shards,
             reports: &reports,
             shares,
+            mode: view.topology.mode,
             has_pinned_databases: view.topology.has_pinned_databases(),
             peer: &peer,
         };
-        let may_reshard = view.topology.mode == Mode::Cluster && view.topology.moves.queue.is_empty();
+        let may_reshard = view.topology.moves.queue.is_empty();
         let advice = &[
             if may_reshard { capacity.problems() } else { Vec::new() },
             balance::uneven(&view.topology, shares, &peer),

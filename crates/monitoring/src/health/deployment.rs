@@ -29,7 +29,7 @@ impl DeploymentMismatch {
         let has_other_mode = matches!(
             (config.bootstrap, topology.mode),
             (Bootstrap::Cluster, Mode::Standalone) | (Bootstrap::Standalone, Mode::Cluster)
-        );
+        ) && !topology.is_converted();
         Some(DeploymentMismatch {
             unpublished_port: last_offset.and_then(|offset| config.unpublished_port(offset)),
             actual_mode: has_other_mode.then_some(topology.mode),
@@ -59,9 +59,10 @@ fn other_mode(servers: &[ServerRow]) -> Option<Found> {
     let ids: BTreeSet<u64> = affected.map(|server| server.id).collect();
     let title = format!("The mode configured on {} has no effect", several("server", &ids));
     let means = format!("The cluster was created in {mode} mode, and stays in it.");
-    let text = format!(
-        "Set bootstrap (with Compose, KVORUM_MODE) to {mode}. To change the mode, create a new cluster and import \
-         a backup."
-    );
+    let change = match mode {
+        Mode::Standalone => "run `kvorum cluster convert`",
+        Mode::Cluster => "create a new cluster and import a backup",
+    };
+    let text = format!("Set bootstrap (with Compose, KVORUM_MODE) to {mode}. To change the mode, {change}.");
     Some(found(ProblemKind::ModeMismatch, Level::Advice, title, None, means, vec![remedy(text, None)]))
 }

@@ -7,6 +7,7 @@ use super::kind::ProblemKind;
 use super::overview::{Report, ServerRow, ShardRow};
 use super::problems::{Found, Level, Remedy, found, remedy};
 use crate::samples::STEP_MS;
+use kvorum_cluster::Mode;
 use kvorum_keyspace::{DATABASES, pinned_databases};
 use kvorum_node::{Node, Shard};
 use serde::{Deserialize, Serialize};
@@ -60,12 +61,13 @@ impl ThreadWatch {
     }
 }
 
-/// A cluster in cluster mode, while no slots migrate.
+/// A cluster, while no slots migrate.
 pub(crate) struct Capacity<'a> {
     pub(crate) servers: &'a [ServerRow],
     pub(crate) shards: &'a [ShardRow],
     pub(crate) reports: &'a BTreeMap<u64, Report>,
     pub(crate) shares: &'a BTreeMap<u16, Shares>,
+    pub(crate) mode: Mode,
     pub(crate) has_pinned_databases: bool,
     /// The address of a server for `kvorum cluster`.
     pub(crate) peer: &'a str,
@@ -138,6 +140,9 @@ impl Capacity<'_> {
         let run = |text: &str, command: &str| {
             remedy(text, Some(format!("kvorum cluster {command} --server {}", self.peer)))
         };
+        if self.mode == Mode::Standalone {
+            return run("Convert to cluster mode, which can have more shards:", "convert");
+        }
         let Share { all: total, slot, of_slot, .. } = full.share;
         let mut databases = pinned_databases(DATABASES).filter(|_| self.has_pinned_databases);
         let database = databases.find(|(_, home)| home.number() == slot).map(|(db, _)| db);
@@ -220,8 +225,15 @@ mod tests {
 
         fn advice(&self) -> String {
             let Cluster { servers, shards, reports, shares } = self;
-            let capacity =
-                Capacity { servers, shards, reports, shares, has_pinned_databases: true, peer: "a" };
+            let capacity = Capacity {
+                servers,
+                shards,
+                reports,
+                shares,
+                mode: Mode::Cluster,
+                has_pinned_databases: true,
+                peer: "a",
+            };
             let lines = capacity.problems().into_iter().map(|(mut problem, _)| {
                 let Remedy { text, command } = problem.remedies.remove(0);
                 format!("{}: {}", problem.title, command.unwrap_or(text))

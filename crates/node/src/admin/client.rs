@@ -7,7 +7,9 @@ use crate::control::endpoint::endpoint;
 use crate::control::version::Build;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::leadership::timeline::TimelineEvent;
-use crate::moves::{MigrationRequest, MovesStatus, ReshardPlan, ReshardRequest};
+use crate::moves::{
+    ConversionReport, CrossSlotRules, MigrationRequest, MovesStatus, ReshardPlan, ReshardRequest, RulesPage,
+};
 use crate::recovery::{RecoveryCall, RecoveryPlan, RecoveryRequest, UploadChunk};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -361,6 +363,32 @@ impl AdminClient {
     /// See [`AdminError`].
     pub fn enable_databases(&mut self) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(self.ask_moves(MigrationRequest::EnableDatabases))
+    }
+
+    /// Turns standalone mode into cluster mode, whatever [`check_conversion`](Self::check_conversion) reports. The shard
+    /// follows soon afterwards.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn convert(&mut self) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(self.ask_moves(MigrationRequest::Convert))
+    }
+
+    /// What [`convert`](Self::convert) would affect. It looks at every key of database 0.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn check_conversion(&mut self) -> BoxFuture<'_, Result<ConversionReport, AdminError>> {
+        Box::pin(async move {
+            let mut rules = CrossSlotRules::default();
+            let mut next = Some(Default::default());
+            while let Some(from) = next {
+                let page: RulesPage = self.ask_moves(MigrationRequest::FindRules { from }).await?;
+                rules.extend(page.0);
+                next = page.1;
+            }
+            Ok(ConversionReport { rules, ..self.ask_moves(MigrationRequest::CheckConversion).await? })
+        })
     }
 
     async fn ask_moves<T: serde::de::DeserializeOwned>(

@@ -241,6 +241,7 @@ impl MetaChanges {
             MetaCommand::AddShard { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => 0,
             MetaCommand::CancelListedMoves { .. } if self.views.level().supports(Feature::Redis86) => 0,
             MetaCommand::EnableDatabases if self.views.level().supports(Feature::PinnedDatabases) => 0,
+            MetaCommand::Convert if self.views.level().supports(Feature::Conversion) => 0,
             MetaCommand::RecoverShards { .. } if self.views.level().supports(Feature::ShardRecovery) => 0,
             _ => return Err(Rejection::malformed("expected a resharding command").into()),
         };

@@ -247,6 +247,7 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::EndMove { id, end } => format!("slot migration {id} ended: {end:?}"),
         MetaCommand::SetUsers { changes } => format!("users {:?}", changes.keys()),
         MetaCommand::EnableDatabases => "enable databases".to_owned(),
+        MetaCommand::Convert => "convert to cluster mode".to_owned(),
         MetaCommand::RaiseLevel { level, .. } => format!("level {level}"),
     }
 }

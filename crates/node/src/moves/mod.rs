@@ -4,6 +4,7 @@
 //! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
 
 mod backlog;
+mod conversion;
 mod databases;
 mod error;
 mod export;
@@ -20,6 +21,8 @@ mod target;
 mod throttle;
 mod window;
 
+pub(crate) use conversion::RulesPage;
+pub use conversion::{ConversionReport, CrossSlotRules};
 pub use history::MigrationStats;
 pub use operator::{MovesStatus, PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
 pub(crate) use protocol::{MigrationRequest, StepResponse};
@@ -30,6 +33,7 @@ use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::meta::changes::MetaChanges;
+use crate::peer::console::Console;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
@@ -78,6 +82,7 @@ pub(crate) struct Moves {
     pub(crate) views: Arc<Views>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) console: Arc<Console>,
     pub(crate) changes: Arc<MetaChanges>,
     pub(crate) placement: Arc<Placement>,
     pub(crate) budgets: Arc<Budgets>,

@@ -9,7 +9,8 @@ use crate::shard::databases::DatabaseStatus;
 use crate::shard::load::Load;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{MoveState, ShardId, SlotSet, Step};
+use kvorum_cluster::{MoveState, ServerId, ShardId, SlotSet, Step};
+use kvorum_keyspace::command::series::KeyPosition;
 use kvorum_proto::admin as rpc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,16 @@ pub(crate) enum MigrationRequest {
     Databases { shard: ShardId },
     /// From an operator. Enables the pinned databases, and returns nothing.
     EnableDatabases,
+    /// To any server, which returns the [`ClientUse`](crate::ClientUse)s that it has seen. From level 4 on.
+    ClientUses,
+    /// To a leader, which returns some [`CrossSlotRules`](super::CrossSlotRules) and where to continue. From level 4 on.
+    CrossSlotRules { shard: ShardId, from: KeyPosition },
+    /// From an operator. Returns the answer of the first shard's leader to `CrossSlotRules`.
+    FindRules { from: KeyPosition },
+    /// From an operator. Returns a [`ConversionReport`](super::ConversionReport) without its rules.
+    CheckConversion,
+    /// From an operator. Turns standalone mode into cluster mode, and returns nothing.
+    Convert,
     /// From an operator. Returns a [`ReshardPlan`](super::ReshardPlan).
     Reshard(ReshardRequest),
     /// From an operator. Returns a [`MovesStatus`](super::MovesStatus).
@@ -121,7 +132,7 @@ impl Moves {
     }
 
     /// Calls the leader of a shard, which may be on this server.
-    async fn call_leader<T: DeserializeOwned>(
+    pub(super) async fn call_leader<T: DeserializeOwned>(
         self: &Arc<Self>,
         shard: ShardId,
         request: MigrationRequest,
@@ -129,8 +140,18 @@ impl Moves {
     ) -> Result<T, ControlError> {
         let view = self.view()?;
         let leader = view.topology.shard(shard).and_then(|shard| view.leader(shard));
-        let server = leader.and_then(|leader| view.topology.server(leader.server));
-        let server = server.ok_or(Unavailable::NoShardLeader(shard))?;
+        self.call_server(leader.ok_or(Unavailable::NoShardLeader(shard))?.server, request, chunk).await
+    }
+
+    /// Calls a server, which may be this one.
+    pub(super) async fn call_server<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        server: ServerId,
+        request: MigrationRequest,
+        chunk: Bytes,
+    ) -> Result<T, ControlError> {
+        let view = self.view()?;
+        let server = view.topology.server(server).ok_or(Rejection::UnknownServer(server))?;
         let timeout = match request {
             MigrationRequest::Loads { window, .. } => REQUEST_TIMEOUT + window,
             _ => REQUEST_TIMEOUT,
@@ -171,6 +192,13 @@ impl Moves {
                 }
                 MigrationRequest::Databases { shard } => to_json(&led(shard)?.databases()),
                 MigrationRequest::EnableDatabases => to_json(&self.enable_databases().await?),
+                MigrationRequest::ClientUses => to_json(&self.console.client_uses()),
+                MigrationRequest::CrossSlotRules { shard, from } => {
+                    to_json(&super::conversion::find_rules(&led(shard)?, from).await)
+                }
+                MigrationRequest::FindRules { from } => to_json(&self.fetch_rules(from).await?),
+                MigrationRequest::CheckConversion => to_json(&self.check_conversion().await?),
+                MigrationRequest::Convert => to_json(&self.convert().await?),
                 MigrationRequest::Reshard(request) => to_json(&self.reshard(request).await?),
                 MigrationRequest::Status { cancels } => to_json(&self.status(cancels).await?),
             };

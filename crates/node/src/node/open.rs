@@ -225,6 +225,7 @@ impl Node {
             views: Arc::clone(&views),
             shards: Arc::clone(&shards),
             peers: Arc::clone(&peers),
+            console: Arc::clone(&console),
             changes: Arc::clone(&changes),
             placement: Arc::clone(&placement),
             budgets: Arc::clone(&budgets),

@@ -1,5 +1,6 @@
 //! Carries the questions and answers of the web console between servers, over the peer port. It does not read them.
 
+use super::client_uses::ClientUse;
 use crate::control::{ControlError, Rejection, Unavailable};
 use crate::local::LocalServer;
 use crate::local::views::Views;
@@ -20,6 +21,9 @@ pub trait AnswersConsole: Send + Sync {
 
     /// The clients whose SELECT was rejected, by the reports that [`problems`](Self::problems) has collected.
     fn rejected_selects(&self) -> Vec<String>;
+
+    /// The clients of this server that a conversion to cluster mode would affect.
+    fn client_uses(&self) -> Vec<ClientUse>;
 }
 
 /// Asks the consoles of the other servers, and answers them.
@@ -48,6 +52,11 @@ impl Console {
     /// See [`AnswersConsole::rejected_selects`].
     pub(crate) fn rejected_selects(&self) -> Vec<String> {
         self.handler.get().map(|handler| handler.rejected_selects()).unwrap_or_default()
+    }
+
+    /// See [`AnswersConsole::client_uses`]; `None` while the server is starting.
+    pub(crate) fn client_uses(&self) -> Option<Vec<ClientUse>> {
+        self.handler.get().map(|handler| handler.client_uses())
     }
 
     /// Asks the console of another server.

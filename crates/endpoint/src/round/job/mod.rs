@@ -119,7 +119,8 @@ impl Remaining {
 
 impl<S: Shards> Job<S> {
     pub(super) fn new(shards: S, command: BatchCommand<'_>, options: &RoundOptions) -> Job<S> {
-        let mut request = ShardBatch::new(options.batch.clone());
+        // A job is never planned again, and its batches run in either mode.
+        let mut request = ShardBatch::new(BatchOptions { is_standalone: false, ..options.batch.clone() });
         request.push_packed(command.command, command.db, command.packed, command.slot);
         Job { shards, flights: Arc::new(Flights::new()), request }
     }

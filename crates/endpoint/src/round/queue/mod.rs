@@ -16,7 +16,7 @@ use super::{Output, RoundOptions, Shards, classify};
 use crate::{
     BatchCommand, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Replies, Routes, ScriptRoutes, ShardBatch,
 };
-use kvorum_cluster::ShardId;
+use kvorum_cluster::{Mode, ShardId};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{ArgVec, Command, argv};
 use smallvec::SmallVec;
@@ -142,8 +142,9 @@ impl Queue {
     pub(super) fn new(
         routes: Option<Arc<Routes>>,
         script_routes: Arc<ScriptRoutes>,
-        options: RoundOptions,
+        mut options: RoundOptions,
     ) -> Queue {
+        options.batch.is_standalone = is_standalone(routes.as_deref());
         Queue {
             commands: ShardBatch::new(options.batch.clone()),
             options,
@@ -179,8 +180,10 @@ impl Queue {
         self.parts.capacity() <= REUSED_PARTS && self.commands.packed.capacity() <= REUSED_BYTES
     }
 
-    /// Sets the options of an empty queue.
-    pub(super) fn set_options(&mut self, options: RoundOptions) {
+    /// Sets the routes and options of an empty queue.
+    pub(super) fn reopen(&mut self, routes: Option<Arc<Routes>>, mut options: RoundOptions) {
+        options.batch.is_standalone = is_standalone(routes.as_deref());
+        self.routes = routes;
         self.commands.options = options.batch.clone();
         self.options = options;
     }
@@ -190,8 +193,12 @@ impl Queue {
         self.commands.options.deadline = None;
     }
 
+    /// Takes the routes for the next round.
     pub(super) fn reroute(&mut self, routes: Option<Arc<Routes>>) {
         self.routes = routes;
+        if self.options.batch.is_standalone && !is_standalone(self.routes.as_deref()) {
+            self.plan_for_cluster_mode();
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -444,4 +451,9 @@ impl Queue {
             self.parts[index].state = State::Waiting;
         }
     }
+}
+
+#[inline]
+fn is_standalone(routes: Option<&Routes>) -> bool {
+    routes.is_some_and(|routes| routes.mode == Mode::Standalone)
 }

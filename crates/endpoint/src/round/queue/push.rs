@@ -11,7 +11,8 @@ use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Routes, Scope};
 use kvorum_cluster::{CrossSlot, Mode, ShardId};
 use kvorum_keyspace::command::transaction::{self, Transaction};
 use kvorum_keyspace::command::{blocking, routed};
-use kvorum_keyspace::{Args, Command, Error, Flags, Slot, cross_slot, home_slot};
+use kvorum_keyspace::{Args, Command, Error, Flags, Slot, cross_slot, home_slot, slot_of};
+use std::sync::Arc;
 
 /// Room for this many more parts, of at most this size, is reserved with the second one.
 const RESERVED_PARTS: usize = 15;
@@ -153,6 +154,39 @@ impl Queue {
             }
         };
         self.push_request(command, merge);
+    }
+
+    /// Pushes the unanswered commands again, after a conversion. In standalone mode, each of them is one part, and
+    /// none is in flight between two rounds.
+    #[cold]
+    pub(super) fn plan_for_cluster_mode(&mut self) {
+        let new = Queue::new(self.routes.clone(), Arc::clone(&self.script_routes), self.options.clone());
+        let old = std::mem::replace(self, new);
+        for (index, (request, part)) in old.requests.into_iter().zip(old.parts).enumerate().skip(old.answered)
+        {
+            let db = old.commands.get(index).db;
+            let args = old.commands.get(index).args();
+            if let State::Done(reply) = part.state {
+                self.push_reply(request.command, reply);
+                self.push_request(request.command, request.merge);
+            } else if let Some(transaction) =
+                Transaction::from_command(&args).filter(|_| request.command.transaction)
+            {
+                let owner = |key: Vec<u8>| Some((slot_of(&key), part.watched_on?));
+                self.push_transaction(
+                    &transaction,
+                    db,
+                    &Vec::from_iter(transaction.watched_keys().filter_map(owner)),
+                );
+                // Its command is redacted, so only the old request has the replies that are to be spliced in.
+                if let Some(Request { merge: merge @ Merge::Splice(_), .. }) = self.requests.last_mut() {
+                    self.request_bytes += request.merge.size_bytes();
+                    *merge = request.merge;
+                }
+            } else {
+                self.push(request.command, db, &args);
+            }
+        }
     }
 
     pub(in crate::round) fn withdraw(&mut self, count: usize, each: &mut dyn FnMut(u16, Args<'_>)) -> bool {

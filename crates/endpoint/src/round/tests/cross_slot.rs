@@ -296,3 +296,22 @@ async fn split_reads_never_show_part_of_a_transaction() {
         assert!(latest > 20, "seed {seed}: {latest}");
     }
 }
+
+#[test]
+fn commands_of_standalone_mode_are_planned_again_after_a_conversion() {
+    let mut client = client_of(Model::new(Mode::Standalone, 1));
+    let cluster = cluster(CrossSlot::Atomic, 1);
+    for line in
+        ["INCR old", "MSET a 1 c 2", "INCR a; +kept; INCR c", "WATCH b; INCR b", "WATCH c; INCR c", "GET a"]
+    {
+        client.push(line);
+    }
+    client.world().prefixes.push(1);
+    assert_eq!(client.flights(), "0:6");
+    client.world().step();
+    assert_eq!(client.flights(), "0:5");
+    client.world().grow_into(&cluster.model);
+    // The versions of `c` stem from shard 0, which has lost that slot.
+    assert_eq!(client.replies(), [":1", "+OK", "*3 :2 +kept :3", "*1 :1", "*-1", "$1 2"]);
+    assert!(client.world().log[1].options.scope.is_cluster());
+}

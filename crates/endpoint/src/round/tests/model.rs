@@ -149,6 +149,13 @@ impl World {
         self.routes = routes_of(self.routes.mode, cross_slot, &self.shards);
     }
 
+    /// Takes the shards and routes of a cluster, as if they had grown from this one in standalone mode.
+    pub(super) fn grow_into(&mut self, cluster: &Model) {
+        let mut cluster = cluster.0.lock();
+        self.shards = std::mem::take(&mut cluster.shards);
+        self.routes = Arc::clone(&cluster.routes);
+    }
+
     fn below(&mut self, bound: usize) -> usize {
         self.random.draw() as usize % bound
     }
@@ -190,6 +197,7 @@ impl World {
         let is_recovered = batch.options.scope.reports_quiet() && self.misbehaves(3);
         let (keyspace, owned) = &self.shards[usize::from(shard.0)];
         if is_rejected
+            || batch.options.is_standalone && self.routes.mode == Mode::Cluster
             || batch.iter().filter_map(|command| command.slot).any(|slot| !owned.contains(slot))
             || batch.options.slots.as_ref().is_some_and(|slots| owned.with(slots) != *owned)
         {

@@ -66,11 +66,12 @@ fn replconf(call: Call<'_>) -> Answer {
     DONE
 }
 
-fn sync(Call { session, command, context, .. }: Call<'_>) -> Answer {
-    if session.export.is_replica {
+fn sync(call: Call<'_>) -> Answer {
+    if call.session.export.is_replica {
         return Err(NO_REPLICA);
     }
-    session.role.check_sync(command, context)?;
+    call.session.role.check_sync(&call)?;
+    let Call { session, context, .. } = call;
     let view = context.replica.map(|replica| replica.view());
     let shard = view.and_then(|view| Some((context.shown_shard(&view.topology)?.id, view)));
     let (id, view) = shard.ok_or(Error::new("ERR this port has no replica"))?;

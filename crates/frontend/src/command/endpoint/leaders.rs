@@ -3,12 +3,12 @@
 //! A call waits for an election. If a leader fails during one, only a command that is safe to repeat is sent
 //! again; the others get `UNKNOWN`.
 
-use super::{error_of, needs_data_port, pinned_slot, topology};
+use super::{error_of, pinned_slot, require_standalone, topology};
 use crate::command::{Answer, Call, DeferredReply, integer, reply};
 use crate::route::{CLUSTER_DOWN, UNKNOWN};
 use bytes::Bytes;
 use futures::future::join_all;
-use kvorum_cluster::{Mode, ShardId};
+use kvorum_cluster::ShardId;
 use kvorum_endpoint::{BatchOptions, Outcome, Retry};
 use kvorum_keyspace::{ArgVec, Error, Flags, Sink, Slot};
 use kvorum_resp::client::Reply;
@@ -90,9 +90,7 @@ fn merge(call: &Call<'_>, write: fn(Vec<(ShardId, Reply)>, &mut RespSink)) -> An
 }
 
 pub(in crate::command) fn standalone_only(call: Call<'_>) -> Answer {
-    if call.context.mode() == Mode::Cluster {
-        return Err(needs_data_port(call.command));
-    }
+    require_standalone(&call)?;
     forward_as_is(&call, None)
 }
 
@@ -113,9 +111,7 @@ pub(in crate::command) fn forward_as_is(call: &Call<'_>, slot: Option<Slot>) -> 
 
 /// SHUTDOWN stops the leader's server. As in Redis, the connection then closes without a reply.
 pub(in crate::command) fn shutdown(call: Call<'_>) -> Answer {
-    if call.context.mode() == Mode::Cluster {
-        return Err(needs_data_port(call.command));
-    }
+    require_standalone(&call)?;
     let client = Arc::clone(&call.session.client);
     let replies = call_leaders(&call, None, client.protocol(), Retry::Never);
     let stopping = async move {

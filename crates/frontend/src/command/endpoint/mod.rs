@@ -12,6 +12,7 @@ use self::servers::Ports;
 use super::{Answer, Call, Service, cluster, service};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Command, Error, Slot, home_slot};
+use kvorum_node::StandaloneFeature;
 
 type Handler = fn(Call<'_>) -> Answer;
 
@@ -62,7 +63,7 @@ impl Service {
             Scope::Topology(handler) | Scope::Cluster(handler) | Scope::Servers { gather: handler, .. } => {
                 handler
             }
-            Scope::Process | Scope::Server if self.in_cluster => |call| match call.context.mode() {
+            Scope::Process | Scope::Server if self.in_cluster => |call| match call.context.original_mode() {
                 Mode::Standalone => Err(cluster::DISABLED),
                 Mode::Cluster => Err(needs_data_port(call.command)),
             },
@@ -92,6 +93,19 @@ pub(super) fn is_immediate(command: &Command) -> bool {
 /// The home slot of the client's database, if that is pinned.
 pub(super) fn pinned_slot(call: &Call<'_>) -> Option<Slot> {
     home_slot(call.session.client.db()).filter(|_| call.context.mode() == Mode::Cluster)
+}
+
+/// Rejects a command that an endpoint runs only in standalone mode, or notes who uses it.
+pub(super) fn require_standalone(call: &Call<'_>) -> Result<(), Error> {
+    if call.context.mode() == Mode::Cluster {
+        return Err(needs_data_port(call.command));
+    }
+    call.context
+        .port
+        .server
+        .standalone_uses
+        .record(StandaloneFeature::ServerCommand, call.session.client.label());
+    Ok(())
 }
 
 /// The error for a command that is about a single shard or node.

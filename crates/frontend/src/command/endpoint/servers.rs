@@ -3,7 +3,7 @@
 //! A change is not atomic, and a server that is down misses it. If a server that is up fails, the client gets
 //! an error that names it.
 
-use super::{Scope, error_of, needs_data_port};
+use super::{Scope, error_of, require_standalone};
 use crate::acl::Login;
 use crate::client::Clients;
 use crate::command::session::Session;
@@ -13,7 +13,7 @@ use crate::port::presence::{CommandOrigin, PeerError, PeerRequest};
 use crate::stats::info_cache::PortId;
 use bytes::Bytes;
 use futures::future::join_all;
-use kvorum_cluster::{Mode, ServerId};
+use kvorum_cluster::ServerId;
 use kvorum_keyspace::{ArgVec, Error, Outcome, Sink};
 use kvorum_node::Node;
 use kvorum_resp::{Protocol, RespSink};
@@ -123,10 +123,8 @@ pub(in crate::command) fn change_all(call: Call<'_>) -> Answer {
 
 /// Like [`change_all`], but rejected in cluster mode.
 pub(in crate::command) fn standalone_only(call: Call<'_>) -> Answer {
-    match call.context.mode() {
-        Mode::Standalone => change_all(call),
-        Mode::Cluster => Err(needs_data_port(call.command)),
-    }
+    require_standalone(&call)?;
+    change_all(call)
 }
 
 /// OK, or the error.

@@ -15,7 +15,7 @@ const LAST_SLOT: u16 = SLOTS - 1;
 
 /// Fails unless the setting is `needed` or `full`.
 fn require(call: &Call<'_>, needed: EndpointTopology) -> Outcome {
-    let mode = call.context.mode();
+    let mode = call.context.original_mode();
     match call.context.port.settings.endpoint_topology.get().in_mode(mode) {
         shown if shown == needed || shown == EndpointTopology::Full => Ok(()),
         // Clients compare this text to detect a standalone Redis.

@@ -39,6 +39,8 @@ use std::time::Duration;
 
 /// A long poll ends after this time, so that its reply is also a heartbeat.
 pub(crate) const POLL_TIME: Duration = Duration::from_millis(500);
+/// From level 4 on, a proxy that can follow a conversion to cluster mode puts this before the digest of its polls.
+pub(crate) const FOLLOWS_CONVERSION: &[u8] = b"+";
 
 pub(super) const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_slowlog";
 
@@ -113,6 +115,8 @@ pub(crate) struct Status {
     pub(crate) databases: u16,
     #[serde(default)]
     pub(crate) has_pinned_databases: bool,
+    #[serde(default)]
+    pub(crate) is_converted: bool,
     pub(crate) needs_login: bool,
     /// The server reaches no majority, or has left the cluster.
     pub(crate) is_partitioned: bool,
@@ -151,6 +155,7 @@ impl Status {
             mode: topology.mode,
             databases: shown.databases,
             has_pinned_databases: shown.has_pinned_databases,
+            is_converted: topology.is_converted(),
             needs_login,
             is_partitioned: !is_member || 2 * view.outage.servers.len() >= topology.servers.len(),
             lacks_leader: serving
@@ -200,7 +205,12 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let addressing = Addressing::of(&context.port.settings, client.peer);
     let mut views = node.views();
     let (digest, json) = Status::of(&node, &users, &client, addressing).ok_or(NO_CLUSTER)?.encode();
-    if args.get(2) != Some(&digest.as_slice()) {
+    let known = args.get(2).map(|known| {
+        let unmarked = known.strip_prefix(FOLLOWS_CONVERSION);
+        client.is_old_proxy.set(unmarked.is_none());
+        unmarked.unwrap_or(known)
+    });
+    if known != Some(digest.as_slice()) {
         write_status(&digest, Some(&json), b"", out);
         return DONE;
     }

@@ -15,7 +15,7 @@ pub(crate) use promotion::Promotion;
 use self::affinity::LeaderAffinity;
 use self::proxy::ProxyRole;
 use super::endpoint::leaders::forward_as_is;
-use super::endpoint::needs_data_port;
+use super::endpoint::require_standalone;
 use super::session::Multi;
 use super::{Answer, Call, Service, Timing, cluster, run_service, service};
 use crate::acl::Context;
@@ -84,16 +84,18 @@ impl Role {
         }
     }
 
-    /// Whether the setting `cross-slot` applies to the client.
+    /// Whether the setting `cross-slot` applies to the client in cluster mode.
     #[inline]
     pub(crate) fn may_cross_slots(&self) -> bool {
-        self.checks_slots() && !self.is_seed_node()
+        !matches!(self, Role::DataPort(_)) && !self.is_seed_node()
     }
 
-    /// Whether it applies, and is on.
+    /// Whether it applies, and is on. The router may learn of a conversion later than the connection.
     pub(crate) fn runs_across_slots(&self, port: &Port, client: &Client) -> bool {
         let routes = || port.server.all_ports.endpoint()?.routers()?.router(client)?.routes();
-        self.may_cross_slots() && routes().is_some_and(|routes| routes.cross_slot != CrossSlot::No)
+        self.may_cross_slots()
+            && routes()
+                .is_some_and(|routes| routes.mode == Mode::Standalone || routes.cross_slot != CrossSlot::No)
     }
 
     /// Whether a restricted user gets CROSSSLOT before its permissions are checked: see
@@ -180,12 +182,13 @@ impl Role {
     }
 
     /// Checks that SYNC can copy all data that the client sees.
-    pub(super) fn check_sync(&self, command: &Command, context: PortContext<'_>) -> Outcome {
+    pub(super) fn check_sync(&self, call: &Call<'_>) -> Outcome {
         match self {
             Role::DataPort(_) => Ok(()),
-            _ if context.mode() == Mode::Cluster && !self.is_seed_node() => Err(needs_data_port(command)),
-            Role::Endpoint(_) => Ok(()),
+            Role::Endpoint(_) if self.is_seed_node() => Ok(()),
+            Role::Endpoint(_) => require_standalone(call),
             Role::Proxy(_) => {
+                require_standalone(call)?;
                 Err(Error::new("ERR SYNC is not available through a proxy: connect to a server"))
             }
         }

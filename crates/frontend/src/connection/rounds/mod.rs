@@ -147,6 +147,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             deadline: hold.map(|hold| (self.arrived + hold).into()),
             slots: None,
             checks_scripts: false,
+            is_standalone: false,
             scope: Scope::Slot,
         };
         let order = match self.shared.port.settings.endpoint_order.get() {

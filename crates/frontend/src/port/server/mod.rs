@@ -24,6 +24,7 @@ use crate::port::tie_breaker::TieBreaker;
 use crate::stats::CommandIndex;
 use crate::stats::info_cache::InfoCache;
 use crate::stats::notices::Notices;
+use crate::stats::standalone_uses::StandaloneUses;
 use kvorum_config::{ClusterValues, Password, Settings};
 use kvorum_keyspace::{Args, Command, Outcome, Sink};
 use kvorum_resp::Protocol;
@@ -58,6 +59,7 @@ pub(crate) struct ServerContext {
     /// Whether the server has `restore-from`, and no cluster yet.
     pub(crate) is_restoring: Flag,
     pub(crate) notices: Notices,
+    pub(crate) standalone_uses: StandaloneUses,
 }
 
 /// What the layers below the command handlers need from the command tables.

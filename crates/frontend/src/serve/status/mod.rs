@@ -14,11 +14,12 @@ use crate::port::ServerContext;
 use crate::port::server::tls::{TlsStatus, negotiate};
 use crate::port::state::OpenPorts;
 use crate::stats::notices::Notice;
+use crate::stats::standalone_uses::StandaloneUses;
 use futures::future::BoxFuture;
 use kvorum_cluster::{SettingValues, ShardId};
 use kvorum_config::Settings;
 use kvorum_keyspace::Args;
-use kvorum_node::NodeConfig;
+use kvorum_node::{ClientUse, NodeConfig, StandaloneFeature};
 use kvorum_tls::Stream;
 use std::io;
 use std::net::SocketAddr;
@@ -66,6 +67,25 @@ impl ServerStatus {
     /// first. Only the last 32 are kept.
     pub fn rejected_selects(&self) -> Vec<String> {
         self.server.notices.rejected_selects()
+    }
+
+    /// The clients that a conversion to cluster mode would affect: by their connections, or by their commands since
+    /// the start.
+    pub fn client_uses(&self) -> Vec<ClientUse> {
+        let connected = StandaloneUses::default();
+        let all_ports = &self.server.all_ports;
+        for client in all_ports.open().iter().flat_map(|open| open.port().clients.all()) {
+            if client.is_old_proxy.is_on() {
+                connected
+                    .record(StandaloneFeature::OldProxy, format!("host={}", client.peer.ip().to_canonical()));
+            } else if !client.is_endpoint && !client.is_internal.is_on() {
+                connected.record(StandaloneFeature::DataPort, client.label());
+            }
+        }
+        for client in all_ports.sentinel().iter().flat_map(|port| port.clients.all()) {
+            connected.record(StandaloneFeature::Sentinel, client.label());
+        }
+        [connected.list(), self.server.standalone_uses.list()].concat()
     }
 
     /// The last client of this server's endpoint or proxies whose signals cost many round trips in the last ten

@@ -20,6 +20,7 @@ pub(super) use follow::resolve_start;
 pub(crate) use follow::{MAX_AWAITED, condition, without_wait};
 pub use reply::{MAX_REPLY_BYTES, TOO_LARGE};
 pub(super) use rules::renamed;
+pub use rules::{KeyPosition, find_cross_slot_rules};
 pub use search::{Search, ask_shard, is_search_part};
 
 /// The name of the module, of its group of commands, and of its ACL category.

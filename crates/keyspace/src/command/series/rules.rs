@@ -8,7 +8,7 @@ use super::{MISSING, UNANNOUNCED, dialect_of, request, unsigned, wrong_type};
 use crate::value::series::aggregate::Grid;
 use crate::value::series::query::View;
 use crate::value::series::{Dialect, MAX_RULES, MAX_TIME, Rule, Series, level_2};
-use crate::{Args, Error, Outcome, Reader, Sink, Writer, slot_of};
+use crate::{Args, Error, Outcome, Reader, SLOTS, Sink, Slot, Writer, slot_of};
 
 pub(super) fn create(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     if args.len() > 7 || !args[3].eq_ignore_ascii_case(b"aggregation") {
@@ -132,6 +132,38 @@ pub(super) fn rules_of<'a>(
     source: &'a Series,
 ) -> impl Iterator<Item = &'a Rule> {
     source.rules.iter().filter(move |rule| counts(reader, key, rule))
+}
+
+/// A place in the order of a database's keys: a slot number and a hash.
+pub type KeyPosition = (u16, u64);
+
+/// Calls `found` with the source and the destination of each rule that cluster mode would stop. It looks at `keys`
+/// keys, and returns where to continue. The reader must be that of standalone mode.
+pub fn find_cross_slot_rules(
+    reader: &Reader<'_>,
+    (first, mut from): KeyPosition,
+    mut keys: usize,
+    found: &mut dyn FnMut(&[u8], &[u8]),
+) -> Option<KeyPosition> {
+    let mut next = None;
+    for slot in (first..SLOTS).filter_map(Slot::new) {
+        reader.visit_slot(slot, std::mem::take(&mut from), &mut |hash, key, record| {
+            let Some(left) = keys.checked_sub(1) else {
+                next = Some((slot.number(), hash));
+                return false;
+            };
+            keys = left;
+            let rules = record.value.series().into_iter().flat_map(|series| rules_of(reader, key, series));
+            for rule in rules.filter(|rule| slot_of(&rule.destination) != slot) {
+                found(key, &rule.destination);
+            }
+            true
+        });
+        if next.is_some() {
+            break;
+        }
+    }
+    next
 }
 
 /// The source of a destination, and its rule.

@@ -12,7 +12,7 @@ use crate::command::work::SHORT;
 use crate::value::series::aggregate::{Aggregator, Edges, Summary};
 use crate::value::series::query::Rows;
 use crate::value::series::{Dialect, MAX_LABELS, Sample, Series};
-use crate::{Args, Command, Error, Outcome, Readable, Reader, SLOTS, Sink, Slot};
+use crate::{Args, Command, Error, Feature, FeatureLevel, Outcome, Readable, Reader, SLOTS, Sink, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A part begins with a bit for each slot.
@@ -61,7 +61,12 @@ struct Found<'a> {
 }
 
 pub(super) fn run(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    if reader.context().owns.is_some() {
+    // A query that an endpoint sent in standalone mode may run just after the conversion.
+    let has_all_series = |owns: &dyn Fn(Slot) -> bool| {
+        reader.keyspace().rules.level.supports(Feature::Conversion)
+            && (0..SLOTS).filter_map(Slot::new).all(owns)
+    };
+    if !reader.context().owns.is_none_or(has_all_series) {
         return Err(IN_ONE_SHARD);
     }
     let search = Search::parse(args, reader.keyspace().rules.level)?;

@@ -399,7 +399,7 @@ impl Keyspace {
     }
 
     /// Ends the waits for keys of these slots, which are ascending.
-    pub(crate) fn displace_waiters(&mut self, slots: &[Slot], clients: &mut dyn Clients) {
+    pub fn displace_waiters(&mut self, slots: &[Slot], clients: &mut dyn Clients) {
         let Waiting { waiters, by_key, .. } = &*self.waiters.waiting;
         let mut displaced = BTreeSet::new();
         for (key, queue) in by_key {

@@ -179,8 +179,9 @@ pub fn recover<'a>(
         }
         // The new server will hold all of them, too.
         let (mut shards, mut claims, mut machines) = (Vec::new(), BTreeMap::new(), Vec::new());
-        // The topology may be older than a shard that has got the pinned databases.
+        // The topology may be older than a shard that has got the pinned databases, or cluster mode.
         let mut databases = topology.databases;
+        let mut has_cluster_mode = false;
         for shard in &topology.shards {
             let mut chosen = copies::choose(&old, &topology, shard, cuts);
             if chosen.0.from.is_none() {
@@ -191,11 +192,15 @@ pub fn recover<'a>(
             shards.push(found);
             claims.insert(shard.id, machine.claim());
             databases = databases.max(machine.keyspace().databases());
+            has_cluster_mode |= machine.configured().is_some_and(|shard| shard.mode == Mode::Cluster);
             machines.extend(target.map(|_| machine));
         }
         let Settlement { topology, incomplete } = settle(&topology, &claims);
-        let topology = Topology::new(Layout { databases, ..topology.layout().clone() })
-            .expect("only the number of databases differs");
+        let mut layout = Layout { databases, ..topology.layout().clone() };
+        if has_cluster_mode {
+            layout.convert();
+        }
+        let topology = Topology::new(layout).expect("more databases and cluster mode keep a topology valid");
         let pinned_to = |slots: &SlotSet| pinned_to(topology.mode, databases, slots);
         for (found, shard) in shards.iter_mut().zip(&topology.shards) {
             found.slots = shard.slots.to_string();

@@ -4,7 +4,7 @@
 use super::entry::{Completion, InFlight};
 use super::eviction::Eviction;
 use super::{Proposer, TICK_LIMIT};
-use kvorum_cluster::{Configure, EntryBuilder, Feature, FeatureLevel, clock_offset};
+use kvorum_cluster::{Configure, EntryBuilder, Feature, FeatureLevel, Mode, clock_offset};
 use kvorum_keyspace::{argv, command::blocking};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -146,7 +146,7 @@ impl Proposer {
             && changed()
     }
 
-    /// The configuration that the log of the shard lacks: the first one, or one with other settings or more databases.
+    /// The configuration that the log of the shard lacks: the first one, or one with other settings, more databases or cluster mode.
     pub(super) fn missing_configuration(&self) -> Option<Configure> {
         if self.replica.wrong().is_some() || !self.leads() || self.replica.epochs.has_lock() {
             return None;
@@ -162,14 +162,18 @@ impl Proposer {
         let last = self.replica.with(|machine| machine.configured().cloned())?;
         let (version, settings) = (topology.version, topology.settings_in_shards());
         let databases = topology.databases.max(last.databases);
-        if databases > last.databases && !self.replica.level().supports(Feature::PinnedDatabases) {
+        let mode = if topology.mode == Mode::Cluster { Mode::Cluster } else { last.mode };
+        let level = self.replica.level();
+        if databases > last.databases && !level.supports(Feature::PinnedDatabases)
+            || mode != last.mode && !level.supports(Feature::Conversion)
+        {
             // A tick raises the level first.
             return None;
         }
-        if last.settings == settings && last.databases == databases {
+        if last.settings == settings && last.databases == databases && last.mode == mode {
             self.settled.store(version, Ordering::Relaxed);
             return None;
         }
-        (version > last.version).then_some(Configure { version, databases, settings, ..last })
+        (version > last.version).then_some(Configure { version, mode, databases, settings, ..last })
     }
 }

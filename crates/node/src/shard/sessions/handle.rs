@@ -6,7 +6,9 @@ use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use crate::shard::proposer::steps::{Control, StepError, Steps};
 use crate::shard::state::ShardState;
-use kvorum_cluster::{BatchTag, Feature, FeatureLevel, SessionKey, SessionPart, SlotSet, needs_upgrade};
+use kvorum_cluster::{
+    BatchTag, Feature, FeatureLevel, Mode, SessionKey, SessionPart, SlotSet, needs_upgrade,
+};
 use kvorum_resp::Protocol;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ const CLOSE_RETRY: Duration = Duration::from_millis(100);
 pub struct ShardSession {
     id: u64,
     slots: SlotSet,
+    mode: Mode,
     closure: Arc<Closure>,
     _in_use: oneshot::Sender<()>,
 }
@@ -141,6 +144,11 @@ impl ShardSession {
         &self.slots
     }
 
+    /// The mode that the shard has until the session is closed.
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
     /// Whether this replica knows that the session is closed.
     pub fn is_closed(&self) -> bool {
         self.closure.is_set()
@@ -208,7 +216,8 @@ impl SessionTask {
                 return Err(if was_opened { SessionError::NotLeader } else { SessionError::TooMany });
             }
             let closure = self.replica.sessions.register(id);
-            Ok(ShardSession { id, slots: machine.slots(), closure, _in_use: in_use })
+            let mode = machine.configured().map_or(Mode::Cluster, |configuration| configuration.mode);
+            Ok(ShardSession { id, slots: machine.slots(), mode, closure, _in_use: in_use })
         });
         session.unwrap_or(Err(SessionError::NotLeader))
     }

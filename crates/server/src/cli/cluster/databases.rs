@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use kvorum_cluster::{Feature, FeatureLevel, Mode};
-use kvorum_node::{AdminClient, ClusterStatus, Rejection};
+use kvorum_node::{AdminClient, ClusterStatus, FailoverClient, Rejection};
 use tokio::time::{Instant, sleep};
 
 use super::args::ServerArgs;
@@ -54,18 +54,23 @@ pub(super) async fn enable(admin: &Admin, args: &EnableArgs) -> Result<()> {
         }
         client.current().enable_databases().await?;
     }
+    await_databases(&mut client, "the databases are enabled").await?;
+    print(if is_new { "databases 1 to 15 are enabled\n" } else { "databases 1 to 15 are already enabled\n" })
+}
+
+/// Waits until the logs of the shards have the pinned databases. `done` begins the error.
+pub(super) async fn await_databases(client: &mut FailoverClient, done: &str) -> Result<()> {
     let deadline = Instant::now() + SHARDS_TIMEOUT;
     loop {
         let databases = client.query(AdminClient::status).await?.databases.0;
         let waits_for = match databases.iter().find(|database| database.keys.is_none()) {
             Some(database) => format!("shard {}", database.shard),
             None if databases.is_empty() => "a server".to_owned(),
-            None if is_new => return print("databases 1 to 15 are enabled\n"),
-            None => return print("databases 1 to 15 are already enabled\n"),
+            None => return Ok(()),
         };
         ensure!(
             Instant::now() < deadline,
-            "the databases are enabled, but {waits_for} does not serve them yet; see `kvorum cluster status`"
+            "{done}, but {waits_for} has not applied that yet; see `kvorum cluster status`"
         );
         sleep(POLL).await;
     }

@@ -1,6 +1,7 @@
 //! `kvorum cluster`: creates, inspects and changes a cluster through the peer port of any of its servers.
 
 mod args;
+mod convert;
 mod create;
 mod databases;
 mod events;
@@ -53,6 +54,8 @@ pub(crate) enum Command {
     CheckScaleDown(scale_down::Args),
     /// Rebalance replicas and preferred leaders across servers, or slots across shards with --slots
     Rebalance(reshard::RebalanceArgs),
+    /// Turn standalone mode into cluster mode online, so that shards can be added
+    Convert(convert::Args),
     /// Add shards and migrate slots to them (resharding)
     AddShard(reshard::AddArgs),
     /// Migrate a shard's slots to the other shards and remove it
@@ -110,6 +113,7 @@ impl Command {
             Command::RemoveShard(args) => &mut args.plan.moves.server,
             Command::MoveSlots(args) => &mut args.moves.server,
             Command::MoveDb(args) => &mut args.moves.server,
+            Command::Convert(args) => &mut args.cluster.server,
             Command::EnableDatabases(args) => &mut args.cluster.server,
         };
         Some((server, Scope::Cluster))
@@ -132,6 +136,7 @@ pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) ->
             Command::CheckScaleDown(args) => scale_down::run(admin, &args).await,
             Command::Rebalance(args) if args.slots => reshard::rebalance(admin, args).await,
             Command::Rebalance(args) => members::rebalance(admin, &args.plan.moves.server).await,
+            Command::Convert(args) => convert::run(admin, &args).await,
             Command::AddShard(args) => reshard::add(admin, args).await,
             Command::RemoveShard(args) => reshard::remove(admin, args).await,
             Command::MoveSlots(args) => reshard::move_slots(admin, args).await,

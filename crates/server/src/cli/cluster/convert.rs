@@ -1,0 +1,152 @@
+//! `kvorum cluster convert`: turns standalone mode into cluster mode, after naming the clients that would notice.
+
+use std::fmt::Write as _;
+
+use anyhow::{Result, bail, ensure};
+use kvorum_cluster::{Feature, FeatureLevel, Mode};
+use kvorum_node::{AdminClient, ConversionReport, CrossSlotRules, Rejection, StandaloneFeature};
+
+use super::args::ServerArgs;
+use super::databases::await_databases;
+use super::prompt;
+use crate::cli::access::Admin;
+use crate::cli::output::print;
+use crate::cli::terminal::sanitized;
+
+/// Each heading with its features.
+const CHANGES: &[(&str, &[(StandaloneFeature, &str)])] = &[
+    (
+        "These stop working at once:",
+        &[
+            (StandaloneFeature::Sentinel, "Sentinel clients; point them to the endpoint or a proxy"),
+            (StandaloneFeature::DataPort, "Clients of data ports, except Redis Cluster clients"),
+            (
+                StandaloneFeature::OtherDatabase,
+                "MOVE, SWAPDB, COPY with DB, and scripts or transactions that use two databases",
+            ),
+            (StandaloneFeature::KeyPattern, "SORT with a BY or GET pattern in database 0"),
+            (
+                StandaloneFeature::ServerCommand,
+                "Commands for one server, such as CLIENT PAUSE, FAILOVER, MEMORY STATS and SYNC, except on data ports",
+            ),
+        ],
+    ),
+    (
+        "In database 0, this stops working with the second shard:",
+        &[(
+            StandaloneFeature::AllKeys,
+            "KEYS, SCAN, DBSIZE, FLUSHDB and label queries in scripts or transactions",
+        )],
+    ),
+    (
+        "In database 0, this becomes slower, mostly with the second shard:",
+        &[(
+            StandaloneFeature::AcrossSlots,
+            "Transactions, scripts and commands with keys in several slots (sampled)",
+        )],
+    ),
+];
+
+/// Arguments of `kvorum cluster convert`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    pub(super) cluster: ServerArgs,
+    /// Only list what would change, and the clients that use it
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation; required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) async fn run(admin: &Admin, args: &Args) -> Result<()> {
+    let mut client = admin.connect_with_failover(&args.cluster.server).await?;
+    let before = client.query(AdminClient::status).await?;
+    if before.mode == Mode::Cluster {
+        if !before.databases.0.is_empty() {
+            await_databases(&mut client, "the cluster is in cluster mode").await?;
+        }
+        return print("the cluster is already in cluster mode\n");
+    }
+    let level = Feature::Conversion.level();
+    ensure!(before.level.supports(Feature::Conversion), Rejection::NeedsUpgrade { level });
+    let report = client.query(AdminClient::check_conversion).await?;
+    print(&changes(&report))?;
+    reject_obstacles(&report)?;
+    if args.dry_run {
+        return print("dry run: no changes made\n");
+    }
+    if !args.yes {
+        ensure!(prompt::is_interactive(), "no changes made; to convert the cluster, add --yes");
+        prompt::confirm("Convert to cluster mode? Only restoring a backup undoes this.")?;
+        reject_obstacles(&client.query(AdminClient::check_conversion).await?)?;
+    }
+    client.query(AdminClient::convert).await?;
+    await_databases(&mut client, "the cluster is converted").await?;
+    print("converted to cluster mode; add a shard with `kvorum cluster add-shard`\n")?;
+    // No such rule can be created any more, so this search misses none.
+    let rules = client.query(AdminClient::check_conversion).await?.rules;
+    ensure!(
+        rules.count == 0,
+        "these compaction rules were created during the conversion, and have stopped:{}",
+        listed(&rules)
+    );
+    Ok(())
+}
+
+fn changes(report: &ConversionReport) -> String {
+    let mut text =
+        "Clients of endpoints and proxies keep their databases, transactions and scripts.\n".to_owned();
+    for (heading, features) in CHANGES {
+        let _ = writeln!(text, "\n{heading}");
+        for (feature, description) in *features {
+            let _ = writeln!(text, "- {description}");
+            for client in report.uses_of(*feature) {
+                let _ = writeln!(text, "    used {} s ago by {}", client.age_s, sanitized(&client.client));
+            }
+        }
+    }
+    text.push_str(
+        "\nThe clients shown are connected now, or have sent such commands since their server started.\n",
+    );
+    if report.has_compaction_policy {
+        text.push_str(
+            "ts-compaction-policy is set, so new time series in database 0 will need a hash tag.\n",
+        );
+    }
+    for server in &report.silent_servers {
+        let _ = writeln!(text, "The clients of server {server} are unknown, because it did not report them.");
+    }
+    text
+}
+
+fn reject_obstacles(report: &ConversionReport) -> Result<()> {
+    if !report.has_obstacles() {
+        return Ok(());
+    }
+    let mut text = "no changes made".to_owned();
+    for proxy in report.uses_of(StandaloneFeature::OldProxy) {
+        let _ = write!(
+            text,
+            "\na proxy of Kvorum 0.3 is connected from {}; upgrade it",
+            sanitized(&proxy.client)
+        );
+    }
+    if report.rules.count > 0 {
+        let _ = write!(
+            text,
+            "\ncluster mode has no compaction rules between slots of database 0; rename these time series to share \
+             a hash tag, or delete the rules:{}",
+            listed(&report.rules)
+        );
+    }
+    bail!(text)
+}
+
+/// Starts a line for each rule.
+fn listed(rules: &CrossSlotRules) -> String {
+    let more = rules.count.saturating_sub(rules.examples.len() as u64);
+    let lines = rules.examples.iter().cloned().chain((more > 0).then(|| format!("and {more} more")));
+    lines.fold(String::new(), |text, line| format!("{text}\n  {}", sanitized(&line)))
+}
