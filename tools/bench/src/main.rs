@@ -111,6 +111,8 @@ enum Bench {
     Reshard(scenario::reshard::Args),
     /// CPU time per byte of moving a pinned database, relative to moving slots in the same run
     MoveDb(scenario::move_db::Args),
+    /// The longest pause of writes while standalone mode is converted, with 100 MB and with 1 GB of data
+    Convert(scenario::convert::Args),
     /// SET latency, bulk writes and slot migration with a delay between the servers; fails below 25 MB/s at round trips up to 30 ms
     Distance(scenario::distance::Args),
     /// Bytes of a sample, TS.ADD beside SET, and a range of a small and of a large time series
@@ -187,6 +189,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Archive(args)) => block_on(scenario::archive::run(&args)),
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
+        Task::Bench(Bench::Convert(args)) => block_on(scenario::convert::run(&args)),
         Task::Bench(Bench::MoveDb(args)) => block_on(scenario::move_db::run(&args)),
         Task::Bench(Bench::Distance(args)) => block_on(scenario::distance::run(&args)),
         Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),

@@ -4,6 +4,7 @@ pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod cache;
 pub(crate) mod connections;
+pub(crate) mod convert;
 pub(crate) mod distance;
 pub(crate) mod endpoint;
 pub(crate) mod followers;

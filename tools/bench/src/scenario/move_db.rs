@@ -114,7 +114,7 @@ impl Data {
 }
 
 /// Waits for the work that outlasts a command: followers, snapshots, and freeing the source's keys.
-async fn settle(cluster: &mut Cluster) -> Result<()> {
+pub(super) async fn settle(cluster: &mut Cluster) -> Result<()> {
     cluster.caught_up().await?;
     let pids: Option<Vec<u32>> = cluster.numbers().map(|number| cluster.pid(number)).collect();
     let pids = pids.context("a server has ended")?;
