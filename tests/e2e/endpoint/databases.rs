@@ -329,7 +329,7 @@ async fn open_connections_and_links_learn_that_databases_are_enabled() -> Result
     operate(&cluster, "enable-databases --yes")?;
     wait::until("the proxy has the databases", async || connect(&proxy.addr(), 1).await).await?;
     for client in &mut clients {
-        let script = "EXEC => [\"0\", (error) ERR SELECT of another database in a transaction
+        let script = "EXEC => discarded because of: SELECT of another database in a transaction
                       SELECT 1; MSET a 1 b 2; RENAME a b => OK
                       CONFIG GET databases => \"16\"";
         expect(client, script).await?;

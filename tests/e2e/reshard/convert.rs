@@ -75,8 +75,10 @@ impl Work {
                 format!(r#"["{{c}}jobs", "{n}"]"#),
             ),
             Work::Series => (
-                format!("TS.ADD series {n} {n} LABELS k v; TS.MGET FILTER k=v"),
-                format!(r#"[["series", [], [(integer) {n}, {n}]]]"#),
+                format!(
+                    "MULTI; TS.ADD {{a}}s {n} {n} LABELS k v; TS.ADD {{c}}s {n} {n} LABELS k v; EXEC; TS.MGET FILTER k=v"
+                ),
+                format!(r#"[["{{a}}s", [], [(integer) {n}, {n}]], ["{{c}}s", [], [(integer) {n}, {n}]]]"#),
             ),
             Work::WriteAll => (format!("MSET {{a}}all {n} {{b}}all {n} {{c}}all {n}"), "OK".to_owned()),
         };
@@ -238,12 +240,20 @@ async fn clients_of_an_endpoint_still_see_one_redis() -> Result<()> {
     let mut load = Load::start(&cluster.leader_port(1)).await?;
     let mut clients = vec![cluster.connect_endpoint(1).await?, proxy.connect().await?];
     assert_has(&refusal(&cluster, "add-shard"), "kvorum cluster convert");
+    for client in &mut clients {
+        run(client, "SET kept 1; MULTI; SELECT 2; DEL kept").await?;
+    }
     for step in STEPS {
         operate(&cluster, step)?;
         load.progresses().await.context(step)?;
     }
     load.finish(&cluster.leader_port(1)).await?;
     assert_has(&operate(&cluster, "convert")?, "already in cluster mode");
+
+    for client in &mut clients {
+        assert_has(&say(client, "EXEC").await?, "EXECABORT");
+        assert_eq!(say(client, "EXISTS kept").await?, "(integer) 1");
+    }
 
     let later = start_proxy(&cluster).await?;
     clients.push(later.connect().await?);
@@ -281,12 +291,15 @@ async fn the_affected_clients_are_named_and_obstacles_are_rejected() -> Result<(
         ("admin", proxy.addr(), "MEMORY STATS"),
         ("scanner", proxy.addr(), "EVAL redis.call('keys','*') 0"),
         ("sizer", proxy.addr(), "MULTI; INCR n; DBSIZE; EXEC"),
+        ("loader", proxy.addr(), "MULTI; SCRIPT LOAD return; EXEC"),
         ("spreader", proxy.addr(), &["MSET x 1 y 2"; 130].join("; ")),
     ] {
         let mut client = Connection::open(&addr).await?;
         run(&mut client, &format!("CLIENT SETNAME {name}; {lines}")).await?;
         clients.push(client);
     }
+    let mut brief = cluster.connect(follower, 0).await?;
+    run(&mut brief, "CLIENT SETNAME brief; QUIT").await?;
     let said = operate(&cluster, "convert --dry-run")?;
     // The first word of each item, and the names of its clients.
     let outline = said.lines().filter_map(|line| match line.strip_prefix("- ") {
@@ -294,9 +307,9 @@ async fn the_affected_clients_are_named_and_obstacles_are_rejected() -> Result<(
         None => Some(line.split_once("host=127.0.0.1 user=default name=")?.1),
     });
     assert_eq!(
-        Vec::from_iter(outline).join(" "),
-        "Sentinel watcher Clients direct MOVE hopper mover selector SORT sorter Commands admin KEYS scanner sizer \
-         Transactions spreader",
+        Vec::from_iter(outline.filter(|word| !word.is_empty())).join(" "),
+        "Sentinel watcher Clients brief direct MOVE hopper mover selector SORT sorter Commands admin KEYS scanner sizer \
+         SCRIPT loader Transactions spreader",
         "{said}"
     );
     assert_has(&refusal(&cluster, "convert"), "add --yes");

@@ -47,6 +47,11 @@ impl Client {
         format!("host={host} user={} name={}", shown(self.login().name()), shown(&name))
     }
 
+    /// Whether it is an application on a data port, and no endpoint, proxy or server.
+    pub(crate) fn is_plain_data_client(&self) -> bool {
+        !self.is_endpoint && !self.is_internal.is_on() && !self.is_old_proxy.is_on()
+    }
+
     /// The address that MONITOR shows for the current command.
     pub(crate) fn shown_address(&self) -> SocketAddr {
         self.claim.lock().as_ref().map_or(self.peer, |claim| claim.address)

@@ -5,7 +5,7 @@
 //! EXEC also waits for the replies that the endpoint gets from other servers. The session's checkpoint undoes the changes
 //! to the connection if the transaction does not run.
 
-use super::{Answer, Call, DONE, DeferredReply, Next, at_once, lookup, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, Next, at_once, lookup, reply, selects_database, serve};
 use crate::acl::Context;
 use crate::command::session::Multi;
 use crate::executor::{Announcement, audit};
@@ -61,6 +61,11 @@ fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
+fn discarded(cause: &Error) -> Error {
+    let reason = cause.text().strip_prefix(b"ERR ").unwrap_or_default();
+    Error::owned([b"EXECABORT Transaction discarded because of: ", reason].concat())
+}
+
 fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     let multi = session.multi.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
     let mut watches = std::mem::take(&mut session.watches);
@@ -76,10 +81,14 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         out.null_array();
         return DONE;
     };
-    if session.role.checks_slots() && watched.iter().any(|watched| watched.db != session.client.db()) {
-        let error = other_database("EXEC with keys watched in another database");
-        let reason = error.text().strip_prefix(b"ERR ").unwrap_or_default();
-        return Err(Error::owned([b"EXECABORT Transaction discarded because of: ", reason].concat()));
+    if session.role.checks_slots() {
+        if watched.iter().any(|watched| watched.db != session.client.db()) {
+            return Err(discarded(&other_database("EXEC with keys watched in another database")));
+        }
+        // Each has passed this check when it was queued, but the cluster may have changed its mode or databases since.
+        for (_, args) in multi.commands.iter().filter(|(command, _)| selects_database(command)) {
+            session.check_queued_select(&args[1], context).map_err(|error| discarded(&error))?;
+        }
     }
     let mut reply_bytes = 0;
     let mut transaction = Transaction::default();

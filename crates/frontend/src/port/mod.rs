@@ -45,7 +45,7 @@ use kvorum_cluster::{Feature, FeatureLevel, Mode, ShownRole};
 use kvorum_config::{OutputLimit, Settings};
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Effect, Flags, slot_of};
-use kvorum_node::{ChangeListener, ChangePlace, Node, Publication, Shard};
+use kvorum_node::{ChangeListener, ChangePlace, Node, Publication, Shard, StandaloneFeature};
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -204,6 +204,12 @@ impl Port {
 
     /// An admitted connection has ended.
     pub(crate) fn leave(&self, client: &Client) {
+        if matches!(self.role, PortRole::Data)
+            && client.is_plain_data_client()
+            && client.meters.commands.load(Ordering::Relaxed) > 0
+        {
+            self.server.standalone_uses.record(StandaloneFeature::DataPort, client.label());
+        }
         self.role.release(client);
         self.clients.leave(client);
         self.stats.connections_closed.fetch_add(1, Ordering::Relaxed);

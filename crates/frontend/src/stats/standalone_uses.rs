@@ -43,7 +43,7 @@ impl StandaloneUses {
 
 /// The features that the commands of one batch have used, one bit for each.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct UsedFeatures(u8);
+pub(crate) struct UsedFeatures(u16);
 
 impl UsedFeatures {
     /// Adds a request of the batch with this number.
@@ -70,6 +70,11 @@ impl UsedFeatures {
             self.add(StandaloneFeature::OtherDatabase);
         } else if db == 0 && routed::covers_all_keys(command) {
             self.add(StandaloneFeature::AllKeys);
+        } else if command.is_scripting()
+            && !command.flags.has(Flags::RUNS_SCRIPT)
+            && (command.is_write() || command.name == "script|exists")
+        {
+            self.add(StandaloneFeature::ScriptCommand);
         }
     }
 
@@ -92,11 +97,11 @@ impl UsedFeatures {
     /// Records them for a client, which is described only if there are any.
     #[inline]
     pub(crate) fn record(self, uses: &StandaloneUses, client: impl Fn() -> String) {
-        use StandaloneFeature::{AcrossSlots, AllKeys, KeyPattern, OtherDatabase};
+        use StandaloneFeature::{AcrossSlots, AllKeys, KeyPattern, OtherDatabase, ScriptCommand};
         if self.0 == 0 {
             return;
         }
-        for feature in [AllKeys, OtherDatabase, KeyPattern, AcrossSlots] {
+        for feature in [AllKeys, OtherDatabase, KeyPattern, AcrossSlots, ScriptCommand] {
             if self.0 & 1 << feature as u8 != 0 {
                 uses.record(feature, client());
             }

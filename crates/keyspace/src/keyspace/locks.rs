@@ -2,7 +2,7 @@
 //! them alone. The caller keeps other commands away, and stores the lock.
 
 use super::Keyspace;
-use crate::command::{routed, transaction};
+use crate::command::{routed, series, transaction};
 use crate::{Args, Command, Flags, SLOTS, Slot, Watched, lookup, slot_of};
 
 /// One bit for each slot.
@@ -65,7 +65,7 @@ impl Command {
         // DEBUG POPULATE, for example, declares no keys.
         let finds_keys =
             self.keys.is_empty() && self.is_write() && !self.is_scripting() && !self.flags.has(Flags::FAST);
-        meets || finds_keys || routed::covers_all_keys(self)
+        meets || finds_keys || routed::covers_all_keys(self) || series::is_search_part(self)
     }
 
     /// Calls `f` with the slot of each key that a transaction watches.

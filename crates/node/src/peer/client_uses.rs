@@ -22,6 +22,8 @@ pub enum StandaloneFeature {
     ServerCommand,
     /// A request with keys in several slots of database 0.
     AcrossSlots,
+    /// A command for the scripts or libraries of all shards, inside a transaction.
+    ScriptCommand,
 }
 
 /// The use of such a feature by a client.

@@ -99,10 +99,7 @@ fn quit(Call { out, .. }: Call<'_>) -> Answer {
 }
 
 fn select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    // It passed this check when it was queued, but the cluster may have got its databases since.
-    let permitted = if session.is_in_exec() { session.check_queued_select(args[1], context) } else { Ok(()) };
-    let db = permitted.and_then(|()| session.database(args[1], context));
-    let db = db.inspect_err(|_| session.reject_select(args, context.port))?;
+    let db = session.database(args[1], context).inspect_err(|_| session.reject_select(args, context.port))?;
     session.client.select(db);
     session.has_rejected_select = false;
     out.ok();

@@ -78,7 +78,7 @@ impl ServerStatus {
             if client.is_old_proxy.is_on() {
                 connected
                     .record(StandaloneFeature::OldProxy, format!("host={}", client.peer.ip().to_canonical()));
-            } else if !client.is_endpoint && !client.is_internal.is_on() {
+            } else if client.is_plain_data_client() {
                 connected.record(StandaloneFeature::DataPort, client.label());
             }
         }

@@ -19,10 +19,13 @@ const CHANGES: &[(&str, &[(StandaloneFeature, &str)])] = &[
         "These stop working at once:",
         &[
             (StandaloneFeature::Sentinel, "Sentinel clients; point them to the endpoint or a proxy"),
-            (StandaloneFeature::DataPort, "Clients of data ports, except Redis Cluster clients"),
+            (
+                StandaloneFeature::DataPort,
+                "Clients of data ports, except Redis Cluster clients; point them to the `endpoint-port` or a proxy",
+            ),
             (
                 StandaloneFeature::OtherDatabase,
-                "MOVE, SWAPDB, COPY with DB, and scripts or transactions that use two databases",
+                "MOVE, SWAPDB, COPY with DB, and scripts or transactions that use two databases, also by FLUSHALL",
             ),
             (StandaloneFeature::KeyPattern, "SORT with a BY or GET pattern in database 0"),
             (
@@ -32,17 +35,20 @@ const CHANGES: &[(&str, &[(StandaloneFeature, &str)])] = &[
         ],
     ),
     (
-        "In database 0, this stops working with the second shard:",
-        &[(
-            StandaloneFeature::AllKeys,
-            "KEYS, SCAN, DBSIZE, FLUSHDB and label queries in scripts or transactions",
-        )],
+        "Inside scripts and transactions, these stop working with the second shard, or at once beside keys in several slots:",
+        &[
+            (StandaloneFeature::AllKeys, "KEYS, SCAN, DBSIZE, FLUSHDB and label queries in database 0"),
+            (
+                StandaloneFeature::ScriptCommand,
+                "SCRIPT LOAD, EXISTS and FLUSH, and changes of function libraries",
+            ),
+        ],
     ),
     (
-        "In database 0, this becomes slower, mostly with the second shard:",
+        "In database 0, these become slower, and are limited to 6 MiB of writes, 2.5 s per script and 1,024 awaited keys:",
         &[(
             StandaloneFeature::AcrossSlots,
-            "Transactions, scripts and commands with keys in several slots (sampled)",
+            "Transactions, scripts and commands with keys in several slots (sampled by declared keys)",
         )],
     ),
 ];
@@ -108,7 +114,7 @@ fn changes(report: &ConversionReport) -> String {
         }
     }
     text.push_str(
-        "\nThe clients shown are connected now, or have sent such commands since their server started.\n",
+        "\nThe clients shown have used these since their server started; Sentinel clients are connected now.\n",
     );
     if report.has_compaction_policy {
         text.push_str(

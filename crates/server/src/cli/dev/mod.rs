@@ -442,7 +442,9 @@ fn how_to_connect(
     let mut text = String::new();
     let running = children.running().next().map_or(0, |(number, _)| usize::from(number) - 1);
     let running = &servers[running];
-    let Plan { durability, mode, base_port, .. } = plan;
+    let Plan { durability, base_port, .. } = plan;
+    // The plan does not know of a conversion.
+    let mode = overview.mode.parse().unwrap_or(plan.mode);
     let port = match mode {
         Mode::Cluster => running.base_port,
         // A plain Redis client does not follow redirects, so it must connect to the leader.
@@ -476,7 +478,7 @@ fn how_to_connect(
         let url = format!("{redis}://{}:{port}", PlannedServer::HOST);
         let _ = writeln!(text, "  proxy     {url} reaches all shards and survives the loss of any server");
     }
-    if *mode == Mode::Cluster {
+    if mode == Mode::Cluster {
         let _ = writeln!(
             text,
             "  keys      transactions and scripts are fastest with a database number in the URL, such as /1, or a \
