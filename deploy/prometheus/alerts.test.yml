@@ -62,6 +62,20 @@ tests:
               description: A period cannot be recovered. `kvorum restore --list` shows it and its cause.
       - {alertname: KvorumLogArchiveHasGap, eval_time: 111m}
 
+  - name: one server of a standby stops following at minute 20, and resumes at minute 40
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_standby_lag_seconds{job="kvorum", instance="a"}', values: 3+0x50}
+      - {series: 'kvorum_standby_lag_seconds{job="kvorum", instance="b"}', values: 3+0x19 63+60x19 3+0x10}
+      - {series: 'kvorum_problems{job="kvorum", instance="a", kind="standby", level="advice"}', values: 1+0x50}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 24m}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26m
+        exp_samples:
+          - {labels: '{alertname="KvorumStandbyIsBehind"}', value: 1}
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 41m}
+
   - name: a target disappears with the only replica of a shard and the meta leader, and returns
     interval: 1m
     input_series:

@@ -156,6 +156,14 @@ groups:
           summary: The log archive of {{ $labels.job }} has a gap
           description: A period cannot be recovered. `kvorum restore --list` shows it and its cause.
 
+      - alert: KvorumStandbyIsBehind
+        expr: max by (job) (kvorum_standby_lag_seconds) > 60
+        for: 5m
+        labels: {severity: page, kind: standby-behind}
+        annotations:
+          summary: The standby {{ $labels.job }} is behind its primary
+          description: A promotion would lose recent writes. `kvorum standby status` names the cause.
+
       - alert: KvorumNoBackup
         expr: max by (job) (kvorum_backup_timestamp_seconds) == 0 and max by (job) (kvorum_backup_interval_seconds) == 0
         for: 1d
@@ -267,7 +275,7 @@ groups:
 
       - alert: KvorumAdvice
         expr: >-
-          max by (job, kind) (kvorum_problems{level="advice"}) > 0
+          max by (job, kind) (kvorum_problems{level="advice", kind!="standby"}) > 0
           unless on (job, kind) ALERTS{alertstate="firing", alertname!="KvorumAdvice"}
         for: 15m
         labels: {severity: info}

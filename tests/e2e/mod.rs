@@ -68,6 +68,7 @@ mod sentinel;
 mod series;
 mod shutdown;
 mod standalone;
+mod standby;
 mod survive;
 mod tls;
 mod torn_and_flipped;

@@ -39,7 +39,7 @@ pub(super) fn now_ms() -> u64 {
 }
 
 /// The time that follows `label` in a command's output.
-fn time_after(text: &str, label: &str) -> Result<u64> {
+pub(super) fn time_after(text: &str, label: &str) -> Result<u64> {
     let time = text.split_once(label).and_then(|(_, rest)| rest.split_inclusive('Z').next());
     let time = time.with_context(|| format!("no {label:?} in {text}"))?;
     Ok(chrono::DateTime::parse_from_rfc3339(time)?.timestamp_millis().try_into()?)

@@ -109,6 +109,11 @@ fn object_stores_hold_the_log_archive() -> Result<()> {
 }
 
 #[test]
+fn object_stores_connect_a_standby_and_decide_its_promotion() -> Result<()> {
+    run("stores.standby")
+}
+
+#[test]
 fn a_restore_into_more_shards_downloads_the_backup_once() -> Result<()> {
     run("stores.resharding_restore")
 }

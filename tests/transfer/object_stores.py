@@ -61,6 +61,8 @@ class Request(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
     server: ObjectStore
+    # The reply to a create-only upload of an existing object.
+    conflict_status = 412
 
     def receive(self) -> None:
         url = urlparse(self.path)
@@ -83,6 +85,8 @@ class Request(BaseHTTPRequestHandler):
         e_tag = f'"{zlib.crc32(content)}"'
         if self.command == "POST":
             self.reply(400, "bulk requests are not supported")
+        elif self.command == "PUT" and self.headers.get("If-None-Match") == "*" and self.name in objects:
+            self.reply(self.conflict_status)
         elif self.command == "PUT":
             self.server.overwrites += [self.name] * (self.name in objects)
             objects[self.name] = self.body
@@ -153,6 +157,8 @@ class S3(Request):
 
 class Azure(Request):
     """Also issues the tokens of identities."""
+
+    conflict_status = 409
 
     def serve(self) -> None:
         operation = self.query.get("comp")

@@ -2,7 +2,7 @@
 //!
 //! Contract: no choice is a guess. An unreadable manifest is an error wherever it could change the result.
 
-use crate::archive;
+use crate::archive::{self, decisions::Decisions};
 use crate::manifest::{Manifest, utc};
 use crate::order::sort_by_position;
 use crate::read::Backup;
@@ -83,7 +83,22 @@ impl<'a> Catalog<'a> {
             let folder = &cluster.newest().folder;
             cluster.is_retired = !folder.is_empty() && store.len(&format!("{folder}{RETIRED}"))?.is_some();
         }
+        for index in 0..catalog.clusters.len() {
+            catalog.clusters[index].is_retired |=
+                catalog.has_promoted_successor(catalog.clusters[index].id())?;
+        }
         Ok(catalog)
+    }
+
+    /// Whether a standby has replaced a cluster, whose later backups then do not count.
+    fn has_promoted_successor(&self, id: &str) -> Result<bool> {
+        let heirs = self.clusters.iter().filter_map(|heir| heir.manifest().lineage.inherited_until_ms(id));
+        let inherited_ms = Vec::from_iter(heirs);
+        if inherited_ms.is_empty() {
+            return Ok(false);
+        }
+        let promotion = Decisions::of(self.store, id).promotion()?;
+        Ok(promotion.is_some_and(|promotion| inherited_ms.contains(&promotion.mark.at_ms)))
     }
 
     fn add(&mut self, backup: Backup<'a>) {

@@ -2,9 +2,10 @@
 //!
 //! A [`Store`] is a directory or a prefix in an object store, with one folder for each backup. [`take`] fills such a folder from a running cluster, and the
 //! [`Schedule`] does so regularly. A [`Backup`] reads one, and a [`Restoration`] writes the data directories of a new cluster from it.
+//! A [`Standby`] follows the log archive instead, until it is promoted.
 //!
 //! Contract: a folder is a backup only when it has a manifest, which is written last. No byte of a backup is used before its checksum is
-//! verified. Except for the schedule, all functions block, and must not be called within a runtime.
+//! verified. Except for the schedule and the requests about sites, all functions block, and must not be called within a runtime.
 
 mod archive;
 mod archiver;
@@ -19,10 +20,12 @@ mod retention;
 mod schedule;
 mod select;
 mod shard_data;
+mod site;
 mod store;
 mod take;
 mod visit;
 
+pub use archive::decisions::Promotion;
 pub use archive::{FlushId, ParseTargetError, RecoveryTarget, TORN_TRANSACTIONS, Timeline};
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
@@ -32,6 +35,7 @@ pub use retention::{ExpiredBackups, remove_old};
 pub use schedule::Schedule;
 pub use select::{BackupSelector, SelectedBackup, holds_backups, temporary_dir};
 pub use shard_data::ShardData;
+pub use site::{Claim, PromotionOrder, Role, SeedReport, Site, SiteClient, SiteError, Standby};
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, take};
 pub use visit::VisitError;

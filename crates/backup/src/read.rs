@@ -43,6 +43,17 @@ pub(crate) struct DatabaseSize {
 }
 
 impl VerifyReport {
+    pub(crate) fn empty(level: u16) -> VerifyReport {
+        VerifyReport {
+            slots: vec![Tally::default(); SLOTS.into()],
+            level,
+            database_count: 1,
+            databases: BTreeMap::new(),
+            bare_shards: Vec::new(),
+            cross_slot_rules: CrossSlotRules::default(),
+        }
+    }
+
     /// A line with the number of keys in each database; empty if only database 0 has any.
     pub fn describe_databases(&self) -> String {
         if self.last_database() == 0 {
@@ -100,14 +111,7 @@ impl<'a> Backup<'a> {
     /// Names the file and the offset of the first fault.
     pub fn verify(&self) -> Result<VerifyReport> {
         let _progress = self.store.reads.show("Verifying", self.manifest.bytes());
-        let mut report = VerifyReport {
-            slots: vec![Tally::default(); SLOTS.into()],
-            level: self.manifest.level,
-            database_count: 1,
-            databases: BTreeMap::new(),
-            bare_shards: Vec::new(),
-            cross_slot_rules: CrossSlotRules::default(),
-        };
+        let mut report = VerifyReport::empty(self.manifest.level);
         for file in &self.manifest.shards {
             let mut keys = 0;
             let mut tables = BTreeMap::<_, Tally>::new();

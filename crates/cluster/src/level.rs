@@ -59,6 +59,10 @@ const CHANGES: &[(u16, &str)] = &[
     (4, "`kvorum cluster enable-databases` adds databases 1 to 15 to a cluster in cluster mode."),
     (4, "`cross-slot yes` lets endpoints and proxies run transactions and scripts across slots."),
     (4, "`kvorum cluster convert` turns standalone mode into cluster mode online."),
+    (
+        4,
+        "`kvorum cluster demote` hands over to a standby without loss, and a promoted standby demotes its primary.",
+    ),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

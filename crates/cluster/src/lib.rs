@@ -36,9 +36,9 @@ pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel, NewerLevel, VERSION, VersionOf};
 pub use route::{ExpectedRole, Intent, Route, route};
 pub use settings::{
-    ADAPTIVE_HOLD, CLOCK_OFFSET, CROSS_SLOT, CROSS_SLOT_SCRIPT_LIMIT, ClusterSetting, CrossSlot, IMPORT_MODE,
-    MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, SettingValue, SettingValues, Unit,
-    UnknownSetting, WORK_PER_US, clock_offset, keep_former_defaults,
+    ADAPTIVE_HOLD, CLOCK_OFFSET, CROSS_SLOT, CROSS_SLOT_SCRIPT_LIMIT, ClusterSetting, CrossSlot, DEMOTION,
+    Demotion, IMPORT_MODE, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, SettingValue,
+    SettingValues, Unit, UnknownSetting, WORK_PER_US, clock_offset, keep_former_defaults,
 };
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::epochs::{

@@ -149,7 +149,16 @@ impl Layout {
 pub const CLOCK_OFFSET: &str = "clock-offset-ms";
 /// 1 after `kvorum cluster convert`. As a setting, it also reaches restored and recovered clusters.
 const CONVERTED: &str = "converted";
+/// The number of a [`Demotion`]. It never falls, so a delayed request cannot undo a later one.
+pub const DEMOTION: &str = "demotion";
 const INTERNAL_SETTINGS: &[ClusterSetting] = &[
+    of_feature(
+        Feature::Demotion,
+        DEMOTION,
+        Unit::Count,
+        0,
+        "How often the cluster was demoted, or that was undone",
+    ),
     ClusterSetting {
         range: 0..=1,
         in_shards: false,
@@ -646,6 +655,38 @@ pub fn keep_former_defaults(changed: &mut SettingValues, from_level: u16, to_lev
     }
 }
 
+/// How often a cluster was demoted, plus how often that was undone. While it is odd, clients cannot write.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Demotion(u64);
+
+impl Demotion {
+    /// The value of [`DEMOTION`] among these settings.
+    pub fn of(changed: &SettingValues) -> Demotion {
+        Demotion(changed.get(DEMOTION).map_or(0, |value| value.number().unsigned_abs()))
+    }
+
+    /// The value in the round with this number.
+    pub fn in_round(round: u64, is_active: bool) -> Demotion {
+        Demotion(2 * round + u64::from(is_active))
+    }
+
+    /// Whether the cluster is demoted.
+    pub fn is_active(self) -> bool {
+        self.0 % 2 == 1
+    }
+
+    /// How many demotions were undone.
+    pub fn round(self) -> u64 {
+        self.0 / 2
+    }
+
+    /// The setting with this value.
+    pub fn setting(self) -> SettingValues {
+        [(DEMOTION.to_owned(), self.0.cast_signed().into())].into()
+    }
+}
+
 /// The value of [`CLOCK_OFFSET`] among these settings.
 pub fn clock_offset(changed: &SettingValues) -> ClockOffset {
     ClockOffset(changed.get(CLOCK_OFFSET).map_or(0, |value| value.number().unsigned_abs()))
@@ -655,6 +696,11 @@ impl Layout {
     /// The value of a setting. An unknown name has the value 0.
     pub fn setting(&self, name: &str) -> i64 {
         value_of(&self.settings, name, self.level)
+    }
+
+    /// Whether the cluster is demoted, and how often it was.
+    pub fn demotion(&self) -> Demotion {
+        Demotion::of(&self.settings)
     }
 
     /// Whether new time series get compaction rules.
@@ -709,6 +755,7 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
             ..policy
         },
         keeps_expired: is_importing,
+        is_demoted: Demotion::of(changed).is_active(),
         clock_offset: clock_offset(changed),
         series: series_settings(changed),
         filters: filter_settings(changed),

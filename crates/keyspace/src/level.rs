@@ -119,6 +119,8 @@ pub enum Feature {
     CrossSlot,
     /// Standalone mode can become cluster mode, and a shard that owns all slots runs label queries by itself.
     Conversion,
+    /// A demoted cluster rejects the writes of clients, so that its standby can take over.
+    Demotion,
 }
 
 impl Feature {
@@ -177,7 +179,8 @@ impl Feature {
             | Feature::ProxyClients
             | Feature::PinnedDatabases
             | Feature::CrossSlot
-            | Feature::Conversion => 4,
+            | Feature::Conversion
+            | Feature::Demotion => 4,
         }
     }
 }

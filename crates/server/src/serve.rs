@@ -2,7 +2,7 @@
 
 use crate::forming;
 use futures::future::BoxFuture;
-use kvorum_backup::Schedule;
+use kvorum_backup::{Schedule, Site, Standby};
 use kvorum_config::Config;
 use kvorum_frontend::{Frontend, ServeError};
 use kvorum_monitoring::{Console, HttpServer, serve_http};
@@ -39,7 +39,12 @@ async fn run(
     forming::stand_alone(&node, config).await.map_err(ServeError::Standalone)?;
     // Dropping the set aborts its tasks.
     let mut tasks = JoinSet::new();
-    let following = forming::follow_seeds(node.clone(), config.clone());
+    let standby = config
+        .standby
+        .then(|| Standby::new(node.clone(), config.restore_from.clone(), forming::seeds(config)));
+    let following = forming::follow_seeds(node.clone(), config.clone(), standby.clone());
+    let archive = (config.backup_log && !config.backup_to.is_empty()).then(|| config.backup_to.clone());
+    tasks.spawn(Site { node: node.clone(), archive, standby }.serve());
     if let Some(awaiting) = forming::restore::await_replicas(node.clone()) {
         tasks.spawn(awaiting);
     }

@@ -65,6 +65,42 @@ def undo_flush(world: World, port: int, store: ObjectStore) -> None:
     server.kill()
 
 
+def standby(world: World) -> None:
+    """A standby needs only the store. Its promotion wins against an undo that reaches the store just after it."""
+    for scheme in ("s3", "az"):
+        switch_over(world, ObjectStore(world, scheme))
+
+
+def switch_over(world: World, store: ObjectStore) -> None:
+    def start(settings: str) -> tuple[int, Process]:
+        (home := world.path("server")).mkdir()
+        (config := home / "kvorum.toml").write_text(f"sentinel-port = 0\n{settings}")
+        port = world.hundred_ports()
+        return port, world.kvorum("server", "--standalone", "--base-port", port, "--config", config, env=store.env)
+
+    def operate(port: int, words: str) -> Process:
+        return world.kvorum(*words.split(), "--server", f"127.0.0.1:{port + 98}")
+
+    primary, first = start(f'backup-to = "{store.url}"\nbackup-log = true')
+    wait("a mark", lambda: first.check_alive() and any("/marks/" in name for name in list(store.objects)))
+    connect(primary).set("a", 1)
+    successor, second = start(f'restore-from = "{store.url}"\nstandby = true')
+    second.expect("the standby is loading a shard")
+    operate(primary, "cluster demote").finish()
+
+    def promote_first(request: Request) -> int:
+        if request.command == "PUT" and "/decisions/" in request.name:
+            store.fault = lambda _: 0
+            operate(successor, "standby promote").finish("accepts writes")
+        return 0
+
+    store.fault = promote_first
+    operate(primary, "cluster demote --undo").finish("was promoted", code=1)
+    assert connect(successor).incr("a") == 2
+    first.kill()
+    second.kill()
+
+
 def protected_container(world: World) -> None:
     """Retention waits for an immutability policy, and then leaves no directory. A lost reply is no conflict."""
     cluster, store = Kvorum(world, 1), ObjectStore(world, "az")

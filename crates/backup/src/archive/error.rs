@@ -18,6 +18,13 @@ pub(crate) enum ArchiveError {
     Entry { object: String, index: u64, error: EntryError },
     #[error("after the replay, shard {shard} does not match its checksum in {object}")]
     Diverged { object: String, shard: u16 },
+    #[error("the primary {0}; upgrade this server")]
+    NewerPrimary(String),
+    #[error(
+        "with shard {shard}, the data exceeds this server's memory; add memory (and increase server-memory if it \
+         is set), or more seeds"
+    )]
+    OverBudget { shard: u16 },
     #[error("{0:#}")]
     Backup(anyhow::Error),
     /// The store failed, which says nothing about the archive's content.

@@ -9,6 +9,7 @@ use crate::store::unless_immutable;
 use crate::store::{Store, concurrent};
 use anyhow::{Context, Result};
 use chrono::NaiveDateTime;
+use kvorum_node::MarkId;
 use kvorum_raft::wal::Position;
 use object_store::PutPayload;
 use serde::Serialize;
@@ -42,9 +43,18 @@ pub(crate) fn unusable_end(store: &Store, cluster_id: &str) -> Result<Option<Str
 
 /// The time of a cluster's newest mark or base, by their names.
 pub(crate) fn end_ms(store: &Store, cluster_id: &str) -> Result<Option<u64>> {
+    Ok(newest_mark(store, cluster_id, None)?.map(|mark| mark.at_ms))
+}
+
+/// The newest mark that has a base. `known` is an earlier one, which shortens the listing.
+pub(crate) fn newest_mark(store: &Store, cluster_id: &str, known: Option<&MarkId>) -> Result<Option<MarkId>> {
     for history in History::all(store, cluster_id)?.iter().rev() {
         if let Some(base_ms) = history.bases()?.pop() {
-            return Ok(Some(history.marks(base_ms..=u64::MAX)?.0.pop().unwrap_or(base_ms)));
+            let known =
+                known.filter(|known| known.cluster_id == cluster_id && known.history_ms == history.id_ms);
+            let from_ms = known.map_or(base_ms, |known| known.at_ms.max(base_ms));
+            let at_ms = history.marks(from_ms..=u64::MAX)?.0.pop().unwrap_or(from_ms);
+            return Ok(Some(MarkId { cluster_id: cluster_id.to_owned(), history_ms: history.id_ms, at_ms }));
         }
     }
     Ok(None)

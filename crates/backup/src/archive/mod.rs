@@ -9,10 +9,12 @@
 //! Left out: when objects are written and removed.
 
 pub(crate) mod cursors;
+pub(crate) mod decisions;
 mod end;
 mod epochs;
 mod error;
 mod flushes;
+pub(crate) mod follower;
 mod history;
 mod plan;
 mod reader;
@@ -27,7 +29,8 @@ mod timeline;
 mod undo;
 
 pub(crate) use end::check_end;
-pub(crate) use history::{History, end_ms, folder, supersedes, unusable_end};
+pub(crate) use error::ArchiveError;
+pub(crate) use history::{History, end_ms, folder, newest_mark, supersedes, unusable_end};
 pub(crate) use record::{Base, Gap, Mark, ShardMark};
 pub use replay::TORN_TRANSACTIONS;
 pub(crate) use replay::materialize;

@@ -17,7 +17,9 @@ pub(super) struct ShardReplay<'a> {
     shard: &'a Shard,
     pub(super) machine: ShardMachine,
     segments: SegmentReader<'a>,
-    defragmenter: ReplayDefragmenter,
+    pub(super) defragmenter: ReplayDefragmenter,
+    /// The most that [`memory_bytes`] may be.
+    pub(super) room_bytes: u64,
     last_applied: Option<Position>,
     /// Of this flush's entry, only the commands before the flush are applied.
     pub(super) undone: Option<Flush>,
@@ -37,6 +39,7 @@ impl<'a> ShardReplay<'a> {
             machine,
             segments,
             defragmenter,
+            room_bytes: u64::MAX,
             last_applied: None,
             undone: None,
             stop: None,
@@ -120,6 +123,15 @@ impl<'a> ShardReplay<'a> {
             object: self.history.store.location(name),
             index,
             error,
-        })
+        })?;
+        if memory_bytes(&self.machine) > self.room_bytes {
+            return Err(ArchiveError::OverBudget { shard: self.shard.id.0 });
+        }
+        Ok(())
     }
+}
+
+/// The accounted size of a shard's keys, with those that a migration has staged.
+pub(super) fn memory_bytes(machine: &ShardMachine) -> u64 {
+    machine.keyspace().used_memory() + machine.staged_bytes()
 }

@@ -1,5 +1,6 @@
 //! Replays of archives that a scripted cluster writes.
 
+use super::follower::{Follower, read_mark};
 use super::replay::empty_file;
 use super::target::Timestamp;
 use super::*;
@@ -7,8 +8,8 @@ use crate::manifest::{MANIFEST, Manifest};
 use crate::read::Backup;
 use crate::store::Store;
 use kvorum_cluster::{
-    BatchOptions, BatchTag, Configure, EntryBuilder, Header, SessionPart, ShardMachine, SlotSet, Step,
-    Topology, Unobserved, slots_of_shard,
+    BatchOptions, BatchTag, Configure, EntryBuilder, Header, SessionPart, ShardId, ShardMachine, SlotSet,
+    Step, Topology, Unobserved, slots_of_shard,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Budget, argv, lookup, slot_of};
@@ -301,6 +302,72 @@ fn a_wrong_checksum_fails_the_replay() {
         cluster.history().put_mark(&mark).unwrap();
         cluster.assert_fails(at(if shards == 1 { 1500 } else { 2000 }), "does not match its checksum", 0);
     }
+}
+
+/// Brings these shards to the newest mark, and returns their keys.
+fn follow(cluster: &Cluster, follower: &mut Follower, shards: &[u16]) -> Result<u64, String> {
+    let id = newest_mark(&cluster.store, CLUSTER, None).unwrap().unwrap();
+    let mark = read_mark(&cluster.store, &id, 3).unwrap();
+    let wanted = shards.iter().copied().map(ShardId).collect();
+    follower.reach(&cluster.store, (&id, &mark), &wanted).map_err(|error| error.to_string())?;
+    Ok(follower.keys())
+}
+
+#[test]
+fn a_follower_keeps_its_shards_and_stops_at_the_mark() {
+    let mut cluster = Cluster::new(2);
+    let mut follower = Follower::new(u64::MAX);
+    assert_eq!(follow(&cluster, &mut follower, &[0]), Ok(0));
+    cluster.run(2);
+    assert_eq!(follow(&cluster, &mut follower, &[0, 1]), Ok(4));
+    cluster.store.remove("0").unwrap();
+    cluster.run(1);
+    cluster.now_ms += 1;
+    cluster.add_key(1);
+    cluster.upload();
+    assert_eq!(follow(&cluster, &mut follower, &[1]), Ok(3));
+}
+
+#[test]
+fn a_follower_loads_the_newest_base_after_a_gap_or_a_fault() {
+    let mut cluster = Cluster::new(1);
+    let mut follower = Follower::new(u64::MAX);
+    cluster.run(1);
+    assert_eq!(follow(&cluster, &mut follower, &[0]), Ok(1));
+    cluster.run(1);
+    let mut mark = cluster.cut();
+    mark.shards[0].checksum ^= 1;
+    cluster.history().put_mark(&mark).unwrap();
+    assert!(follow(&cluster, &mut follower, &[0]).unwrap_err().contains("does not match its checksum"));
+    cluster.run(1);
+    cluster.back_up();
+    assert_eq!(follow(&cluster, &mut follower, &[0]), Ok(3));
+
+    cluster.run(1);
+    cluster.upload();
+    cluster.now_ms += 60_000;
+    cluster.history_ms = cluster.now_ms;
+    cluster.previous_ms = None;
+    cluster.back_up();
+    cluster.run(1);
+    assert_eq!(follow(&cluster, &mut follower, &[0]), Ok(5));
+}
+
+#[test]
+fn a_follower_stays_within_its_memory_limit_in_the_log_and_in_the_base() {
+    let mut cluster = Cluster::new(2);
+    let mut follower = Follower::new(150_000);
+    for (shard, key) in [b"b", b"a"].into_iter().enumerate() {
+        cluster.append(shard, |entry| entry.command(0, &packed(&[b"SET", key, &[0; 100_000]])));
+    }
+    cluster.run(1);
+    for _ in ["log", "base"] {
+        assert!(
+            follow(&cluster, &mut follower, &[0, 1]).unwrap_err().contains("exceeds this server's memory")
+        );
+        cluster.back_up();
+    }
+    assert_eq!(follow(&cluster, &mut follower, &[1]), Ok(2));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use super::cursor::LogPosition;
 use crate::archive::{Mark, ShardMark};
-use kvorum_cluster::Topology;
+use kvorum_cluster::{Demotion, Topology};
 use kvorum_node::BackupCut;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,7 +48,13 @@ impl LogMark {
             Some(ShardPoint { shard: shard.id.0, group: shard.group, position, checksum: replay.checksum })
         });
         let shards = points.collect::<Option<_>>()?;
-        Some(LogMark { at_ms: cut.at_ms, topology: Arc::new(cut.topology.clone()), shards })
+        // A mark records a demotion only if no shard can have acknowledged a later write.
+        let demotion = cut.topology.demotion();
+        let mut layout = cut.topology.layout().clone();
+        if demotion.is_active() && cut.shards.iter().any(|shard| shard.demotion != demotion) {
+            layout.settings.extend(Demotion::in_round(demotion.round(), false).setting());
+        }
+        Some(LogMark { at_ms: cut.at_ms, topology: Arc::new(Topology::new(layout).ok()?), shards })
     }
 
     /// The form in which it is stored.
@@ -121,6 +127,7 @@ impl MarkQueue {
 mod tests {
     use super::*;
     use crate::archive::tests::topology;
+    use kvorum_node::{ReplayPoint, ShardCut};
 
     /// Two shards at `index`, of which the first is idle.
     fn mark(at_ms: u64, index: u64, checksum: u64) -> LogMark {
@@ -134,6 +141,31 @@ mod tests {
 
     fn last_indexes(queue: &MarkQueue) -> Vec<u64> {
         queue.pending.back().unwrap().shards.iter().map(|point| point.position.index).collect()
+    }
+
+    #[test]
+    fn a_mark_records_a_demotion_only_once_every_shard_has_applied_it() {
+        let demoted = Demotion::in_round(1, true);
+        let mut layout = topology(2).layout().clone();
+        layout.settings.extend(demoted.setting());
+        let shard = |demotion| ShardCut {
+            slots: Default::default(),
+            index: 1,
+            keys: 0,
+            bytes: 0,
+            held: Default::default(),
+            replay: Some(ReplayPoint { group: 1, term: 1, leader: 1, checksum: 0 }),
+            demotion,
+            epochs: Default::default(),
+        };
+        for second in [Demotion::in_round(0, true), Demotion::in_round(1, false), demoted] {
+            let topology = Topology::new(layout.clone()).unwrap();
+            let cut = BackupCut { at_ms: 0, topology, shards: vec![shard(demoted), shard(second)] };
+            assert_eq!(
+                LogMark::of(&cut).unwrap().topology.demotion(),
+                Demotion::in_round(1, second == demoted)
+            );
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod protocol;
 mod sampler;
 mod segments;
 mod sources;
+mod succession;
 mod uploader;
 mod workers;
 
@@ -64,6 +65,7 @@ async fn coordinate_while_leading(node: &Node, location: &str, bases: &BaseBacku
             () = sampler.run() => {}
             () = coordinator.run() => {}
             () = progress::announce(node, &progress, &sampler, bases) => {}
+            () = succession::demote_after_promotion(node, &store) => {}
             () = leadership_lost(node) => {}
         }
         bases.reset();

@@ -41,6 +41,7 @@ pub(super) fn topology(
     });
     let mut settings = old.settings.clone();
     settings.remove(IMPORT_MODE);
+    settings.remove(kvorum_cluster::DEMOTION);
     kvorum_cluster::keep_former_defaults(&mut settings, report.level, level);
     // The servers apply the others when the level is raised.
     let configured = shape.settings.clone().into_iter();

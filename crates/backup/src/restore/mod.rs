@@ -9,6 +9,7 @@
 
 mod layout;
 pub(crate) mod rules;
+pub(crate) mod successor;
 
 use crate::manifest::{Manifest, ShardFile};
 use crate::read::{Backup, VerifyReport};
@@ -317,35 +318,54 @@ impl<'a> Restoration<'a> {
     /// # Errors
     /// Those of the disks and of the store. No server starts in a directory that is unfinished.
     pub fn write(&self) -> Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .context("starting the async runtime")?;
-        let (topology, environment) = (&self.topology, Environment::real());
-        let voters = topology.servers.keys().copied().collect();
-        let mut directories = Vec::new();
-        for (server, config) in &self.targets {
-            let mut directory =
-                NewDirectory::begin(&config.dir, hex(40, || environment.draw()), config.wal.clone())?;
-            directory.require_configured_secret()?;
-            runtime.block_on(directory.add_topology(topology, *server, &voters))?;
-            directories.push((*server, directory));
-        }
-        let is_here =
-            |shard: &&Shard| self.targets.iter().any(|(server, _)| shard.replica_on(*server).is_some());
         let files = &self.backup.manifest.shards;
-        let shards = topology.shards.iter().filter(is_here);
-        let sources =
-            shards.clone().flat_map(|shard| files.iter().filter(move |file| self.inherits(shard, file)));
+        let sources = shards_on(&self.topology, &self.targets)
+            .flat_map(|shard| files.iter().filter(move |file| self.inherits(shard, file)));
         let _progress = self.backup.store.reads.show("Restoring", sources.map(|file| file.bytes).sum());
-        for shard in shards {
-            let data = self.build(shard, |source| self.backup.load(&files[source], &shard.slots))?;
-            for (server, directory) in &directories {
-                runtime.block_on(directory.add_replica(topology, shard, *server, &data))?;
-            }
-        }
-        Ok(directories.into_iter().try_for_each(|(_, directory)| directory.finish())?)
+        write_directories(&self.topology, &self.targets, |shard| {
+            self.build(shard, |source| self.backup.load(&files[source], &shard.slots))
+        })
     }
+}
+
+/// The shards that have a replica on one of these servers.
+fn shards_on<'a>(
+    topology: &'a Topology,
+    targets: &[(ServerId, &NodeConfig)],
+) -> impl Iterator<Item = &'a Shard> {
+    topology
+        .shards
+        .iter()
+        .filter(|shard| targets.iter().any(|(server, _)| shard.replica_on(*server).is_some()))
+}
+
+/// Writes the directories of some servers of a new cluster, with one shard from `build` at a time.
+fn write_directories(
+    topology: &Topology,
+    targets: &[(ServerId, &NodeConfig)],
+    mut build: impl FnMut(&Shard) -> Result<ShardMachine>,
+) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .context("starting the async runtime")?;
+    let environment = Environment::real();
+    let voters = topology.servers.keys().copied().collect();
+    let mut directories = Vec::new();
+    for (server, config) in targets {
+        let mut directory =
+            NewDirectory::begin(&config.dir, hex(40, || environment.draw()), config.wal.clone())?;
+        directory.require_configured_secret()?;
+        runtime.block_on(directory.add_topology(topology, *server, &voters))?;
+        directories.push((*server, directory));
+    }
+    for shard in shards_on(topology, targets) {
+        let data = build(shard)?;
+        for (server, directory) in &directories {
+            runtime.block_on(directory.add_replica(topology, shard, *server, &data))?;
+        }
+    }
+    Ok(directories.into_iter().try_for_each(|(_, directory)| directory.finish())?)
 }
 
 /// The backup's `maxmemory`, if CONFIG SET raised it above the configured value and a shard has used the room.

@@ -190,6 +190,19 @@ impl Files for Bucket {
         self.put_whole(&self.path(name)?, content)
     }
 
+    fn put_if_absent(&self, name: &str, content: &[u8]) -> Result<()> {
+        let path = &self.path(name)?;
+        let put = |objects: &dyn ObjectStore| {
+            self.send(|| {
+                objects.put_opts(path, content.to_vec().into(), object_store::PutMode::Create.into())
+            })
+        };
+        match self.client.begin_upload(put) {
+            Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
+            Err(error) => Err(flatten(error)),
+        }
+    }
+
     fn len(&self, name: &str) -> Result<Option<u64>> {
         Ok(self.head(&self.path(name)?)?.map(|object| object.size))
     }

@@ -8,7 +8,7 @@ use object_store::PutPayload;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 /// A file is synced in steps of this size, because the syncs of a log on the same disk would wait behind a large one.
@@ -57,10 +57,8 @@ impl Directory {
         }
         Ok(Some(entries))
     }
-}
 
-impl Files for Directory {
-    fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>> {
+    fn draft(&self, name: &str) -> Result<Draft<'_>> {
         if self.pin.get().is_none() {
             let pin = MountPin::create(&self.root)?;
             self.pin.get_or_init(|| pin);
@@ -72,7 +70,31 @@ impl Files for Directory {
             .prefix(&format!("{file_name}."))
             .suffix(DRAFT_SUFFIX)
             .make_in(&folder, |path| File::create_new(path))?;
-        Ok(Box::new(Draft { directory: self, file, path: folder.join(file_name), unsynced_bytes: 0 }))
+        Ok(Draft { directory: self, file, path: folder.join(file_name), unsynced_bytes: 0 })
+    }
+
+    /// The folders above a new file may be new, too.
+    fn sync_folders(&self, file: &Path) -> Result<()> {
+        for folder in file.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.root)) {
+            File::open(folder)?.sync_all()?;
+        }
+        Ok(())
+    }
+}
+
+impl Files for Directory {
+    fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>> {
+        Ok(Box::new(self.draft(name)?))
+    }
+
+    fn put_if_absent(&self, name: &str, content: &[u8]) -> Result<()> {
+        let mut draft = self.draft(name)?;
+        draft.write(content)?;
+        draft.file.as_file().sync_all()?;
+        match draft.file.persist_noclobber(&draft.path) {
+            Err(failure) if failure.error.kind() != ErrorKind::AlreadyExists => Err(failure.error.into()),
+            _ => self.sync_folders(&draft.path),
+        }
     }
 
     fn put(&self, name: &str, content: &PutPayload) -> Result<()> {
@@ -147,12 +169,6 @@ impl NewFile for Draft<'_> {
     fn finish(&mut self) -> Result<()> {
         self.file.as_file().sync_all()?;
         fs::rename(&self.file, &self.path)?;
-        // The folders above the file may be new, too.
-        for folder in
-            self.path.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.directory.root))
-        {
-            File::open(folder)?.sync_all()?;
-        }
-        Ok(())
+        self.directory.sync_folders(&self.path)
     }
 }

@@ -48,6 +48,8 @@ trait Files: Send + Sync {
     fn use_small_parts(&mut self) {}
     fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>>;
     fn put(&self, name: &str, content: &PutPayload) -> Result<()>;
+    /// Writes nothing, and succeeds, if the file exists.
+    fn put_if_absent(&self, name: &str, content: &[u8]) -> Result<()>;
     /// `None` when there is no such file.
     fn len(&self, name: &str) -> Result<Option<u64>>;
     fn read(&self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>>;
@@ -168,6 +170,11 @@ impl Store {
         self.files.put(name, content).with_context(|| format!("writing {}", self.location(name)))
     }
 
+    /// Like [`Store::put`], but the first of concurrent writers wins. Only reading the file tells which one that was.
+    pub(crate) fn put_if_absent(&self, name: &str, content: &[u8]) -> Result<()> {
+        self.files.put_if_absent(name, content).with_context(|| format!("creating {}", self.location(name)))
+    }
+
     /// Reads a whole file, if it exists. Fails if it is larger than `limit_bytes`.
     ///
     /// # Errors
@@ -277,6 +284,17 @@ pub(crate) mod tests {
             assert_eq!(store.get("log/b", 5).unwrap(), None);
             assert!(store.list("log").unwrap().is_empty());
             assert_eq!(store.list("").unwrap(), [file("logs/c", 5)]);
+        }
+    }
+
+    #[test]
+    fn the_first_writer_of_a_create_only_file_wins() {
+        for store in stores(&tempfile::tempdir().unwrap()) {
+            for content in ["first", "second"] {
+                store.put_if_absent("log/decisions/0", content.as_bytes()).unwrap();
+                assert_eq!(store.get("log/decisions/0", 9).unwrap().unwrap(), b"first");
+            }
+            assert_eq!(store.list("log").unwrap().len(), 1);
         }
     }
 

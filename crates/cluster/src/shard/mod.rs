@@ -23,8 +23,8 @@ mod uses;
 
 use crate::settings::{self, limits};
 use crate::{
-    BASE_LEVEL, Configure, Entry, EntryError, Feature, FeatureLevel, Header, Mode, Part, SplitMix64,
-    VersionOf,
+    BASE_LEVEL, Configure, Demotion, Entry, EntryError, Feature, FeatureLevel, Header, Mode, Part,
+    SplitMix64, VersionOf,
 };
 use assembly::Assembly;
 use epochs::{CommittedBatch, Epochs};
@@ -958,6 +958,10 @@ impl ShardMachine {
         context: Context<'_>,
         sink: &mut dyn Sink,
     ) -> Option<u64> {
+        if let Err(error) = self.keyspace.check_writable() {
+            sink.error(&refused(command, error.text()));
+            return None;
+        }
         // From level 2 on, the leader's verdict is about the servers.
         let verdict = || {
             if self.level.supports(Feature::MemoryBudget) {
@@ -1059,8 +1063,9 @@ impl ShardMachine {
         if self.last_move.is_some() {
             new.slots.clone_from(&old.slots);
         }
-        if converts {
-            // Batches and waiting commands of standalone mode may use any slots together, which a migration cannot follow.
+        // Batches and waiting commands of standalone mode may use any slots together, which a migration cannot follow.
+        // After a demotion, a waiting command could still be served when an entry becomes idle.
+        if converts || Demotion::of(&new.settings).is_active() && !Demotion::of(&old.settings).is_active() {
             self.close_sessions(None, clients);
             self.keyspace.displace_waiters(&Vec::from_iter(new.slots.iter()), clients);
         }

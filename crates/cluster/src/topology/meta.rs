@@ -605,6 +605,9 @@ impl MetaCommand {
                 settings::check(settings)
                     .map_err(|UnknownSetting { name, value }| MetaRefusal::Setting(name, value))?;
                 layout.settings.extend(settings.clone());
+                if layout.demotion() < topology.demotion() {
+                    layout.settings.extend(topology.demotion().setting());
+                }
                 Ok(())
             }),
             MetaCommand::SetUsers { changes } => {

@@ -44,6 +44,9 @@ impl Config {
         }
         let servers = seeds.len().max(1);
         let (name, why) = match (self.standalone, self.bootstrap) {
+            _ if self.standby && self.restore_from.is_empty() => {
+                ("standby", "requires restore-from, the location of the primary's log archive".to_owned())
+            }
             (false, _) if seeds.is_empty() && !self.restore_from.is_empty() => {
                 ("restore-from", "requires seeds or standalone; otherwise use `kvorum restore`".to_owned())
             }

@@ -255,6 +255,9 @@ settings! {
         /// Backup location from which `bootstrap` and `standalone` restore the cluster, instead of creating an
         /// empty one. Use the same value on all seeds [default: ]
         restore_from: String = String::new();
+        /// Keep replaying the log archive in `restore-from`, and form a cluster only after `kvorum standby
+        /// promote`. Use the same value on all seeds [default: false]
+        standby: bool = false;
         /// Rack or availability zone of this server. Given enough zones, none holds a majority of a shard's
         /// replicas [default: ]
         zone: String = String::new();

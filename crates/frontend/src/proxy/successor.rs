@@ -57,7 +57,7 @@ enum Refusal {
     Pinned,
     #[error("it is a successor, but this address is not among the proxy's seeds")]
     NotSeed,
-    #[error("it is a successor, but this server is not part of a majority")]
+    #[error("it is a successor, but this server is demoted or not part of a majority")]
     Partitioned,
     #[error("it is a successor, but the proxy's cluster had a majority within the last {PATIENCE:?}")]
     NotLost,
@@ -89,9 +89,9 @@ fn decide<'a>(situation: &Situation<'a>) -> Decision<'a> {
     }
 }
 
-/// Whether a server shows that its cluster can still serve.
+/// Whether a server shows that its cluster can still serve. A demoted one counts like one without a majority.
 fn has_majority(status: &Status) -> bool {
-    !status.is_partitioned
+    !status.is_partitioned && !status.is_demoted
 }
 
 /// Returns the ID of the cluster to switch to. Until then, it keeps [`Shared::refusals`] current.
@@ -128,6 +128,9 @@ pub(super) async fn await_successor(shared: &Shared, predecessors: &[String], is
 
 /// Whether an open connection leads to a majority. A full server answers on those, but refuses new ones.
 fn follows_majority(shared: &Shared) -> bool {
+    if shared.contact.lock().as_ref().is_ok_and(|status| status.is_demoted) {
+        return false;
+    }
     let is_in_contact = shared.contact.lock().as_ref().is_ok_and(has_majority);
     is_in_contact || shared.accounts.all().iter().any(|account| account.followed.borrow().has_majority())
 }

@@ -157,6 +157,7 @@ impl Overlay {
                 Ok(context.run(is_long, || run(&reader, &args, out))?)
             }
             Run::Write(run) => {
+                self.keyspace.check_writable().map_err(Fault::Request)?;
                 self.admit(command, &args, call)?;
                 self.swap_counters();
                 let write = || self.write((command, run), &args, (clock_ms, call.seed), context, out);

@@ -416,6 +416,13 @@ impl Keyspace {
         self.database(db).tables()
     }
 
+    /// Fails while the cluster is demoted.
+    #[inline]
+    pub fn check_writable(&self) -> Result<(), Error> {
+        const DEMOTED: Error = Error::new("READONLY The cluster is demoted, and accepts no writes");
+        if self.rules.limits.is_demoted { Err(DEMOTED) } else { Ok(()) }
+    }
+
     /// Number of databases.
     pub fn databases(&self) -> u16 {
         u16::try_from(self.databases.len()).expect("made from a u16")

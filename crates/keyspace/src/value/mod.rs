@@ -120,6 +120,8 @@ pub struct EncodingLimits {
     pub eviction: crate::Policy,
     /// Whether keys and fields stay when their deadlines pass. During an import, the source decides when they expire.
     pub keeps_expired: bool,
+    /// Whether clients may not write, because the cluster is demoted.
+    pub is_demoted: bool,
     /// Set by `kvorum cluster correct-clock`.
     pub clock_offset: ClockOffset,
     /// The defaults of new time series.
@@ -150,6 +152,7 @@ impl Default for EncodingLimits {
             supervised_memory: 1 << 30,
             eviction: crate::Policy::default(),
             keeps_expired: false,
+            is_demoted: false,
             clock_offset: ClockOffset(0),
             series: crate::SeriesSettings::default(),
             filters: crate::FilterSettings::DEFAULT,

@@ -11,7 +11,7 @@ use crate::health::machine;
 use crate::health::overview::{self, ClusterRow, Overview, Report};
 use crate::health::problems::{self, Observations};
 use crate::health::quorum::InPlaceRecovery;
-use crate::health::{balance, databases, launcher, redundancy};
+use crate::health::{balance, databases, launcher, redundancy, standby};
 use crate::history::Span;
 use crate::samples;
 use crate::samples::databases::DatabaseSize;
@@ -121,6 +121,7 @@ impl Console {
         .concat();
         let missing = self.node.shortages();
         let shortages = &[
+            Vec::from_iter(standby::demoted(&view.topology, &peer)),
             redundancy::problems(&missing, &servers, &peer),
             redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
             Vec::from_iter(crate::health::placement::too_few_shards(&view.topology, &peer)),
@@ -246,7 +247,7 @@ impl Console {
     pub(super) fn alone(&self) -> Overview {
         let (now_ms, peer) = (wall_ms(), self.node.config().peer_addr());
         let was = self.node.describe().was;
-        let (title, means, mut remedy) = match (&was, self.node.server().cluster_id) {
+        let (title, means, remedy) = match (&was, self.node.server().cluster_id) {
             _ if self.node.is_removed() => (
                 "This server was removed from its cluster".to_owned(),
                 "It serves no data. The cluster continues without it.".to_owned(),
@@ -276,17 +277,20 @@ impl Console {
                 create_or_join(&peer, &self.status.settings().start.seeds()),
             ),
         };
-        if let Some(command) = &mut remedy.command {
+        let mut problem = match &self.node.backup_status().borrow().standby {
+            Some(status) => standby::describe(status, now_ms, &peer),
+            None => problems::Problem {
+                kind: ProblemKind::NoCluster,
+                level: problems::Level::Bad,
+                title,
+                since_ms: millis(process_start()),
+                means,
+                remedies: vec![remedy],
+            },
+        };
+        for command in problem.remedies.iter_mut().filter_map(|remedy| remedy.command.as_mut()) {
             launcher::run_in_container(command, &self.start_command, &self.node.config().peer_host);
         }
-        let problem = problems::Problem {
-            kind: ProblemKind::NoCluster,
-            level: problems::Level::Bad,
-            title,
-            since_ms: millis(process_start()),
-            means,
-            remedies: vec![remedy],
-        };
         Overview {
             now_ms,
             server: 0,

@@ -49,8 +49,14 @@ impl Diagnostics {
             let value = view.as_ref()?.topology.settings.get(setting.name)?;
             Some((setting.name.to_owned(), show_cluster_value(setting, value)))
         });
-        let metrics =
-            metrics::render(node, status, |out| crate::health::metrics::report(node, problems, out));
+        let metrics = metrics::render(node, status, |out| {
+            crate::health::metrics::report(
+                node,
+                problems,
+                kvorum_frontend::wall_time().as_millis() as u64,
+                out,
+            )
+        });
         Diagnostics {
             settings: settings.collect(),
             cluster_settings: cluster_settings.collect(),

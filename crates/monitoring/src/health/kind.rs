@@ -25,6 +25,12 @@ macro_rules! kinds {
 kinds! {
     /// The server has no cluster, is waiting for it, or was removed from it.
     NoCluster = "no-cluster",
+    /// The server is a standby, and follows its primary.
+    Standby = "standby",
+    /// A standby has no data, cannot follow, or is more than 30 seconds behind.
+    StandbyBehind = "standby-behind",
+    /// The cluster rejects writes, because it was demoted or its standby was promoted.
+    Demoted = "demoted",
     /// A shard has no leader.
     ShardLeaderless = "shard-leaderless",
     /// The meta group has no majority.

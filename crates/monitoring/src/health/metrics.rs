@@ -7,13 +7,17 @@ use kvorum_node::{Metrics, Node, Shard};
 
 const LEVELS: [(Level, &str); 3] = [(Level::Bad, "bad"), (Level::Risk, "risk"), (Level::Advice, "advice")];
 
-pub(crate) fn report(node: &Node, problems: &[Problem], out: &mut dyn Metrics) {
+pub(crate) fn report(node: &Node, problems: &[Problem], now_ms: u64, out: &mut dyn Metrics) {
     for &(kind, kind_name) in ProblemKind::ALL {
         for (level, level_name) in LEVELS {
             let count = problems.iter().filter(|it| it.kind == kind && it.level == level).count();
             let help = "Problems that `kvorum cluster status` reports on this server.";
             out.gauge("kvorum_problems", help, &[("kind", kind_name), ("level", level_name)], count as f64);
         }
+    }
+    if let Some(standby) = &node.backup_status().borrow().standby {
+        let help = "Age of the last mark that this standby has verified, or the time since its start if there is none.";
+        out.gauge("kvorum_standby_lag_seconds", help, &[], standby.lag_ms(now_ms) as f64 / 1000.0);
     }
     if let Some(view) = node.view().filter(|_| !node.is_removed()) {
         members(&view.topology, out);

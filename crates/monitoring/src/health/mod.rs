@@ -22,4 +22,5 @@ pub(crate) mod proofs;
 pub(crate) mod quorum;
 pub(crate) mod redundancy;
 pub(crate) mod rejections;
+pub(crate) mod standby;
 pub(crate) mod trust;

@@ -205,6 +205,7 @@ async fn respond(
     pages: &Semaphore,
 ) -> Response<Full<Bytes>> {
     let (path, headers) = (request.uri().path(), request.headers());
+    let admits_standby = request.uri().query() == Some("or-standby");
     let page = assets::find(path);
     let is_probe = ["/healthz", "/readyz"].contains(&path);
     let key_route = keys::Route::of(path);
@@ -252,6 +253,9 @@ async fn respond(
     }
     match path {
         "/healthz" => text(StatusCode::OK, PLAIN, "ok\n"),
+        "/readyz" if admits_standby && console.node.backup_status().borrow().standby.is_some() => {
+            readiness(&[])
+        }
         "/readyz" => readiness(&console.node.unready()),
         "/events" => text(StatusCode::OK, JSON, console.node.timeline_json() + "\n"),
         _ => {
@@ -260,7 +264,12 @@ async fn respond(
                 console.refresh().await;
             }
             let body = metrics::render(&console.node, &console.status, |out| {
-                crate::health::metrics::report(&console.node, &console.problems(), out);
+                crate::health::metrics::report(
+                    &console.node,
+                    &console.problems(),
+                    kvorum_frontend::wall_time().as_millis() as u64,
+                    out,
+                );
             });
             text(StatusCode::OK, PROMETHEUS, body)
         }

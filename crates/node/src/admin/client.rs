@@ -402,6 +402,18 @@ impl AdminClient {
             .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
     }
 
+    /// Sends an encoded request about a standby or a demotion, and returns the encoded response.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub fn ask_site(&mut self, json: Vec<u8>) -> BoxFuture<'_, Result<Bytes, AdminError>> {
+        Box::pin(async move {
+            let request = rpc::ArchiveRequest { cluster_id: String::new(), json: json.into() };
+            let reply = self.client.archive(request).await.map_err(|status| self.error(&status))?;
+            Ok(reply.into_inner().json)
+        })
+    }
+
     /// Begins an attempt at a backup of the cluster. A `replayable` one has the whole state of each shard.
     ///
     /// # Errors

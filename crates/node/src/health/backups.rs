@@ -1,4 +1,4 @@
-//! What the backup schedule and the log archiver of a server report to monitoring.
+//! What the backup schedule, the log archiver and the standby of a server report to monitoring.
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -20,6 +20,53 @@ pub struct BackupStatus {
     pub is_listing_wanted: bool,
     /// The last listing of `backup-to`.
     pub listing: Option<Arc<BackupListing>>,
+    /// Present while the server is a standby.
+    pub standby: Option<StandbyStatus>,
+}
+
+/// A mark in a log archive.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MarkId {
+    /// The cluster that wrote it.
+    pub cluster_id: String,
+    /// The ID of its history.
+    pub history_ms: u64,
+    /// The time of its cut.
+    pub at_ms: u64,
+}
+
+/// How far a standby server has followed its primary. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct StandbyStatus {
+    /// When the server started.
+    pub started_ms: u64,
+    /// The last mark at which all its shards had the primary's checksums.
+    pub mark: Option<MarkId>,
+    /// Whether that mark records a demotion.
+    pub is_demoted: bool,
+    /// Its shards at that mark.
+    pub shards: Vec<u16>,
+    /// Their keys.
+    pub keys: u64,
+    /// Why it could not reach the newest mark, or could not be promoted.
+    pub failure: Option<String>,
+    /// Whether it is writing its replicas, or waits for the other seeds to do so.
+    pub is_promoting: bool,
+}
+
+impl StandbyStatus {
+    /// Even an idle primary stores a mark three times in this time.
+    const BEHIND_AFTER_MS: u64 = 30_000;
+
+    /// The age of its data, or the time for which it has had none.
+    pub fn lag_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.mark.as_ref().map_or(self.started_ms, |mark| mark.at_ms))
+    }
+
+    /// Whether a promotion would lose more than usual.
+    pub fn is_behind(&self, now_ms: u64) -> bool {
+        self.failure.is_some() || self.mark.is_none() || self.lag_ms(now_ms) > Self::BEHIND_AFTER_MS
+    }
 }
 
 /// The newest backups in a store.

@@ -1,4 +1,5 @@
-//! Carries the requests of the log archiver between servers, over the peer port. It does not read them.
+//! Carries the requests of the log archiver between servers, and those of operators about standbys, over the peer
+//! port. It does not read them.
 
 use crate::control::{ControlError, Rejection, Unavailable};
 use crate::local::LocalServer;
@@ -29,11 +30,21 @@ pub struct ArchiveTransport {
     views: Arc<Views>,
     peers: Arc<Peers>,
     listener: Mutex<Option<mpsc::Sender<ArchiveCall>>>,
+    operator_queue: mpsc::Sender<ArchiveCall>,
+    operator_calls: Mutex<Option<mpsc::Receiver<ArchiveCall>>>,
 }
 
 impl ArchiveTransport {
     pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, peers: Arc<Peers>) -> ArchiveTransport {
-        ArchiveTransport { local, views, peers, listener: Mutex::default() }
+        let (operator_queue, calls) = mpsc::channel(QUEUED_REQUESTS);
+        let operator_calls = Mutex::new(Some(calls));
+        ArchiveTransport { local, views, peers, listener: Mutex::default(), operator_queue, operator_calls }
+    }
+
+    /// The requests of [`AdminClient::ask_site`](crate::AdminClient::ask_site), for the first caller. They wait for
+    /// it, because the peer port opens earlier.
+    pub fn take_operator_calls(&self) -> Option<mpsc::Receiver<ArchiveCall>> {
+        self.operator_calls.lock().take()
     }
 
     /// The requests to this server. Without a receiver, they are rejected.
@@ -69,10 +80,13 @@ impl ArchiveTransport {
         &self,
         request: rpc::ArchiveRequest,
     ) -> Result<rpc::ArchiveReply, ControlError> {
-        if self.local.cluster_id().as_deref() != Some(&*request.cluster_id) {
-            return Err(Rejection::WrongCluster.into());
-        }
-        let listener = self.listener.lock().clone().ok_or(Unavailable::NoArchiver)?;
+        let listener = match &*request.cluster_id {
+            "" => self.operator_queue.clone(),
+            id if self.local.cluster_id().as_deref() == Some(id) => {
+                self.listener.lock().clone().ok_or(Unavailable::NoArchiver)?
+            }
+            _ => return Err(Rejection::WrongCluster.into()),
+        };
         let (responder, response) = oneshot::channel();
         let call = ArchiveCall { request: request.json, responder };
         listener.send(call).await.map_err(|_| Unavailable::NoArchiver)?;

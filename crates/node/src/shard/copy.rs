@@ -4,7 +4,7 @@
 
 use super::Shard;
 use crate::memory::copies::{CopyKind, CopyStream, ReplicaCopies};
-use kvorum_cluster::{EpochCut, ShardMachine, SlotSet};
+use kvorum_cluster::{Demotion, EpochCut, ShardMachine, SlotSet};
 use kvorum_keyspace::CopyHost;
 use kvorum_raft::AppliedLog;
 use kvorum_raft::wal::Position;
@@ -34,6 +34,9 @@ pub struct ShardCut {
     /// `None` from a leader whose version has no log archive.
     #[serde(default)]
     pub replay: Option<ReplayPoint>,
+    /// According to its own log.
+    #[serde(default)]
+    pub demotion: Demotion,
     /// Empty from a leader whose version has no cross-slot requests.
     #[serde(flatten)]
     pub epochs: EpochCut,
@@ -131,6 +134,7 @@ impl Shard {
             ShardCut {
                 epochs: EpochCut::of(self.id(), machine.epochs()),
                 slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
+                demotion: machine.configured().map(|is| Demotion::of(&is.settings)).unwrap_or_default(),
                 index: position.index,
                 keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
                 bytes: keyspace.used_memory(),

@@ -45,6 +45,9 @@ pub(crate) struct Args {
     /// Check readiness (/readyz): the server is a cluster member and is serving its shards
     #[arg(long, group = "http")]
     ready: bool,
+    /// With --ready, also succeed while the server is a standby
+    #[arg(long, requires = "ready")]
+    or_standby: bool,
     /// CA certificate used to verify the server when TLS is required [default: tls-ca-cert-file, or the
     /// system trust store]
     #[arg(long, value_name = "FILE", requires = "http")]
@@ -70,6 +73,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let limit = Duration::from_millis(args.timeout_ms);
     let checking = async {
         match (args.ready, args.proxy) {
+            (true, _) if args.or_standby => {
+                probe(&config, "/readyz?or-standby", args.cacert.as_deref()).await
+            }
             (true, _) => probe(&config, "/readyz", args.cacert.as_deref()).await,
             (false, true) => probe(&config, "/healthz", args.cacert.as_deref()).await,
             (false, false) => check(&config).await,

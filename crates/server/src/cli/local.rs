@@ -38,7 +38,7 @@ pub(super) fn flags(matches: &ArgMatches) -> Vec<String> {
         Some(("cluster", matches)) => matches.subcommand().map_or(Ok(()), |(name, matches)| {
             of_admin(matches, matches!(name, "status" | "moves"), &mut flags)
         }),
-        Some(("debug", matches)) => {
+        Some(("debug" | "standby", matches)) => {
             matches.subcommand().map_or(Ok(()), |(_, matches)| of_admin(matches, true, &mut flags))
         }
         Some(("backup", matches)) => of_admin(matches, true, &mut flags),

@@ -22,6 +22,7 @@ mod proxy;
 mod redact;
 mod secret;
 mod server;
+mod standby;
 mod terminal;
 mod top;
 
@@ -95,6 +96,14 @@ enum Command {
         #[command(flatten)]
         client: access::ClientArgs,
     },
+    /// Show or promote a standby, which follows the log archive of a cluster at another site
+    #[command(arg_required_else_help = true)]
+    Standby {
+        #[command(subcommand)]
+        command: standby::Command,
+        #[command(flatten)]
+        credentials: access::AdminArgs,
+    },
     /// Take a consistent backup of a running cluster, including functions, settings and users
     Backup(backup::BackupArgs),
     /// Restore a backup into a new cluster, or verify a backup
@@ -136,6 +145,9 @@ pub(crate) fn run() -> ExitCode {
         Command::Cluster { command, credentials, client } => credentials
             .load()
             .and_then(|admin| show_during(|| cluster::run(command, &admin, &client.load()?))),
+        Command::Standby { command, credentials } => {
+            credentials.load().and_then(|admin| standby::run(command, &admin))
+        }
         Command::Backup(args) => show_during(|| backup::backup(args)),
         Command::Restore(args) => show_during(|| backup::restore(&args)),
         Command::Config(command) => config::run(&command),

@@ -3,12 +3,15 @@
 //! Contract: a cluster is created only when all seeds answer and none of them has or had one, and only by the seed with the lowest identity. A
 //! server at an address that the cluster knows is left to the cluster, which takes it in for the server that lost its data.
 //! Before it creates a cluster, a server listens for one that knows its address ([`Node::may_found_cluster`]).
-//! If any seed has `restore-from`, none creates an empty cluster: see [`restore`].
+//! If any seed has `restore-from`, none creates an empty cluster: see [`restore`]. A standby restores only when it is promoted.
 
 pub(crate) mod restore;
+mod standby;
 
 use self::restore::SeedRestore;
+use self::standby::StandbySeed;
 use futures::future::join_all;
+use kvorum_backup::Standby;
 use kvorum_config::{Bootstrap, Config};
 use kvorum_node::{AdminClient, Description, Node, StagedRestore};
 use std::net::SocketAddr;
@@ -23,6 +26,8 @@ pub const NO_CLUSTER_ADVICE: &str = "this server belongs to no cluster yet and s
 
 /// Pause between two rounds of questions to the seeds.
 const TURN: Duration = Duration::from_millis(300);
+/// The same while a standby is being promoted, and clients wait for it.
+const PROMOTION_TURN: Duration = Duration::from_millis(30);
 
 /// Time-out of a question to a seed.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,10 +81,21 @@ pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), Stri
     Ok(())
 }
 
+/// The peer addresses of the servers with which this one forms a cluster.
+pub(crate) fn seeds(config: &Config) -> Vec<String> {
+    if config.standalone && !config.restore_from.is_empty() {
+        vec![config.local_peer()]
+    } else {
+        config.seeds()
+    }
+}
+
 /// Asks the seeds until this server has a cluster, or restarts with a restored one. Fails if a restore does.
-pub(crate) async fn follow_seeds(node: Node, config: Config) -> anyhow::Result<()> {
+pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Standby>) -> anyhow::Result<()> {
     let restores_alone = config.standalone && node.config().restores;
-    let seeds = if restores_alone { vec![config.local_peer()] } else { config.seeds() };
+    let mut seeds = seeds(&config);
+    let bootstrap = if standby.is_some() { Bootstrap::Cluster } else { config.bootstrap };
+    let mut standby = standby.filter(|_| is_new(&node)).map(StandbySeed::start).transpose()?;
     let began = Instant::now();
     let mut reported = String::new();
     let mut restore = SeedRestore::resume(&node, &config)?;
@@ -87,6 +103,12 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) -> anyhow::Result<(
         info!("{NO_CLUSTER_ADVICE}");
     }
     while !seeds.is_empty() && is_new(&node) {
+        if let Some(standby) = &mut standby
+            && standby.take_new_order()
+        {
+            seeds = standby.order().map_or_else(|| self::seeds(&config), |order| order.seeds.clone());
+            restore.begin_again(standby.promotion());
+        }
         let asking = seeds.iter().map(async |seed| {
             let described =
                 async { connect(&node, seed).await?.describe().await.map_err(|error| error.to_string()) };
@@ -101,11 +123,15 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) -> anyhow::Result<(
         if restore.has_started(&answers) {
             return Ok(node.restart_with_staged_restore()?);
         }
+        if let Some(standby) = &mut standby {
+            standby.learn(&answers);
+        }
+        let is_promoted = standby.as_ref().map(|standby| standby.order().is_some());
         let own = node.server().server_hex;
         let step = if restores_alone {
             decide(&answers, &own, Bootstrap::Standalone, ONLY_SEED_WAITS)
         } else {
-            decide(&answers, &own, config.bootstrap, began.elapsed())
+            decide(&answers, &own, bootstrap, began.elapsed())
         };
         let done = match step {
             Step::Join(seed) => join(&node, seed).await,
@@ -114,12 +140,16 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) -> anyhow::Result<(
                 Ok(()) if node.may_found_cluster().await => create(&node, &config, own, seeds.clone()).await,
                 checked => checked,
             },
+            Step::Restore if is_promoted == Some(false) => Err("it is a standby".to_owned()),
             Step::Restore => match check_names(&answers).await {
                 Err(reason) if !restores_alone => Err(reason),
                 _ => match restore.advance(&answers).await {
                     Ok(Some(reason)) => Err(reason),
                     Ok(None) => return Ok(node.restart_with_staged_restore()?),
-                    Err(error) if is_new(&node) => return Err(error),
+                    Err(error) if is_new(&node) => match &standby {
+                        Some(standby) => Err(standby.abandon_promotion(&error)),
+                        None => return Err(error),
+                    },
                     // Its former cluster has taken it in meanwhile.
                     Err(_) => Ok(()),
                 },
@@ -133,8 +163,9 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) -> anyhow::Result<(
             info!(reason, "this server has no cluster yet");
             reported = reason;
         }
-        sleep(TURN).await;
+        sleep(if is_promoted == Some(true) { PROMOTION_TURN } else { TURN }).await;
     }
+    drop(standby);
     if let Ok(Err(error)) =
         tokio::task::spawn_blocking(move || StagedRestore::of(&config.dir).discard()).await
     {

@@ -8,10 +8,11 @@
 
 use super::Answer;
 use anyhow::{Context, Result};
-use kvorum_backup::{BackupSelector, Catalog, RecoveryTarget, Restoration, Shape, Store};
-use kvorum_cluster::{Location, SplitMix64, Topology};
+use kvorum_backup::{BackupSelector, Catalog, Manifest, RecoveryTarget, Restoration, Shape, Standby, Store};
+use kvorum_cluster::{Location, SettingValues, SplitMix64, Topology};
 use kvorum_config::{Config, replace_file};
-use kvorum_node::{Description, Node, NodeConfig, StagedRestore};
+use kvorum_node::{Description, MarkId, Node, NodeConfig, StagedRestore};
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -20,6 +21,9 @@ use tracing::{info, warn};
 /// Seeds that disagree restore again after this pause, which doubles each time.
 const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(2);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(600);
+
+/// Longer than [`Node::may_found_cluster`] listens.
+const LISTENED_AFTER: Duration = Duration::from_secs(3);
 
 /// Exists in the data directory while a restored cluster waits for replicas on servers that are no seeds.
 const AWAITING_REPLICAS: &str = "awaiting-replicas";
@@ -33,12 +37,37 @@ pub(super) struct SeedRestore<'a> {
     /// `None` until this process has staged data. That of an earlier process may come from other settings.
     retry_at: Option<Instant>,
     retry_pause: Duration,
+    promoting: Option<Promoting>,
+    started: Instant,
+}
+
+/// A standby, whose shards take the place of a backup.
+#[derive(Clone)]
+pub(super) struct Promoting {
+    pub(super) standby: Standby,
+    pub(super) mark: MarkId,
 }
 
 impl<'a> SeedRestore<'a> {
     pub(super) fn resume(node: &'a Node, config: &'a Config) -> Result<SeedRestore<'a>> {
         let staged = StagedRestore::of(&config.dir).prepared().context("reading staged-restore")?;
-        Ok(SeedRestore { node, config, staged, retry_at: None, retry_pause: FIRST_RETRY_PAUSE })
+        Ok(SeedRestore {
+            node,
+            config,
+            staged,
+            retry_at: None,
+            retry_pause: FIRST_RETRY_PAUSE,
+            promoting: None,
+            started: Instant::now(),
+        })
+    }
+
+    /// Stages the data again with the next step, because the promotion has changed.
+    pub(super) fn begin_again(&mut self, promoting: Option<Promoting>) {
+        self.node.announce_staged_cluster(None);
+        self.retry_at = None;
+        self.retry_pause = FIRST_RETRY_PAUSE;
+        self.promoting = promoting;
     }
 
     /// Whether another seed has started the staged cluster.
@@ -68,7 +97,9 @@ impl<'a> SeedRestore<'a> {
                 )));
             }
         }
-        if self.node.may_found_cluster().await {
+        // A standby has been listening for a cluster that knows its address since it started.
+        let has_listened = self.promoting.is_some() && self.started.elapsed() >= LISTENED_AFTER;
+        if has_listened || self.node.may_found_cluster().await {
             self.stage(seeds).await?;
         }
         Ok(Some("checking the other seeds".to_owned()))
@@ -77,9 +108,10 @@ impl<'a> SeedRestore<'a> {
     async fn stage(&mut self, seeds: Vec<Description>) -> Result<()> {
         self.node.announce_staged_cluster(None);
         let config = self.config.clone();
+        let promoting = self.promoting.clone();
         let (done, outcome) = oneshot::channel();
         // Unlike a blocking task, a thread does not delay the end of the process.
-        let work = move || drop(done.send(write_staged(&config, &seeds)));
+        let work = move || drop(done.send(write_staged(&config, &seeds, promoting)));
         std::thread::Builder::new().name("restore".to_owned()).spawn(work)?;
         self.staged = Some(outcome.await.context("the restore thread exited unexpectedly")??);
         self.node.announce_staged_cluster(self.staged.clone());
@@ -89,34 +121,63 @@ impl<'a> SeedRestore<'a> {
     }
 }
 
-/// Stages this server's share of the latest data. Returns the ID of the new cluster.
-fn write_staged(config: &Config, seeds: &[Description]) -> Result<String> {
+/// Stages this server's share of the latest data, or of the promoted mark. Returns the ID of the new cluster.
+fn write_staged(config: &Config, seeds: &[Description], promoting: Option<Promoting>) -> Result<String> {
     let staging = StagedRestore::of(&config.dir);
     let work_dir = staging.begin().context("creating staged-restore")?;
+    let dir = staging.data_dir();
+    let target = NodeConfig { dir: dir.clone(), ..crate::node::node_config(config) };
+    let mut withheld = SettingValues::new();
+    let mut had_more_servers = false;
+    let shape_for = |old: &Manifest| {
+        // As at any restart, the values of CONFIG SET win.
+        let configured = config.cluster.by_name().clone();
+        let settings;
+        (withheld, settings) = configured.into_iter().partition(|(name, _)| old.settings.contains_key(name));
+        had_more_servers = old.placement.is_empty() || old.placement.len() > seeds.len();
+        let identities = seeds.iter().flat_map(|seed| seed.server_hex.bytes());
+        Ok(Shape {
+            servers: seeds.iter().map(location).collect::<Result<_>>()?,
+            settings,
+            seed: Some(identities.fold(0, |hash, byte| SplitMix64::new(hash ^ u64::from(byte)).draw())),
+            ..Shape::default()
+        })
+    };
+    let topology = match promoting {
+        Some(Promoting { standby, mark }) => standby.write(&mark, &target, shape_for)?,
+        None => restore_latest(&config.restore_from, seeds, work_dir, target, shape_for)?,
+    };
+    kvorum_frontend::offer_password_in(&dir)?;
+    kvorum_frontend::withhold_settings_in(&dir, withheld)?;
+    if had_more_servers && !config.standalone && !config.standby && !is_replicated(&topology) {
+        replace_file(&dir.join(AWAITING_REPLICAS), b"")?;
+    }
+    let cluster_id = topology.cluster_id.clone();
+    staging.mark_prepared(&cluster_id)?;
+    info!(cluster_id, "restored this server's replicas");
+    Ok(cluster_id)
+}
+
+/// Writes the directory of `target` from the latest data in the store.
+fn restore_latest(
+    from: &str,
+    seeds: &[Description],
+    work_dir: &Path,
+    target: NodeConfig,
+    shape_for: impl FnOnce(&Manifest) -> Result<Shape>,
+) -> Result<Topology> {
     let peers: Vec<String> = seeds.iter().map(|seed| seed.peer.clone()).collect();
-    let store = Store::open(&config.restore_from)?;
+    let store = Store::open(from)?;
     let selector = BackupSelector {
         cluster: Some(Catalog::read(&store)?.latest_successor(&peers)?.id().to_owned()),
         at: Some(RecoveryTarget::Latest),
         work_dir: Some(work_dir.to_owned()),
     };
-    let selected = selector.select(&config.restore_from)?;
+    let selected = selector.select(from)?;
     info!(source = selected.describe().trim_end().replace('\n', " "), "restoring the cluster");
     let backup = selected.backup();
-    let old = &backup.manifest;
-
-    // As at any restart, the values of CONFIG SET win.
-    let configured = config.cluster.by_name().clone();
-    let (withheld, settings) = configured.into_iter().partition(|(name, _)| old.settings.contains_key(name));
-    let identities = seeds.iter().flat_map(|seed| seed.server_hex.bytes());
-    let shape = Shape {
-        servers: seeds.iter().map(location).collect::<Result<_>>()?,
-        settings,
-        seed: Some(identities.fold(0, |hash, byte| SplitMix64::new(hash ^ u64::from(byte)).draw())),
-        ..Shape::default()
-    };
-    let dir = staging.data_dir();
-    let targets = [NodeConfig { dir: dir.clone(), ..crate::node::node_config(config) }];
+    let shape = shape_for(&backup.manifest)?;
+    let targets = [target];
     let restoration = Restoration::plan(&backup, &backup.verify()?, &shape, &targets)?;
     if let Some(why) = restoration.over_limit {
         warn!(%why, "the restored cluster keeps the feature level of its backup");
@@ -125,19 +186,10 @@ fn write_staged(config: &Config, seeds: &[Description]) -> Result<String> {
         warn!("{warning}");
     }
     restoration.write()?;
-    kvorum_frontend::offer_password_in(&dir)?;
-    kvorum_frontend::withhold_settings_in(&dir, withheld)?;
-    let had_more_servers = old.placement.is_empty() || old.placement.len() > seeds.len();
-    if had_more_servers && !config.standalone && !is_replicated(&restoration.topology) {
-        replace_file(&dir.join(AWAITING_REPLICAS), b"")?;
-    }
-    let cluster_id = restoration.topology.cluster_id.clone();
-    staging.mark_prepared(&cluster_id)?;
-    info!(cluster_id, "restored this server's replicas");
-    Ok(cluster_id)
+    Ok(restoration.topology)
 }
 
-fn location(seed: &Description) -> Result<Location> {
+pub(super) fn location(seed: &Description) -> Result<Location> {
     Ok(Location {
         host: seed.host.clone(),
         base_port: seed.base_port,

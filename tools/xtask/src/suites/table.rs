@@ -74,7 +74,7 @@ pub(super) const SUITES: &[Suite] = &[
             SERVER,
             PYTHON,
             ".env .gitignore deploy/docker/ deploy/package/licences/ tests/deploy/",
-            "docs/deploy/docker.md docs/operate/compose.md docs/recover/compose.md",
+            "docs/deploy/docker.md docs/operate/compose.md docs/operate/standby.md docs/recover/compose.md",
             "tests/released/ tools/xtask/src/package/notices.rs",
         ],
     ),
@@ -292,6 +292,14 @@ pub(super) const SUITES: &[Suite] = &[
         &[CLIENTS, REPLICATION, PYTHON, "tests/handshakes/"],
     ),
     suite("recover_shard", Concurrent, Gate, 20, &[], &[REPLICATION, SERVER, BACKUP]),
+    suite(
+        "standby",
+        Concurrent,
+        GateSmaller(40),
+        300,
+        &[],
+        &[DATA, REPLICATION, CLIENTS, SERVER, BACKUP, "crates/monitoring/"],
+    ),
     suite(
         "point_in_time",
         Concurrent,

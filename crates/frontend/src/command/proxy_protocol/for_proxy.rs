@@ -117,6 +117,8 @@ pub(crate) struct Status {
     pub(crate) has_pinned_databases: bool,
     #[serde(default)]
     pub(crate) is_converted: bool,
+    #[serde(default)]
+    pub(crate) is_demoted: bool,
     pub(crate) needs_login: bool,
     /// The server reaches no majority, or has left the cluster.
     pub(crate) is_partitioned: bool,
@@ -156,6 +158,7 @@ impl Status {
             databases: shown.databases,
             has_pinned_databases: shown.has_pinned_databases,
             is_converted: topology.is_converted(),
+            is_demoted: topology.demotion().is_active(),
             needs_login,
             is_partitioned: !is_member || 2 * view.outage.servers.len() >= topology.servers.len(),
             lacks_leader: serving

@@ -4,6 +4,7 @@ mod args;
 mod convert;
 mod create;
 mod databases;
+mod demote;
 mod events;
 mod health;
 mod load_sample;
@@ -76,6 +77,8 @@ pub(crate) enum Command {
     Upgrade(upgrade::Args),
     /// Add databases 1 to 15 to an upgraded cluster in cluster mode
     EnableDatabases(databases::EnableArgs),
+    /// Stop accepting writes, so that a standby can be promoted without loss
+    Demote(demote::Args),
     /// Require TLS between servers; all of them must already have the cluster secret
     Secure(ServerArgs),
     /// Make absolute times follow the servers' clocks again, after those were ahead; they must be right now
@@ -113,6 +116,7 @@ impl Command {
             Command::RemoveShard(args) => &mut args.plan.moves.server,
             Command::MoveSlots(args) => &mut args.moves.server,
             Command::MoveDb(args) => &mut args.moves.server,
+            Command::Demote(args) => &mut args.cluster.server,
             Command::Convert(args) => &mut args.cluster.server,
             Command::EnableDatabases(args) => &mut args.cluster.server,
         };
@@ -136,6 +140,7 @@ pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) ->
             Command::CheckScaleDown(args) => scale_down::run(admin, &args).await,
             Command::Rebalance(args) if args.slots => reshard::rebalance(admin, args).await,
             Command::Rebalance(args) => members::rebalance(admin, &args.plan.moves.server).await,
+            Command::Demote(args) => demote::run(admin, &args).await,
             Command::Convert(args) => convert::run(admin, &args).await,
             Command::AddShard(args) => reshard::add(admin, args).await,
             Command::RemoveShard(args) => reshard::remove(admin, args).await,

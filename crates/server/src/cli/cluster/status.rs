@@ -12,9 +12,15 @@ use super::health::{self, Health};
 use super::overview::Overview;
 use crate::cli::access::Admin;
 use crate::cli::output::{columns, databases, print};
+use crate::cli::standby;
 
 pub(super) async fn run(admin: &Admin, args: &StatusArgs) -> Result<()> {
-    let status = admin.connect(&args.server).await?.status_with_problems().await?;
+    let status = match admin.connect(&args.server).await?.status_with_problems().await {
+        Err(_) if standby::status::is_standby(admin, &args.server).await => {
+            return standby::status::run(admin, &args.server, args.json).await;
+        }
+        outcome => outcome?,
+    };
     let overview = Overview::from(status);
     if args.json {
         // Programs read the health from its field, and released ones take any other exit code for a failure to ask.

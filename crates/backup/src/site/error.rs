@@ -1,0 +1,36 @@
+//! Why a server rejects a request about a standby or a demotion. Operators read these messages.
+
+use crate::archive::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// It travels from the server to the operator's command.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says it")]
+pub enum SiteError {
+    #[error("this server is not a standby")]
+    NotStandby,
+    #[error("this server belongs to no cluster")]
+    NoCluster,
+    #[error("this server archives no log, so no standby can follow it; set backup-to and backup-log")]
+    NoArchive,
+    #[error("the log archive has no mark yet; see `kvorum cluster status`")]
+    NoMark,
+    #[error("the mark records no demotion, or that was undone, so the primary may have later writes")]
+    MayLoseWrites,
+    #[error(
+        "the standby at {} was promoted with the data of {}; its cluster replaces this one",
+        .servers.join(", "), Timestamp(*.at_ms)
+    )]
+    AlreadyPromoted { servers: Vec<String>, at_ms: u64 },
+    #[error("the log archive records no promotion to this mark")]
+    NotClaimed,
+    /// An error of the store or of the cluster.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<anyhow::Error> for SiteError {
+    fn from(error: anyhow::Error) -> SiteError {
+        SiteError::Failed(format!("{error:#}"))
+    }
+}

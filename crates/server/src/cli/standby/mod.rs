@@ -1,0 +1,30 @@
+//! `kvorum standby`: shows and promotes the servers of a standby.
+
+mod promote;
+mod seeds;
+pub(super) mod status;
+
+use anyhow::Result;
+
+use super::access::{Admin, ClientAccess};
+use super::discovery::{Scope, find_peer};
+use super::process;
+
+/// The subcommands of `kvorum standby`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Show how far each server has followed the primary; exits with 4 if one is behind or does not respond
+    Status(status::Args),
+    /// Turn the standby into a cluster that accepts writes
+    Promote(promote::Args),
+}
+
+pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
+    process::runtime()?.block_on(async {
+        let find = async |list: &str| find_peer(list, Scope::Cluster, admin, &ClientAccess::default()).await;
+        match command {
+            Command::Status(args) => status::run(admin, &find(&args.server).await?, args.json).await,
+            Command::Promote(args) => promote::run(admin, &find(&args.server).await?, &args).await,
+        }
+    })
+}

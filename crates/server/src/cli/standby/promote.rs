@@ -1,0 +1,199 @@
+//! `kvorum standby promote`: chooses a mark, records it in the archive, and has the servers start from it.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use kvorum_backup::{Claim, Promotion, PromotionOrder, RecoveryTarget, SeedReport, SiteClient, SiteError};
+use kvorum_node::MarkId;
+use tokio::time::{Instant, sleep};
+
+use super::seeds::{self, Seed};
+use crate::cli::access::Admin;
+use crate::cli::output::print;
+use crate::cli::terminal::sanitized;
+
+const POLL: Duration = Duration::from_millis(50);
+/// How long a server may be silent while it restarts with its replicas.
+const SILENCE_LIMIT: Duration = Duration::from_secs(120);
+/// The command says what it waits for after this time.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Arguments of `kvorum standby promote`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The peer address of a standby server, or a comma-separated list to try in order
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7198")]
+    pub(super) server: String,
+    /// Promote although the primary was not demoted, and may have later writes or still be running
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Promote only these seeds, which must be a majority; the others join when they return [default: all]
+    #[arg(long, value_name = "HOST:PEERPORT,…", value_delimiter = ',')]
+    servers: Vec<String>,
+}
+
+pub(super) async fn run(admin: &Admin, peer: &str, args: &Args) -> Result<()> {
+    let peers = match seeds::ask(admin, peer, false).await? {
+        Seed::Standby(report) => chosen_servers(seeds::addresses(peer, &report), &args.servers)?,
+        Seed::Promoted { .. } => return await_cluster(admin, &[peer.to_owned()]).await,
+    };
+    let Some(reports) = catch_up(admin, &peers).await? else { return await_cluster(admin, &peers).await };
+    let mark = choose_mark(&reports)?;
+    let age_s = reports[0].now_ms.saturating_sub(mark.at_ms) as f64 / 1000.0;
+    print(&format!(
+        "The standby has cluster {} as of {}, {age_s:.1} s ago.\n",
+        sanitized(&mark.cluster_id),
+        RecoveryTarget::Time(mark.at_ms)
+    ))?;
+    for (peer, report) in peers.iter().zip(&reports) {
+        if let Some(why) = &report.status.failure {
+            print(&format!("The archive may have later writes. {peer}: {}\n", sanitized(why)))?;
+        }
+    }
+    // A single server's own address identifies it to nobody else.
+    let seeds = if let [own] = &reports[0].seeds[..] { vec![own.clone()] } else { peers.clone() };
+    let servers = reports.iter().map(|report| (report.peer.clone(), report.server_hex.clone())).collect();
+    let claim = Claim {
+        promotion: Promotion { mark: mark.clone(), servers },
+        accepts_data_loss: args.accept_data_loss,
+    };
+    let recorded = match SiteClient(&mut admin.connect(&peers[0]).await?).claim(claim).await {
+        Err(error) if error.downcast_ref() == Some(&SiteError::MayLoseWrites) => bail!(
+            "no changes made: {error}. A silent archive does not prove that the primary is down. Run `kvorum \
+             cluster demote` on the primary, or stop it and add --accept-data-loss"
+        ),
+        outcome => outcome?.mark,
+    };
+    if recorded != mark {
+        print(&format!(
+            "Continuing an earlier promotion, with the data as of {}.\n",
+            RecoveryTarget::Time(recorded.at_ms)
+        ))?;
+    }
+    for peer in &peers {
+        let order = PromotionOrder { mark: recorded.clone(), seeds: seeds.clone() };
+        match async { SiteClient(&mut admin.connect(peer).await?).promote(order).await }.await {
+            Err(error) if error.downcast_ref() == Some(&SiteError::NotStandby) => {}
+            told => {
+                told.with_context(|| format!("the promotion was interrupted at {peer}; repeat the command"))?
+            }
+        }
+    }
+    if reports.iter().any(|report| !report.archives_log) {
+        print("Warning: without backup-to and backup-log, the new cluster cannot have a standby itself.\n")?;
+    }
+    await_cluster(admin, &peers).await
+}
+
+/// Two majorities share a server, so repeated promotions cannot form two clusters.
+fn chosen_servers(seeds: Vec<String>, named: &[String]) -> Result<Vec<String>> {
+    if let Some(stranger) = named.iter().find(|peer| !seeds.contains(peer)) {
+        bail!("--servers: {stranger} is not one of the seeds {}", seeds.join(","));
+    }
+    let chosen =
+        Vec::from_iter(seeds.iter().filter(|seed| named.is_empty() || named.contains(seed)).cloned());
+    ensure!(
+        2 * chosen.len() > seeds.len(),
+        "--servers must name a majority of the {} seeds; with fewer, use `kvorum restore`",
+        seeds.len()
+    );
+    Ok(chosen)
+}
+
+/// Waits until each server has tried to reach the newest mark. `None` if one has already started the new cluster.
+async fn catch_up(admin: &Admin, peers: &[String]) -> Result<Option<Vec<SeedReport>>> {
+    let Some(first) = reports_of(admin, peers, true).await? else { return Ok(None) };
+    let mut notice = Notice::new();
+    while let Some(reports) = reports_of(admin, peers, false).await? {
+        let is_late = |(now, first): (&SeedReport, &SeedReport)| {
+            let has_restarted = now.status.started_ms != first.status.started_ms;
+            now.rounds_ended <= if has_restarted { 0 } else { first.rounds_begun } && !now.status.is_promoting
+        };
+        match reports.iter().zip(&first).position(is_late) {
+            Some(late) => notice.pause(&format!("{} to replay the archive", peers[late])).await,
+            None => return Ok(Some(reports)),
+        }
+    }
+    Ok(None)
+}
+
+async fn reports_of(admin: &Admin, peers: &[String], wakes: bool) -> Result<Option<Vec<SeedReport>>> {
+    let answers = seeds::ask_all(admin, peers, wakes).await;
+    if answers.iter().any(|answer| matches!(answer, Ok(Seed::Promoted { .. }))) {
+        return Ok(None);
+    }
+    let mut reports = Vec::new();
+    for answer in answers {
+        if let Seed::Standby(report) = answer.context("start all seeds, or name the others with --servers")? {
+            reports.push(*report);
+        }
+    }
+    Ok(Some(reports))
+}
+
+/// The newest mark, unless a server has failed to reach it.
+fn choose_mark(reports: &[SeedReport]) -> Result<MarkId> {
+    let marks = || reports.iter().filter_map(|report| report.status.mark.as_ref());
+    let failure = reports.iter().find_map(|report| report.status.failure.as_deref());
+    let order = |mark: &&MarkId| (mark.history_ms, mark.at_ms);
+    let mark = if failure.is_some() { marks().min_by_key(order) } else { marks().max_by_key(order) };
+    let mark =
+        mark.with_context(|| format!("the standby has no data: {}", sanitized(failure.unwrap_or_default())))?;
+    ensure!(
+        marks().all(|other| other.cluster_id == mark.cluster_id),
+        "the servers follow different clusters; check their restore-from, and try again"
+    );
+    Ok(mark.clone())
+}
+
+/// Waits until all servers are ready members of the new cluster.
+async fn await_cluster(admin: &Admin, peers: &[String]) -> Result<()> {
+    let mut notice = Notice::new();
+    let mut all_answered = Instant::now();
+    loop {
+        let answers = seeds::ask_all(admin, peers, false).await;
+        let has_started = answers.iter().any(|answer| matches!(answer, Ok(Seed::Promoted { .. })));
+        if answers.iter().all(Result::is_ok) {
+            all_answered = Instant::now();
+        }
+        let mut cluster = None;
+        let mut late = None;
+        for (peer, answer) in peers.iter().zip(answers) {
+            match answer {
+                Ok(Seed::Promoted { cluster_id, is_ready: true }) => cluster = Some(cluster_id),
+                Ok(Seed::Standby(report)) if !report.status.is_promoting && !has_started => {
+                    let why = report.status.failure.as_deref().unwrap_or("the server has restarted");
+                    bail!("the promotion was interrupted at {peer}: {}; repeat the command", sanitized(why));
+                }
+                Err(error) if all_answered.elapsed() > SILENCE_LIMIT => {
+                    return Err(
+                        error.context("the promotion is unfinished; start the server, or repeat the command")
+                    );
+                }
+                _ => late = Some(peer),
+            }
+        }
+        match (late, cluster) {
+            (Some(peer), _) => notice.pause(&format!("{peer} to start with its replicas")).await,
+            (None, cluster) => {
+                return print(&format!("promoted: cluster {} accepts writes\n", cluster.unwrap_or_default()));
+            }
+        }
+    }
+}
+
+/// Tells the operator once what takes long.
+struct Notice(Option<Instant>);
+
+impl Notice {
+    fn new() -> Notice {
+        Notice(Some(Instant::now() + PATIENCE))
+    }
+
+    async fn pause(&mut self, waits_for: &str) {
+        if self.0.take_if(|due| *due <= Instant::now()).is_some() {
+            eprintln!("waiting for {waits_for}; its log has the details");
+        }
+        sleep(POLL).await;
+    }
+}

@@ -1,0 +1,117 @@
+//! Demotions and promotions that meet each other, or are interrupted.
+
+use anyhow::{Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::{Cluster, wait};
+
+use super::{ask, assert_fails, await_status, catch_up, make_standby, say, shape, start_sites};
+use crate::suite::backup::prepare;
+use crate::suite::reshard::{is_shown, operate};
+
+async fn await_reply(site: &Cluster, lines: &str, part: &str) -> Result<()> {
+    wait::until(part, async || {
+        let reply = say(site, lines).await?;
+        ensure!(reply.contains(part), "{lines}: {reply}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_demotion_stops_every_write_until_it_is_undone_or_final() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let [mut primary, mut standby] = start_sites(archive.path(), [1, 1]).await?;
+    say(&primary, "SET a 1; SET b 1; SELECT 3; SET a 3").await?;
+    catch_up(&primary, &mut standby).await?;
+    let mut blocked = primary.connect_endpoint(1).await?;
+    blocked.send(&words("BLPOP jobs 0")).await?;
+    operate(&primary, "demote")?;
+    assert!(blocked.receive().await?.to_string().contains("READONLY"));
+    for write in [
+        "SET a 2",
+        "DEL a b",
+        "FLUSHALL",
+        "RENAME a b",
+        "MULTI; INCR a; INCR b; EXEC",
+        "EVAL return(redis.call('INCR','a')) 1 a",
+        "EVAL return(redis.call('INCR','a')+redis.call('INCR','b')) 2 a b",
+        "SELECT 3; SET a 4",
+    ] {
+        let reply = say(&primary, write).await?;
+        assert!(reply.contains("The cluster is demoted"), "{write}: {reply}");
+    }
+    assert_eq!(say(&primary, "MGET a b").await?, r#"["1", "1"]"#);
+    is_shown(&mut primary, "The cluster is demoted").await?;
+
+    await_status(&mut standby, "the standby sees the demotion", |row| row["is_demoted"] == true).await?;
+    operate(&primary, "demote --undo")?;
+    assert_fails(ask(&standby, "promote"), "no changes made");
+    await_reply(&primary, "SET a 5", "OK").await?;
+
+    operate(&primary, "demote")?;
+    ask(&standby, "promote")?;
+    assert_fails(operate(&primary, "demote --undo"), "was promoted");
+    assert!(say(&primary, "SET a 6").await?.contains("READONLY"));
+    assert_eq!(say(&standby, "INCR a").await?, "(integer) 6");
+    assert_eq!(say(&standby, "SELECT 3; INCR a").await?, "(integer) 4");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_returning_primary_stops_its_writes_and_a_second_standby_is_not_promoted() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let [mut primary, mut standby] = start_sites(archive.path(), [1, 1]).await?;
+    let mut other = prepare(shape(archive.path(), 1))?;
+    make_standby(&mut other, archive.path()).await?;
+    say(&primary, "SET a 1").await?;
+    catch_up(&primary, &mut standby).await?;
+    catch_up(&primary, &mut other).await?;
+    say(&primary, "SET late 1").await?;
+    primary.stop(1).await?;
+    // Without an archive of its own, the new cluster cannot become the other standby's primary.
+    let config = standby.server_dir(1).join("kvorum.toml");
+    standby.kill(1)?;
+    std::fs::write(&config, std::fs::read_to_string(&config)?.replace("\nbackup-", "\n# backup-"))?;
+    standby.spawn_founders().await?;
+    let said = ask(&standby, "promote --accept-data-loss")?;
+    assert!(said.contains(" s ago") && said.contains("cannot have a standby itself"), "{said}");
+    assert_fails(ask(&other, "promote --accept-data-loss"), "was promoted with the data of");
+
+    primary.spawn(1)?;
+    await_reply(&primary, "SET b 1", "The cluster is demoted").await?;
+    assert_eq!(say(&primary, "MGET a late").await?, r#"["1", "1"]"#);
+    assert_fails(operate(&primary, "demote --undo"), "was promoted");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let [mut primary, mut standby] = start_sites(archive.path(), [1, 3]).await?;
+    say(&primary, "MSET a 1 b 2 c 3").await?;
+    catch_up(&primary, &mut standby).await?;
+    primary.kill(1)?;
+
+    // Server 3 cannot write its replicas, after the promotion is recorded and the others have written theirs.
+    let obstacle = standby.server_dir(3).join("staged-restore");
+    std::fs::write(&obstacle, "")?;
+    assert_fails(ask(&standby, "promote --accept-data-loss"), "repeat the command");
+    standby.kill_together(&[2, 3])?;
+    std::fs::remove_file(obstacle)?;
+    standby.spawn(2)?;
+    standby.listens(2).await?;
+
+    assert_fails(ask(&standby, "promote"), "name the others with --servers");
+    assert_fails(ask(&standby, &format!("promote --servers {}", standby.peer_addr(1))), "majority");
+    let promote = format!("promote --servers {},{}", standby.peer_addr(1), standby.peer_addr(2));
+    let said = ask(&standby, &promote)?;
+    assert!(said.ends_with(&ask(&standby, &promote)?), "{said}");
+    assert_eq!(say(&standby, "INCR a; MGET a b c").await?, r#"["2", "2", "3"]"#);
+
+    standby.spawn(3)?;
+    wait::until("the third seed has joined", async || {
+        ensure!(standby.status_of(3)?["servers"].as_array().map(Vec::len) == Some(3));
+        Ok(())
+    })
+    .await
+}
