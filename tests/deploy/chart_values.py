@@ -67,6 +67,7 @@ def invalid_values_are_rejected(release: Release) -> None:
         ({"extraEnv": [{"name": "KVORUM_SEEDS"}]}, "already sets KVORUM_SEEDS"),
         ({"backup": {"to": "gs://bucket"}}, "s3://"),
         ({"backup": {"to": "/data/backups"}}, "not on a shared volume"),
+        ({"backup": {"standby": True}}, "requires backup.restoreFrom"),
         ({"backup": {"restoreFrom": "/backups-old", "existingClaim": "a"}}, "not on a shared volume"),
         ({"backup": {"log": True}}, "requires backup.to"),
         ({"recovery": {"from": [0]}}, "cannot be in recovery.from"),
@@ -168,16 +169,17 @@ def additions_reach_the_pod(release: Release) -> None:
     volume = {"name": "old", "persistentVolumeClaim": {"claimName": "old"}}
     mount = {"name": "old", "mountPath": "/old/"}
     release.upgrade(
-        backup={"to": "az://backups/kvorum", "interval": 1209600, "keep": 2, "log": True, "restoreFrom": "/old"},
+        backup={"to": "az://backups/kvorum", "interval": 1209600, "keep": 2, "log": True, "restoreFrom": "/old", "standby": True},
         extraEnv=[variable, {"name": "NUMBER", "value": 12345678}], extraEnvFrom=[source], extraVolumes=[volume], extraVolumeMounts=[mount],
         serviceAccount={"create": True, "annotations": {"role": "backup"}}, podUser={"runAsUser": "auto", "runAsGroup": 0})
     pod = pod_template(release)["spec"]
     [container] = pod["containers"]
     for name, value in {"KVORUM_BACKUP_TO": "az://backups/kvorum", "KVORUM_BACKUP_INTERVAL": "1209600", "KVORUM_BACKUP_KEEP": "2",
-                        "KVORUM_BACKUP_LOG": "true", "KVORUM_RESTORE_FROM": "/old", "NUMBER": "12345678"}.items():
+                        "KVORUM_BACKUP_LOG": "true", "KVORUM_RESTORE_FROM": "/old", "KVORUM_STANDBY": "true", "NUMBER": "12345678"}.items():
         check({"name": name, "value": value} in container["env"], f"{name}: {container['env']}")
     check(variable in container["env"] and mount in container["volumeMounts"] and volume in pod["volumes"], pod)
     equal(container["envFrom"], [source])
+    equal(container["readinessProbe"]["httpGet"]["path"], "/readyz?or-standby")
     equal([pod["securityContext"].get(name) for name in ["runAsUser", "runAsGroup", "fsGroup"]], [None, 0, 10001])
     equal(release.get("serviceaccount", pod["serviceAccountName"])["metadata"]["annotations"]["role"], "backup")
 

@@ -128,10 +128,24 @@ async fn standalone_mode_publishes_leader_ports_that_need_the_password() -> Resu
 
 #[test]
 fn the_recipes_and_runbooks_of_the_manual_work() -> Result<()> {
-    let mut script = python("tests/deploy/docker_manual.py")?;
-    let tag = format!("kvorum:manual-{}", std::process::id());
+    run_with_image("docker_manual", &[])
+}
+
+#[test]
+fn two_sites_switch_over_and_back() -> Result<()> {
+    let compose = compose::program()?;
+    run_with_image(
+        "two_sites",
+        &Vec::from_iter([compose.get_program()].into_iter().chain(compose.get_args())),
+    )
+}
+
+/// Runs a script of `tests/deploy`, whose first argument is an image of this build.
+fn run_with_image(name: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
+    let mut script = python(&format!("tests/deploy/{name}.py"))?;
+    let tag = format!("kvorum:{name}-{}", std::process::id());
     image::make(&image::static_program()?, &tag, "scratch")?;
-    let outcome = succeed(script.arg(&tag));
+    let outcome = succeed(script.arg(&tag).args(arguments));
     succeed(Command::new("docker").args(["image", "rm", &tag]))?;
     eprint!("{}", outcome?);
     Ok(())

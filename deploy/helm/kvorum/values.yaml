@@ -56,6 +56,8 @@ backup:
   log: false
   # Location from which the cluster is restored when all volumes are empty. It must contain a backup by then.
   restoreFrom: ""
+  # Keep replaying the log archive in `restoreFrom`, and serve only after `kvorum standby promote`.
+  standby: false
   # An existing ReadWriteMany claim, mounted at /backups.
   existingClaim: ""
 

@@ -57,10 +57,12 @@ spec:
         timeoutSeconds: 5
         failureThreshold: 6
       readinessProbe:
+        {{- /* Unready standby pods would block `--wait` and rolling upgrades. */}}
+        {{- $isStandby := (.Values.backup).standby }}
         {{- if $needsCertificate }}
-        exec: {command: [kvorum, healthcheck, --ready]}
+        exec: {command: [kvorum, healthcheck, --ready{{ if $isStandby }}, --or-standby{{ end }}]}
         {{- else }}
-        httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+        httpGet: {path: "/readyz{{ if $isStandby }}?or-standby{{ end }}", port: http, scheme: {{ $scheme }}}
         {{- end }}
         periodSeconds: 3
         timeoutSeconds: 3

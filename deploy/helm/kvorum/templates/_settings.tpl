@@ -32,6 +32,9 @@
 {{- with (.Values.backup).restoreFrom -}}
   {{- $_ := set $settings "restore-from" . -}}
 {{- end -}}
+{{- if (.Values.backup).standby -}}
+  {{- $_ := set $settings "standby" true -}}
+{{- end -}}
 {{- range $name, $value := .Values.settings -}}
   {{- $_ := set $settings ($name | lower | replace "_" "-") $value -}}
 {{- end -}}

@@ -17,6 +17,9 @@ that chart 0.2.0 lacks: they write `(.Values.backup).to`, and repeat any default
 {{- if and $backup.log (not $backup.to) -}}
   {{- fail "backup.log requires backup.to" -}}
 {{- end -}}
+{{- if and $backup.standby (not $backup.restoreFrom) -}}
+  {{- fail "backup.standby requires backup.restoreFrom" -}}
+{{- end -}}
 {{- range $name, $location := pick $backup "to" "restoreFrom" -}}
   {{- if hasPrefix "/" (toString $location) -}}
     {{- $isMounted := false -}}

@@ -1,7 +1,7 @@
 {{/* The names in values.schema.json, which templates cannot read. The keys below an empty list are not checked. */}}
 {{- define "kvorum.knownValues" -}}
 affinity: []
-backup: [to, interval, keep, log, restoreFrom, existingClaim]
+backup: [to, interval, keep, log, restoreFrom, standby, existingClaim]
 cluster: []
 clusterDomain: []
 enabled: []
