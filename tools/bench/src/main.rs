@@ -113,6 +113,8 @@ enum Bench {
     MoveDb(scenario::move_db::Args),
     /// The longest pause of writes while standalone mode is converted, with 100 MB and with 1 GB of data
     Convert(scenario::convert::Args),
+    /// The time to promote a standby beside that of `restore-from`, and the standby's lag at the full write rate
+    Standby(scenario::standby::Args),
     /// SET latency, bulk writes and slot migration with a delay between the servers; fails below 25 MB/s at round trips up to 30 ms
     Distance(scenario::distance::Args),
     /// Bytes of a sample, TS.ADD beside SET, and a range of a small and of a large time series
@@ -190,6 +192,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
         Task::Bench(Bench::Convert(args)) => block_on(scenario::convert::run(&args)),
+        Task::Bench(Bench::Standby(args)) => block_on(scenario::standby::run(&args)),
         Task::Bench(Bench::MoveDb(args)) => block_on(scenario::move_db::run(&args)),
         Task::Bench(Bench::Distance(args)) => block_on(scenario::distance::run(&args)),
         Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),

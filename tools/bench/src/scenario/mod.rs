@@ -15,4 +15,5 @@ pub(crate) mod multiplexed;
 pub(crate) mod reshard;
 pub(crate) mod series;
 pub(crate) mod sessions;
+pub(crate) mod standby;
 pub(crate) mod tls;
