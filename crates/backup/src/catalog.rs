@@ -2,13 +2,14 @@
 //!
 //! Contract: no choice is a guess. An unreadable manifest is an error wherever it could change the result.
 
-use crate::archive::{self, decisions::Decisions};
+use crate::archive::{self, decisions::Decisions, follower::read_mark};
 use crate::manifest::{Manifest, utc};
 use crate::order::sort_by_position;
 use crate::read::Backup;
 use crate::store::Store;
 use crate::store::concurrent::{self, BATCH_REQUESTS};
 use anyhow::Result;
+use kvorum_cluster::FEATURE_LEVEL;
 use std::fmt;
 
 /// A file in the newest backup of a retired cluster. A cluster that takes another backup is active again.
@@ -55,6 +56,11 @@ pub enum CatalogError {
     NotRetired(String),
     #[error("{0} is a single backup; specify its parent directory")]
     SingleBackup(String),
+    #[error(
+        "cluster {0} is demoted, or belongs to a promoted standby at another site, so a restore could give two \
+         clusters that accept writes. Set `standby = true`, and continue with `kvorum standby promote`"
+    )]
+    HandedOver(String),
 }
 
 impl<'a> Catalog<'a> {
@@ -186,6 +192,27 @@ impl<'a> Catalog<'a> {
             }
         }
         Ok(heir)
+    }
+
+    /// Checks that the servers at `peers` may continue a cluster without a promotion.
+    ///
+    /// # Errors
+    /// When it is demoted, or it or its predecessor was replaced by a standby on other servers.
+    pub fn check_not_handed_over(&self, cluster: &ClusterBackups<'_>, peers: &[String]) -> Result<()> {
+        let runs_elsewhere = !peers.iter().any(|peer| cluster.manifest().placement.contains_key(peer));
+        let mut is_handed_over = false;
+        for other in self.clusters.iter().filter(|other| cluster.is_or_follows(other)) {
+            if runs_elsewhere || other.id() == cluster.id() {
+                is_handed_over |= Decisions::of(self.store, other.id()).promotion()?.is_some();
+            }
+        }
+        // The restore reports a mark that cannot be read.
+        let newest = archive::newest_mark(self.store, cluster.id(), None)?;
+        let mark = newest.and_then(|id| read_mark(self.store, &id, FEATURE_LEVEL).ok());
+        if is_handed_over || mark.is_some_and(|mark| mark.topology.demotion().is_active()) {
+            return Err(CatalogError::HandedOver(cluster.id().to_owned()).into());
+        }
+        Ok(())
     }
 
     fn lines(&self) -> String {

@@ -1,6 +1,7 @@
 //! Deletes old backups, the remains of incomplete ones, and archived logs that no backup needs.
 
 use crate::archive::History;
+use crate::archive::decisions::{Decisions, Promotion};
 use crate::archiver::Cursor;
 use crate::manifest::{MANIFEST, formatted};
 use crate::order::sort_by_position;
@@ -35,7 +36,7 @@ pub fn remove_old(store: &Store, backup: &CompletedBackup, keep: u64) -> Result<
 /// Like [`remove_old`], and also deletes the logs before the oldest remaining base backup.
 ///
 /// While the log is archived, the current history stays with its newest base, and the extra backups after
-/// gaps do not shorten the period that the schedule covers.
+/// gaps do not shorten the period that the schedule covers. The base of a promotion stays, so that it can be repeated.
 pub(crate) fn remove_old_with_logs(
     store: &Store,
     backup: &CompletedBackup,
@@ -48,9 +49,11 @@ pub(crate) fn remove_old_with_logs(
     let base = cursor.as_ref().and_then(|cursor| cursor.base.as_deref());
     let period_ms = (schedule.interval.as_millis() as u64).saturating_mul(schedule.keep.saturating_sub(1));
     let period_start = formatted(backup.manifest.at_ms.saturating_sub(period_ms), TIME);
+    let promoted = promoted_base(store, cluster_id)?;
     let is_needed = |folder: &str| {
-        schedule.archives_log
-            && (Some(folder) == base || folder > period_start.as_str() && folder < backup.folder.as_str())
+        Some(folder) == promoted.as_deref()
+            || schedule.archives_log
+                && (Some(folder) == base || folder > period_start.as_str() && folder < backup.folder.as_str())
     };
     remove_old_except(store, backup, schedule.keep, is_needed)?;
     for history in histories {
@@ -58,6 +61,14 @@ pub(crate) fn remove_old_with_logs(
         trim(store, &history, is_current)?;
     }
     crate::archive::cursors::remove_old(store, cluster_id)
+}
+
+/// The folder of the backup that precedes the mark to which a cluster's standby was promoted.
+fn promoted_base(store: &Store, cluster_id: &str) -> Result<Option<String>> {
+    let Some(Promotion { mark, .. }) = Decisions::of(store, cluster_id).promotion()? else { return Ok(None) };
+    let history = History::new(store, cluster_id, mark.history_ms);
+    let base_ms = history.bases()?.into_iter().rfind(|at_ms| *at_ms <= mark.at_ms);
+    base_ms.map(|at_ms| Ok(history.base(at_ms)?.folder)).transpose()
 }
 
 /// Deletes the incomplete backups of one cluster and origin that were cut before `before_ms`.

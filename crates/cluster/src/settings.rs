@@ -726,6 +726,7 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
     let value = |name| usize::try_from(value_of(changed, name, BASE_LEVEL)).unwrap_or(0);
     let supervised = |name| value_of(changed, name, Feature::ScriptEffects.level()).unsigned_abs();
     let is_importing = value(IMPORT_MODE) == 1;
+    let is_demoted = Demotion::of(changed).is_active();
     let policy = Policy::numbered(value(MAX_MEMORY_POLICY));
     EncodingLimits {
         hash_entries: value(HASH_ENTRIES),
@@ -751,11 +752,11 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
             samples: value(SAMPLES),
             log_factor: value(LOG_FACTOR) as u64,
             decay_minutes: value(DECAY_TIME) as u64,
-            order: policy.order.filter(|_| !is_importing),
+            order: policy.order.filter(|_| !is_importing && !is_demoted),
             ..policy
         },
         keeps_expired: is_importing,
-        is_demoted: Demotion::of(changed).is_active(),
+        is_demoted,
         clock_offset: clock_offset(changed),
         series: series_settings(changed),
         filters: filter_settings(changed),
@@ -797,6 +798,15 @@ fn filter_settings(changed: &SettingValues) -> FilterSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_demoted_cluster_evicts_nothing() {
+        for is_active in [false, true] {
+            let mut changed = Demotion::in_round(1, is_active).setting();
+            changed.insert(MAX_MEMORY_POLICY.to_owned(), 1.into());
+            assert_eq!(limits(&changed).eviction.order.is_none(), is_active);
+        }
+    }
 
     #[test]
     fn stored_values_must_have_the_type_of_their_setting() {

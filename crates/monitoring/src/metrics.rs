@@ -502,8 +502,12 @@ fn certificates(tls: &TlsStatus, out: &mut dyn Metrics) {
     }
 }
 
-/// The metrics of backups.
+/// The metrics of backups. A standby takes none, so they would raise alerts.
 fn backups(node: &Node, config: &Config, out: &mut dyn Metrics) {
+    let status = node.backup_status().borrow().clone();
+    if status.standby.is_some() {
+        return;
+    }
     let last_ms = node.view().map_or(0, |view| view.topology.backups.last_ms);
     let help = "Unix time of the data in the last complete backup; 0 if there is none.";
     out.gauge("kvorum_backup_timestamp_seconds", help, &[], last_ms as f64 / 1000.0);
@@ -514,7 +518,6 @@ fn backups(node: &Node, config: &Config, out: &mut dyn Metrics) {
         &[],
         interval,
     );
-    let status = node.backup_status().borrow().clone();
     let seconds = |at_ms: Option<u64>| at_ms.unwrap_or(0) as f64 / 1000.0;
     let help = "1 if this server's last attempt to delete old backups failed.";
     out.gauge("kvorum_backup_retention_failing", help, &[], f64::from(status.retention_failure.is_some()));

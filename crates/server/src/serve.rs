@@ -39,9 +39,14 @@ async fn run(
     forming::stand_alone(&node, config).await.map_err(ServeError::Standalone)?;
     // Dropping the set aborts its tasks.
     let mut tasks = JoinSet::new();
-    let standby = config
-        .standby
-        .then(|| Standby::new(node.clone(), config.restore_from.clone(), forming::seeds(config)));
+    let standby = config.standby.then(|| {
+        Standby::new(
+            node.clone(),
+            config.restore_from.clone(),
+            forming::seeds(config),
+            config.cluster.by_name().clone(),
+        )
+    });
     let following = forming::follow_seeds(node.clone(), config.clone(), standby.clone());
     let archive = (config.backup_log && !config.backup_to.is_empty()).then(|| config.backup_to.clone());
     tasks.spawn(Site { node: node.clone(), archive, standby }.serve());

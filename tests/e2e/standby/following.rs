@@ -35,6 +35,7 @@ async fn a_standby_shows_its_lag_and_survives_a_restart_and_a_shard_recovery() -
     assert_eq!([get("/readyz").await?.status, get("/readyz?or-standby").await?.status], [503, 200]);
     let metrics = Exposition::parse(&get("/metrics").await?.body)?;
     assert!(metrics.value("kvorum_standby_lag_seconds", &[]) > 0.0);
+    assert_eq!(metrics.try_value("kvorum_backup_log_enabled", &[]), None);
 
     standby.kill(1)?;
     say(&primary, "SET d 4").await?;

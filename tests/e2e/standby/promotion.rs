@@ -1,11 +1,13 @@
 //! Demotions and promotions that meet each other, or are interrupted.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::{Cluster, wait};
 
 use super::{ask, assert_fails, await_status, catch_up, make_standby, say, shape, start_sites};
-use crate::suite::backup::prepare;
+use crate::suite::backup::{prepare, whole};
 use crate::suite::reshard::{is_shown, operate};
 
 async fn await_reply(site: &Cluster, lines: &str, part: &str) -> Result<()> {
@@ -36,9 +38,11 @@ async fn a_demotion_stops_every_write_until_it_is_undone_or_final() -> Result<()
         "EVAL return(redis.call('INCR','a')) 1 a",
         "EVAL return(redis.call('INCR','a')+redis.call('INCR','b')) 2 a b",
         "SELECT 3; SET a 4",
+        "ACL SETUSER late",
+        "CONFIG SET maxmemory-policy allkeys-lru",
     ] {
         let reply = say(&primary, write).await?;
-        assert!(reply.contains("The cluster is demoted"), "{write}: {reply}");
+        assert!(reply.contains("cluster is demoted"), "{write}: {reply}");
     }
     assert_eq!(say(&primary, "MGET a b").await?, r#"["1", "1"]"#);
     is_shown(&mut primary, "The cluster is demoted").await?;
@@ -54,6 +58,9 @@ async fn a_demotion_stops_every_write_until_it_is_undone_or_final() -> Result<()
     assert!(say(&primary, "SET a 6").await?.contains("READONLY"));
     assert_eq!(say(&standby, "INCR a").await?, "(integer) 6");
     assert_eq!(say(&standby, "SELECT 3; INCR a").await?, "(integer) 4");
+
+    wait::until("the new cluster has an archive", async || operate(&standby, "demote")).await?;
+    assert_fails(ask(&standby, "promote"), "promote the other site");
     Ok(())
 }
 
@@ -92,6 +99,20 @@ async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Re
     catch_up(&primary, &mut standby).await?;
     primary.kill(1)?;
 
+    standby.kill(3)?;
+    let config = standby.server_dir(3).join("kvorum.toml");
+    let agreed = std::fs::read(&config)?;
+    standby.configure(3, &["maxmemory = \"200mb\""])?;
+    standby.spawn(3)?;
+    standby.listens(3).await?;
+    assert_fails(ask(&standby, "status"), "differ in maxmemory");
+    assert_fails(ask(&standby, "promote --accept-data-loss"), "differ in maxmemory");
+    standby.kill(3)?;
+    std::fs::write(config, agreed)?;
+    standby.spawn(3)?;
+    await_status(&mut standby, "the seeds agree", |row| row["mark"].is_object() && row["failure"].is_null())
+        .await?;
+
     // Server 3 cannot write its replicas, after the promotion is recorded and the others have written theirs.
     let obstacle = standby.server_dir(3).join("staged-restore");
     std::fs::write(&obstacle, "")?;
@@ -114,4 +135,72 @@ async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Re
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retention() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let mut shape = shape(archive.path(), 1);
+    shape.settings.extend(["backup-interval = 2", "backup-keep = 1"].map(str::to_owned));
+    let primary = Cluster::start(shape.clone()).await?;
+    let users = primary.dir().join("users.acl");
+    std::fs::write(&users, "user gone on nopass +@all\n")?;
+    shape.settings.extend(["requirepass = \"old\"".to_owned(), format!("aclfile = {users:?}")]);
+    let mut standby = prepare(shape)?;
+    make_standby(&mut standby, archive.path()).await?;
+    catch_up(&primary, &mut standby).await?;
+    assert_eq!(say(&primary, "SET a 1; CONFIG SET requirepass new").await?, "OK");
+    operate(&primary, "demote")?;
+
+    let obstacle = standby.server_dir(1).join("staged-restore");
+    std::fs::write(&obstacle, "")?;
+    assert_fails(ask(&standby, "promote"), "repeat the command");
+    standby.kill(1)?;
+    std::fs::remove_file(obstacle)?;
+    let mut seen = BTreeSet::from_iter(whole(archive.path()));
+    let before = seen.len();
+    wait::until("further backups have replaced each other", async || {
+        seen.extend(whole(archive.path()));
+        seen.len() >= before + 3
+    })
+    .await?;
+    standby.spawn_founders().await?;
+    assert!(ask(&standby, "promote")?.contains("Continuing an earlier promotion"));
+
+    // The second start shows that the configured users were not merely late.
+    for _ in 0..2 {
+        await_reply(&standby, "AUTH new; INCRBY a 0", "(integer) 1").await?;
+        wait::until("the server has dealt with its users", async || {
+            standby.server_dir(1).join("access.json").exists()
+        })
+        .await?;
+        assert_eq!(say(&standby, "AUTH new; ACL USERS").await?, r#"["default"]"#);
+        standby.stop(1).await?;
+        standby.spawn_founders().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_from_does_not_compete_with_a_standby() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let [mut primary, mut standby] = start_sites(archive.path(), [1, 1]).await?;
+    catch_up(&primary, &mut standby).await?;
+    operate(&primary, "demote")?;
+    primary.kill(1)?;
+    let restores = format!("standalone = true\nrestore-from = {:?}", archive.path());
+    primary.configure(1, &[&restores])?;
+    for attempt in 1..=2 {
+        primary.wipe(1)?;
+        primary.spawn(1)?;
+        assert!(!primary.exit_of(1).await?.success());
+        assert_eq!(primary.log(1).matches("Set `standby = true`").count(), attempt, "{}", primary.log(1));
+        let backups = whole(archive.path()).len();
+        ask(&standby, "promote")?;
+        wait::until("the new cluster has a backup", async || {
+            attempt == 2 || whole(archive.path()).len() > backups
+        })
+        .await?;
+    }
+    Ok(())
 }

@@ -91,7 +91,7 @@ def switch_over(world: World, store: ObjectStore) -> None:
     def promote_first(request: Request) -> int:
         if request.command == "PUT" and "/decisions/" in request.name:
             store.fault = lambda _: 0
-            operate(successor, "standby promote").finish("accepts writes")
+            operate(successor, "standby promote").finish("is ready")
         return 0
 
     store.fault = promote_first

@@ -119,8 +119,9 @@ impl Follower {
         keyspaces.flat_map(|keyspace| (0..keyspace.databases()).map(|db| keyspace.len(db) as u64)).sum()
     }
 
-    /// Takes the data of a shard, without its sessions, locks, blocked commands, staged keys and incomplete writes.
-    pub(crate) fn take(&mut self, shard: &Shard) -> Option<ShardMachine> {
-        self.machines.remove(&shard.group).map(|machine| machine.frozen())
+    /// The data of a shard, without its sessions, locks, blocked commands, staged keys and incomplete writes. The copy
+    /// shares the keys, so dropping it frees none of them.
+    pub(crate) fn data(&self, shard: &Shard) -> Option<ShardMachine> {
+        self.machines.get(&shard.group).map(ShardMachine::frozen)
     }
 }

@@ -13,7 +13,7 @@ pub enum SiteError {
     NoCluster,
     #[error("this server archives no log, so no standby can follow it; set backup-to and backup-log")]
     NoArchive,
-    #[error("the log archive has no mark yet; see `kvorum cluster status`")]
+    #[error("the log archive is unavailable, or has no mark yet; see `kvorum cluster status`")]
     NoMark,
     #[error("the mark records no demotion, or that was undone, so the primary may have later writes")]
     MayLoseWrites,

@@ -2,6 +2,7 @@
 
 use super::standby::PromotionOrder;
 use crate::archive::decisions::Promotion;
+use kvorum_cluster::SettingValues;
 use kvorum_node::StandbyStatus;
 use serde::{Deserialize, Serialize};
 
@@ -27,13 +28,15 @@ pub(super) enum Request {
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// It follows a log archive.
-    Standby(SeedReport),
+    Standby(Box<SeedReport>),
     /// It has the setting `standby`, and belongs to a cluster by now.
     Promoted {
         /// The ID of that cluster.
         cluster_id: String,
         /// Whether the server is ready.
         is_ready: bool,
+        /// Whether that cluster was demoted in turn.
+        is_demoted: bool,
     },
     /// Any other server.
     Other,
@@ -48,6 +51,10 @@ pub struct SeedReport {
     pub server_hex: String,
     /// The peer addresses of all seeds.
     pub seeds: Vec<String>,
+    /// Its feature level.
+    pub level: u16,
+    /// The cluster-wide settings in its configuration.
+    pub settings: SettingValues,
     /// How far it is.
     #[serde(flatten)]
     pub status: StandbyStatus,

@@ -56,10 +56,12 @@ impl Site {
 
     fn role(&self, wakes: bool) -> Role {
         match (&self.standby, self.node.server().cluster_id) {
-            (Some(_), Some(cluster_id)) => {
-                Role::Promoted { cluster_id, is_ready: self.node.unready().is_empty() }
-            }
-            (Some(standby), None) => Role::Standby(standby.report(wakes, self.archive.is_some())),
+            (Some(_), Some(cluster_id)) => Role::Promoted {
+                cluster_id,
+                is_ready: self.node.unready().is_empty(),
+                is_demoted: self.node.view().is_some_and(|view| view.topology.demotion().is_active()),
+            },
+            (Some(standby), None) => Role::Standby(Box::new(standby.report(wakes, self.archive.is_some()))),
             (None, _) => Role::Other,
         }
     }

@@ -10,7 +10,7 @@ use crate::restore::successor::{Successor, manifest_of};
 use crate::schedule::now_ms;
 use crate::store::Store;
 use anyhow::{Context, Result};
-use kvorum_cluster::{Location, Topology};
+use kvorum_cluster::{Location, SettingValues, Topology};
 use kvorum_node::{MarkId, Node, NodeConfig, StandbyStatus};
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,7 @@ struct Shared {
     node: Node,
     location: String,
     seeds: Vec<String>,
+    settings: SettingValues,
     state: Mutex<State>,
     woken: Condvar,
     /// Locked for a whole round, or while the replicas are written.
@@ -66,7 +67,8 @@ type Choice = Option<(String, Instant)>;
 
 impl Standby {
     /// A standby for the archive at `location`, which does nothing until it is [started](Self::start).
-    pub fn new(node: Node, location: String, seeds: Vec<String>) -> Standby {
+    /// `settings` are the configured cluster-wide ones.
+    pub fn new(node: Node, location: String, seeds: Vec<String>, settings: SettingValues) -> Standby {
         // A full primary is above its limit by its last writes, and has to fit a server of the same size.
         let limit = node.config().data_memory.at(node.config().build.level);
         let follower = Mutex::new(Follower::new(limit.saturating_add(limit / 4)));
@@ -74,6 +76,7 @@ impl Standby {
             node,
             location,
             seeds,
+            settings,
             state: Mutex::default(),
             woken: Condvar::new(),
             follower,
@@ -132,7 +135,7 @@ impl Standby {
         let successor = Successor::plan(&mark, &shape_for(&manifest_of(&mark))?, target)?;
         let mut follower = self.0.follower.lock();
         follower.reach(&store, (id, &mark), &successor.own_shards())?;
-        successor.write(&mut follower)?;
+        successor.write(&follower)?;
         Ok(successor.topology)
     }
 
@@ -151,6 +154,8 @@ impl Standby {
             peer: self.0.node.config().peer_addr(),
             server_hex: self.0.node.server().server_hex,
             seeds: self.0.seeds.clone(),
+            level: self.0.node.config().build.level,
+            settings: self.0.settings.clone(),
             status: state.status.clone(),
             now_ms: now_ms(),
             rounds_begun: state.rounds_begun,
@@ -236,8 +241,9 @@ impl Standby {
     ) -> Result<StandbyStatus, ArchiveError> {
         let (cluster_id, doubt) = self.choose_cluster(store, choice, before)?;
         let id = newest_mark(store, &cluster_id, before.mark.as_ref())?;
-        let id = id
-            .with_context(|| format!("cluster {cluster_id} has no log archive in {store}; set backup-log"))?;
+        let id = id.with_context(|| {
+            format!("{store} is unavailable, or cluster {cluster_id} archives no log there (backup-log)")
+        })?;
         let mut follower = self.0.follower.lock();
         // The shards must not pass the mark of a promotion that has just arrived, or be loaded again after it.
         if self.order().is_some() || before.mark.as_ref() == Some(&id) && before.failure.is_none() {
@@ -248,6 +254,7 @@ impl Standby {
         let shards = Successor::plan(&mark, &Shape { servers, ..Shape::default() }, config)?.own_shards();
         follower.reach(store, (&id, &mark), &shards)?;
         Ok(StandbyStatus {
+            reached_ms: if before.mark.as_ref() == Some(&id) { before.reached_ms } else { now_ms() },
             mark: Some(id),
             is_demoted: mark.topology.demotion().is_active(),
             shards: shards.into_iter().map(|shard| shard.0).collect(),

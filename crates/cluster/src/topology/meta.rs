@@ -601,6 +601,18 @@ impl MetaCommand {
                 layout.replicas_grow = false;
                 Ok(())
             }),
+            // A standby that is promoted to a mark of this demotion would lack the change.
+            MetaCommand::Set { settings }
+                if topology.demotion().is_active()
+                    && settings
+                        .keys()
+                        .any(|name| ![crate::DEMOTION, crate::CLOCK_OFFSET].contains(&name.as_str())) =>
+            {
+                Err(MetaRefusal::Demoted)
+            }
+            MetaCommand::SetUsers { changes } if topology.demotion().is_active() && !changes.is_empty() => {
+                Err(MetaRefusal::Demoted)
+            }
             MetaCommand::Set { settings } => changed(topology, |layout| {
                 settings::check(settings)
                     .map_err(|UnknownSetting { name, value }| MetaRefusal::Setting(name, value))?;
@@ -761,6 +773,8 @@ pub enum MetaRefusal {
     LevelNotReported(ServerId),
     #[error("a slot migration is in progress: wait for it, or run `kvorum cluster moves --cancel`")]
     MigrationInProgress,
+    #[error("the cluster is demoted, and accepts no changes of its users or settings")]
+    Demoted,
     #[error(transparent)]
     Users(#[from] UsersRefusal),
     #[error(transparent)]

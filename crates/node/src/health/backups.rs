@@ -42,6 +42,8 @@ pub struct StandbyStatus {
     pub started_ms: u64,
     /// The last mark at which all its shards had the primary's checksums.
     pub mark: Option<MarkId>,
+    /// When it reached that mark, by its own clock.
+    pub reached_ms: u64,
     /// Whether that mark records a demotion.
     pub is_demoted: bool,
     /// Its shards at that mark.
@@ -58,9 +60,11 @@ impl StandbyStatus {
     /// Even an idle primary stores a mark three times in this time.
     const BEHIND_AFTER_MS: u64 = 30_000;
 
-    /// The age of its data, or the time for which it has had none.
+    /// The age of its data, or the time for which it has had none. A primary whose clock is ahead cannot stop it.
     pub fn lag_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.mark.as_ref().map_or(self.started_ms, |mark| mark.at_ms))
+        now_ms.saturating_sub(
+            self.mark.as_ref().map_or(self.started_ms, |mark| mark.at_ms.min(self.reached_ms)),
+        )
     }
 
     /// Whether a promotion would lose more than usual.
@@ -97,4 +101,18 @@ pub struct StoredBackup {
     pub bytes: u64,
     /// Why the manifest is unreadable. Only `location` is known then.
     pub error: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_grows_even_if_the_clock_of_the_primary_was_ahead() {
+        for (at_ms, lag_ms) in [(8_000, 42_000), (3_600_000, 40_000)] {
+            let mark = Some(MarkId { cluster_id: String::new(), history_ms: 0, at_ms });
+            let status = StandbyStatus { mark, reached_ms: 10_000, ..StandbyStatus::default() };
+            assert_eq!(status.lag_ms(50_000), lag_ms);
+        }
+    }
 }

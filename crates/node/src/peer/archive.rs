@@ -1,7 +1,7 @@
 //! Carries the requests of the log archiver between servers, and those of operators about standbys, over the peer
 //! port. It does not read them.
 
-use crate::control::{ControlError, Rejection, Unavailable};
+use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
@@ -87,10 +87,17 @@ impl ArchiveTransport {
             }
             _ => return Err(Rejection::WrongCluster.into()),
         };
+        let gone = || {
+            if request.cluster_id.is_empty() {
+                ControlError::from(Indefinite::ShuttingDown)
+            } else {
+                Unavailable::NoArchiver.into()
+            }
+        };
         let (responder, response) = oneshot::channel();
         let call = ArchiveCall { request: request.json, responder };
-        listener.send(call).await.map_err(|_| Unavailable::NoArchiver)?;
-        let json = response.await.map_err(|_| Unavailable::NoArchiver)?;
+        listener.send(call).await.map_err(|_| gone())?;
+        let json = response.await.map_err(|_| gone())?;
         Ok(rpc::ArchiveReply { json: json.into() })
     }
 }

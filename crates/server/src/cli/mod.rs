@@ -166,7 +166,8 @@ pub(crate) fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kvorum: {}", with_causes(&error));
-            error.downcast_ref::<cluster::Health>().map_or(ExitCode::FAILURE, |health| health.exit_code())
+            let of_standby = error.is::<standby::status::AtRisk>().then_some(cluster::Health::Risk);
+            error.downcast_ref().copied().or(of_standby).map_or(ExitCode::FAILURE, cluster::Health::exit_code)
         }
     }
 }

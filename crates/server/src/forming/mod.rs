@@ -26,8 +26,6 @@ pub const NO_CLUSTER_ADVICE: &str = "this server belongs to no cluster yet and s
 
 /// Pause between two rounds of questions to the seeds.
 const TURN: Duration = Duration::from_millis(300);
-/// The same while a standby is being promoted, and clients wait for it.
-const PROMOTION_TURN: Duration = Duration::from_millis(30);
 
 /// Time-out of a question to a seed.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -126,7 +124,7 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
         if let Some(standby) = &mut standby {
             standby.learn(&answers);
         }
-        let is_promoted = standby.as_ref().map(|standby| standby.order().is_some());
+        let is_following = standby.as_ref().is_some_and(|standby| standby.order().is_none());
         let own = node.server().server_hex;
         let step = if restores_alone {
             decide(&answers, &own, Bootstrap::Standalone, ONLY_SEED_WAITS)
@@ -140,7 +138,7 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
                 Ok(()) if node.may_found_cluster().await => create(&node, &config, own, seeds.clone()).await,
                 checked => checked,
             },
-            Step::Restore if is_promoted == Some(false) => Err("it is a standby".to_owned()),
+            Step::Restore if is_following => Err("it is a standby".to_owned()),
             Step::Restore => match check_names(&answers).await {
                 Err(reason) if !restores_alone => Err(reason),
                 _ => match restore.advance(&answers).await {
@@ -163,7 +161,10 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
             info!(reason, "this server has no cluster yet");
             reported = reason;
         }
-        sleep(if is_promoted == Some(true) { PROMOTION_TURN } else { TURN }).await;
+        match &standby {
+            Some(standby) => standby.pause(TURN).await,
+            None => sleep(TURN).await,
+        }
     }
     drop(standby);
     if let Ok(Err(error)) =

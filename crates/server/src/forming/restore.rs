@@ -147,7 +147,10 @@ fn write_staged(config: &Config, seeds: &[Description], promoting: Option<Promot
         Some(Promoting { standby, mark }) => standby.write(&mark, &target, shape_for)?,
         None => restore_latest(&config.restore_from, seeds, work_dir, target, shape_for)?,
     };
-    kvorum_frontend::offer_password_in(&dir)?;
+    // A standby's own password and ACL file may be older than its primary's users.
+    if !config.standby || topology.users.get("default").is_none() {
+        kvorum_frontend::offer_password_in(&dir)?;
+    }
     kvorum_frontend::withhold_settings_in(&dir, withheld)?;
     if had_more_servers && !config.standalone && !config.standby && !is_replicated(&topology) {
         replace_file(&dir.join(AWAITING_REPLICAS), b"")?;
@@ -168,8 +171,11 @@ fn restore_latest(
 ) -> Result<Topology> {
     let peers: Vec<String> = seeds.iter().map(|seed| seed.peer.clone()).collect();
     let store = Store::open(from)?;
+    let catalog = Catalog::read(&store)?;
+    let latest = catalog.latest_successor(&peers)?;
+    catalog.check_not_handed_over(latest, &peers)?;
     let selector = BackupSelector {
-        cluster: Some(Catalog::read(&store)?.latest_successor(&peers)?.id().to_owned()),
+        cluster: Some(latest.id().to_owned()),
         at: Some(RecoveryTarget::Latest),
         work_dir: Some(work_dir.to_owned()),
     };

@@ -5,6 +5,11 @@ use super::restore::{Promoting, location};
 use kvorum_backup::{PromotionOrder, Standby};
 use kvorum_cluster::Location;
 use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The pause between two steps of a promotion, for which clients wait.
+const PROMOTION_TURN: Duration = Duration::from_millis(30);
 
 /// A standby that follows its archive until this is dropped.
 pub(super) struct StandbySeed {
@@ -39,6 +44,15 @@ impl StandbySeed {
         let mut servers = Vec::from_iter(self.locations.values().cloned());
         servers.sort_by_key(|server| server.peer.to_string());
         self.standby.set_servers(servers);
+    }
+
+    /// Waits for `turn`, or only briefly once there is a promotion.
+    pub(super) async fn pause(&self, turn: Duration) {
+        let began = Instant::now();
+        sleep(PROMOTION_TURN).await;
+        while began.elapsed() < turn && self.standby.order().is_none() {
+            sleep(PROMOTION_TURN).await;
+        }
     }
 
     /// Returns whether a promotion has begun, changed or ended.

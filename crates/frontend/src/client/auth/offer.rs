@@ -73,7 +73,9 @@ pub(crate) fn offer(
         requirepass: if password.is_empty() { String::new() } else { Hash::of(password.reveal()).text() },
         aclfile: file.as_ref().map(|file| file.digest.clone()).unwrap_or_default(),
     };
-    let file = file.filter(|_| last.as_ref().is_none_or(|last| last.aclfile != own.aclfile));
+    // A promoted server has no record if it is to keep the users of its primary.
+    let is_promoted = !is_new && known.settings.start.standby;
+    let file = file.filter(|_| last.as_ref().map_or(!is_promoted, |last| last.aclfile != own.aclfile));
     if let Some(file) = &file {
         known.state.write().of_file = file.users.clone();
     }

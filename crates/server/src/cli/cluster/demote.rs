@@ -42,7 +42,7 @@ pub(super) async fn run(admin: &Admin, args: &Args) -> Result<()> {
     )?;
     print(&format!(
         "demoted: the cluster rejects writes, and its log archive has all earlier ones as of {}\n\
-         Continue with `kvorum standby promote` at the other site.\n",
+         Unless its standby is already promoted, run `kvorum standby promote` at the other site.\n",
         RecoveryTarget::Time(at_ms)
     ))
 }

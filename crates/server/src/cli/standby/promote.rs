@@ -38,8 +38,12 @@ pub(super) async fn run(admin: &Admin, peer: &str, args: &Args) -> Result<()> {
         Seed::Promoted { .. } => return await_cluster(admin, &[peer.to_owned()]).await,
     };
     let Some(reports) = catch_up(admin, &peers).await? else { return await_cluster(admin, &peers).await };
+    if let Some(why) = reports.iter().find_map(|report| seeds::mismatch(&reports[0], report)) {
+        bail!("no changes made: {}", sanitized(&why));
+    }
     let mark = choose_mark(&reports)?;
-    let age_s = reports[0].now_ms.saturating_sub(mark.at_ms) as f64 / 1000.0;
+    let at_mark = reports.iter().filter(|report| report.status.mark.as_ref() == Some(&mark));
+    let age_s = at_mark.map(|report| report.status.lag_ms(report.now_ms)).max().unwrap_or(0) as f64 / 1000.0;
     print(&format!(
         "The standby has cluster {} as of {}, {age_s:.1} s ago.\n",
         sanitized(&mark.cluster_id),
@@ -60,7 +64,8 @@ pub(super) async fn run(admin: &Admin, peer: &str, args: &Args) -> Result<()> {
     let recorded = match SiteClient(&mut admin.connect(&peers[0]).await?).claim(claim).await {
         Err(error) if error.downcast_ref() == Some(&SiteError::MayLoseWrites) => bail!(
             "no changes made: {error}. A silent archive does not prove that the primary is down. Run `kvorum \
-             cluster demote` on the primary, or stop it and add --accept-data-loss"
+             cluster demote` on the primary and check `kvorum standby status`, or stop the primary and add \
+             --accept-data-loss"
         ),
         outcome => outcome?.mark,
     };
@@ -160,7 +165,10 @@ async fn await_cluster(admin: &Admin, peers: &[String]) -> Result<()> {
         let mut late = None;
         for (peer, answer) in peers.iter().zip(answers) {
             match answer {
-                Ok(Seed::Promoted { cluster_id, is_ready: true }) => cluster = Some(cluster_id),
+                Ok(Seed::Promoted { is_demoted: true, .. }) => {
+                    bail!("{peer} was promoted earlier, and is demoted now; promote the other site")
+                }
+                Ok(Seed::Promoted { cluster_id, is_ready: true, .. }) => cluster = Some(cluster_id),
                 Ok(Seed::Standby(report)) if !report.status.is_promoting && !has_started => {
                     let why = report.status.failure.as_deref().unwrap_or("the server has restarted");
                     bail!("the promotion was interrupted at {peer}: {}; repeat the command", sanitized(why));
@@ -176,7 +184,7 @@ async fn await_cluster(admin: &Admin, peers: &[String]) -> Result<()> {
         match (late, cluster) {
             (Some(peer), _) => notice.pause(&format!("{peer} to start with its replicas")).await,
             (None, cluster) => {
-                return print(&format!("promoted: cluster {} accepts writes\n", cluster.unwrap_or_default()));
+                return print(&format!("promoted: cluster {} is ready\n", cluster.unwrap_or_default()));
             }
         }
     }

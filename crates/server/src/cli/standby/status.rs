@@ -23,6 +23,11 @@ pub(crate) struct Args {
     pub(super) json: bool,
 }
 
+/// It has the exit code of [`Health::Risk`].
+#[derive(Debug, thiserror::Error)]
+#[error("the standby is at risk")]
+pub(in crate::cli) struct AtRisk;
+
 #[derive(Serialize)]
 struct Row {
     peer: String,
@@ -43,18 +48,23 @@ pub(in crate::cli) async fn run(admin: &Admin, peer: &str, as_json: bool) -> Res
             bail!("{peer} was promoted, and belongs to cluster {cluster_id}; see `kvorum cluster status`")
         }
     };
-    let answers = seeds::ask_all(admin, &peers, false).await;
+    let mut answers = seeds::ask_all(admin, &peers, false).await;
+    let mut reports = answers.iter_mut().filter_map(|answer| match answer {
+        Ok(Seed::Standby(report)) => Some(report),
+        _ => None,
+    });
+    if let Some(first) = reports.next() {
+        for report in reports {
+            report.status.failure = report.status.failure.take().or_else(|| seeds::mismatch(first, report));
+        }
+    }
     let rows = Vec::from_iter(peers.into_iter().zip(answers).map(|(peer, answer)| row(peer, answer)));
     let health = if rows.iter().all(|row| row.state == "following") { Health::Well } else { Health::Risk };
     if as_json {
         return print(&format!("{:#}\n", serde_json::json!({ "health": health, "standby": rows })));
     }
     print(&table(&rows))?;
-    if health == Health::Well {
-        Ok(())
-    } else {
-        Err(anyhow::Error::new(health).context("the standby is at risk"))
-    }
+    if health == Health::Well { Ok(()) } else { Err(AtRisk.into()) }
 }
 
 fn row(peer: String, answer: Result<Seed>) -> Row {
