@@ -97,8 +97,10 @@ async fn measure(program: &Path, megabytes: u16, writes: u64) -> Result<[f64; RO
 
 /// A cluster whose only backup has all its data. It is restarted with the archive for that.
 async fn start_primary(program: &Path, archive: &Path, megabytes: u16) -> Result<Cluster> {
+    // The load generator follows no redirects.
+    let settings = vec!["leader-balance = false".to_owned(), "election-timeout-max-ms = 3000".to_owned()];
     let mut primary =
-        Cluster::start_program(program, Shape { leader_ports: true, ..Shape::default() }).await?;
+        Cluster::start_program(program, Shape { settings, leader_ports: true, ..Shape::default() }).await?;
     let data = Values { name: "", prefix: "data:", bytes: DATA_VALUE_BYTES };
     Subject::ours("primary", &primary)?.load(data, 1000 * u32::from(megabytes)).await?;
     primary.kill_together(&[1, 2, 3])?;
