@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::loadgen::Pace;
 use kvorum_testkit::loadgen::template::Template;
@@ -77,7 +77,7 @@ async fn measure(program: &Path, megabytes: u16, writes: u64) -> Result<[f64; RO
     }
     let rate = written as f64 / began.elapsed().as_secs_f64();
     let keys = primary.connect_endpoint(1).await?.call(&["DBSIZE"]).await?;
-    // Unlike `cluster demote`, this waits for the archive and leaves the same state to both ways.
+    // After `cluster demote`, `restore-from` would reject the archive.
     let stopped = Instant::now();
     wait::until("the standby has all writes", async || -> Result<()> {
         ensure!(u128::from(lag_ms(&standby)?) < stopped.elapsed().as_millis());
@@ -87,11 +87,12 @@ async fn measure(program: &Path, megabytes: u16, writes: u64) -> Result<[f64; RO
     primary.kill_together(&[1, 2, 3])?;
     drop(primary);
 
+    // `restore-from` rejects a cluster whose standby was promoted, so it goes first.
+    let began = Instant::now();
+    let restore = first_write(start_seeds(program, archive.path(), false).await?, began, &keys).await?;
     let began = Instant::now();
     ask(&standby, &["promote", "--accept-data-loss"])?;
     let promotion = first_write(standby, began, &keys).await?;
-    let began = Instant::now();
-    let restore = first_write(start_seeds(program, archive.path(), false).await?, began, &keys).await?;
     Ok([promotion, restore, promotion / restore, rate / 1e3, highest_lag_ms as f64 / 1e3])
 }
 
@@ -136,8 +137,12 @@ fn lag_ms(standby: &Cluster) -> Result<u64> {
 }
 
 /// The seconds until a write to all shards has succeeded. Also checks the number of keys.
-async fn first_write(site: Cluster, began: Instant, keys: &Value) -> Result<f64> {
+async fn first_write(mut site: Cluster, began: Instant, keys: &Value) -> Result<f64> {
     let mut client = wait::within(PATIENCE, "the site accepts writes", async || {
+        if !site.ended_by_themselves().is_empty() {
+            site.print_logs();
+            return Err(anyhow!("a server has exited").context(wait::Fatal));
+        }
         let mut client = site.connect_endpoint(1).await?;
         let reply = client.call(&["DEL", "a", "b", "c"]).await?;
         ensure!(reply.integer().is_some(), "{reply}");
