@@ -322,7 +322,7 @@ impl<'a> Restoration<'a> {
         let sources = shards_on(&self.topology, &self.targets)
             .flat_map(|shard| files.iter().filter(move |file| self.inherits(shard, file)));
         let _progress = self.backup.store.reads.show("Restoring", sources.map(|file| file.bytes).sum());
-        write_directories(&self.topology, &self.targets, 1, |shard| {
+        write_directories(&self.topology, &self.targets, |shard| {
             self.build(shard, |source| self.backup.load(&files[source], &shard.slots))
         })
     }
@@ -339,12 +339,11 @@ fn shards_on<'a>(
         .filter(|shard| targets.iter().any(|(server, _)| shard.replica_on(*server).is_some()))
 }
 
-/// Writes the directories of some servers of a new cluster, with `at_once` shards from `build` at a time.
+/// Writes the directories of some servers of a new cluster, with one shard from `build` at a time.
 fn write_directories(
     topology: &Topology,
     targets: &[(ServerId, &NodeConfig)],
-    at_once: usize,
-    build: impl Fn(&Shard) -> Result<ShardMachine>,
+    mut build: impl FnMut(&Shard) -> Result<ShardMachine>,
 ) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -360,14 +359,10 @@ fn write_directories(
         runtime.block_on(directory.add_topology(topology, *server, &voters))?;
         directories.push((*server, directory));
     }
-    for shards in Vec::from_iter(shards_on(topology, targets)).chunks(at_once) {
-        let built = shards.iter().map(|shard| build(shard)).collect::<Result<Vec<_>>>()?;
+    for shard in shards_on(topology, targets) {
+        let data = build(shard)?;
         for (server, directory) in &directories {
-            let adding = shards
-                .iter()
-                .zip(&built)
-                .map(|(shard, data)| directory.add_replica(topology, shard, *server, data));
-            runtime.block_on(futures::future::join_all(adding)).into_iter().collect::<Result<(), _>>()?;
+            runtime.block_on(directory.add_replica(topology, shard, *server, &data))?;
         }
     }
     Ok(directories.into_iter().try_for_each(|(_, directory)| directory.finish())?)

@@ -11,9 +11,6 @@ use kvorum_cluster::{Configure, ServerId, ShardId, ShardMachine, SplitMix64, Top
 use kvorum_node::NodeConfig;
 use std::collections::BTreeSet;
 
-/// So many snapshots are written concurrently, each by a thread.
-const SHARDS_AT_ONCE: usize = 4;
-
 /// The new cluster, and one of its servers.
 pub(crate) struct Successor<'a> {
     mark: &'a Mark,
@@ -65,7 +62,7 @@ impl<'a> Successor<'a> {
     /// Writes the server's directory. The follower must have reached the mark.
     pub(crate) fn write(&self, follower: &Follower) -> Result<()> {
         let server = self.server.context("this server is not among the promoted ones")?;
-        write_directories(&self.topology, &[(server, self.config)], SHARDS_AT_ONCE, |shard| {
+        write_directories(&self.topology, &[(server, self.config)], |shard| {
             let old = self.mark.topology.shard(shard.id).and_then(|old| follower.data(old));
             let mut data = ShardMachine::new().succeeded_by(Configure::of(&self.topology, shard));
             let absorbed = data.absorb(old.with_context(|| format!("shard {} is not loaded", shard.id))?);
