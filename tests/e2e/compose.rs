@@ -143,7 +143,7 @@ fn two_sites_switch_over_and_back() -> Result<()> {
 /// Runs a script of `tests/deploy`, whose first argument is an image of this build.
 fn run_with_image(name: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
     let mut script = python(&format!("tests/deploy/{name}.py"))?;
-    let tag = format!("kvorum:{name}-{}", std::process::id());
+    let tag = format!("kvorum:{}-{}", name.replace('_', "-"), std::process::id());
     image::make(&image::static_program()?, &tag, "scratch")?;
     let outcome = succeed(script.arg(&tag).args(arguments));
     succeed(Command::new("docker").args(["image", "rm", &tag]))?;
