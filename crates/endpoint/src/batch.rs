@@ -204,6 +204,20 @@ impl ShardBatch {
         self.items.iter().map(|item| item.db)
     }
 
+    /// The slots of its keys. `packed` has its commands, which a link keeps elsewhere.
+    pub(crate) fn named_slots(&self, mut packed: &[u8]) -> SlotSet {
+        let mut slots = Vec::from_iter(self.options.slots.iter().flat_map(|slots| slots.iter()));
+        for item in &self.items {
+            if !self.options.scope.is_cluster() {
+                slots.extend(item.slot);
+            } else if let Ok(args) = argv::unpack(&mut packed) {
+                item.command.for_each_key(&args, &mut |key| slots.push(kvorum_keyspace::slot_of(key)));
+            }
+        }
+        slots.sort_unstable();
+        slots.into_iter().collect()
+    }
+
     /// Whether `owned` has all slots that the batch needs.
     pub(crate) fn is_within(&self, owned: &SlotSet) -> bool {
         self.items.iter().filter_map(|item| item.slot).all(|slot| owned.contains(slot))

@@ -130,6 +130,12 @@ impl ShardLink {
         let Some(flight) = self.lanes.remove(lane) else { return };
         self.queue.remove(&flight.ticket);
         self.sent_writes -= usize::from(flight.kind == Kind::Write && flight.number.is_some());
+        if outcome == Outcome::Unknown
+            && flight.kind == Kind::Write
+            && matches!(self.session, Session::Closed | Session::Opening)
+        {
+            self.unfenced.add(&flight.batch, &flight.packed);
+        }
         match outcome {
             Outcome::Unknown => increment(&self.stats.unknown),
             Outcome::Unavailable => increment(&self.stats.unavailable),

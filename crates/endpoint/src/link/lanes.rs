@@ -51,7 +51,7 @@ pub(crate) enum Interest {
 pub(crate) struct Flight {
     /// Without its packed commands, which the link shares.
     pub(super) batch: ShardBatch,
-    packed: Bytes,
+    pub(super) packed: Bytes,
     pub(super) kind: Kind,
     pub(super) interest: Interest,
     /// The position in the order of arrival.

@@ -10,6 +10,7 @@ mod deadlines;
 mod dispatch;
 mod lanes;
 mod recovery;
+mod unfenced;
 
 pub use lanes::Retry;
 pub(crate) use lanes::{Flight, Interest, Kind};
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use unfenced::UnfencedWrites;
 
 /// A link that is in use gets a ping when nothing has arrived for this long, and always while commands are blocked.
 pub const PING_INTERVAL: Duration = Duration::from_millis(250);
@@ -58,6 +60,7 @@ pub(crate) struct ShardLink {
     queue: BTreeMap<u64, u32>,
     needs_dispatch: bool,
     sent_writes: usize,
+    unfenced: UnfencedWrites,
     /// The source of tickets, batch numbers and connection IDs.
     counter: u64,
     /// The wait for a session.
@@ -147,6 +150,7 @@ impl ShardLink {
             queue: BTreeMap::new(),
             needs_dispatch: false,
             sent_writes: 0,
+            unfenced: UnfencedWrites::default(),
             counter: 0,
             outage: Hold::Inactive,
             migration: Hold::Inactive,
@@ -182,6 +186,18 @@ impl ShardLink {
     /// Whether batches wait for a slot that no known session owns.
     pub(crate) fn seeks_owner(&self) -> bool {
         matches!(self.migration, Hold::Since(_))
+    }
+
+    /// Whether a write has timed out, and may still run.
+    pub(crate) fn has_unfenced_writes(&self) -> bool {
+        !self.unfenced.is_empty()
+    }
+
+    /// Whether a batch for another shard could overtake such a write. That counts as demand for a session.
+    pub(crate) fn must_fence_before(&mut self, batch: &crate::ShardBatch) -> bool {
+        let must_fence = self.unfenced.precede(batch);
+        self.is_dormant &= !must_fence;
+        must_fence
     }
 
     pub(crate) fn on_view(&mut self, view: &ShardView, now: Instant) {

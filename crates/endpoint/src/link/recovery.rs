@@ -12,7 +12,8 @@ impl ShardLink {
         match (response, &self.session) {
             (Response::Reply(tag, status), _) => self.on_reply(tag, status, now)?,
             (Response::Opened(key, slots), Session::Opening) => {
-                self.session = Session::Recovering(key, slots)
+                self.session = Session::Recovering(key, slots);
+                self.unfenced = Default::default();
             }
             (Response::NotOpened(error), Session::Opening) => {
                 self.session = Session::Closed;

@@ -99,7 +99,7 @@ impl Router {
         // An open session proves that earlier writes are fenced. Only a link checks slots that no key names.
         let may_bypass = batch.options.slots.is_none()
             && !batch.options.scope.is_cluster()
-            && shared.state.lock().has_session(shard);
+            && shared.state.lock().has_fenced(shard);
         match may_bypass.then(|| shared.transport.read_locally(shard, &batch)).flatten() {
             Some(outcome) => PendingBatch::ready(batch, outcome),
             None => self.submit(shard, batch, Kind::Read),
@@ -128,6 +128,9 @@ impl Router {
         };
         if !routes.level.supports(Feature::Sessions) {
             return PendingBatch::ready(batch, Outcome::Refused(needs_upgrade(Feature::Sessions.level())));
+        }
+        if state.has_unfenced_writes && state.could_overtake(shard, &batch) {
+            return PendingBatch::ready(batch, Outcome::Unavailable);
         }
         batch.options.deadline.take_if(|_| !state.applies_deadlines());
         let Some(entry) = state.start(shard, shared) else {

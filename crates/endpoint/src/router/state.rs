@@ -1,6 +1,7 @@
 //! The state that a router shares with its tasks: the view, the links, and the routes that follow from both.
 
 use super::task;
+use crate::ShardBatch;
 use crate::link::{ShardLink, Subscription};
 use crate::replies::Outcome;
 use crate::routes::Routes;
@@ -31,6 +32,8 @@ pub(super) struct State {
     pub(super) subscription: Subscription,
     pub(super) listener: Option<Arc<dyn PushListener>>,
     pub(super) keeps_connected: bool,
+    /// Whether any link may have some. This spares each batch a look at all links.
+    pub(super) has_unfenced_writes: bool,
     is_closed: bool,
 }
 
@@ -58,6 +61,7 @@ impl Shared {
             subscription: Subscription::default(),
             listener: None,
             keeps_connected: false,
+            has_unfenced_writes: false,
             is_closed: false,
         };
         Shared { transport, stats, state: Mutex::new(state), subscribed: Notify::new() }
@@ -108,8 +112,17 @@ impl State {
         self.view.as_ref().is_some_and(|view| view.adaptive_hold)
     }
 
-    pub(super) fn has_session(&self, shard: ShardId) -> bool {
-        self.links.get(&shard).is_some_and(|entry| entry.link.claim().is_some())
+    /// Whether no write that has timed out can still reach this shard.
+    pub(super) fn has_fenced(&self, shard: ShardId) -> bool {
+        !self.has_unfenced_writes && self.links.get(&shard).is_some_and(|entry| entry.link.claim().is_some())
+    }
+
+    /// Whether a batch could overtake a write of its client that has timed out on another link.
+    #[cold]
+    pub(super) fn could_overtake(&mut self, shard: ShardId, batch: &ShardBatch) -> bool {
+        self.has_unfenced_writes = self.links.values().any(|entry| entry.link.has_unfenced_writes());
+        let mut others = self.links.iter_mut().filter(|(other, _)| **other != shard);
+        others.any(|(_, entry)| entry.link.must_fence_before(batch).then(|| entry.wake()).is_some())
     }
 
     /// The link to a shard, which is started if necessary; `None` if there is no such shard.

@@ -200,6 +200,7 @@ impl Task {
         }
         let link = &mut state.links.get_mut(&self.shard)?.link;
         let deadline = link.advance(state.routes.as_ref()?, now, self.shared.transport.hold_time());
+        state.has_unfenced_writes |= link.has_unfenced_writes();
         if link.seeks_owner() {
             state.start_all(&self.shared);
         }

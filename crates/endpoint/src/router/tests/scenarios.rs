@@ -150,6 +150,50 @@ async fn a_deadline_ends_the_hold_of_its_own_batch_and_the_write_is_fenced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_batch_overtakes_a_write_of_its_client_that_has_timed_out_on_another_link() {
+    for write_is_coordinated in [false, true] {
+        let mut fixture = Fixture::new();
+        let router = fixture.router.clone();
+        // Outside the coordinator's batches, the slot of the key names the shard.
+        let send = |shard, client, is_coordinated: bool, key: &str| {
+            let scope =
+                if is_coordinated { Scope::Cluster { watched_on: Arc::default() } } else { Scope::Slot };
+            let caller = Arc::new(Caller { id: client, ..Caller::default() });
+            let mut batch = ShardBatch::new(BatchOptions { caller, scope, ..BatchOptions::default() });
+            let slot = if is_coordinated {
+                Slot::new(100 * shard)
+            } else {
+                Some(kvorum_keyspace::slot_of(key.as_bytes()))
+            };
+            batch.push(kvorum_keyspace::lookup(b"incr").unwrap(), 0, &[b"incr", key.as_bytes()], slot);
+            router.send(ShardId(shard), batch)
+        };
+        let is_on_shard =
+            |key: &String| (kvorum_keyspace::slot_of(key.as_bytes()).index() < 100) != write_is_coordinated;
+        let mut keys = (0..).map(|n| n.to_string()).filter(is_on_shard);
+        let [key, unrelated] = [(); 2].map(|()| keys.next().unwrap());
+        let write = send(0, 1, write_is_coordinated, &key);
+        let mut old = fixture.open("0-99").await;
+        old.batch().await;
+        fixture.elect();
+        let mut new = fixture.accept().await;
+        new.next().await;
+        assert!(timeout(2 * HOLD, new.receive()).await.is_err());
+        assert_eq!(write.await.1, Outcome::Unknown);
+
+        let is_rejected = |client, key| {
+            let outcome = send(1, client, !write_is_coordinated, key).now_or_never();
+            outcome.is_some_and(|(_, outcome)| outcome == Outcome::Unavailable)
+        };
+        assert!(is_rejected(1, &key));
+        assert!(!is_rejected(2, &key) && !is_rejected(1, &unrelated));
+        new.send(Response::Opened(super::key(2), "0-99".parse().unwrap())).await;
+        new.expect(Request::Forget(super::key(1))).await;
+        assert!(!is_rejected(1, &key));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deadline_spares_a_script_on_a_healthy_leader_and_then_lapses() {
     let mut fixture = Fixture::new();
     let script = send_until(&fixture.router, "EVAL slow 0", Some(Instant::now() + SHORT_HOLD));
