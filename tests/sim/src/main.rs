@@ -149,6 +149,7 @@ fn main() -> Result<ExitCode> {
     match Arguments::parse() {
         Arguments::Run { seed, trace, variant } => {
             choose(variant.bug.as_deref())?;
+            let first_panic = record_panics();
             let report = if variant.lifecycle {
                 lifecycle::run(seed, trace)
             } else if variant.endpoint {
@@ -165,7 +166,7 @@ fn main() -> Result<ExitCode> {
                 "seed {seed}: {}; trace {} lines, {:016x}",
                 report.summary, report.digest.0, report.digest.1
             );
-            if let Some(violation) = report.violation {
+            if let Some(violation) = report.violation.or_else(|| first_panic.get().cloned()) {
                 println!("VIOLATION in seed {seed}: {violation}");
                 return Ok(ExitCode::from(2));
             }
@@ -214,6 +215,17 @@ fn main() -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+/// Gets the first panic. Tokio catches that of a task, and its clients would see only a permitted error.
+fn record_panics() -> &'static std::sync::OnceLock<String> {
+    static FIRST: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        FIRST.get_or_init(|| format!("no task panics: {panic}"));
+        report(panic);
+    }));
+    &FIRST
 }
 
 /// Enables a known bug again.
