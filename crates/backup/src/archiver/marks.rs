@@ -148,19 +148,19 @@ mod tests {
         let demoted = Demotion::in_round(1, true);
         let mut layout = topology(2).layout().clone();
         layout.settings.extend(demoted.setting());
-        let shard = |demotion| ShardCut {
+        let shard = |group, demotion| ShardCut {
             slots: Default::default(),
             index: 1,
             keys: 0,
             bytes: 0,
             held: Default::default(),
-            replay: Some(ReplayPoint { group: 1, term: 1, leader: 1, checksum: 0 }),
+            replay: Some(ReplayPoint { group, term: 1, leader: 1, checksum: 0 }),
             demotion,
             epochs: Default::default(),
         };
         for second in [Demotion::in_round(0, true), Demotion::in_round(1, false), demoted] {
             let topology = Topology::new(layout.clone()).unwrap();
-            let cut = BackupCut { at_ms: 0, topology, shards: vec![shard(demoted), shard(second)] };
+            let cut = BackupCut { at_ms: 0, topology, shards: vec![shard(1, demoted), shard(2, second)] };
             assert_eq!(
                 LogMark::of(&cut).unwrap().topology.demotion(),
                 Demotion::in_round(1, second == demoted)
