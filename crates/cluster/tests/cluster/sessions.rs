@@ -405,6 +405,6 @@ fn a_conversion_ends_sessions_and_waits_and_cannot_be_reversed() {
     shard.apply(|entry| entry.configure(&configuration(2, Mode::Cluster)));
     assert_eq!(shard.has_run(session, 0, 1), Some(false));
     shard.apply(|entry| entry.command(0, &pack("RPUSH a 1 2")));
-    assert_eq!(shard.apply(|entry| entry.command(0, &pack("RPUSH a 3"))), "(integer) 3");
+    assert_eq!(shard.apply(|entry| entry.command(0, &pack("RPUSH a 3"))), ":3");
     fails(shard, configuration(3, Mode::Standalone));
 }

@@ -44,6 +44,20 @@ pub fn crosses_slots(command: &Command, db: u16, args: Args<'_>, in_multi: bool)
         && (in_multi || split::Layout::of(command, args).is_none())
 }
 
+/// Whether a command inside a transaction or script reaches another database than `db`.
+#[inline]
+pub fn leaves_database(command: &Command, db: u16, args: Args<'_>) -> bool {
+    let is_other =
+        |index: &&[u8]| kvorum_keyspace::command::integer(index).is_ok_and(|index| index != i64::from(db));
+    command.flushes_all_databases() || command.name == "select" && args.get(1).is_some_and(is_other)
+}
+
+/// Whether a command reads or changes the scripts or libraries of all shards.
+#[inline]
+pub fn manages_scripts(command: &Command) -> bool {
+    command.is_scripting() && JobKind::of(command).is_some_and(|kind| kind != JobKind::Kill)
+}
+
 /// Checks a keyspace command that is to be queued in a transaction.
 pub fn check_queued(routes: &Routes, command: &Command, db: u16, args: Args<'_>) -> Result<(), Error> {
     if routes.mode != Mode::Cluster {

@@ -16,7 +16,7 @@ mod split;
 mod tests;
 mod wait;
 
-pub use classify::{check_queued, crosses_slots};
+pub use classify::{check_queued, crosses_slots, leaves_database, manages_scripts};
 pub use reply::{CLUSTER_DOWN, CROSS_SLOT, NOT_SERVED, UNBLOCKED, UNKNOWN};
 pub use wait::{Wait, wait};
 

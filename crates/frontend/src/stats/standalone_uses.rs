@@ -1,7 +1,7 @@
 //! Remembers the clients that use what cluster mode lacks, for `kvorum cluster convert`.
 
 use super::clock;
-use kvorum_keyspace::command::{integer, routed, transaction};
+use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Args, Command, DATABASES, Flags};
 use kvorum_node::{ClientUse, StandaloneFeature};
 use parking_lot::Mutex;
@@ -64,16 +64,11 @@ impl UsedFeatures {
     #[inline]
     pub(crate) fn add_nested(&mut self, command: &Command, db: u16, args: Args<'_>) {
         self.add_command(command, db, args);
-        let selects_other =
-            || args.get(1).is_some_and(|index| integer(index).is_ok_and(|index| index != i64::from(db)));
-        if command.flushes_all_databases() || command.name == "select" && selects_other() {
+        if kvorum_endpoint::round::leaves_database(command, db, args) {
             self.add(StandaloneFeature::OtherDatabase);
         } else if db == 0 && routed::covers_all_keys(command) {
             self.add(StandaloneFeature::AllKeys);
-        } else if command.is_scripting()
-            && !command.flags.has(Flags::RUNS_SCRIPT)
-            && (command.is_write() || command.name == "script|exists")
-        {
+        } else if kvorum_endpoint::round::manages_scripts(command) {
             self.add(StandaloneFeature::ScriptCommand);
         }
     }

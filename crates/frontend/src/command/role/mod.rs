@@ -90,6 +90,11 @@ impl Role {
         !matches!(self, Role::DataPort(_)) && !self.is_seed_node()
     }
 
+    /// Whether it applies, and the cluster is in that mode.
+    pub(crate) fn hides_shards(&self) -> bool {
+        self.checks_slots() && self.may_cross_slots()
+    }
+
     /// Whether it applies, and is on. The router may learn of a conversion later than the connection.
     pub(crate) fn runs_across_slots(&self, port: &Port, client: &Client) -> bool {
         let routes = || port.server.all_ports.endpoint()?.routers()?.router(client)?.routes();

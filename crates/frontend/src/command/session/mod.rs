@@ -312,8 +312,7 @@ impl Session {
     #[inline]
     pub(crate) fn sends_cluster_probe(&self, command: &Command, args: Args<'_>) -> bool {
         crate::adaptations::is_cluster_probe(command, args)
-            && self.role.checks_slots()
-            && self.role.may_cross_slots()
+            && self.role.hides_shards()
             && self.client.db() == 0
             && self.multi.is_none()
     }
