@@ -67,7 +67,6 @@ tests:
     input_series:
       - {series: 'kvorum_standby_lag_seconds{job="kvorum", instance="a"}', values: 3+0x50}
       - {series: 'kvorum_standby_lag_seconds{job="kvorum", instance="b"}', values: 3+0x19 63+60x19 3+0x10}
-      - {series: 'kvorum_problems{job="kvorum", instance="a", kind="standby", level="advice"}', values: 1+0x50}
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 24m}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

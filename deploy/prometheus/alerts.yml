@@ -275,7 +275,7 @@ groups:
 
       - alert: KvorumAdvice
         expr: >-
-          max by (job, kind) (kvorum_problems{level="advice", kind!="standby"}) > 0
+          max by (job, kind) (kvorum_problems{level="advice"}) > 0
           unless on (job, kind) ALERTS{alertstate="firing", alertname!="KvorumAdvice"}
         for: 15m
         labels: {severity: info}

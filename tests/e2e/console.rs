@@ -450,6 +450,8 @@ async fn the_board_and_the_alerts_ask_for_metrics_that_exist() -> Result<()> {
     let mut asked = metrics_in(&queries);
     // This one exists only with TLS; tests/deploy/certificates.py reads it.
     ensure!(asked.remove("kvorum_tls_certificate_expiry_timestamp_seconds"));
+    // This one exists only on a standby; tests/e2e/standby/following.rs reads it.
+    ensure!(asked.remove("kvorum_standby_lag_seconds"));
     ensure!(asked.len() > 15, "few metrics are asked for: {asked:?}");
     let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
     let mut client = cluster.connect(1, 0).await?;

@@ -36,6 +36,7 @@ async fn a_standby_shows_its_lag_and_survives_a_restart_and_a_shard_recovery() -
     let metrics = Exposition::parse(&get("/metrics").await?.body)?;
     assert!(metrics.value("kvorum_standby_lag_seconds", &[]) > 0.0);
     assert_eq!(metrics.try_value("kvorum_backup_log_enabled", &[]), None);
+    assert_eq!(metrics.try_value("kvorum_problems", &[("kind", "standby"), ("level", "advice")]), None);
 
     standby.kill(1)?;
     say(&primary, "SET d 4").await?;

@@ -8,7 +8,8 @@ use kvorum_node::{Metrics, Node, Shard};
 const LEVELS: [(Level, &str); 3] = [(Level::Bad, "bad"), (Level::Risk, "risk"), (Level::Advice, "advice")];
 
 pub(crate) fn report(node: &Node, problems: &[Problem], now_ms: u64, out: &mut dyn Metrics) {
-    for &(kind, kind_name) in ProblemKind::ALL {
+    // Every series raises an alert, and a standby that follows needs none.
+    for &(kind, kind_name) in ProblemKind::ALL.iter().filter(|(kind, _)| *kind != ProblemKind::Standby) {
         for (level, level_name) in LEVELS {
             let count = problems.iter().filter(|it| it.kind == kind && it.level == level).count();
             let help = "Problems that `kvorum cluster status` reports on this server.";
