@@ -62,7 +62,7 @@ impl Load {
                 for address in addresses.iter().cycle().skip(writer).take_while(|_| runs()) {
                     if let Ok(mut client) = Connection::open(address).await {
                         while runs() && transfer(&mut client, db, &log, bit).await.is_ok() {
-                            times.lock().unwrap()[writer].push(now_ms());
+                            times.lock().expect("no panic")[writer].push(now_ms());
                             bit += 1;
                             tokio::time::sleep(PAUSE).await;
                         }
@@ -76,7 +76,7 @@ impl Load {
 
     /// Waits until each writer has had further writes acknowledged.
     pub(super) async fn progresses(&self) -> Result<()> {
-        let counts = || self.times.lock().unwrap().each_ref().map(Vec::len);
+        let counts = || self.times.lock().expect("no panic").each_ref().map(Vec::len);
         let before = counts();
         wait::until("all writers progress", async || {
             ensure!(counts().iter().zip(before).all(|(now, before)| *now > before + 2), "{:?}", counts());
@@ -88,7 +88,7 @@ impl Load {
     pub(super) async fn stop(mut self) -> Result<Written> {
         self.stop.store(true, Ordering::Relaxed);
         while self.writers.join_next().await.transpose()?.is_some() {}
-        Ok(Written { round: self.round, times: self.times.lock().unwrap().clone() })
+        Ok(Written { round: self.round, times: self.times.lock().expect("no panic").clone() })
     }
 }
 
@@ -99,7 +99,7 @@ impl Written {
         for (writer, db) in DATABASES.into_iter().enumerate() {
             let number = async |line: String| {
                 let reply = say(site, &format!("SELECT {db}; {line}")).await?;
-                reply.trim_start_matches("(integer) ").parse::<i64>().context(reply)
+                reply.trim_start_matches("(integer) ").parse::<isize>().context(reply)
             };
             let mut total = 0;
             let mut counts = Vec::new();
@@ -112,11 +112,11 @@ impl Written {
                 ]);
             }
             let times = &self.times[writer];
-            let needed = times.partition_point(|at_ms| *at_ms < until_ms) as i64;
+            let needed = times.partition_point(|at_ms| *at_ms < until_ms).cast_signed();
             ensure!(total == 0, "the accounts of database {db} have a total of {total}");
             ensure!(
                 counts.iter().all(|count| *count == counts[0])
-                    && (needed..=times.len() as i64 + 1).contains(&counts[0]),
+                    && (needed..=times.len().cast_signed() + 1).contains(&counts[0]),
                 "writer {writer} has {counts:?} writes; {needed} of {} were acknowledged in time",
                 times.len()
             );

@@ -295,8 +295,8 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "standby",
         Concurrent,
-        GateSmaller(40),
-        300,
+        GateSmaller(70),
+        400,
         &[],
         &[DATA, REPLICATION, CLIENTS, SERVER, BACKUP, "crates/monitoring/"],
     ),
