@@ -97,9 +97,10 @@ impl Router {
         }
         let shared = &self.0.shared;
         // An open session proves that earlier writes are fenced. Only a link checks slots that no key names.
-        let may_bypass = batch.options.slots.is_none()
-            && !batch.options.scope.is_cluster()
-            && shared.state.lock().has_fenced(shard);
+        let may_bypass = batch.options.slots.is_none() && !batch.options.scope.is_cluster() && {
+            let mut state = shared.state.lock();
+            state.has_fenced(shard) && !state.could_overtake(shard, &batch)
+        };
         match may_bypass.then(|| shared.transport.read_locally(shard, &batch)).flatten() {
             Some(outcome) => PendingBatch::ready(batch, outcome),
             None => self.submit(shard, batch, Kind::Read),
@@ -129,7 +130,7 @@ impl Router {
         if !routes.level.supports(Feature::Sessions) {
             return PendingBatch::ready(batch, Outcome::Refused(needs_upgrade(Feature::Sessions.level())));
         }
-        if state.has_unfenced_writes && state.could_overtake(shard, &batch) {
+        if state.could_overtake(shard, &batch) {
             return PendingBatch::ready(batch, Outcome::Unavailable);
         }
         batch.options.deadline.take_if(|_| !state.applies_deadlines());

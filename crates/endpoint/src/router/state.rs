@@ -112,14 +112,18 @@ impl State {
         self.view.as_ref().is_some_and(|view| view.adaptive_hold)
     }
 
-    /// Whether no write that has timed out can still reach this shard.
+    /// Whether no write that has timed out can still reach this shard through its own link.
     pub(super) fn has_fenced(&self, shard: ShardId) -> bool {
-        !self.has_unfenced_writes && self.links.get(&shard).is_some_and(|entry| entry.link.claim().is_some())
+        self.links.get(&shard).is_some_and(|entry| entry.link.claim().is_some())
     }
 
     /// Whether a batch could overtake a write of its client that has timed out on another link.
-    #[cold]
     pub(super) fn could_overtake(&mut self, shard: ShardId, batch: &ShardBatch) -> bool {
+        self.has_unfenced_writes && self.check_other_links(shard, batch)
+    }
+
+    #[cold]
+    fn check_other_links(&mut self, shard: ShardId, batch: &ShardBatch) -> bool {
         self.has_unfenced_writes = self.links.values().any(|entry| entry.link.has_unfenced_writes());
         let mut others = self.links.iter_mut().filter(|(other, _)| **other != shard);
         others.any(|(_, entry)| entry.link.must_fence_before(batch).then(|| entry.wake()).is_some())

@@ -23,6 +23,8 @@ struct Network {
     links: mpsc::UnboundedSender<Leader>,
     refusal: Mutex<Option<String>>,
     published: Mutex<Vec<Message>>,
+    /// The result of every read that bypasses the links.
+    local_read: Mutex<Option<usize>>,
 }
 
 impl Transport for Network {
@@ -44,6 +46,10 @@ impl Transport for Network {
         Box::new(SizeLimit(usize::MAX))
     }
 
+    fn read_locally(&self, _: ShardId, _: &ShardBatch) -> Option<Outcome> {
+        self.local_read.lock().map(integer)
+    }
+
     fn publish(&self, messages: Vec<Message>) {
         self.published.lock().extend(messages);
     }
@@ -60,8 +66,12 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let (sender, links) = mpsc::unbounded_channel();
-        let network =
-            Arc::new(Network { links: sender, refusal: Mutex::default(), published: Mutex::default() });
+        let network = Arc::new(Network {
+            links: sender,
+            refusal: Mutex::default(),
+            published: Mutex::default(),
+            local_read: Mutex::default(),
+        });
         let views = watch::Sender::new(Some(Arc::new(view())));
         Fixture {
             router: Router::new(network.clone(), views.subscribe(), Arc::default()),

@@ -194,6 +194,34 @@ async fn no_batch_overtakes_a_write_of_its_client_that_has_timed_out_on_another_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_that_has_timed_out_stops_only_the_local_reads_that_could_overtake_it() {
+    let mut fixture = Fixture::new();
+    let router = fixture.router.clone();
+    let send = |shard, client, scope, command: &[u8], slot| {
+        let caller = Arc::new(Caller { id: client, ..Caller::default() });
+        let mut batch = ShardBatch::new(BatchOptions { caller, scope, ..BatchOptions::default() });
+        batch.push(kvorum_keyspace::lookup(command).unwrap(), 0, &[command, b"key"], slot);
+        router.send(ShardId(shard), batch)
+    };
+    let write = send(0, 1, Scope::Cluster { watched_on: Arc::default() }, b"incr", Slot::new(0));
+    let mut old = fixture.open("0-99").await;
+    old.batch().await;
+    fixture.elect();
+    let mut new = fixture.accept().await;
+    new.next().await;
+    assert!(timeout(2 * HOLD, new.receive()).await.is_err());
+    assert_eq!(write.await.1, Outcome::Unknown);
+
+    let read = |client| send(1, client, Scope::Slot, b"get", Some(kvorum_keyspace::slot_of(b"key")));
+    let _first = read(2);
+    let mut other = fixture.open("100-16383").await;
+    other.batch().await;
+    *fixture.network.local_read.lock() = Some(7);
+    assert_eq!(read(2).now_or_never().unwrap().1, integer(7));
+    assert_eq!(read(1).now_or_never().unwrap().1, Outcome::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deadline_spares_a_script_on_a_healthy_leader_and_then_lapses() {
     let mut fixture = Fixture::new();
     let script = send_until(&fixture.router, "EVAL slow 0", Some(Instant::now() + SHORT_HOLD));
