@@ -207,6 +207,7 @@ impl Port {
         if matches!(self.role, PortRole::Data)
             && client.is_plain_data_client()
             && client.meters.commands.load(Ordering::Relaxed) > 0
+            && self.server.standalone_uses.are_needed()
         {
             self.server.standalone_uses.record(StandaloneFeature::DataPort, client.label());
         }

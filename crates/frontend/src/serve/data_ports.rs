@@ -175,6 +175,7 @@ impl DataPorts {
                 );
             }
         }
+        self.server.standalone_uses.follow_mode(view.topology.mode);
         self.record_leader(&view);
         self.record_nodes(&view, &placed);
         if is_member {

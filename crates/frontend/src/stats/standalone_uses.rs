@@ -1,11 +1,13 @@
 //! Remembers the clients that use what cluster mode lacks, for `kvorum cluster convert`.
 
 use super::clock;
+use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Args, Command, DATABASES, Flags};
 use kvorum_node::{ClientUse, StandaloneFeature};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 /// The most clients that are remembered for each feature. A new one replaces the least recent.
@@ -15,12 +17,24 @@ const SAMPLED_BATCHES: u64 = 61;
 
 /// The time of each client's last use of each feature.
 #[derive(Debug, Default)]
-pub(crate) struct StandaloneUses(Mutex<BTreeMap<StandaloneFeature, BTreeMap<String, Instant>>>);
+pub(crate) struct StandaloneUses {
+    uses: Mutex<BTreeMap<StandaloneFeature, BTreeMap<String, Instant>>>,
+    is_cluster_mode: AtomicBool,
+}
 
 impl StandaloneUses {
+    pub(crate) fn follow_mode(&self, mode: Mode) {
+        self.is_cluster_mode.store(mode == Mode::Cluster, Ordering::Relaxed);
+    }
+
+    /// Whether a conversion can still ask for them.
+    pub(crate) fn are_needed(&self) -> bool {
+        !self.is_cluster_mode.load(Ordering::Relaxed)
+    }
+
     #[cold]
     pub(crate) fn record(&self, feature: StandaloneFeature, client: String) {
-        let mut uses = self.0.lock();
+        let mut uses = self.uses.lock();
         let clients = uses.entry(feature).or_default();
         clients.insert(client, clock::now());
         if clients.len() > MAX_CLIENTS
@@ -32,7 +46,7 @@ impl StandaloneUses {
 
     pub(crate) fn list(&self) -> Vec<ClientUse> {
         let mut list = Vec::new();
-        for (&feature, clients) in &*self.0.lock() {
+        for (&feature, clients) in &*self.uses.lock() {
             for (client, at) in clients {
                 list.push(ClientUse { feature, client: client.clone(), age_s: clock::since(*at).as_secs() });
             }
@@ -93,7 +107,7 @@ impl UsedFeatures {
     #[inline]
     pub(crate) fn record(self, uses: &StandaloneUses, client: impl Fn() -> String) {
         use StandaloneFeature::{AcrossSlots, AllKeys, KeyPattern, OtherDatabase, ScriptCommand};
-        if self.0 == 0 {
+        if self.0 == 0 || !uses.are_needed() {
             return;
         }
         for feature in [AllKeys, OtherDatabase, KeyPattern, AcrossSlots, ScriptCommand] {
