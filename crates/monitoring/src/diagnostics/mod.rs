@@ -49,14 +49,8 @@ impl Diagnostics {
             let value = view.as_ref()?.topology.settings.get(setting.name)?;
             Some((setting.name.to_owned(), show_cluster_value(setting, value)))
         });
-        let metrics = metrics::render(node, status, |out| {
-            crate::health::metrics::report(
-                node,
-                problems,
-                kvorum_frontend::wall_time().as_millis() as u64,
-                out,
-            )
-        });
+        let metrics =
+            metrics::render(node, status, |out| crate::health::metrics::report(node, problems, out));
         Diagnostics {
             settings: settings.collect(),
             cluster_settings: cluster_settings.collect(),

@@ -7,7 +7,7 @@ use kvorum_node::{Metrics, Node, Shard};
 
 const LEVELS: [(Level, &str); 3] = [(Level::Bad, "bad"), (Level::Risk, "risk"), (Level::Advice, "advice")];
 
-pub(crate) fn report(node: &Node, problems: &[Problem], now_ms: u64, out: &mut dyn Metrics) {
+pub(crate) fn report(node: &Node, problems: &[Problem], out: &mut dyn Metrics) {
     // Every series raises an alert, and a standby that follows needs none.
     for &(kind, kind_name) in ProblemKind::ALL.iter().filter(|(kind, _)| *kind != ProblemKind::Standby) {
         for (level, level_name) in LEVELS {
@@ -17,6 +17,7 @@ pub(crate) fn report(node: &Node, problems: &[Problem], now_ms: u64, out: &mut d
         }
     }
     if let Some(standby) = &node.backup_status().borrow().standby {
+        let now_ms = kvorum_frontend::wall_time().as_millis() as u64;
         let help = "Age of the last mark that this standby has verified, or the time since its start if there is none.";
         out.gauge("kvorum_standby_lag_seconds", help, &[], standby.lag_ms(now_ms) as f64 / 1000.0);
     }

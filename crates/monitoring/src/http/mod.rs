@@ -264,12 +264,7 @@ async fn respond(
                 console.refresh().await;
             }
             let body = metrics::render(&console.node, &console.status, |out| {
-                crate::health::metrics::report(
-                    &console.node,
-                    &console.problems(),
-                    kvorum_frontend::wall_time().as_millis() as u64,
-                    out,
-                );
+                crate::health::metrics::report(&console.node, &console.problems(), out);
             });
             text(StatusCode::OK, PROMETHEUS, body)
         }

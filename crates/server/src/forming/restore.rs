@@ -148,7 +148,9 @@ fn write_staged(config: &Config, seeds: &[Description], promoting: Option<Promot
         None => restore_latest(&config.restore_from, seeds, work_dir, target, shape_for)?,
     };
     // A standby's own password and ACL file may be older than its primary's users.
-    if !config.standby || topology.users.get("default").is_none() {
+    if !config.standby
+        || topology.users.get(&String::from_utf8_lossy(kvorum_frontend::DEFAULT_USER)).is_none()
+    {
         kvorum_frontend::offer_password_in(&dir)?;
     }
     kvorum_frontend::withhold_settings_in(&dir, withheld)?;

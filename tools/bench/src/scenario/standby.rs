@@ -20,7 +20,7 @@ const DATA_VALUE_BYTES: usize = 1000;
 const LOG_VALUES: Values = Values { name: "", prefix: "key:", bytes: 100 };
 /// The lag is sampled after each such period of writes.
 const BURST: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 const ROWS: [&str; 5] =
     ["promotion, s", "restore-from, s", "promotion / restore-from", "write rate, 1000/s", "highest lag, s"];
 
@@ -64,7 +64,7 @@ async fn measure(program: &Path, megabytes: u16, writes: u64) -> Result<[f64; RO
     let archive = tempfile::tempdir_in(disk()?)?;
     let mut primary = start_primary(program, archive.path(), megabytes).await?;
     let standby = start_seeds(program, archive.path(), true).await?;
-    wait::within(PATIENCE, "the standby follows", async || ask(&standby, &["status"])).await?;
+    wait::within(TIMEOUT, "the standby follows", async || ask(&standby, &["status"])).await?;
 
     let subject = Subject::ours("primary", &primary)?;
     let template = Template::set(LOG_VALUES.prefix, LOG_VALUES.bytes);
@@ -138,7 +138,7 @@ fn lag_ms(standby: &Cluster) -> Result<u64> {
 
 /// The seconds until a write to all shards has succeeded. Also checks the number of keys.
 async fn first_write(mut site: Cluster, began: Instant, keys: &Value) -> Result<f64> {
-    let mut client = wait::within(PATIENCE, "the site accepts writes", async || {
+    let mut client = wait::within(TIMEOUT, "the site accepts writes", async || {
         if !site.ended_by_themselves().is_empty() {
             site.print_logs();
             return Err(anyhow!("a server has exited").context(wait::Fatal));

@@ -16,7 +16,7 @@ const POLL: Duration = Duration::from_millis(50);
 /// How long a server may be silent while it restarts with its replicas.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);
 /// The command says what it waits for after this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const NOTICE_DELAY: Duration = Duration::from_secs(10);
 
 /// Arguments of `kvorum standby promote`.
 #[derive(Debug, clap::Args)]
@@ -195,7 +195,7 @@ struct Notice(Option<Instant>);
 
 impl Notice {
     fn new() -> Notice {
-        Notice(Some(Instant::now() + PATIENCE))
+        Notice(Some(Instant::now() + NOTICE_DELAY))
     }
 
     async fn pause(&mut self, waits_for: &str) {
