@@ -743,6 +743,9 @@ impl Nemesis {
             // Cancels planned disk faults, including those of machines without a process.
             self.machines[&server].disk.inject(Fault::Halt { operations: u64::MAX / 2 });
             self.machines[&server].disk.inject(Fault::SyncFails { syncs: u64::MAX / 2 });
+            if !self.machines[&server].disk.has_power() {
+                self.lose_power(server);
+            }
             self.start(server).await;
         }
     }

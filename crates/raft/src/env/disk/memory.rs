@@ -152,6 +152,8 @@ impl MemoryDisk {
     pub fn inject(&self, fault: Fault) {
         let mut state = self.state.lock();
         match fault {
+            // The power does not come back. The disk would report writes that it drops.
+            Fault::Halt { .. } if state.halted => {}
             Fault::Halt { operations } => state.halt_at = Some(state.operations + operations),
             Fault::SyncFails { syncs } => state.fail_sync_at = Some(state.syncs + syncs),
             Fault::SyncFailsLate { syncs } => {
@@ -558,5 +560,21 @@ impl Dice {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_without_power_never_reports_a_write() {
+        let disk = MemoryDisk::with_capacity(u64::MAX);
+        disk.create_dir_all(Path::new("/data")).unwrap();
+        let file = disk.create(Path::new("/data/file")).unwrap();
+        disk.inject(Fault::Halt { operations: 0 });
+        assert!(file.write_at(b"first", 0).is_err());
+        disk.inject(Fault::Halt { operations: 100 });
+        assert!(!disk.has_power() && file.write_at(b"second", 0).is_err());
     }
 }
