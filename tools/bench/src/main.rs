@@ -71,9 +71,11 @@ struct ImageArgs {
 
 #[derive(Debug, Subcommand)]
 enum Bench {
+    /// Sessions, a cache and counters on a data port and through the proxy, as ratios to Valkey (`KVORUM_VALKEY`) or Redis with two replicas
+    Jobs(throughput::jobs::Args),
     /// Eleven redis-benchmark workloads on one shard, as ratios to Valkey (`KVORUM_VALKEY`) or Redis in the same run
     Peers(throughput::peers::Args),
-    /// Instructions, allocations, task wake-ups, system calls and copied bytes per log entry; needs Valgrind
+    /// Instructions, allocations, task wake-ups, system calls and copied bytes per request, of each server and the proxy; needs Valgrind
     Entry(throughput::entry::Args),
     /// SET and GET on a cluster of three servers, as ratios to a single redis-server in the same run
     Cluster(throughput::cluster::Args),
@@ -89,9 +91,9 @@ enum Bench {
     Commands(throughput::commands::Args),
     /// Processor time of a page view with a session of ASP.NET, compared with a redis-server in the same run
     Sessions(scenario::sessions::Args),
-    /// Pipelines that mix INCR with PUBLISH, WATCH and SELECT, and GET through a follower's leader port; fails above 3 and 2 times the plain cost
+    /// Pipelines that mix INCR with PUBLISH, WATCH and SELECT, and GET through a follower's leader port
     Multiplexed(scenario::multiplexed::Args),
-    /// CPU time through an endpoint and a proxy, relative to a data port in the same run; fails above fixed limits
+    /// CPU time through an endpoint and a proxy, relative to a data port in the same run
     Endpoint(scenario::endpoint::Args),
     /// CPU time through a proxy: a pinned database relative to standalone mode, and database 0 relative to a baseline
     Pinned(scenario::endpoint::Args),
@@ -103,7 +105,7 @@ enum Bench {
     Followers(scenario::followers::Args),
     /// The cost of TLS and of a restricted user, compared with a redis-server in the same run, and a burst of handshakes
     Tls(scenario::tls::Args),
-    /// SET with and without the log archive, and its replay; fails above 5 % of throughput, or below 5 times the write speed
+    /// SET with and without the log archive, and its replay
     Archive(scenario::archive::Args),
     /// How long a backup holds writes
     Backup(scenario::backup::Args),
@@ -115,21 +117,21 @@ enum Bench {
     Convert(scenario::convert::Args),
     /// The time to promote a standby beside that of `restore-from`, and the standby's lag at the full write rate
     Standby(scenario::standby::Args),
-    /// SET latency, bulk writes and slot migration with a delay between the servers; fails below 25 MB/s at round trips up to 30 ms
+    /// SET latency, bulk writes and slot migration with a delay between the servers
     Distance(scenario::distance::Args),
     /// Bytes of a sample, TS.ADD beside SET, and a range of a small and of a large time series
     Series(scenario::series::Args),
-    /// Memory of JSON documents, and CPU time of JSON.SET and BF.ADD relative to SET; fails above fixed limits
+    /// Memory of JSON documents, and CPU time of JSON.SET and BF.ADD relative to SET
     Modules(scenario::modules::Args),
-    /// CPU time of requests with ten times the unrelated data, clients or users; fails when it more than doubles
+    /// CPU time of requests with ten times the unrelated data, clients or users
     Growth(scenario::growth::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
     Restart(footprint::restart::Args),
-    /// Processor time of a cluster without requests; fails above 1 % of a core per server with 3 shards, 2 % with 64
+    /// Processor time of a cluster without requests
     Idle(footprint::idle::Args),
-    /// A thousand connections at once, and ten thousand a second; fails when an established client's p99 is more than three times its quiet value
+    /// A thousand connections at once, and ten thousand a second
     Burst(scenario::connections::Args),
-    /// A client that opens connections until it is refused; fails when another client's p99 doubles, or no other client can connect
+    /// A client that opens connections until it is refused; fails when no other client can connect
     Leak(scenario::connections::Args),
 }
 
@@ -179,6 +181,7 @@ fn run(task: Task) -> Result<()> {
     match task {
         Task::Image(args) => image(&args),
         Task::Train(args) => block_on(train::run(&args)),
+        Task::Bench(Bench::Jobs(args)) => block_on(throughput::jobs::run(&args)),
         Task::Bench(Bench::Peers(args)) => block_on(throughput::peers::run(&args)),
         Task::Bench(Bench::Entry(args)) => block_on(throughput::entry::run(&args)),
         Task::Bench(Bench::Cluster(args)) => block_on(throughput::cluster::run(&args)),
@@ -207,8 +210,8 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),
         Task::Bench(Bench::Restart(args)) => block_on(footprint::restart::run(&args)),
         Task::Bench(Bench::Idle(args)) => block_on(footprint::idle::run(&args)),
-        Task::Bench(Bench::Burst(args)) => block_on(scenario::connections::burst_bar(&args)),
-        Task::Bench(Bench::Leak(args)) => block_on(scenario::connections::leak_bar(&args)),
+        Task::Bench(Bench::Burst(args)) => block_on(scenario::connections::run_burst(&args)),
+        Task::Bench(Bench::Leak(args)) => block_on(scenario::connections::run_leak(&args)),
         Task::Chaos(args) => chaos::run(&args),
         Task::Upgrade(args) => upgrade::run(&args),
         Task::Soak(Soak::All(args)) => soak::all::run(&args),

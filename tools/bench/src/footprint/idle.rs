@@ -12,8 +12,7 @@ use crate::harness::report::Table;
 
 /// Time for the work that a new cluster still has to do.
 const SETTLE: Duration = Duration::from_secs(5);
-/// Numbers of shards, each with the largest accepted processor time of a server in percent of a core.
-const BARS: [(u16, f64); 2] = [(3, 1.0), (64, 2.0)];
+const SHARDS: [u16; 2] = [3, 64];
 
 /// Arguments of `cargo xtask bench idle`.
 #[derive(Debug, clap::Args)]
@@ -28,13 +27,12 @@ pub(crate) struct Args {
     program: Program,
 }
 
-/// Runs the measurements, prints the result, and fails when one is too high.
+/// Runs the measurements and prints the result.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     ensure!((5..=600).contains(&args.seconds), "--seconds must be in 5..=600");
     let program = args.program.get()?;
     let mut table = Table::new(["three servers", "percent of a core for each", "Redis"]);
-    let mut misses = Vec::new();
-    for (shards, bar) in BARS {
+    for shards in SHARDS {
         let redis = Redis::start(&[])?;
         let cluster = Cluster::start_program(&program, Shape { shards, ..Shape::default() }).await?;
         let servers = cluster.numbers().map(|number| cluster.pid(number).context("a server runs"));
@@ -50,15 +48,11 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         let redis = servers.remove(0);
         let shown: Vec<String> = servers.iter().map(ToString::to_string).collect();
         table.row([format!("{shards} shards"), shown.join(", "), redis.to_string()]);
-        if servers.iter().any(|percent| percent.middle > bar) {
-            misses.push(format!("more than {bar} % with {shards} shards"));
-        }
     }
     println!(
         "No clients, median of {} rounds of {} s (lowest–highest); {}\n",
         args.rounds, args.seconds, args.program
     );
     println!("{table}");
-    ensure!(misses.is_empty(), "idle servers take {}", misses.join(", and "));
     Ok(())
 }

@@ -3,7 +3,9 @@
 //! The compared systems run in turns, round by round, on the same machine, so that a disturbance affects all of them. Servers,
 //! replicas and the load generator share the machine. Absolute figures depend on the machine; ratios are more general.
 
+pub(crate) mod comparison;
 pub(crate) mod figures;
+pub(crate) mod job;
 pub(crate) mod plot;
 pub(crate) mod program;
 pub(crate) mod redis_benchmark;

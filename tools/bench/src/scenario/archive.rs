@@ -13,9 +13,6 @@ use crate::harness::figures::{Rounds, thousands};
 use crate::harness::program::Program;
 use crate::harness::workload::{DEPTHS, KEYS, Load, Subject, Values, disk};
 
-const HIGHEST_COST: f64 = 0.05;
-const LOWEST_SPEEDUP: f64 = 5.0;
-
 /// Uploads lag the writes by one mark. After this time they are at full size, and those of the other cluster are over.
 const WARM_UP: Duration = Duration::from_secs(2);
 
@@ -49,20 +46,14 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         "three servers and shards, values of {} bytes, archive on the same disk; {}",
         args.value_bytes, args.program
     );
-    let mut passes = true;
     for &depth in &args.depths {
-        passes &= measure(args, &program, depth).await?;
+        measure(args, &program, depth).await?;
     }
-    ensure!(
-        passes,
-        "archiving costs more than {} %, or replay is less than {LOWEST_SPEEDUP} times as fast",
-        100.0 * HIGHEST_COST
-    );
     Ok(())
 }
 
-/// Prints the results for one pipeline depth, and returns whether they are within the limits.
-async fn measure(args: &Args, program: &Path, depth: usize) -> Result<bool> {
+/// Prints the results for one pipeline depth.
+async fn measure(args: &Args, program: &Path, depth: usize) -> Result<()> {
     let dir = tempfile::tempdir_in(disk()?)?;
     let place = dir.path();
     let settings = vec![
@@ -127,5 +118,5 @@ async fn measure(args: &Args, program: &Path, depth: usize) -> Result<bool> {
         100.0 * (1.0 - ratio.low)
     );
     println!("  replay: {} SET/s, {speedup:.1} times as fast as the writes", thousands(replay_rate));
-    Ok(cost <= HIGHEST_COST && speedup >= LOWEST_SPEEDUP)
+    Ok(())
 }

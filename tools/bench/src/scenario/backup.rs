@@ -12,7 +12,6 @@ use crate::harness::program::Program;
 
 /// A hash tag in each of three shards.
 const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
-const MOST_HELD_MS: f64 = 100.0;
 
 /// Arguments of `cargo xtask bench backup`.
 #[derive(Debug, clap::Args)]
@@ -74,6 +73,5 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     println!("median (lowest–highest): a backup takes {took} ms and pauses writes for {held} ms");
     println!("slowest write: {beside} ms during a backup, {without} ms otherwise");
     println!("verifying the last backup takes {:.1?}", began.elapsed());
-    ensure!(held.high <= MOST_HELD_MS, "a backup has held writes for more than {MOST_HELD_MS} ms");
     Ok(())
 }

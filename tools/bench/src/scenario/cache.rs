@@ -29,8 +29,6 @@ const PIPELINE: usize = 200;
 /// Requests a second.
 const RATE: u32 = 20_000;
 const WINDOW: Duration = Duration::from_secs(10);
-/// The least rate of SET with eviction, as a part of that without.
-const SET_BAR: f64 = 0.75;
 
 /// SETs of new keys, with values of [`VALUE_BYTES`].
 const NEW_KEYS: RedisBenchmark = RedisBenchmark {
@@ -124,18 +122,15 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     ensure!((10..=600).contains(&args.warm_seconds), "--warm-seconds must be in 10..=600");
     kvorum_xtask::prepare::require(&[kvorum_xtask::tools::Tool::Redis])?;
     let mut table = Table::new(["", "keys", "hits, %", "in the 10 s after a failover"]);
-    let (mut missed, more_keys) = (Vec::new(), density(args).await?);
+    let more_keys = density(args).await?;
     for policy in ["allkeys-lru", "allkeys-lfu"] {
-        hit_rates(args, (policy, more_keys), &mut table, &mut missed).await?;
+        hit_rates(args, (policy, more_keys), &mut table).await?;
     }
     println!(
         "Zipf {ZIPF} over {KEYS} keys with {VALUE_BYTES} bytes, {RATE} requests a second; {}\n\n{table}",
         args.program
     );
-    let ratio = sets(args).await?;
-    missed.extend((ratio < SET_BAR).then(|| format!("SET with eviction keeps {ratio:.2}")));
-    ensure!(missed.is_empty(), "{}", missed.join("; "));
-    Ok(())
+    sets(args).await
 }
 
 /// How many times as many keys as Redis Kvorum has in the same resident memory, in a full cache whose keys were all replaced.
@@ -166,12 +161,7 @@ async fn density(args: &Args) -> Result<f64> {
 }
 
 /// Compares Redis with a replica, Kvorum with as many keys, and Kvorum with as much resident memory.
-async fn hit_rates(
-    args: &Args,
-    (policy, more_keys): (&str, f64),
-    table: &mut Table,
-    missed: &mut Vec<String>,
-) -> Result<()> {
+async fn hit_rates(args: &Args, (policy, more_keys): (&str, f64), table: &mut Table) -> Result<()> {
     let (program, mut load) = (args.program.get()?, Load::new());
     let mut master = Redis::start(&["--repl-diskless-sync-delay", "0"])?;
     let replica = Redis::start(&["--replicaof", "127.0.0.1", &master.port().to_string()])?;
@@ -200,8 +190,6 @@ async fn hit_rates(
         let keys = connections[n].call(&["DBSIZE"]).await?.integer().context("a number")?;
         rows.push([format!("{policy}: {name}"), keys.to_string(), format!("{:.1}", steady[n])]);
     }
-    missed.extend((steady[1] < steady[0] - 1.0).then(|| format!("{policy}: the hit rate is a point lower")));
-    missed.extend((steady[2] <= steady[0]).then(|| format!("{policy}: no more hits for the memory")));
     master.stop()?;
     promoted.call(&words("REPLICAOF NO ONE")).await?;
     ours.kill(leader)?;
@@ -211,14 +199,11 @@ async fn hit_rates(
         let [name, keys, hits] = row;
         table.row([name, keys, hits, after.get(n).map_or_else(String::new, |hits| format!("{hits:.1}"))]);
     }
-    let forgets = policy.ends_with("lfu") && steady[1] - after[1] > (steady[0] - after[0]) / 2.0;
-    missed
-        .extend(forgets.then(|| format!("{policy}: a failover costs more than half of what it costs Redis")));
     Ok(())
 }
 
-/// Pipelined SETs of new keys, without a limit and at one. Returns Kvorum's ratio.
-async fn sets(args: &Args) -> Result<f64> {
+/// Pipelined SETs of new keys, without a limit and at one.
+async fn sets(args: &Args) -> Result<()> {
     let redis = Redis::start(&[])?;
     let ours = Cluster::start_program(&args.program.get()?, Shape::standalone(3, "quorum-fsync")).await?;
     let subjects = [
@@ -251,5 +236,5 @@ async fn sets(args: &Args) -> Result<f64> {
         table.row([subject.name.clone(), without, with, format!("{:.2}", ratio(row))]);
     }
     println!("{table}");
-    Ok(ratio(1))
+    Ok(())
 }

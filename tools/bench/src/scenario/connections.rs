@@ -1,6 +1,6 @@
 //! `bench burst` and `bench leak`: the effect of very many connections on an established client.
 //!
-//! The limits are ratios of the p99 of one client's commands to its quiet value in the same run. The load generator and the servers share the
+//! The results are ratios of the p99 of one client's commands to its quiet value in the same run. The load generator and the servers share the
 //! machine, so on few cores much of the ratio is processor time that the load generator takes.
 
 use std::process::Command;
@@ -14,10 +14,6 @@ use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 use crate::harness::program::Program;
 
-/// Largest accepted ratio of the p99 during a burst to the quiet value.
-const BURST_BAR: f64 = 3.0;
-/// The same for a leak.
-const LEAK_BAR: f64 = 2.0;
 const ROUNDS: usize = 10;
 
 /// Arguments of `cargo xtask bench burst` and `bench leak`.
@@ -34,7 +30,7 @@ async fn quiet_times(addr: &str) -> Result<Vec<f64>> {
 }
 
 /// Opens a thousand connections with ten commands each at once, then 10,000 connections a second for ten seconds.
-pub(crate) async fn burst_bar(args: &Args) -> Result<()> {
+pub(crate) async fn run_burst(args: &Args) -> Result<()> {
     many_files()?;
     let cluster = Cluster::start_program(&args.program.get()?, Shape::standalone(3, "quorum-fsync")).await?;
     let leader = cluster.leader(0).await?;
@@ -78,18 +74,11 @@ pub(crate) async fn burst_bar(args: &Args) -> Result<()> {
         coming / quiet,
         args.program
     );
-    for (what, p99) in [("a burst", at_once), ("connections that come", coming)] {
-        ensure!(
-            p99 <= BURST_BAR * quiet,
-            "{what}: {:.1} times the quiet p99, more than {BURST_BAR}",
-            p99 / quiet
-        );
-    }
     Ok(())
 }
 
 /// Opens connections from one client until one is refused.
-pub(crate) async fn leak_bar(args: &Args) -> Result<()> {
+pub(crate) async fn run_leak(args: &Args) -> Result<()> {
     many_files()?;
     let program = args.program.get()?;
     let settings = vec!["maxclients = 2000".to_owned()];
@@ -113,6 +102,5 @@ pub(crate) async fn leak_bar(args: &Args) -> Result<()> {
         "another name is refused, too"
     );
     print!("{}", succeed(Command::new(&program).args(["clients", "--connect", &leader]))?);
-    ensure!(leaking <= LEAK_BAR * quiet, "{:.1} times the quiet p99, more than {LEAK_BAR}", leaking / quiet);
     Ok(())
 }

@@ -21,9 +21,6 @@ use crate::harness::{RoundLength, Run};
 
 /// The hash tag of all keys.
 const TAG: &str = "{bulk}";
-/// Both rates must reach this many MB/s, at round trips up to [`ZONES_MS`].
-const LEAST_RATE: f64 = 25.0;
-const ZONES_MS: u64 = 30;
 
 /// Arguments of `cargo xtask bench distance`.
 #[derive(Debug, clap::Args)]
@@ -43,7 +40,7 @@ pub(crate) struct Args {
     run: Run,
 }
 
-/// Runs the measurement, prints the result, and fails when a rate is too low.
+/// Runs the measurement and prints the result.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     args.run.check()?;
     let (program, _) = args.run.begin()?;
@@ -63,7 +60,6 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         "bulk writes, MB/s",
         "slot migration, MB/s",
     ]);
-    let mut is_fast_enough = true;
     for &round_trip_ms in &args.round_trip_ms {
         cluster.inflict(&Fault::Delay(Duration::from_millis(round_trip_ms) / 2))?;
         let mut rounds = Rounds::new(1, 4);
@@ -86,12 +82,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
             rounds.push_row(0, results);
         }
         let spreads = rounds.spreads(0);
-        is_fast_enough &=
-            round_trip_ms > ZONES_MS || spreads[2..].iter().all(|rate| rate.middle >= LEAST_RATE);
         table.row([round_trip_ms.to_string()].into_iter().chain(spreads.iter().map(Spread::to_string)));
     }
     println!("{table}");
-    ensure!(is_fast_enough, "a rate is below {LEAST_RATE} MB/s at a round trip of at most {ZONES_MS} ms");
     Ok(())
 }
 

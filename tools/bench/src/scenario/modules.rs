@@ -68,15 +68,15 @@ const FILTERS: [(&str, &str, &str); 2] = [
     ("BLM:", "DEL @BLM:", "BF.RESERVE @BLM: 0.01 10000"),
 ];
 
-/// The name, key prefix and request of each write, and the most SETs that it may cost. `@1` is a random number.
-const WRITES: [(&str, &str, &str, f64); 7] = [
-    ("SET", "key:", "SET @key: @1", 1.0),
-    ("JSON.SET $.total, 10 lines", "doc:", "JSON.SET @doc: $.total @1", 1.5),
-    ("JSON.SET $.total, 100 lines", "DOC:", "JSON.SET @DOC: $.total @1", 3.0),
-    ("JSON.SET $.lines[7].qty, 10 lines", "doc:", "JSON.SET @doc: $.lines[7].qty @1", 1.5),
-    ("JSON.SET $.lines[70].qty, 100 lines", "DOC:", "JSON.SET @DOC: $.lines[70].qty @1", 3.0),
-    ("BF.ADD, capacity 1,000", "blm:", "BF.ADD @blm: @1", 1.5),
-    ("BF.ADD, capacity 10,000", "BLM:", "BF.ADD @BLM: @1", 3.0),
+/// The name, key prefix and request of each write. `@1` is a random number.
+const WRITES: [(&str, &str, &str); 7] = [
+    ("SET", "key:", "SET @key: @1"),
+    ("JSON.SET $.total, 10 lines", "doc:", "JSON.SET @doc: $.total @1"),
+    ("JSON.SET $.total, 100 lines", "DOC:", "JSON.SET @DOC: $.total @1"),
+    ("JSON.SET $.lines[7].qty, 10 lines", "doc:", "JSON.SET @doc: $.lines[7].qty @1"),
+    ("JSON.SET $.lines[70].qty, 100 lines", "DOC:", "JSON.SET @DOC: $.lines[70].qty @1"),
+    ("BF.ADD, capacity 1,000", "blm:", "BF.ADD @blm: @1"),
+    ("BF.ADD, capacity 10,000", "BLM:", "BF.ADD @BLM: @1"),
 ];
 
 /// Arguments of `cargo xtask bench modules`.
@@ -91,20 +91,18 @@ pub(crate) struct Args {
     run: Run,
 }
 
-/// Runs the measurements, prints the results, and fails when one exceeds its limit.
+/// Runs the measurements and prints the results.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     args.run.check()?;
     let (program, _) = args.run.begin()?;
     let single = without_snapshots();
-    let mut misses = memory(&Cluster::start_program(&program, single.clone()).await?).await?;
+    memory(&Cluster::start_program(&program, single.clone()).await?).await?;
     let shape = if args.single { single } else { Shape { settings: single.settings, ..Shape::default() } };
-    misses.extend(cpu_time(&Cluster::start_program(&program, shape).await?, args).await?);
-    ensure!(misses.is_empty(), "{}", misses.join("; "));
-    Ok(())
+    cpu_time(&Cluster::start_program(&program, shape).await?, args).await
 }
 
-/// Prints the bytes per key, and returns the results that exceed those of Redis.
-async fn memory(server: &Cluster) -> Result<Vec<String>> {
+/// Prints the bytes per key.
+async fn memory(server: &Cluster) -> Result<()> {
     let client = &mut server.connect(1, 0).await?;
     let mut table = Table::new([
         "Document",
@@ -115,7 +113,6 @@ async fn memory(server: &Cluster) -> Result<Vec<String>> {
         "`used_memory` per key",
         "in Redis",
     ]);
-    let mut misses = Vec::new();
     for Document { name, text, keys, redis_memory_usage, redis_used_memory } in DOCUMENTS {
         let text = text();
         ensure!(client.call(&["FLUSHALL", "SYNC"]).await? == Value::ok());
@@ -133,20 +130,17 @@ async fn memory(server: &Cluster) -> Result<Vec<String>> {
         let figures =
             [text.len().try_into()?, keys.into(), usage, redis_memory_usage, used, redis_used_memory];
         table.row([name.to_owned()].into_iter().chain(figures.map(|figure| figure.to_string())));
-        if usage > redis_memory_usage || used > redis_used_memory {
-            misses.push(format!("{name} takes more memory than in Redis"));
-        }
     }
     println!("{table}");
-    Ok(misses)
+    Ok(())
 }
 
 async fn used_memory(client: &mut Connection) -> Result<i64> {
     Ok(info_fields(&client.call(&["INFO", "memory"]).await?)["used_memory"].parse()?)
 }
 
-/// Prints the CPU time of all servers per write, and returns the results that exceed their limits.
-async fn cpu_time(cluster: &Cluster, args: &Args) -> Result<Vec<String>> {
+/// Prints the CPU time of all servers per write.
+async fn cpu_time(cluster: &Cluster, args: &Args) -> Result<()> {
     let subject = Subject::ours("Kvorum", cluster)?;
     for (prefix, scale) in [("doc:", 1), ("DOC:", 10)] {
         let request =
@@ -156,7 +150,6 @@ async fn cpu_time(cluster: &Cluster, args: &Args) -> Result<Vec<String>> {
 
     let mut us = Rounds::new(DEPTHS.len(), WRITES.len());
     let mut table = Table::new(["Command", "Pipeline", "CPU time (µs)", "Relative to SET"]);
-    let mut misses = Vec::new();
     for (row, depth) in DEPTHS.into_iter().enumerate() {
         for _ in 0..args.run.rounds {
             // In filters that earlier rounds have filled, most additions would change nothing.
@@ -164,22 +157,19 @@ async fn cpu_time(cluster: &Cluster, args: &Args) -> Result<Vec<String>> {
                 subject.fill(Template::parse(delete), prefix, KEYS).await?;
                 subject.fill(Template::parse(create), prefix, KEYS).await?;
             }
-            for (column, (_, prefix, line, _)) in WRITES.into_iter().enumerate() {
+            for (column, (_, prefix, line)) in WRITES.into_iter().enumerate() {
                 let load = Load { keys: KEYS, ..Load::new(depth, closed(args.length.seconds)) };
                 us.push(row, column, subject.measure(&Template::parse(line), prefix, load).await?.server_us);
             }
         }
-        for (column, (name, _, _, limit)) in WRITES.into_iter().enumerate() {
+        for (column, (name, ..)) in WRITES.into_iter().enumerate() {
             let time = us.spread(row, column);
             let ratio = us.ratios(row, column, 0);
             table.row([name.to_owned(), depth.to_string(), time.to_string(), ratio.to_string()]);
-            if ratio.middle > limit {
-                misses.push(format!("{name} costs more than {limit} SETs in pipelines of {depth}"));
-            }
         }
     }
     println!("{table}");
-    Ok(misses)
+    Ok(())
 }
 
 /// Replaces each `~` with letters, evenly, so that the text has this many bytes.

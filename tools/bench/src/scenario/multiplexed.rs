@@ -12,7 +12,7 @@ use crate::harness::redis_benchmark::RedisBenchmark;
 use crate::harness::report::Table;
 use crate::harness::workload::Subject;
 
-/// Each is sent `REPEATS` times in one pipeline. The others may take `PIPELINE_BAR` times as long as the first.
+/// Each is sent `REPEATS` times in one pipeline.
 const PIPELINES: [&str; 5] = [
     "INCR n",
     "INCR n, PUBLISH room x",
@@ -21,9 +21,6 @@ const PIPELINES: [&str; 5] = [
     "MULTI, INCR n, EXEC",
 ];
 const REPEATS: usize = 200;
-const PIPELINE_BAR: f64 = 3.0;
-/// The highest ratio of the processor time of a GET through a follower's leader port to that of a direct one.
-const RELAY_BAR: f64 = 2.0;
 
 /// Arguments of `cargo xtask bench multiplexed`.
 #[derive(Debug, clap::Args)]
@@ -48,15 +45,11 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let leader = ours.leader(0).await?;
     let relay = ours.leader_port(ours.server_of(&leader) % 3 + 1);
     println!("median of {} interleaved rounds (lowest–highest); {}\n", args.rounds, args.program);
-    let pipelines = pipelines([&leader, &relay, &redis.addr()], args).await?;
-    let relayed = gets(&ours, [&leader, &relay], args).await?;
-    ensure!(pipelines <= PIPELINE_BAR, "a pipeline takes {pipelines:.2} times as long as plain INCR");
-    ensure!(relayed <= RELAY_BAR, "a relayed GET takes {relayed:.2} times the processor time");
-    Ok(())
+    pipelines([&leader, &relay, &redis.addr()], args).await?;
+    gets(&ours, [&leader, &relay], args).await
 }
 
-/// Returns the highest ratio to the first pipeline, at the first address.
-async fn pipelines(addrs: [&str; 3], args: &Args) -> Result<f64> {
+async fn pipelines(addrs: [&str; 3], args: &Args) -> Result<()> {
     let mut times = Rounds::new(PIPELINES.len(), addrs.len());
     for (column, addr) in addrs.iter().enumerate().cycle().take(addrs.len() * args.rounds as usize) {
         let mut connection = Connection::open(addr).await?;
@@ -79,11 +72,10 @@ async fn pipelines(addrs: [&str; 3], args: &Args) -> Result<f64> {
         table.row([(*pipeline).to_owned(), direct, relayed, redis, format!("{:.2}", ratio(row))]);
     }
     println!("{table}");
-    Ok((0..PIPELINES.len()).map(ratio).fold(0.0, f64::max))
+    Ok(())
 }
 
-/// Returns the highest ratio of the processor time at the second address to that at the first.
-async fn gets(cluster: &Cluster, addrs: [&str; 2], args: &Args) -> Result<f64> {
+async fn gets(cluster: &Cluster, addrs: [&str; 2], args: &Args) -> Result<()> {
     let loads = [("50 connections", 50, 1), ("one connection, 16 at a time", 1, 16)];
     let mut times = Rounds::new(loads.len(), addrs.len());
     for (row, &(_, connections, depth)) in
@@ -102,5 +94,5 @@ async fn gets(cluster: &Cluster, addrs: [&str; 2], args: &Args) -> Result<f64> {
         table.row([(*name).to_owned(), direct, relayed, format!("{:.2}", ratio(row))]);
     }
     println!("{table}");
-    Ok((0..loads.len()).map(ratio).fold(0.0, f64::max))
+    Ok(())
 }

@@ -3,5 +3,6 @@
 pub(crate) mod cluster;
 pub(crate) mod commands;
 pub(crate) mod entry;
+pub(crate) mod jobs;
 pub(crate) mod latency;
 pub(crate) mod peers;

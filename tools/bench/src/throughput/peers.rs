@@ -5,22 +5,17 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::loadgen::template::Template;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Connection, Shape, Value, wait};
 
-use crate::harness::figures::{Rounds, geometric_mean, thousands};
-use crate::harness::plot::Bars;
+use crate::harness::comparison::{Comparison, has_valkey};
 use crate::harness::redis_benchmark::{RedisBenchmark, Throughput};
-use crate::harness::report::{Report, Table};
 use crate::harness::workload::{CONNECTIONS, KEYS, Subject, disk};
 use crate::harness::{RoundLength, Run};
 use crate::soak::load::leaders;
-
-/// The column of the peer without persistence.
-const REFERENCE: usize = 0;
 
 struct Workload {
     name: &'static str,
@@ -100,71 +95,18 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         args.workloads.is_empty() || args.workloads.iter().any(|name| name == workload.name)
     });
 
-    let mut rates = Rounds::new(workloads.len(), systems.len());
-    let mut cpu_us = rates.clone();
-    let mut order: Vec<_> = systems.iter().enumerate().collect();
-    for (row, workload) in workloads.iter().enumerate() {
+    let mut comparison = Comparison::new(systems.iter().map(|system| system.subject.name.clone()).collect());
+    for workload in &workloads {
         conditions.measure_disk(&disk()?)?;
         if let Some(line) = workload.preload {
             for system in &systems {
                 system.subject.fill(Template::parse(line), "", KEYS).await?;
             }
         }
-        for round in 1..=args.run.rounds {
-            for &(column, system) in &order {
-                let label = format!("round {round}: {} on {}", workload.name, system.subject.name);
-                let result = system.measure(workload, args.length.seconds).await.context(label.clone())?;
-                eprintln!("{label}: {:.0}/s, {:.2} µs", result.rate, result.server_us);
-                rates.push(row, column, result.rate);
-                cpu_us.push(row, column, result.server_us);
-            }
-            // A system's background work can slow the next one.
-            order.reverse();
-        }
+        let round = async |column: usize| systems[column].measure(workload, args.length.seconds).await;
+        comparison.add(workload.name, args.run.rounds, round).await?;
     }
-
-    let names: Vec<String> = systems.iter().map(|system| system.subject.name.clone()).collect();
-    let title = format!("Throughput relative to {} without persistence", names[REFERENCE]);
-    let legend = format!(
-        "{title}: median of {} interleaved rounds of at least {} s (lowest–highest), and requests per second",
-        args.run.rounds, args.length.seconds
-    );
-    let cpu_table = table(&workloads, &names, &cpu_us, |us| format!("{us:.2} µs"));
-    let mut notes = vec![format!("CPU time of all servers per request:\n\n{cpu_table}")];
-    if !has_valkey() {
-        notes.push("The reference is Redis, because KVORUM_VALKEY is not set.".to_owned());
-    }
-    let table = table(&workloads, &names, &rates, thousands);
-    let groups = workloads.iter().enumerate().map(|(row, workload)| {
-        (
-            workload.name.to_owned(),
-            (1..names.len()).map(|column| rates.ratios(row, column, REFERENCE)).collect(),
-        )
-    });
-    let axis = "ratio of requests per second";
-    let plot = Bars { title, axis, series: names[1..].to_vec(), groups: groups.collect(), mark: Some(1.0) };
-    Report { name: "peers", run: &args.run, conditions, legend, table, notes, plot: plot.draw()? }.publish()
-}
-
-fn table(workloads: &[Workload], names: &[String], rounds: &Rounds, unit: fn(f64) -> String) -> Table {
-    let mut table = Table::new(["Workload"].into_iter().chain(names.iter().map(String::as_str)));
-    for (row, workload) in workloads.iter().enumerate() {
-        let cells = rounds.spreads(row).into_iter().enumerate().map(|(column, spread)| match column {
-            REFERENCE => spread.shown(unit),
-            _ => format!("{}, {}", rounds.ratios(row, column, REFERENCE), unit(spread.middle)),
-        });
-        table.row([workload.name.to_owned()].into_iter().chain(cells));
-    }
-    let means = (0..names.len()).map(|column| {
-        let ratios: Vec<f64> = (0..workloads.len()).map(|row| rounds.ratio(row, column, REFERENCE)).collect();
-        format!("{:.2}", geometric_mean(&ratios))
-    });
-    table.row(["geometric mean".to_owned()].into_iter().chain(means));
-    table
-}
-
-fn has_valkey() -> bool {
-    std::env::var_os("KVORUM_VALKEY").is_some()
+    comparison.publish("peers", "without persistence", &args.run, args.length, conditions)
 }
 
 async fn start_systems(args: &Args, program: &Path) -> Result<Vec<System>> {
@@ -241,23 +183,5 @@ impl System {
             ensure!(current == *first_leaders, "the leader changed from {first_leaders:?} to {current:?}");
         }
         Ok(result)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_table_has_ratios_per_round_and_their_geometric_mean() {
-        let mut rounds = Rounds::new(2, 2);
-        for rates in [[10.0, 5.0], [20.0, 8.0], [30.0, 18.0]] {
-            rounds.push_row(0, rates);
-            rounds.push_row(1, [1.0, 8.0]);
-        }
-        let names = ["peer", "ours"].map(str::to_owned);
-        let text = table(&WORKLOADS[..2], &names, &rounds, |rate| rate.to_string()).to_string();
-        assert!(text.contains("| set-c1 | 20 (10–30) | 0.50 (0.40–0.60), 8 |"), "{text}");
-        assert!(text.ends_with("| geometric mean | 1.00 | 2.00 |\n"), "{text}");
     }
 }

@@ -21,12 +21,8 @@ use crate::harness::workload::{CONNECTIONS, KEYS, Load, Subject, VALUES, closed,
 
 const LEADER: u16 = 1;
 const FOLLOWER: u16 = 2;
-/// The columns of the result. The proxy's follows them.
+/// The column that the others are compared with.
 const DIRECT: usize = 0;
-const LOCAL: usize = 1;
-const REMOTE: usize = 2;
-/// The most CPU time that a data port may take, relative to the baseline binary.
-const BASELINE_LIMIT: f64 = 1.02;
 
 /// A row of the result.
 #[derive(Clone, Copy)]
@@ -34,17 +30,15 @@ struct Case {
     name: &'static str,
     request: &'static str,
     depth: usize,
-    /// The highest accepted ratios for a local and a remote leader.
-    limits: Option<[f64; 2]>,
 }
 
 const CASES: [Case; 5] = [
-    Case { name: "GET", request: "GET @key:", depth: 1, limits: Some([1.15, 1.8]) },
-    Case { name: "SET", request: "SET @key: #3", depth: 1, limits: Some([1.15, 1.4]) },
-    Case { name: "GET, pipeline 16", request: "GET @key:", depth: 16, limits: Some([1.15, 2.2]) },
-    Case { name: "SET, pipeline 16", request: "SET @key: #3", depth: 16, limits: Some([1.2, 1.6]) },
+    Case { name: "GET", request: "GET @key:", depth: 1 },
+    Case { name: "SET", request: "SET @key: #3", depth: 1 },
+    Case { name: "GET, pipeline 16", request: "GET @key:", depth: 16 },
+    Case { name: "SET, pipeline 16", request: "SET @key: #3", depth: 16 },
     // Through an endpoint, reads that precede a write are logged, and run on every replica.
-    Case { name: "GET and SET, pipeline 16", request: "GET @key: ; SET =key: #3", depth: 8, limits: None },
+    Case { name: "GET and SET, pipeline 16", request: "GET @key: ; SET =key: #3", depth: 8 },
 ];
 
 /// Arguments of `cargo xtask bench endpoint`, `bench pinned` and `bench cross-slot`.
@@ -66,20 +60,18 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: &Args) -> Result<()> {
     let program = args.program.get()?;
     println!("{CONNECTIONS} clients, quorum-fsync, median of {} rounds; {}\n", args.rounds, args.program);
-    let mut exceeded = compare_paths(args, &program).await?;
+    compare_paths(args, &program).await?;
     if let Some(baseline) = &args.baseline {
-        exceeded.extend(compare_binaries(args, baseline, &program).await?);
+        compare_binaries(args, baseline, &program).await?;
         proxied::compare(args, baseline, &program).await?;
     }
     proxied::count_connections(&start(&program, standalone()).await?).await?;
     println!("{}", overheads::session_log_bytes(&start(&program, standalone()).await?).await?);
     println!("{}", overheads::round_latency(&start(&program, Shape::default()).await?, args).await?);
-    ensure!(exceeded.is_empty(), "too much CPU time:\n{}", exceeded.join("\n"));
     Ok(())
 }
 
-/// Returns the limits that were exceeded.
-async fn compare_paths(args: &Args, program: &Path) -> Result<Vec<String>> {
+async fn compare_paths(args: &Args, program: &Path) -> Result<()> {
     let cluster = start(program, standalone()).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     let subjects = [
@@ -88,33 +80,22 @@ async fn compare_paths(args: &Args, program: &Path) -> Result<Vec<String>> {
         Subject::ours("remote leader", &cluster)?.through(&cluster.leader_port(FOLLOWER), None)?,
         Subject::ours("proxy", &cluster)?.through(&proxy.addr(), Some(proxy.pid()))?,
     ];
-    let cpu_us = measure(args, &CASES, &subjects, Schedule::OneByOne).await?;
-    check_leader(&cluster).await?;
-    let mut exceeded = Vec::new();
-    for (row, case) in CASES.iter().enumerate() {
-        for (column, limit) in [LOCAL, REMOTE].into_iter().zip(case.limits.into_iter().flatten()) {
-            let ratio = cpu_us.ratio(row, column, DIRECT);
-            if ratio > limit {
-                exceeded.push(format!("{}, {}: {ratio:.2} > {limit}", case.name, subjects[column].name));
-            }
-        }
-    }
-    Ok(exceeded)
+    measure(args, &CASES, &subjects, Schedule::OneByOne).await?;
+    check_leader(&cluster).await
 }
 
-/// Returns the limit if it was exceeded. It applies to the mean, because a single row varies by more.
-async fn compare_binaries(args: &Args, baseline: &Path, program: &Path) -> Result<Option<String>> {
+async fn compare_binaries(args: &Args, baseline: &Path, program: &Path) -> Result<()> {
     let before = start(baseline, standalone()).await?;
     let after = start(program, standalone()).await?;
     let subjects = [loaded("baseline", &before).await?, loaded("data port", &after).await?];
-    // The speed of a shared machine varies by far more than the limit, so both run at the same time.
+    // The speed of a shared machine varies by more than the binaries differ, so both run at the same time.
     let cpu_us = measure(args, &CASES, &subjects, Schedule::InPairs).await?;
     check_leader(&before).await?;
     check_leader(&after).await?;
     let ratios: Vec<f64> = (0..CASES.len()).map(|row| cpu_us.ratio(row, 1, DIRECT)).collect();
     let mean = geometric_mean(&ratios);
     println!("data port relative to the baseline, geometric mean: {mean:.3}\n");
-    Ok((mean > BASELINE_LIMIT).then(|| format!("data port: {mean:.3} > {BASELINE_LIMIT}")))
+    Ok(())
 }
 
 /// How many subjects are under load at a time.

@@ -10,17 +10,11 @@ use crate::harness::workload::{CONNECTIONS, KEYS, Subject, VALUES};
 
 /// Requests that database 0 rejects.
 const ACROSS_SLOTS: [Case; 2] = [
-    Case {
-        name: "MULTI with two SETs",
-        request: "MULTI ; SET @key: #3 ; SET @key: #3 ; EXEC",
-        depth: 1,
-        limits: None,
-    },
+    Case { name: "MULTI with two SETs", request: "MULTI ; SET @key: #3 ; SET @key: #3 ; EXEC", depth: 1 },
     Case {
         name: "EVAL with two keys",
         request: "EVAL return(redis.call('COPY',KEYS[1],KEYS[2])) 2 @key: @key:",
         depth: 1,
-        limits: None,
     },
 ];
 

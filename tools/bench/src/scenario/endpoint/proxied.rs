@@ -11,12 +11,12 @@ use super::{Args, Case, LEADER, Schedule, check_leader, loaded, measure, standal
 const SUBSCRIBERS: usize = 10_000;
 
 const CASES: [Case; 6] = [
-    Case { name: "GET", request: "GET @key:", depth: 1, limits: None },
-    Case { name: "SET", request: "SET @key: #3", depth: 1, limits: None },
-    Case { name: "GET, pipeline 16", request: "GET @key:", depth: 16, limits: None },
-    Case { name: "SET, pipeline 16", request: "SET @key: #3", depth: 16, limits: None },
-    Case { name: "PUBLISH", request: "PUBLISH news #64", depth: 1, limits: None },
-    Case { name: "PUBLISH, pipeline 16", request: "PUBLISH news #64", depth: 16, limits: None },
+    Case { name: "GET", request: "GET @key:", depth: 1 },
+    Case { name: "SET", request: "SET @key: #3", depth: 1 },
+    Case { name: "GET, pipeline 16", request: "GET @key:", depth: 16 },
+    Case { name: "SET, pipeline 16", request: "SET @key: #3", depth: 16 },
+    Case { name: "PUBLISH", request: "PUBLISH news #64", depth: 1 },
+    Case { name: "PUBLISH, pipeline 16", request: "PUBLISH news #64", depth: 16 },
 ];
 
 /// Prints the CPU time through both proxies. Each has one subscriber, which gets all messages.

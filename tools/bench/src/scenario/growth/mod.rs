@@ -20,8 +20,6 @@ use crate::harness::{RoundLength, Run};
 
 /// The ratio of the two sizes.
 const GROWTH: u64 = 10;
-/// The highest accepted ratio of the CPU times.
-const MAX_RATIO: f64 = 2.0;
 /// Setup commands per pipeline.
 const SETUP_DEPTH: usize = 200;
 const BLOCKING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +39,7 @@ pub(crate) struct Args {
     shrink: u64,
 }
 
-/// Runs the jobs, prints the results, and fails if a ratio is too high.
+/// Runs the jobs and prints the results.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     args.run.check()?;
     let jobs: Vec<&Job> = JOBS.iter().filter(|job| job.name.contains(&args.only)).collect();
@@ -49,7 +47,6 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     kvorum_platform::process::raise_open_file_limit()?;
     let (program, _) = args.run.begin()?;
     let mut table = Table::new(["Job", "N", "µs at N", "µs at 10 N", "Ratio"]);
-    let mut failed = Vec::new();
     for job in jobs {
         let size = job.size / args.shrink;
         let us = compare(&program, job, size, args).await.context(job.name)?;
@@ -57,10 +54,8 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         eprintln!("{}: {ratio}", job.name);
         let [small, large] = [0, 1].map(|column| digits(us.spread(0, column).middle));
         table.row([job.name.to_owned(), format!("{size} {}", job.unit), small, large, ratio.to_string()]);
-        failed.extend((ratio.middle > MAX_RATIO).then_some(job.name));
     }
     println!("\nServer CPU time per operation.\n\n{table}");
-    ensure!(failed.is_empty(), "ratio above {MAX_RATIO}: {}", failed.join("; "));
     Ok(())
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Valgrind {
 }
 
 impl Valgrind {
-    /// `tool` is [`CALLGRIND`] or [`DHAT`]. Only `kvorum server` is profiled.
+    /// `tool` is [`CALLGRIND`] or [`DHAT`]. Only `kvorum server` and `kvorum proxy` are profiled.
     pub(super) fn new(program: &Path, tool: &str) -> Result<Valgrind> {
         let valgrind = Valgrind { dir: tempfile::tempdir_in(crate::harness::workload::disk()?)? };
         let mut binary = fs::read(program)?;
@@ -37,7 +37,7 @@ impl Valgrind {
         let script = format!(
             r#"#!/bin/sh
 dir=$(dirname "$0")
-[ "$1" = server ] || exec "$dir/kvorum" "$@"
+[ "$1" = server ] || [ "$1" = proxy ] || exec "$dir/kvorum" "$@"
 exec valgrind --quiet --fair-sched=yes --vgdb-prefix="$dir/vgdb" {tool}="$dir/%p" "$dir/kvorum" "$@"
 "#
         );
