@@ -40,7 +40,7 @@ pub fn pack<'a>(out: &mut Vec<u8>, argv: impl ExactSizeIterator<Item = &'a [u8]>
     put_varint(out, argv.len() as u64);
     for arg in argv {
         put_varint(out, arg.len() as u64);
-        out.extend_from_slice(arg);
+        crate::append(out, arg);
     }
 }
 
@@ -114,7 +114,7 @@ fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
 /// Appends a text behind its length.
 pub fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     put_varint(out, text.len() as u64);
-    out.extend_from_slice(text);
+    crate::append(out, text);
 }
 
 /// Takes such a text off the front.

@@ -6,6 +6,7 @@
 //! [`Sink`].
 
 mod access;
+mod append;
 pub mod argv;
 pub mod command;
 mod copies;
@@ -29,6 +30,7 @@ pub use access::random::SplitMix64;
 pub use access::reader::Reader;
 pub use access::supervisor::{Halt, Supervisor, Surroundings};
 pub use access::writer::Writer;
+pub use append::append;
 pub use argv::{ArgVec, Args};
 pub use command::introspect::unknown_command;
 pub use command::{Command, Flags, Run, lookup};

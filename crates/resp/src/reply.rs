@@ -1,6 +1,6 @@
 //! Encodes replies into bytes.
 
-use kvorum_keyspace::{Sink, Slot, format_double};
+use kvorum_keyspace::{Sink, Slot, append, format_double};
 use std::fmt::Debug;
 
 /// The version of RESP that a client uses.
@@ -206,6 +206,19 @@ impl RespSink {
         }
     }
 
+    /// Like [`append_draft`](RespSink::append_draft). An empty sink takes the draft's buffer instead of growing its own.
+    pub fn take_draft(&mut self, mut draft: RespSink) {
+        // No meter counts a buffer of this size.
+        let is_taken = (self.bytes.capacity() + 1..=KEEP_BYTES).contains(&draft.bytes.len())
+            && draft.bytes.capacity() <= KEEP_BYTES;
+        if !is_taken || !self.bytes.is_empty() || self.is_cut {
+            return self.append_draft(&draft);
+        }
+        let bytes = std::mem::take(&mut draft.bytes);
+        self.append_draft(&draft);
+        self.bytes = bytes;
+    }
+
     /// Removes the first bytes. Must be called between replies, after the replies so far are counted.
     pub fn drop_front(&mut self, bytes: usize) {
         self.bytes.drain(..bytes);
@@ -216,7 +229,7 @@ impl RespSink {
     #[inline]
     pub fn append_raw(&mut self, bytes: &[u8]) {
         if self.reserve(bytes.len()) {
-            self.bytes.extend_from_slice(bytes);
+            append(&mut self.bytes, bytes);
         }
     }
 
@@ -338,7 +351,7 @@ impl RespSink {
             return;
         }
         self.header(kind, len);
-        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        parts.iter().for_each(|part| append(&mut self.bytes, part));
         self.bytes.extend_from_slice(b"\r\n");
     }
 
@@ -574,6 +587,23 @@ mod tests {
         let ends = |bytes: &[u8]| reply_ends(bytes).collect::<Vec<_>>();
         assert_eq!(ends(b"+OK\r\n*2\r\n$-1\r\n$2\r\n\r\n\r\n%1\r\n:1\r\n"), [5, 22]);
         assert_eq!(ends(b":1\r\n$18446744073709551615\r\n"), [4]);
+    }
+
+    #[test]
+    fn an_empty_sink_takes_the_buffer_of_a_draft_that_no_meter_counts() {
+        for (earlier, bytes, is_taken) in [(0, 20_000, true), (1, 20_000, false), (0, KEEP_BYTES, false)] {
+            let [mut sink, mut expected] = [(); 2].map(|()| RespSink::with_capacity(Protocol::Resp2, 32));
+            (0..earlier).for_each(|_| [&mut sink, &mut expected].into_iter().for_each(Sink::ok));
+            let mut draft = sink.draft(None);
+            draft.error(b"ERR first");
+            draft.bulk(&vec![b'x'; bytes]);
+            expected.append_draft(&draft);
+            let buffer = draft.bytes().as_ptr();
+            sink.take_draft(draft);
+            assert_eq!(sink.bytes().as_ptr() == buffer, is_taken);
+            assert_eq!((sink.bytes(), sink.replies()), (expected.bytes(), expected.replies()));
+            assert_eq!(Vec::from_iter(sink.errors()), [(earlier, &b"ERR first"[..])]);
+        }
     }
 
     fn everything(protocol: Protocol) -> String {

@@ -115,7 +115,7 @@ impl Outgoing {
 fn put_frame(out: &mut Vec<u8>, head: &[u8], body: &[u8]) {
     let mut len = itoa::Buffer::new();
     for piece in [b"$", len.format(head.len() + body.len()).as_bytes(), b"\r\n", head, body, b"\r\n"] {
-        out.extend_from_slice(piece);
+        kvorum_keyspace::append(out, piece);
     }
 }
 

@@ -542,7 +542,7 @@ impl ReplySink for BatchOutcome {
         let mut draft = own(draft);
         let replies = self.sink.replies();
         self.denials.extend(draft.denials.drain(..).map(|(index, denied)| (replies + index, denied)));
-        self.sink.append_draft(&draft.sink);
+        self.sink.take_draft(std::mem::take(&mut draft.sink));
         self.take_reply_bytes();
         self.slow.append(&mut draft.slow);
         if let places @ [first, ..] = &draft.places[..draft.resolved_places] {

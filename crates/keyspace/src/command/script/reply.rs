@@ -1,5 +1,6 @@
 //! Replies as values: from a command to the script that called it, and from a script to its client.
 
+use super::sources;
 use crate::access::supervisor::ScriptMemory;
 use crate::value::double;
 use crate::{Sink, Supervisor, format_double};
@@ -22,6 +23,8 @@ pub(super) struct Collector {
     bytes: u64,
     /// Grants the memory of a large reply.
     pub(super) supervisor: Option<Rc<Supervisor>>,
+    /// If set, the reply goes here as that of a [source](super::sources), and its strings are not collected.
+    encoded: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -73,7 +76,18 @@ impl Collector {
             room: Some(bytes),
             bytes: 0,
             supervisor: None,
+            encoded: None,
         }
+    }
+
+    /// A limited collector for [`into_encoded`](Self::into_encoded).
+    pub(super) fn encoding(protocol: Protocol, bytes: u64) -> Collector {
+        Collector { encoded: Some(Vec::new()), ..Collector::limited(protocol, bytes) }
+    }
+
+    /// What [`sources::encode`] would make of the [reply](Self::finish).
+    pub(super) fn into_encoded(self) -> Vec<u8> {
+        self.encoded.filter(|_| self.reply.is_some()).unwrap_or_default()
     }
 
     /// Whether the reply has exceeded the limit.
@@ -107,6 +121,9 @@ impl Collector {
         if !self.admits(PART_BYTES) {
             return;
         }
+        if let Some(encoded) = &mut self.encoded {
+            sources::encode(&reply, encoded);
+        }
         while let Some(mut open) = self.open.pop() {
             open.parts.push(reply);
             open.missing -= 1;
@@ -126,7 +143,12 @@ impl Collector {
         let open = Open { kind, missing, parts: Vec::with_capacity(missing.min(RESERVED)) };
         match missing {
             0 => self.add(open.close()),
-            _ => self.open.push(open),
+            _ => {
+                if let (Some(encoded), Kind::Array | Kind::Set) = (&mut self.encoded, kind) {
+                    sources::append_line(b'*', missing, encoded);
+                }
+                self.open.push(open);
+            }
         }
     }
 }
@@ -157,8 +179,15 @@ impl Sink for Collector {
     }
 
     fn bulk(&mut self, bytes: &[u8]) {
-        if self.admits(bytes.len()) {
-            self.add(Reply::Bulk(bytes.to_vec()));
+        if !self.admits(bytes.len()) {
+            return;
+        }
+        match &mut self.encoded {
+            Some(encoded) => {
+                sources::append_bulk(bytes, encoded);
+                self.add(Reply::Null);
+            }
+            None => self.add(Reply::Bulk(bytes.to_vec())),
         }
     }
 

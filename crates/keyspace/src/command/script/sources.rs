@@ -83,7 +83,7 @@ impl SourceReply {
     /// The reply may take this much memory.
     pub fn new(is_resp3: bool, bytes: usize) -> SourceReply {
         let protocol = if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        SourceReply(Collector::limited(protocol, bytes as u64))
+        SourceReply(Collector::encoding(protocol, bytes as u64))
     }
 
     /// The sink for the call.
@@ -93,9 +93,7 @@ impl SourceReply {
 
     /// The [encoded](ReplySource::encoded) reply; nothing if it was too large.
     pub fn into_encoded(self) -> Vec<u8> {
-        let mut encoded = Vec::new();
-        encode(&self.0.finish(), &mut encoded);
-        encoded
+        self.0.into_encoded()
     }
 }
 
@@ -105,14 +103,9 @@ impl std::fmt::Debug for SourceReply {
     }
 }
 
-fn encode(reply: &Reply, out: &mut Vec<u8>) {
+pub(super) fn encode(reply: &Reply, out: &mut Vec<u8>) {
     match reply {
-        Reply::Bulk(bytes) => {
-            append_line(b'$', bytes.len(), out);
-            out.reserve(bytes.len() + 2);
-            out.extend_from_slice(bytes);
-            out.extend_from_slice(b"\r\n");
-        }
+        Reply::Bulk(bytes) => append_bulk(bytes, out),
         Reply::Integer(value) => append_line(b':', *value, out),
         Reply::Array(parts) | Reply::Set(parts) => {
             append_line(b'*', parts.len(), out);
@@ -130,8 +123,56 @@ fn encode(reply: &Reply, out: &mut Vec<u8>) {
     }
 }
 
-fn append_line(kind: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
+pub(super) fn append_bulk(bytes: &[u8], out: &mut Vec<u8>) {
+    /// More than the header and the line end take.
+    const FRAME_BYTES: usize = 24;
+    out.reserve(bytes.len() + FRAME_BYTES);
+    append_line(b'$', bytes.len(), out);
+    crate::append(out, bytes);
+    out.extend_from_slice(b"\r\n");
+}
+
+pub(super) fn append_line(kind: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
     out.push(kind);
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
     out.extend_from_slice(b"\r\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_encodes_a_reply_as_the_leader_does() {
+        let write = |out: &mut dyn Sink| {
+            out.array(9);
+            out.bulk(b"text");
+            out.int(-7);
+            out.null();
+            out.array(0);
+            out.double(1.5);
+            out.boolean(true);
+            out.verbatim("txt", b"info");
+            out.map(1);
+            out.simple("OK");
+            out.set(1);
+            out.bulk(b"member");
+            out.pairs(1);
+            out.pair();
+            out.bulk(b"score");
+            out.decimal("2.5");
+        };
+        for (is_resp3, protocol) in [(false, Protocol::Resp2), (true, Protocol::Resp3)] {
+            for limit in (0..5000).step_by(10) {
+                let mut on_leader = Collector::limited(protocol, limit as u64);
+                write(&mut on_leader);
+                let mut expected = Vec::new();
+                encode(&on_leader.finish(), &mut expected);
+                assert!(limit < 4990 || expected.starts_with(b"*9\r\n$4\r\ntext\r\n:-7\r\n*0\r\n"));
+                let mut on_follower = SourceReply::new(is_resp3, limit);
+                write(on_follower.sink());
+                assert_eq!(on_follower.into_encoded(), expected, "{protocol:?}, {limit}");
+            }
+        }
+    }
 }

@@ -20,6 +20,12 @@ const MIN_RUN_BYTES: usize = 32;
 /// A run can begin at each long string, and at every so many short ones. That bounds the size of the index.
 const INDEX_STRIDE: usize = 16;
 
+/// A string is indexed by its length and this many bytes at each end.
+const HASHED_BYTES: usize = 128;
+
+/// The most strings with the same hash that are compared.
+const CANDIDATES: usize = 8;
+
 /// Bytes that a reply has in common with a source.
 struct Run {
     /// Where it is in the reply.
@@ -68,16 +74,14 @@ pub(super) fn pack(reply: SinkContents<'_>, sources: &[ReplySource], out: &mut V
 }
 
 fn find_runs(reply: &[u8], sources: &[ReplySource]) -> Vec<Run> {
-    // The CRC of a string, its source and its offset.
+    // The hash of a string, its source and its offset.
     let mut index: Vec<(u32, usize, usize)> = Vec::new();
     for (number, source) in sources.iter().enumerate() {
         let indexed = elements(&source.encoded)
             .filter(|place| source.encoded[place.start] == b'$')
             .enumerate()
             .filter(|(n, place)| n % INDEX_STRIDE == 0 || place.len() >= MIN_RUN_BYTES);
-        index.extend(
-            indexed.map(|(_, place)| (crc32c::crc32c(&source.encoded[place.clone()]), number, place.start)),
-        );
+        index.extend(indexed.map(|(_, place)| (hash(&source.encoded[place.clone()]), number, place.start)));
     }
     index.sort_unstable();
     let mut runs: Vec<Run> = Vec::new();
@@ -92,15 +96,21 @@ fn find_runs(reply: &[u8], sources: &[ReplySource]) -> Vec<Run> {
             continue;
         }
         runs.pop_if(|run| run.place.len() < MIN_RUN_BYTES);
-        let wanted = crc32c::crc32c(element);
-        if let Some(&(_, source, offset)) = index.get(index.partition_point(|(other, ..)| *other < wanted))
-            && is_at(source, offset)
-        {
+        let wanted = hash(element);
+        let from_first = index[index.partition_point(|(other, ..)| *other < wanted)..].iter();
+        let mut candidates = from_first.take(CANDIDATES).take_while(|(other, ..)| *other == wanted);
+        if let Some(&(_, source, offset)) = candidates.find(|(_, source, offset)| is_at(*source, *offset)) {
             runs.push(Run { place, source, offset });
         }
     }
     runs.pop_if(|run| run.place.len() < MIN_RUN_BYTES);
     runs
+}
+
+/// The header of a string has its length.
+fn hash(element: &[u8]) -> u32 {
+    let (start, rest) = element.split_at(element.len().min(HASHED_BYTES));
+    crc32c::crc32c_append(crc32c::crc32c(start), &rest[rest.len().saturating_sub(HASHED_BYTES)..])
 }
 
 /// The places of the headers, strings and other elements of encoded replies.
@@ -244,6 +254,15 @@ mod tests {
         let sources = [source(0, &["unused".repeat(20)]), source(1, &strings)];
         let record = packed(&encoded, &sources).unwrap();
         assert!(record.len() < 50, "{} bytes", record.len());
+        assert_eq!(expanded(&record, &sources), Some(encoded));
+    }
+
+    #[test]
+    fn strings_that_differ_only_in_the_middle_are_told_apart() {
+        let strings = ["a", "b", "c"].map(|middle| format!("{0}{middle}{0}", "x".repeat(500)));
+        let sources = [source(0, &strings)];
+        let encoded = bulks(&strings[2..]);
+        let record = packed(&encoded, &sources).unwrap();
         assert_eq!(expanded(&record, &sources), Some(encoded));
     }
 
