@@ -229,9 +229,12 @@ impl Group {
             // Everything that was acknowledged to a client is committed here, once the first entry of this term is.
             let committed = || replica.shared.committed.load(Ordering::Acquire);
             let end = committed();
-            heartbeats::confirm(replica);
             let verdict = || match lease.confirmed(term, asked) {
-                Some(is_confirmed) => is_confirmed.then_some(Ok(())),
+                Some(true) => Some(Ok(())),
+                Some(false) => {
+                    heartbeats::confirm_read(replica, asked);
+                    None
+                }
                 None => Some(Err(ReadError::NotLeader { leader: None })),
             };
             lease.wait_for(lease.length(), verdict).await.unwrap_or(Err(ReadError::NoQuorum))?;

@@ -206,6 +206,15 @@ impl Lease {
         Some(nanos((shortest + self.facts.lock().promises.allowance(replica)).min(self.length)) / 1000)
     }
 
+    pub(crate) fn has_short_promises(&self) -> bool {
+        self.demand.get().is_some()
+    }
+
+    /// Has the short promises renewed for a while.
+    pub(crate) fn note_read(&self, now: Duration) {
+        self.demand.get().inspect(|demand| demand.note_read(nanos(now)));
+    }
+
     /// Whether reads rely on short promises at this time.
     pub(crate) fn is_in_demand(&self, now: Duration) -> bool {
         self.demand.get().is_some_and(|demand| demand.lasts(now))
@@ -347,7 +356,7 @@ impl Lease {
         let Some(sent) = self.quorum_sent(facts) else { return };
         if !std::mem::replace(&mut facts.granted, true) {
             // Followers act on closed connections only after a heartbeat of this leader, and the reads of held clients come next.
-            self.demand.get().inspect(|demand| demand.note_read(nanos(self.environment.now())));
+            self.note_read(self.environment.now());
         }
         let until_ns = nanos(sent.saturating_add(self.usable));
         // For one vote, acknowledgements only move the end of the lease forward. The exception is a sole voter, whose lease has
@@ -418,6 +427,12 @@ impl Lease {
             leader_state.term == term && leader_state.membership >= facts.membership
         });
         Some(of_term && self.quorum_sent(&facts).is_some_and(|sent| sent >= since))
+    }
+
+    /// When this leader sent the last request that a majority acknowledged, and the members of its group.
+    pub(crate) fn quorum(&self) -> Option<(Duration, Arc<Membership>)> {
+        let facts = self.facts.lock();
+        Some((self.quorum_sent(&facts)?, Arc::clone(&facts.leader_state.as_ref()?.members)))
     }
 
     /// How long ago this leader sent the last request that a majority acknowledged. `None` when this replica does not lead, when

@@ -35,7 +35,11 @@ use tokio::runtime::Handle;
 use crate::{
     env::{clock::Environment, runtime::sleep_until},
     lease::nanos,
-    replica::{Event, RaftNode, progress, reports::LogReport},
+    replica::{
+        Event, RaftNode, progress,
+        read_rounds::{Round, Situation},
+        reports::LogReport,
+    },
     transport::{Inbound, Link, Transport},
     types::{Vote, admits, from_log_id, timing::RaftTiming, to_log_id},
 };
@@ -61,6 +65,8 @@ struct Sent {
     at: Duration,
     promise_us: Option<u64>,
     moment: progress::Moment,
+    /// Whether all members get one at this time.
+    is_to_all: bool,
 }
 
 impl Heartbeats {
@@ -116,7 +122,7 @@ impl Heartbeats {
             }
             let committed = shared.committed.load(Ordering::Relaxed);
             let committed = if is_regular { leader.told.swap(committed, Ordering::Relaxed) } else { 0 };
-            for ((server, addr), sent) in beats_of(&leader, vote, committed, now) {
+            for ((server, addr), sent) in beats_of(&leader, None, vote, committed, now) {
                 servers.entry((server, addr)).or_default().push(sent);
             }
         }
@@ -172,16 +178,24 @@ impl Pulse {
     }
 }
 
-/// The heartbeats of one leader, each with the server and the address that it goes to.
-fn beats_of(leader: &Arc<RaftNode>, vote: Vote, committed: u64, at: Duration) -> Vec<((u64, String), Sent)> {
+/// The heartbeats of one leader, each with the server and the address that it goes to. All members get one, unless `only` names some.
+fn beats_of(
+    leader: &Arc<RaftNode>,
+    only: Option<&[u64]>,
+    vote: Vote,
+    committed: u64,
+    at: Duration,
+) -> Vec<((u64, String), Sent)> {
     let members = leader.status().borrow().members.clone();
-    let others = members.iter().filter(|(to, _)| **to != leader.shared.me);
+    let others = members
+        .iter()
+        .filter(|(to, _)| **to != leader.shared.me && only.is_none_or(|only| only.contains(to)));
     let beat = |(to, member): (&u64, &crate::Member)| {
         let (leader, moment) = (leader.clone(), leader.shared.followers.now());
         let promise_us = leader.shared.lease.promise_to_ask(*to, leader.shared.timing.promise());
         (
             (member.server, member.addr.clone()),
-            Sent { leader, to: *to, vote, committed, at, promise_us, moment },
+            Sent { leader, to: *to, vote, committed, at, promise_us, moment, is_to_all: only.is_none() },
         )
     };
     others.map(beat).collect()
@@ -189,10 +203,34 @@ fn beats_of(leader: &Arc<RaftNode>, vote: Vote, committed: u64, at: Duration) ->
 
 /// Sends heartbeats of one leader at once, so that the members confirm that it still leads.
 pub(crate) fn confirm(leader: &Arc<RaftNode>) {
+    send(leader, None, leader.shared.environment.now());
+}
+
+/// Sends the heartbeats that a read needs which arrived at `asked`, if any. The read calls this again after each answer.
+pub(crate) fn confirm_read(leader: &Arc<RaftNode>, asked: Duration) {
+    let (shared, lease) = (&leader.shared, &leader.shared.lease);
+    let (confirmed, members) = lease.quorum().unzip();
+    let is_majority = |followers: &[u64]| {
+        let has_answered = |voter| (voter == shared.me || followers.contains(&voter)).then_some(());
+        members.as_ref().is_some_and(|members| members.majority(has_answered).is_some())
+    };
+    let now = shared.environment.now();
+    let renewal = lease.has_short_promises().then(|| shared.timing.renewal());
+    let round = shared.read_rounds.lock().next(asked, &Situation { now, renewal, confirmed, is_majority });
+    match round {
+        Round::Wait => {}
+        Round::ToAll => send(leader, None, now),
+        Round::ToMajority(followers) => {
+            lease.note_read(now);
+            send(leader, Some(&followers), now);
+        }
+    }
+}
+
+fn send(leader: &Arc<RaftNode>, only: Option<&[u64]>, now: Duration) {
     let shared = &leader.shared;
     let Some((vote, _)) = shared.follower_lease.leads(shared.me) else { return };
-    let now = shared.environment.now();
-    for ((server, addr), sent) in beats_of(leader, vote, 0, now) {
+    for ((server, addr), sent) in beats_of(leader, only, vote, 0, now) {
         let link = shared.transport.link(server, &addr);
         shared.environment.spawn(ask(link, vec![sent], shared.timing.lease()));
     }
@@ -237,6 +275,9 @@ impl Sent {
             || shared.followers.forgot(term, to).is_some()
         {
             return shared.mailbox.notify(Event::Forgot);
+        }
+        if self.is_to_all {
+            shared.read_rounds.lock().record_answer(to, self.at, shared.environment.now());
         }
         shared.lease.promised(term, to, self.at, self.promise_us.map(Duration::from_micros));
         shared.reports.heard(to, self.at, LogReport { received, writing: answer.writing });

@@ -19,6 +19,7 @@ mod follower;
 pub(crate) mod heartbeats;
 mod leader;
 pub(crate) mod progress;
+pub(crate) mod read_rounds;
 pub(crate) mod reports;
 mod stall;
 mod state;
@@ -102,6 +103,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) offered_snapshot_end: AtomicU64,
     pub(crate) tickets: Tickets,
     pub(crate) visibility: visibility::Visibility,
+    pub(crate) read_rounds: Mutex<read_rounds::ReadRounds>,
     state: Mutex<State>,
     status: watch::Sender<Arc<Status>>,
 }
@@ -281,6 +283,7 @@ impl RaftNode {
             offered_snapshot_end: AtomicU64::new(0),
             tickets: Tickets::default(),
             visibility: visibility::Visibility::default(),
+            read_rounds: Mutex::default(),
             state: Mutex::new(State::new(parts.clone(), begin)),
             status: watch::Sender::new(Arc::default()),
             parts,

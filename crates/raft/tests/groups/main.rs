@@ -9,6 +9,7 @@ mod cluster;
 mod election;
 mod history;
 mod membership;
+mod quorum_reads;
 mod replication;
 mod restart;
 mod shrinking;
