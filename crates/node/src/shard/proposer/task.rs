@@ -20,6 +20,9 @@ use tracing::debug;
 /// How often waiting scripts poll for entries whose completion does not wake this task.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The client of a batch with this many commands cares about throughput more than about a short wait.
+const PIPELINE_COMMANDS: usize = 8;
+
 /// Minimum interval between checksum comparisons.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -295,6 +298,10 @@ impl ShardView for LiveShard<'_> {
 
     fn is_bulk(&self) -> bool {
         entry::is_bulk(self.waiting)
+    }
+
+    fn is_pipelined(&self) -> bool {
+        self.waiting.iter().any(|submission| submission.batch.len() >= PIPELINE_COMMANDS)
     }
 
     fn next_entry(&self) -> EntryPlan {

@@ -155,6 +155,8 @@ pub(super) trait ShardView {
     fn has_only_reads(&self) -> bool;
     /// Whether the waiting batches fill at least half an entry.
     fn is_bulk(&self) -> bool;
+    /// Whether a waiting batch has many commands.
+    fn is_pipelined(&self) -> bool;
     /// Requires a waiting batch.
     fn next_entry(&self) -> EntryPlan;
     fn is_leader(&self) -> bool;
@@ -240,13 +242,14 @@ impl Scheduler {
             Event::CommandsProposed => self.add_client_entry(),
             Event::ScriptsProposed { batches } => {
                 assert!(self.is_idle(), "scripts ran while an entry was in flight");
+                self.linger.proposed(batches, false, shard.now());
                 self.add_client_entry();
                 self.scripts = ScriptPhase::InFlight;
-                self.linger.proposed(batches, shard.now());
             }
             Event::ClientEntryCompleted => {
                 assert!(self.client_entries > 0, "no client entry is in flight");
                 self.client_entries -= 1;
+                self.linger.completed(shard.now());
                 if self.scripts == ScriptPhase::InFlight {
                     self.scripts = ScriptPhase::Idle;
                 }
@@ -290,6 +293,7 @@ impl Scheduler {
         assert!(!self.is_paused, "a batch was proposed during a pause");
         assert!(self.entries_in_flight() < BULK_ENTRIES_IN_FLIGHT, "too many entries are in flight");
         self.client_entries += 1;
+        self.linger.began();
     }
 
     fn add_maintenance_entry(&mut self) {
@@ -312,7 +316,7 @@ impl Scheduler {
         let in_flight = self.entries_in_flight();
         let waits_for_log = self.scripts != ScriptPhase::Idle
             || in_flight >= ENTRIES_IN_FLIGHT
-            || in_flight > 0 && !self.linger.is_over(shard.waiting_batches(), in_flight);
+            || in_flight > 0 && !self.linger.is_over(shard.waiting_batches(), in_flight, || shard.is_bulk());
         if self.is_draining() {
             // Decided again below, because the scripts may have timed out.
             self.scripts = ScriptPhase::Idle;
@@ -352,7 +356,7 @@ impl Scheduler {
             self.scripts = ScriptPhase::Draining;
             return Action::Wait;
         }
-        if !self.linger.is_over(shard.waiting_batches(), self.entries_in_flight()) {
+        if !self.linger.is_over(shard.waiting_batches(), self.entries_in_flight(), || shard.is_bulk()) {
             return Action::Wait;
         }
         // While eviction is behind, each entry waits until the growth from the previous one is evicted.
@@ -372,7 +376,7 @@ impl Scheduler {
         self.bytes_at_last_write = Some(shard.data_bytes());
         // The number of batches in a script entry is known only after they have run.
         if let EntryPlan::Commands(batches) = plan {
-            self.linger.proposed(batches, shard.now());
+            self.linger.proposed(batches, shard.is_pipelined() && !shard.is_bulk(), shard.now());
         }
         Action::Propose(plan)
     }

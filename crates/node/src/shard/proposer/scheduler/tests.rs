@@ -20,6 +20,7 @@ enum BatchKind {
 struct FakeShard {
     now: Duration,
     waiting: Vec<BatchKind>,
+    is_pipelined: bool,
     is_deposed: bool,
     lacks_lease: bool,
     has_unapplied_entries: bool,
@@ -43,6 +44,9 @@ impl ShardView for FakeShard {
     }
     fn is_bulk(&self) -> bool {
         self.waiting.len() >= ENTRY_BATCHES / 2
+    }
+    fn is_pipelined(&self) -> bool {
+        self.is_pipelined
     }
     fn next_entry(&self) -> EntryPlan {
         let batches = self.waiting.chunks(ENTRY_BATCHES).next().expect("a batch is waiting");
@@ -322,6 +326,57 @@ fn the_proposer_lingers_after_a_slow_shared_entry() {
     assert_eq!(model.send(Event::LingerExpired), [Action::Propose(Commands(1))]);
 }
 
+/// A model whose last entry took this long, with a pipeline in flight.
+fn with_pipeline_in_flight(took: Duration) -> Model {
+    let mut model = Model::default();
+    model.shard.is_pipelined = true;
+    model.submit(&[Write]);
+    model.shard.now += took;
+    model.complete(0);
+    assert_eq!(model.submit(&[Write]), [Action::Propose(Commands(1))]);
+    model
+}
+
+#[test]
+fn a_few_pipelines_are_gathered_into_one_entry_while_entries_are_fast() {
+    let mut model = with_pipeline_in_flight(Duration::from_micros(500));
+    assert_eq!(model.submit(&[Write, Write]), []);
+    for _ in 0..3 {
+        let linger = TimerChanges { start_linger: true, ..TimerChanges::default() };
+        assert_eq!(model.complete(0), [Action::SetTimers(linger)]);
+        let missing = 3 - model.shard.waiting.len();
+        assert_eq!(model.submit(&vec![Write; missing]), [Action::Propose(Commands(3))]);
+    }
+    let bulk = [Write; ENTRY_BATCHES];
+    assert_eq!(model.submit(&bulk), [Action::Propose(Commands(bulk.len()))]);
+
+    let mut distant = with_pipeline_in_flight(Duration::from_millis(30));
+    assert_eq!(distant.submit(&[Write]), [Action::Propose(Commands(1))]);
+}
+
+#[test]
+fn a_lone_pipeline_never_waits() {
+    let mut model = with_pipeline_in_flight(Duration::from_micros(500));
+    assert_eq!(model.complete(0), []);
+    assert_eq!(model.submit(&[Write]), [Action::Propose(Commands(1))]);
+}
+
+#[test]
+fn clients_that_do_not_return_are_rarely_waited_for() {
+    let mut model = with_pipeline_in_flight(Duration::from_micros(500));
+    let mut waits = 0;
+    for _ in 0..2000 {
+        // Each batch arrives while the previous one is in flight.
+        model.submit(&[Write]);
+        model.complete(0);
+        if model.scheduler.is_lingering() {
+            waits += 1;
+            model.send(Event::LingerExpired);
+        }
+    }
+    assert!((2..=5).contains(&waits), "{waits}");
+}
+
 #[test]
 fn ticks_slow_down_when_idle_and_repeat_while_expired_keys_remain() {
     let mut model = Model::default();
@@ -379,6 +434,7 @@ fn random_step(model: &mut Model, random: &mut Random) {
     model.shard = FakeShard {
         now: model.shard.now + Duration::from_micros(random.below(1000)),
         waiting: std::mem::take(&mut model.shard.waiting),
+        is_pipelined: random.chance(50),
         is_deposed: random.chance(3),
         lacks_lease: random.chance(3),
         has_unapplied_entries: random.chance(20),
