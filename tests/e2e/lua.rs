@@ -112,6 +112,35 @@ async fn a_script_that_only_reads_needs_no_entry_and_runs_on_followers() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_quorum_reads_a_script_that_only_reads_needs_a_majority_but_no_entry() -> Result<()> {
+    let (mut cluster, mut client) =
+        three(&["read-mode = \"quorum\"", "election-timeout-max-ms = 3000"]).await?;
+    let requests = [eval("return redis.call('GET', KEYS[1])", &["k"]), words("LPOP empty")];
+    client.call(&["SET", "k", "v"]).await?;
+    let before: u64 = field(&mut client, "raft_applied_index").await?.parse()?;
+    for _ in 0..100 {
+        assert_eq!(client.call(&requests[0]).await?, Value::bulk("v"));
+        assert_eq!(client.call(&requests[1]).await?, Value::Null);
+    }
+    ensure!(field(&mut client, "raft_applied_index").await?.parse::<u64>()? < before + 20);
+
+    let address = cluster.leader(0).await?;
+    let mut connections = [client, Connection::open(&address).await?];
+    let leader = cluster.server_of(&address);
+    for follower in [leader % 3 + 1, (leader + 1) % 3 + 1] {
+        cluster.freeze(follower)?;
+    }
+    for (connection, request) in connections.iter_mut().zip(&requests) {
+        connection.send(request).await?;
+    }
+    for connection in &mut connections {
+        let reply = connection.receive_within(Duration::from_millis(300)).await?;
+        ensure!(reply.as_ref().is_none_or(|reply| reply.error().is_some()), "{reply:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_runaway_makes_others_busy_and_is_killed_without_a_trace() -> Result<()> {
     let (cluster, mut client) = three(&["write-timeout-ms = 500"]).await?;
     let leader = cluster.leader(0).await?;

@@ -142,7 +142,7 @@ impl Submission for Coordinated<'_> {
     }
 }
 
-/// Runs a batch in the task of a link. Scripts and long reads get their own, or they would delay all its clients.
+/// Runs a batch in the task of a link. Scripts that run as reads and long reads get their own, or they would delay all its clients.
 pub(crate) struct InLinkTask<'a> {
     pub(crate) shard: &'a Shard,
     pub(crate) large_replies: &'a Arc<LargeReplies>,
@@ -169,7 +169,7 @@ impl Submission for InLinkTask<'_> {
             is_postponed = Some(flag);
             **out = RespSink::draft(&out, Some(meter));
             out.take_at_most(Some(READ_REPLY_BYTES));
-        } else if !batch.runs_lua() {
+        } else if !shard.attempts_scripts(batch) {
             return Ok(own(shard.submit(take(batch), out).await?));
         }
         let shard = shard.clone();

@@ -1,7 +1,7 @@
 //! Runs one batch of a link, from its validation to its status.
 
 use super::in_flight::Cancellation;
-use super::origin::Origin;
+use super::origin::{Origin, usual_bytes};
 use super::validate::{Checked, Rejection, Validator};
 use super::{Link, call, cross_slot};
 use crate::acl::User;
@@ -15,7 +15,7 @@ use crate::port::outcome::BatchOutcome;
 use crate::stats::Tally;
 use kvorum_cluster::Mode;
 use kvorum_endpoint::round::CROSS_SLOT;
-use kvorum_endpoint::wire::{BatchRequest, Frame, Request, Status};
+use kvorum_endpoint::wire::{BatchRequest, Frame, PART_BYTES, Request, Status};
 use kvorum_endpoint::{Outcome, Scope};
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Command, DATABASES, Error, Keyspace, Sink};
@@ -105,7 +105,10 @@ impl<'a> Job<'a> {
             }
             self.bind_to_session(&mut batch, &commands, &origin)?;
             origin.feed = self.tracking_feed(&origin);
-            let mut out = self.sink(&origin);
+            // Only these do not wait with their sink.
+            let is_read = batch.writes() == 0 && !self.scope.is_cluster();
+            let reply_bytes = if is_read { self.link.read_reply_bytes.load(Ordering::Relaxed) } else { 0 };
+            let mut out = self.sink_for(&origin, reply_bytes.saturating_mul(batch.len()));
             let ended = if let Scope::Cluster { watched_on } = self.scope {
                 out.reads_other_shards();
                 let submission =
@@ -124,6 +127,10 @@ impl<'a> Job<'a> {
             let until = match ended {
                 Ok(mut out) => {
                     let Some(waiter) = out.take_waiter() else {
+                        if is_read {
+                            let mean = out.bytes().len() / out.replies().max(1);
+                            self.link.read_reply_bytes.store(mean, Ordering::Relaxed);
+                        }
                         let mut outcome = origin.take_replies(&mut out);
                         if self.scope.reports_quiet() {
                             self.report_quiet(&commands, &mut outcome);
@@ -177,8 +184,14 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn sink(&self, origin: &Origin<'_>) -> Box<BatchOutcome> {
+        self.sink_for(origin, 0)
+    }
+
+    /// A sink that need not grow for replies of `expected_bytes`.
+    fn sink_for(&self, origin: &Origin<'_>, expected_bytes: usize) -> Box<BatchOutcome> {
         let author = self.link.feed.author(self.request.client);
-        Box::new(origin.sink(&self.link.open, author, self.request.databases.len()))
+        let bytes = usual_bytes(self.request.databases.len()).saturating_add(expected_bytes).min(PART_BYTES);
+        Box::new(origin.sink(&self.link.open, author, bytes))
     }
 
     pub(super) async fn cancelled(&self, level: Cancellation) {

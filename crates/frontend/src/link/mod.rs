@@ -24,7 +24,7 @@ use kvorum_endpoint::LinkStream;
 use kvorum_node::{Node, Shard};
 pub(crate) use node::PEER_KEEPALIVE;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 
 /// What the handler of a link shares with its batches.
 struct Link {
@@ -40,6 +40,8 @@ struct Link {
     /// Each blocked command holds a clone.
     waiters: Arc<()>,
     large_replies: Arc<LargeReplies>,
+    /// The mean size of a reply to the last batch of reads. The sink of the next one starts with room for as much.
+    read_reply_bytes: AtomicUsize,
 }
 
 impl Drop for Link {
@@ -84,6 +86,7 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
             in_flight: InFlight::default(),
             waiters: Arc::default(),
             large_replies: Arc::default(),
+            read_reply_bytes: AtomicUsize::new(0),
         }
     };
     handler::run(Arc::new(link), stream).await;

@@ -1,7 +1,7 @@
 //! The links of a server: in-process to its own replicas, and over the peer port to other servers.
 
 use super::cross_slot::quiet_us;
-use super::origin::Origin;
+use super::origin::{Origin, usual_bytes};
 use crate::executor::submission::ImmediateRead;
 use crate::executor::{BatchTimes, CommandRuns, Entrance, execute, may_be_audited};
 use crate::port::state::OpenPorts;
@@ -147,7 +147,8 @@ impl Transport for NodeTransport {
         let request = BatchRequest::new(&reads.options);
         let mut origin = Origin::new(port, &request, None)?;
         origin.entrance = Entrance::LocalRead;
-        let submission = ImmediateRead { shard: &replica, out: &mut origin.sink(&open, 0, batch.len()) };
+        let submission =
+            ImmediateRead { shard: &replica, out: &mut origin.sink(&open, 0, usual_bytes(batch.len())) };
         let out =
             execute(&origin, &mut batch, &commands, BatchTimes::now(), submission).now_or_never()?.ok()?;
         let mut outcome = origin.take_replies(out);

@@ -16,8 +16,10 @@ use kvorum_resp::RespSink;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-/// The room that a sink reserves for each reply.
-const RESERVED_REPLY_BYTES: usize = 32;
+/// The room that a sink reserves for replies whose size is not known.
+pub(super) fn usual_bytes(replies: usize) -> usize {
+    (replies * 32).min(PART_BYTES / 16)
+}
 
 /// The client that sent a batch.
 pub(crate) struct Origin<'a> {
@@ -81,15 +83,12 @@ impl<'a> Origin<'a> {
         (real.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()), claim)
     }
 
-    /// An empty sink for this many replies.
-    pub(super) fn sink(&self, open: &Arc<dyn OpenPort>, author: u64, replies: usize) -> BatchOutcome {
+    /// An empty sink with room for this many bytes.
+    pub(super) fn sink(&self, open: &Arc<dyn OpenPort>, author: u64, bytes: usize) -> BatchOutcome {
         let allowance = &self.port.server.allowance;
         let memory_limit = usize::try_from(allowance.reply_bytes(self.proxy.is_none())).unwrap_or(usize::MAX);
         let mut out = BatchOutcome::default();
-        *out = RespSink::with_capacity(
-            self.request.protocol,
-            (replies * RESERVED_REPLY_BYTES).min(PART_BYTES / 16),
-        );
+        *out = RespSink::with_capacity(self.request.protocol, bytes);
         out.limit(memory_limit.min(self.request.reply_limit.unwrap_or(usize::MAX)), || allowance.meter());
         out.watch_for_slow(self.port.settings.slow_after());
         out.belongs_to(author, || Arc::clone(open));

@@ -533,6 +533,15 @@ impl Shard {
         }
     }
 
+    /// Whether [`submit`](Self::submit) would first run the scripts of this batch as reads, in the caller's task.
+    pub fn attempts_scripts(&self, batch: &Batch) -> bool {
+        let replica = &self.0.replica;
+        batch.runs_lua()
+            && batch.may_only_read()
+            && replica.active_level().supports(Feature::ScriptEffects)
+            && !replica.scripts.probably_writes(batch)
+    }
+
     /// Takes a batch through the log. The writes are acknowledged by their replies once a majority has them; the reads
     /// run between them. The batch takes its place in the shard's order when the future is polled for the first time.
     ///
@@ -552,9 +561,9 @@ impl Shard {
         }
         replica.take_precautions(&mut batch);
         let is_tried = batch.runs_lua() && replica.active_level().supports(Feature::ScriptEffects);
-        let only_reads = is_tried && batch.may_only_read() && !replica.scripts.probably_writes(&batch);
+        let only_reads = self.attempts_scripts(&batch);
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
-        if (batch.may_be_idle() || only_reads) && self.0.read_mode == ReadMode::Lease && self.serves() {
+        if (batch.may_be_idle() || only_reads) && self.serves() {
             let (term, lease) = (self.term(), self.0.group.read_lease());
             let mark = out.mark();
             // The batch runs before any wait, so that later ones cannot overtake it.
@@ -566,8 +575,9 @@ impl Shard {
                 return Err(SubmitError::SessionClosed);
             }
             if is_answered {
+                let is_leased = lease.is_ok() && self.0.read_mode == ReadMode::Lease;
                 let has_led =
-                    lease.is_ok() || Box::pin(self.confirm_leadership()).await.is_ok() && self.term() == term;
+                    is_leased || Box::pin(self.confirm_leadership()).await.is_ok() && self.term() == term;
                 if has_led {
                     return Ok(out);
                 }
