@@ -48,7 +48,7 @@ const MAIN: &str = r#"
 #[tokio::test]
 async fn the_training_gets_the_expected_replies_and_stops_every_process() -> Result<()> {
     let exited = training::run(binary::kvorum(), 1).await?;
-    ensure!(exited.len() == 9, "expected seven servers, one restart and a proxy: {exited:?}");
+    ensure!(exited.len() == 13, "expected ten servers, one restart and two proxies: {exited:?}");
     Ok(())
 }
 

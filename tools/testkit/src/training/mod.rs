@@ -28,6 +28,9 @@ pub async fn run(binary: &Path, percent: usize) -> Result<Vec<u32>> {
     let mut training = Training { binary, clients: Clients::new(percent), exited: Vec::new() };
     training.deploy(Shape::standalone(1, "none"), Training::single_server).await?;
     training.deploy(Shape::standalone(3, "quorum-fsync"), Training::replicated).await?;
+    let settings = vec!["read-mode = \"quorum\"".to_owned()];
+    let quorum_reads = Shape { settings, ..Shape::standalone(3, "quorum-fsync") };
+    training.deploy(quorum_reads, async |training, cluster| training.proxied(cluster, 100_000).await).await?;
     let settings = tls::SETTINGS.into_iter().chain(["tls = \"optional\""]).map(str::to_owned).collect();
     training.deploy(Shape { settings, ..Shape::default() }, Training::sharded).await?;
     Ok(training.exited)
@@ -84,11 +87,7 @@ impl Training<'_> {
         // SAVE fails while a routine snapshot is running.
         wait::until("a snapshot is written", async || administer(cluster, "SAVE").await).await?;
         self.clients.follower_reads(cluster, 20_000).await?;
-
-        let mut proxy = Proxy::start(cluster, &[]).await?;
-        self.clients.applications(cluster, Route::Endpoint(&proxy.addr()), 60_000).await?;
-        ensure!(proxy.stop().await?.success(), "the proxy failed:\n{}", proxy.log());
-        self.exited.push(proxy.pid());
+        self.proxied(cluster, 300_000).await?;
 
         // After the failover, the old leader loads its snapshot, replays its log and catches up.
         let leader = cluster.server_of(&cluster.leader(0).await?);
@@ -98,6 +97,14 @@ impl Training<'_> {
         cluster.spawn(leader)?;
         cluster.ready().await?;
         cluster.caught_up().await
+    }
+
+    async fn proxied(&mut self, cluster: &Cluster, requests: usize) -> Result<()> {
+        let mut proxy = Proxy::start(cluster, &[]).await?;
+        self.clients.applications(cluster, Route::Endpoint(&proxy.addr()), requests).await?;
+        ensure!(proxy.stop().await?.success(), "the proxy failed:\n{}", proxy.log());
+        self.exited.push(proxy.pid());
+        Ok(())
     }
 
     async fn sharded(&mut self, cluster: &mut Cluster) -> Result<()> {

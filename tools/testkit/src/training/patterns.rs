@@ -132,7 +132,8 @@ fn bulk_load(tenant: &mut Tenant, batch: &mut Batch) {
 
 fn web_session(tenant: &mut Tenant, batch: &mut Batch) {
     let owner = tenant.tick().to_string();
-    let data = tenant.text(2048);
+    let max_length = if tenant.random.chance(5) { 32 << 10 } else { 2048 };
+    let data = tenant.text(max_length);
     batch.add_request(tenant.session.lock(&owner), Items(4));
     batch.add_request(tenant.session.save(&owner, &data), Null);
     batch.add(format!("GETEX {} EX 1200", tenant.session.data_key()), Text(data));
