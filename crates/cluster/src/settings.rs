@@ -500,7 +500,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         "ts-compaction-policy",
         Unit::Series(SeriesSetting::CompactionPolicy),
         "Compaction rules for time series that TS.ADD, TS.INCRBY or TS.DECRBY creates, such as \
-         `max:1M:1d;avg:1h:30d`. In cluster mode, their keys then need a hash tag",
+         `max:1M:1d;avg:1h:30d`. In database 0 of cluster mode, their keys then need a hash tag",
     ),
     of_feature(
         Feature::ModuleTypes,

@@ -253,7 +253,9 @@ impl Router {
                 let is_apart = |other: &&[u8]| redis_keyslot(other) != redis_keyslot(key);
                 if self.slots.is_sharded(db) && others.iter().any(is_apart) {
                     let Some(commands) = by_key(&words) else {
-                        return unsupported("with cross-slot keys (requires standalone mode)");
+                        return unsupported(
+                            "with cross-slot keys (requires a pinned database or standalone mode)",
+                        );
                     };
                     let routed = commands.into_iter().map(|words| (self.slots.shard_of(db, words[1]), words));
                     return Route::Shards(routed.collect());

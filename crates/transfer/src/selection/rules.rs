@@ -10,8 +10,7 @@ use crate::format::rdb::Entry;
 use crate::report::quoted;
 
 const NOT_SELECTED: &str = "compaction rules with a key outside the selection";
-const CROSS_SLOT: &str =
-    "compaction rules across slots (require standalone mode, or a --prefix with a hash tag)";
+const CROSS_SLOT: &str = "compaction rules across slots (require a pinned database, standalone mode, or a --prefix with a hash tag)";
 
 /// A rule is active only if its source and its destination name each other.
 const BOTH_KEYS: u8 = 2;
