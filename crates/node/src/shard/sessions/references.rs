@@ -20,11 +20,8 @@ const MIN_RUN_BYTES: usize = 32;
 /// A run can begin at each long string, and at every so many short ones. That bounds the size of the index.
 const INDEX_STRIDE: usize = 16;
 
-/// A string is indexed by its length and this many bytes at each end.
-const HASHED_BYTES: usize = 128;
-
-/// The most strings with the same hash that are compared.
-const CANDIDATES: usize = 8;
+/// Up to this many indexed strings are compared one by one, which costs less than their CRCs.
+const FEW_STRINGS: usize = 8;
 
 /// Bytes that a reply has in common with a source.
 struct Run {
@@ -74,16 +71,21 @@ pub(super) fn pack(reply: SinkContents<'_>, sources: &[ReplySource], out: &mut V
 }
 
 fn find_runs(reply: &[u8], sources: &[ReplySource]) -> Vec<Run> {
-    // The hash of a string, its source and its offset.
-    let mut index: Vec<(u32, usize, usize)> = Vec::new();
+    // The hash of a string, its source and its place.
+    let mut index: Vec<(u32, usize, Range<usize>)> = Vec::new();
     for (number, source) in sources.iter().enumerate() {
         let indexed = elements(&source.encoded)
             .filter(|place| source.encoded[place.start] == b'$')
             .enumerate()
             .filter(|(n, place)| n % INDEX_STRIDE == 0 || place.len() >= MIN_RUN_BYTES);
-        index.extend(indexed.map(|(_, place)| (hash(&source.encoded[place.clone()]), number, place.start)));
+        index.extend(indexed.map(|(_, place)| (0, number, place)));
     }
-    index.sort_unstable();
+    let is_hashed = index.len() > FEW_STRINGS;
+    let hash = |string: &[u8]| if is_hashed { crc32c::crc32c(string) } else { 0 };
+    for (own, source, place) in &mut index {
+        *own = hash(&sources[*source].encoded[place.clone()]);
+    }
+    index.sort_unstable_by_key(|(hash, source, place)| (*hash, *source, place.start));
     let mut runs: Vec<Run> = Vec::new();
     for place in elements(reply) {
         let element = &reply[place.clone()];
@@ -98,19 +100,13 @@ fn find_runs(reply: &[u8], sources: &[ReplySource]) -> Vec<Run> {
         runs.pop_if(|run| run.place.len() < MIN_RUN_BYTES);
         let wanted = hash(element);
         let from_first = index[index.partition_point(|(other, ..)| *other < wanted)..].iter();
-        let mut candidates = from_first.take(CANDIDATES).take_while(|(other, ..)| *other == wanted);
-        if let Some(&(_, source, offset)) = candidates.find(|(_, source, offset)| is_at(*source, *offset)) {
-            runs.push(Run { place, source, offset });
+        let mut candidates = from_first.take(FEW_STRINGS).take_while(|(other, ..)| *other == wanted);
+        if let Some((_, source, found)) = candidates.find(|(_, source, found)| is_at(*source, found.start)) {
+            runs.push(Run { place, source: *source, offset: found.start });
         }
     }
     runs.pop_if(|run| run.place.len() < MIN_RUN_BYTES);
     runs
-}
-
-/// The header of a string has its length.
-fn hash(element: &[u8]) -> u32 {
-    let (start, rest) = element.split_at(element.len().min(HASHED_BYTES));
-    crc32c::crc32c_append(crc32c::crc32c(start), &rest[rest.len().saturating_sub(HASHED_BYTES)..])
 }
 
 /// The places of the headers, strings and other elements of encoded replies.
@@ -258,12 +254,14 @@ mod tests {
     }
 
     #[test]
-    fn strings_that_differ_only_in_the_middle_are_told_apart() {
-        let strings = ["a", "b", "c"].map(|middle| format!("{0}{middle}{0}", "x".repeat(500)));
-        let sources = [source(0, &strings)];
-        let encoded = bulks(&strings[2..]);
-        let record = packed(&encoded, &sources).unwrap();
-        assert_eq!(expanded(&record, &sources), Some(encoded));
+    fn the_last_of_few_or_many_similar_strings_is_found() {
+        for count in [FEW_STRINGS, 20] {
+            let strings = Vec::from_iter((0..count).map(|n| format!("{0}{n:08}{0}", "x".repeat(500))));
+            let sources = [source(0, &strings)];
+            let encoded = bulks(&strings[count - 1..]);
+            let record = packed(&encoded, &sources).unwrap();
+            assert_eq!(expanded(&record, &sources), Some(encoded));
+        }
     }
 
     #[test]
