@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::wait::{self, Fatal, TIMEOUT};
-use kvorum_testkit::{Cluster, Connection, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 
 fn eval(script: &str, keys: &[&str]) -> Vec<Bytes> {
     let count = keys.len().to_string();
@@ -112,29 +112,35 @@ async fn a_script_that_only_reads_needs_no_entry_and_runs_on_followers() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_quorum_reads_a_script_that_only_reads_needs_a_majority_but_no_entry() -> Result<()> {
-    let (mut cluster, mut client) =
+async fn with_quorum_reads_a_proxys_script_that_only_reads_needs_a_majority_but_no_entry() -> Result<()> {
+    let (mut cluster, mut direct) =
         three(&["read-mode = \"quorum\"", "election-timeout-max-ms = 3000"]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let mut clients = [Connection::open(&proxy.addr()).await?, Connection::open(&proxy.addr()).await?];
     let requests = [eval("return redis.call('GET', KEYS[1])", &["k"]), words("LPOP empty")];
-    client.call(&["SET", "k", "v"]).await?;
-    let before: u64 = field(&mut client, "raft_applied_index").await?.parse()?;
-    for _ in 0..100 {
-        assert_eq!(client.call(&requests[0]).await?, Value::bulk("v"));
-        assert_eq!(client.call(&requests[1]).await?, Value::Null);
-    }
-    ensure!(field(&mut client, "raft_applied_index").await?.parse::<u64>()? < before + 20);
-
+    assert_eq!(clients[0].call(&["SET", "k", "v"]).await?, Value::ok());
+    let mut entries_for = async |client: &mut Connection| -> Result<u64> {
+        let before: u64 = field(&mut direct, "raft_applied_index").await?.parse()?;
+        for _ in 0..100 {
+            assert_eq!(client.call(&requests[0]).await?, Value::bulk("v"));
+            assert_eq!(client.call(&requests[1]).await?, Value::Null);
+        }
+        Ok(field(&mut direct, "raft_applied_index").await?.parse::<u64>()? - before)
+    };
     let address = cluster.leader(0).await?;
-    let mut connections = [client, Connection::open(&address).await?];
+    ensure!(entries_for(&mut clients[0]).await? < 20);
+    // The log keeps them in order with the later writes of a data port's connection.
+    ensure!(entries_for(&mut Connection::open(&address).await?).await? >= 200);
+
     let leader = cluster.server_of(&address);
     for follower in [leader % 3 + 1, (leader + 1) % 3 + 1] {
         cluster.freeze(follower)?;
     }
-    for (connection, request) in connections.iter_mut().zip(&requests) {
-        connection.send(request).await?;
+    for (client, request) in clients.iter_mut().zip(&requests) {
+        client.send(request).await?;
     }
-    for connection in &mut connections {
-        let reply = connection.receive_within(Duration::from_millis(300)).await?;
+    for client in &mut clients {
+        let reply = client.receive_within(Duration::from_millis(300)).await?;
         ensure!(reply.as_ref().is_none_or(|reply| reply.error().is_some()), "{reply:?}");
     }
     Ok(())

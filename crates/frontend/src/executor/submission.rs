@@ -170,6 +170,8 @@ impl Submission for InLinkTask<'_> {
             **out = RespSink::draft(&out, Some(meter));
             out.take_at_most(Some(READ_REPLY_BYTES));
         } else if !shard.attempts_scripts(batch) {
+            // Another thread may change that answer.
+            batch.skip_attempt();
             return Ok(own(shard.submit(take(batch), out).await?));
         }
         let shard = shard.clone();

@@ -194,6 +194,11 @@ impl Batch {
         self.is_next && self.runs_lua && self.attempts == self.writes
     }
 
+    /// Sends its scripts to the proposer, without an attempt to run them as reads.
+    pub fn skip_attempt(&mut self) {
+        self.attempts = 0;
+    }
+
     /// Whether a command runs or compiles Lua.
     pub fn runs_lua(&self) -> bool {
         self.runs_lua

@@ -562,8 +562,10 @@ impl Shard {
         replica.take_precautions(&mut batch);
         let is_tried = batch.runs_lua() && replica.active_level().supports(Feature::ScriptEffects);
         let only_reads = self.attempts_scripts(&batch);
+        // On a data port, the connection's next write could succeed while a majority fails to confirm this batch.
+        let may_bypass = self.0.read_mode == ReadMode::Lease || batch.tag().is_some();
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
-        if (batch.may_be_idle() || only_reads) && self.serves() {
+        if (batch.may_be_idle() || only_reads) && may_bypass && self.serves() {
             let (term, lease) = (self.term(), self.0.group.read_lease());
             let mark = out.mark();
             // The batch runs before any wait, so that later ones cannot overtake it.
