@@ -105,7 +105,7 @@ impl<'a> Job<'a> {
             }
             self.bind_to_session(&mut batch, &commands, &origin)?;
             origin.feed = self.tracking_feed(&origin);
-            // Only these do not wait with their sink.
+            // Other batches wait with their sink, whose room no meter would count.
             let is_read = batch.writes() == 0 && !self.scope.is_cluster();
             let reply_bytes = if is_read { self.link.read_reply_bytes.load(Ordering::Relaxed) } else { 0 };
             let mut out = self.sink_for(&origin, reply_bytes.saturating_mul(batch.len()));
