@@ -97,6 +97,8 @@ pub enum Indefinite {
     /// The connection failed with this message after the request was sent.
     #[error("{0}")]
     Connection(String),
+    #[error("lost the connection to the leader of the meta group ({0}); the change may have taken effect")]
+    MetaLeaderLost(String),
     #[error("invalid response: {0}")]
     InvalidResponse(String),
     #[error("no majority of the meta group responded in time")]

@@ -139,6 +139,9 @@ impl MetaChanges {
         let answer = self.peers.rpc().call(leader, &server.peer_addr(), request, timeout).await;
         answer.map_err(|error| match error {
             ControlError::NotSent(reason) => Unavailable::MetaLeaderUnreachable(reason).into(),
+            ControlError::Indefinite(Indefinite::Connection(reason)) => {
+                Indefinite::MetaLeaderLost(reason).into()
+            }
             error => error,
         })
     }

@@ -12,6 +12,7 @@ use kvorum_cluster::{
     Feature, FeatureLevel, MAX_MEMORY, MetaCommand, ServerId, ShardId, SlotSet, Topology, Transfer,
 };
 use kvorum_keyspace::SLOTS;
+use kvorum_proto::admin as rpc;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -183,16 +184,28 @@ impl Moves {
             moves = plan.moves.len(),
             "administrative request"
         );
-        for command in additions.iter().chain(queues.then_some(&queue)) {
-            let reply = self.change(command).await?;
-            plan.moves
-                .iter_mut()
-                .rev()
-                .zip((0..=reply.last_move).rev())
-                .for_each(|(planned, id)| planned.id = id);
-            self.topology_with(|topology| topology.version >= reply.version).await?;
+        for command in &additions {
+            self.apply(command).await?;
+        }
+        if queues {
+            let last_move = match self.apply(&queue).await {
+                Ok(reply) => reply.last_move,
+                // If the meta leader died before its reply, the next one has rejected the repeated command.
+                Err(error) => {
+                    let find = |topology: &Topology| last_queued(&plan, leaving, &now, topology);
+                    find(&*self.topology_with(|topology| find(topology).is_some()).await?).ok_or(error)?
+                }
+            };
+            plan.moves.iter_mut().rev().zip((0..=last_move).rev()).for_each(|(planned, id)| planned.id = id);
         }
         Ok(plan)
+    }
+
+    /// Changes the topology, and waits until this server has the change.
+    async fn apply(&self, command: &MetaCommand) -> Result<rpc::ChangeReply, ControlError> {
+        let reply = self.change(command).await?;
+        self.topology_with(|topology| topology.version >= reply.version).await?;
+        Ok(reply)
     }
 
     /// Asks the leaders for the loads of these slots.
@@ -226,14 +239,12 @@ impl Moves {
     /// Cancels the moves of a source, or all.
     pub(crate) async fn cancel(&self, source: Option<ShardId>) -> Result<(), ControlError> {
         info!(source = source.map(|id| id.0), "administrative request: cancel slot migrations");
-        let reply = self.change(&MetaCommand::CancelMoves { source }).await?;
-        self.topology_with(|topology| topology.version >= reply.version).await.map(drop)
+        self.apply(&MetaCommand::CancelMoves { source }).await.map(drop)
     }
 
     pub(crate) async fn cancel_listed(&self, ids: BTreeSet<u64>) -> Result<(), ControlError> {
         info!(count = ids.len(), "administrative request: cancel slot migrations");
-        let reply = self.change(&MetaCommand::CancelListedMoves { ids }).await?;
-        self.topology_with(|topology| topology.version >= reply.version).await.map(drop)
+        self.apply(&MetaCommand::CancelListedMoves { ids }).await.map(drop)
     }
 
     pub(crate) async fn status(self: &Arc<Self>, cancels: bool) -> Result<MovesStatus, ControlError> {
@@ -259,6 +270,21 @@ impl Moves {
             leaderless: ids(&|shard| view.leader(shard).is_none()),
         })
     }
+}
+
+/// The ID of a plan's last move, if the plan was queued between these topologies.
+fn last_queued(
+    plan: &ReshardPlan,
+    leaving: Option<ShardId>,
+    before: &Topology,
+    after: &Topology,
+) -> Option<u64> {
+    let Some(last) = plan.moves.last() else {
+        return leaving.is_some_and(|shard| after.has_removed(shard)).then_some(after.moves.last);
+    };
+    let queued = after.moves.queue.iter().map(|it| (it.id, &it.transfer));
+    let mut known = queued.chain(after.moves.ended.iter().map(|it| (it.id, &it.transfer)));
+    known.find(|(id, transfer)| *id > before.moves.last && **transfer == last.transfer).map(|(id, _)| id)
 }
 
 /// The slots whose loads a plan needs. Their shards must have leaders.

@@ -208,3 +208,22 @@ async fn the_backlog_for_a_target_that_does_not_answer_is_dropped_at_the_limit_o
     assert_eq!(zones.end(), None);
     assert!(pool.used(MemoryUse::Migration) < POOL_BYTES / 4);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_is_added_and_filled_once_whenever_the_meta_leader_dies() {
+    for delay_ms in (1..45).step_by(4) {
+        let mut town = Town::of(Durability::QuorumFsync, 2).await;
+        let victim = meta_leader(&town).await;
+        let asked = town.node(victim % 3 + 1);
+        eventually("all servers are up", || (1..=3).all(|id| town.topology().is_up(ServerId(id)))).await;
+        town.delay_messages(3);
+        let request = Reshard::AddShards { count: 1, fills: true }.into();
+        let adding = tokio::spawn(async move { asked.reshard(request).await });
+        sleep(Duration::from_millis(delay_ms)).await;
+        town.kill(victim);
+        let plan = adding.await.unwrap().unwrap_or_else(|error| panic!("after {delay_ms} ms: {error}"));
+        let topology = Arc::clone(&town.node(victim % 3 + 1).view().unwrap().topology);
+        assert_eq!((topology.shards.len(), topology.moves.last), (3, 2), "after {delay_ms} ms");
+        assert_eq!(Vec::from_iter(plan.moves.iter().map(|it| it.id)), [1, 2], "after {delay_ms} ms");
+    }
+}

@@ -293,6 +293,12 @@ impl Town {
         (1..=3).filter(|other| *other != server).for_each(|other| self.network.cut(server, other));
     }
 
+    fn delay_messages(&self, ms: u64) {
+        let delay = Duration::from_millis(ms);
+        let faults = kvorum_raft::NetworkFaults { shortest: delay, longest: delay, ..Default::default() };
+        self.network.set_faults(faults, 1);
+    }
+
     /// The running replicas of the shard that owns a key.
     fn replicas_for(&self, key: usize) -> Vec<Shard> {
         let slot = kvorum_keyspace::slot_of(format!("key:{key}").as_bytes());
@@ -395,6 +401,11 @@ impl Town {
 
 fn host(server: u64) -> String {
     format!("10.0.0.{server}")
+}
+
+async fn meta_leader(town: &Town) -> u64 {
+    eventually("all have the topology", || (1..=3).all(|server| town.node(server).view().is_some())).await;
+    eventually("a meta leader", || (1..=3).find(|server| town.node(*server).leads_meta_group())).await
 }
 
 #[tokio::test(start_paused = true)]

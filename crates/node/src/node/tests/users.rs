@@ -9,11 +9,6 @@ async fn add_user(node: &Node) {
     node.change_users([("ann".to_owned(), UserChange { from: None, to })].into()).await.unwrap();
 }
 
-async fn meta_leader(town: &Town) -> u64 {
-    eventually("all have the topology", || (1..=3).all(|server| town.node(server).view().is_some())).await;
-    eventually("a meta leader", || (1..=3).find(|server| town.node(*server).leads_meta_group())).await
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_partitioned_meta_leader_does_not_confirm_its_users() {
     let town = Town::new(Durability::QuorumFsync).await;

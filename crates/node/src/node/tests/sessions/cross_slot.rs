@@ -3,7 +3,6 @@
 use super::*;
 use crate::shard::testing::Text;
 use futures::future::join_all;
-use kvorum_raft::NetworkFaults;
 
 const TRANSFER: &str = "INCR a & INCR b & INCR c";
 
@@ -62,12 +61,6 @@ impl Town {
         let is_clean =
             |replica: &Shard| replica.with_loaded(|machine| machine.epochs().is_empty()) == Some(true);
         eventually("no lock and no outbox", || self.replicas().iter().all(is_clean).then_some(())).await;
-    }
-
-    fn delay_messages(&self, ms: u64) {
-        let delay = Duration::from_millis(ms);
-        self.network
-            .set_faults(NetworkFaults { shortest: delay, longest: delay, ..NetworkFaults::default() }, 1);
     }
 }
 
