@@ -127,7 +127,7 @@ enum Bench {
     Growth(scenario::growth::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
     Restart(footprint::restart::Args),
-    /// Processor time of a cluster without requests
+    /// CPU time of a cluster without requests
     Idle(footprint::idle::Args),
     /// A thousand connections at once, and ten thousand a second
     Burst(scenario::connections::Args),

@@ -536,8 +536,7 @@ impl Shard {
     /// Whether [`submit`](Self::submit) would first run the scripts of this batch as reads, in the caller's task.
     pub fn attempts_scripts(&self, batch: &Batch) -> bool {
         let replica = &self.0.replica;
-        batch.runs_lua()
-            && batch.may_only_read()
+        batch.may_only_read()
             && replica.active_level().supports(Feature::ScriptEffects)
             && !replica.scripts.probably_writes(batch)
     }

@@ -209,6 +209,9 @@ pub(crate) fn confirm(leader: &Arc<RaftNode>) {
 /// Sends the heartbeats that a read needs which arrived at `asked`, if any. The read calls this again after each answer.
 pub(crate) fn confirm_read(leader: &Arc<RaftNode>, asked: Duration) {
     let (shared, lease) = (&leader.shared, &leader.shared.lease);
+    if shared.read_rounds.lock().covers(asked) {
+        return;
+    }
     let (confirmed, members) = lease.quorum().unzip();
     let is_majority = |followers: &[u64]| {
         let has_answered = |voter| (voter == shared.me || followers.contains(&voter)).then_some(());

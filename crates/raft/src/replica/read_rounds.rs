@@ -55,9 +55,14 @@ impl ReadRounds {
         round
     }
 
+    /// Whether a round has been sent for a read that arrived at `asked`.
+    pub(crate) fn covers(&self, asked: Duration) -> bool {
+        self.last_sent >= Some(asked)
+    }
+
     fn choose(&self, asked: Duration, situation: &Situation<impl Fn(&[u64]) -> bool>) -> Round {
         let Situation { now, renewal, confirmed, is_majority } = situation;
-        if self.last_sent >= Some(asked) {
+        if self.covers(asked) {
             return Round::Wait;
         }
         let Some((last_sent, renewal)) = self.last_sent.zip(*renewal) else { return Round::ToAll };

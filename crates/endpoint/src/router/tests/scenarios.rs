@@ -15,6 +15,17 @@ impl Fixture {
         leader.send(Response::Opened(key(1), slots.parse().unwrap())).await;
         leader
     }
+
+    /// Lets the hold of the write that was sent end, while the new leader does not answer. Returns both leaders.
+    async fn time_out_write(&mut self) -> (Leader, Leader) {
+        let mut old = self.open("0-99").await;
+        old.batch().await;
+        self.elect();
+        let mut new = self.accept().await;
+        new.next().await;
+        assert!(timeout(2 * HOLD, new.receive()).await.is_err());
+        (old, new)
+    }
 }
 
 impl Leader {
@@ -173,12 +184,7 @@ async fn no_batch_overtakes_a_write_of_its_client_that_has_timed_out_on_another_
         let mut keys = (0..).map(|n| n.to_string()).filter(is_on_shard);
         let [key, unrelated] = [(); 2].map(|()| keys.next().unwrap());
         let write = send(0, 1, write_is_coordinated, &key);
-        let mut old = fixture.open("0-99").await;
-        old.batch().await;
-        fixture.elect();
-        let mut new = fixture.accept().await;
-        new.next().await;
-        assert!(timeout(2 * HOLD, new.receive()).await.is_err());
+        let (_old, mut new) = fixture.time_out_write().await;
         assert_eq!(write.await.1, Outcome::Unknown);
 
         let is_rejected = |client, key| {
@@ -204,12 +210,7 @@ async fn a_write_that_has_timed_out_stops_only_the_local_reads_that_could_overta
         router.send(ShardId(shard), batch)
     };
     let write = send(0, 1, Scope::Cluster { watched_on: Arc::default() }, b"incr", Slot::new(0));
-    let mut old = fixture.open("0-99").await;
-    old.batch().await;
-    fixture.elect();
-    let mut new = fixture.accept().await;
-    new.next().await;
-    assert!(timeout(2 * HOLD, new.receive()).await.is_err());
+    let _links = fixture.time_out_write().await;
     assert_eq!(write.await.1, Outcome::Unknown);
 
     let read = |client| send(1, client, Scope::Slot, b"get", Some(kvorum_keyspace::slot_of(b"key")));
