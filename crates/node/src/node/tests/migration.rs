@@ -211,7 +211,7 @@ async fn the_backlog_for_a_target_that_does_not_answer_is_dropped_at_the_limit_o
 
 #[tokio::test(start_paused = true)]
 async fn a_shard_is_added_and_filled_once_whenever_the_meta_leader_dies() {
-    for delay_ms in (1..45).step_by(4) {
+    for delay_ms in (1..40).step_by(3) {
         let mut town = Town::of(Durability::QuorumFsync, 2).await;
         let victim = meta_leader(&town).await;
         let asked = town.node(victim % 3 + 1);
