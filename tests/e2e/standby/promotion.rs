@@ -141,8 +141,9 @@ async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Re
 async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retention() -> Result<()> {
     let archive = tempfile::tempdir()?;
     let mut shape = shape(archive.path(), 1);
-    shape.settings.extend(["backup-interval = 2", "backup-keep = 1"].map(str::to_owned));
-    let primary = Cluster::start(shape.clone()).await?;
+    let mut primary = Cluster::start(shape.clone()).await?;
+    let retention = ["backup-interval = 2", "backup-keep = 1"];
+    shape.settings.extend(retention.map(str::to_owned));
     let users = primary.dir().join("users.acl");
     std::fs::write(&users, "user gone on nopass +@all\n")?;
     shape.settings.extend(["requirepass = \"old\"".to_owned(), format!("aclfile = {users:?}")]);
@@ -157,6 +158,10 @@ async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retenti
     assert_fails(ask(&standby, "promote"), "repeat the command");
     standby.kill(1)?;
     std::fs::remove_file(obstacle)?;
+    // Before the promotion, such a short retention could delete segments that the standby has not read.
+    primary.stop(1).await?;
+    primary.configure(1, &retention)?;
+    primary.spawn_founders().await?;
     let mut seen = BTreeSet::from_iter(whole(archive.path()));
     let before = seen.len();
     wait::until("further backups have replaced each other", async || {
