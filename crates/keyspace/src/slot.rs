@@ -44,12 +44,25 @@ pub fn slot_of(key: &[u8]) -> Slot {
 
 /// The part of a key that is hashed for its slot.
 pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
+    if lacks_brace(key) {
+        return key;
+    }
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
     match rest.iter().position(|&b| b == b'}') {
         Some(0) | None => key,
         Some(close) => &rest[..close],
     }
+}
+
+/// Whether a key of 8 to 16 bytes has no `{`. `memchr` would compare its bytes one by one.
+fn lacks_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let lacks = |word: &[u8; 8]| {
+        let differences = u64::from_le_bytes(*word) ^ (ONES * u64::from(b'{'));
+        differences.wrapping_sub(ONES) & !differences & (ONES << 7) == 0
+    };
+    key.len() <= 16 && key.first_chunk().is_some_and(lacks) && key.last_chunk().is_some_and(lacks)
 }
 
 /// `CRC16_TABLES[n][byte]` is the checksum of a byte that `n` zero bytes follow. With eight tables, the bytes of a block need not
@@ -102,6 +115,16 @@ mod tests {
                 .iter()
                 .fold(0u16, |crc, &byte| (crc << 8) ^ CRC16_TABLES[0][usize::from((crc >> 8) as u8 ^ byte)]);
             assert_eq!(crc16(&bytes[..end]), slowly, "{end} bytes");
+        }
+    }
+
+    #[test]
+    fn a_tag_is_found_at_every_place_among_any_bytes() {
+        for filler in (0..=u8::MAX).filter(|byte| *byte != b'{') {
+            for (before, after) in (0..20).flat_map(|before| (0..10).map(move |after| (before, after))) {
+                let key = [vec![filler; before], b"{t}".to_vec(), vec![filler; after]].concat();
+                assert_eq!(hash_tag(&key), b"t", "{key:?}");
+            }
         }
     }
 
