@@ -327,14 +327,15 @@ impl Database {
         sequence: u64,
         deadline_ms: Option<u64>,
     ) -> bool {
-        let Some(before) = self.tables.get(key, at) else { return false };
-        let (old_deadline, old_due) = (before.deadline_ms, before.next_due());
+        let hash = self.tables.hash;
+        let slot = self.tables.known_slot_mut(at.slot);
+        let Some(entry) = slot.and_then(|slot| slot.table.entry(&hash, key, at.hash)) else { return false };
+        let before = entry.record();
+        let (form, old_deadline, old_due) = (before.form, before.deadline_ms, before.next_due());
         let new_due = earliest(deadline_ms, before.content);
         let old = Tally::of(key, &before);
         let new = Tally::of(key, &Record { deadline_ms, ..before });
-        let hash = self.tables.hash;
-        let timing = KeyTimes { sequence, deadline_ms };
-        self.tables.slot_mut(at.slot).table.retime(&hash, key, at.hash, timing);
+        entry.retime(form, KeyTimes { sequence, deadline_ms });
         self.account(at.slot, old, new);
         self.deadlines.count(at.slot, Counts::of(old_deadline, false), Counts::of(deadline_ms, false));
         self.move_due(at, old_due, new_due);
@@ -679,13 +680,11 @@ impl Database {
         }
         // Two keys of a slot can have the same hash and deadline. The index keeps the element while one of them needs
         // it.
-        if let Some(from) = from
-            && self.tables.key_due(at, from).is_none()
-        {
-            self.deadlines.remove(from, at);
-        }
-        if let Some(to) = to {
-            self.deadlines.insert(to, at);
+        match (from.filter(|from| self.tables.key_due(at, *from).is_none()), to) {
+            (Some(from), Some(to)) => self.deadlines.replace(from, to, at),
+            (Some(from), None) => self.deadlines.remove(from, at),
+            (None, Some(to)) => self.deadlines.insert(to, at),
+            (None, None) => {}
         }
     }
 }

@@ -175,6 +175,18 @@ impl Deadlines {
         self.firsts.extend(next);
     }
 
+    /// Like [`remove`](Self::remove) and [`insert`](Self::insert). The only deadline of a slot changes in place.
+    pub(crate) fn replace(&mut self, old_ms: u64, new_ms: u64, at: Locator) {
+        if self.slot_mut(at.slot).due.rekey_only((old_ms, &at.hash.to_be_bytes()), new_ms) {
+            *self.is_changing.get_mut() = true;
+            self.firsts.remove(&(old_ms, at));
+            self.firsts.insert((new_ms, at));
+        } else {
+            self.remove(old_ms, at);
+            self.insert(new_ms, at);
+        }
+    }
+
     /// Replaces the share of a key in the sums.
     #[inline]
     pub(crate) fn count(&mut self, slot: Slot, old: Counts, new: Counts) {
@@ -277,5 +289,20 @@ mod tests {
         let mut sampled: Vec<_> = (0..7).flat_map(|first| index.sample(first, 7)).collect();
         sampled.sort_unstable();
         assert!(sampled.iter().eq(&model), "each is in exactly one sample");
+    }
+
+    #[test]
+    fn a_replaced_deadline_takes_its_place_in_the_order() {
+        let (mut random, mut index) = (SplitMix64::new(7), Deadlines::default());
+        // Slots 0 and 1 have two keys, and slot 2 has one.
+        let key = |n: usize| Locator { slot: Slot::new(n as u16 / 2).unwrap(), hash: n as u64 };
+        let mut deadlines = [0; 5];
+        (0..5).for_each(|n| index.insert(0, key(n)));
+        for _ in 0..500 {
+            let (n, new_ms) = ((random.draw() % 5) as usize, random.draw() >> (random.draw() % 64));
+            index.replace(std::mem::replace(&mut deadlines[n], new_ms), new_ms, key(n));
+            assert!(index.iter().eq(BTreeSet::from_iter((0..5).map(|n| (deadlines[n], key(n))))));
+            assert_eq!(index.slot(key(4).slot).unwrap().first(key(4).slot), Some((deadlines[4], key(4))));
+        }
     }
 }

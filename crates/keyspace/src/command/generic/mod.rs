@@ -225,14 +225,10 @@ fn expire_by(
     let conditions = Conditions::parse(&args[3..])?;
     let deadline = expiry.deadline(args[2], Origin::of(writer), command)?;
     let key = writer.key(args[1]);
-    let set = match writer.get(key) {
-        Some(record) => conditions.allow(record.deadline_ms, deadline),
-        None => false,
-    };
-    if set {
-        // A deadline before the epoch has passed like any other past one.
-        writer.set_deadline(key, Some(u64::try_from(deadline).unwrap_or(0)));
-    }
+    let is_allowed = args[3..].is_empty()
+        || writer.get(key).is_some_and(|record| conditions.allow(record.deadline_ms, deadline));
+    // A deadline before the epoch has passed like any other past one.
+    let set = is_allowed && writer.set_deadline(key, Some(u64::try_from(deadline).unwrap_or(0)));
     out.int(i64::from(set));
     Ok(())
 }

@@ -84,6 +84,11 @@ impl Entry<'_> {
         self.segment.replace(self.cell, record);
     }
 
+    /// Gives the key another form, sequence and deadline.
+    pub(crate) fn retime(self, form: Encoding, timing: KeyTimes) {
+        self.segment.retime(self.cell, form, timing);
+    }
+
     /// Gives the key another form and sequence, after its value was changed in place.
     #[inline]
     pub(crate) fn stamp(self, form: Encoding, sequence: u64) {
@@ -187,13 +192,6 @@ impl Table {
             segment = self.root.segment_mut(keys, hash, 0, true);
         }
         segment.insert(key, hash, record);
-    }
-
-    /// Gives an existing key another sequence and deadline.
-    pub(crate) fn retime(&mut self, keys: &Hash, key: &[u8], hash: u64, timing: KeyTimes) {
-        let segment = self.root.segment_mut(keys, hash, 0, false);
-        let cell = segment.find(key, hash).expect("the caller has seen the key");
-        segment.retime(cell, segment.record(cell).form, timing);
     }
 
     /// The entry of an existing key, found once for several steps of a change.

@@ -204,6 +204,11 @@ impl<const W: usize> Tree<W> {
         }
     }
 
+    /// See [`Pack::rekey_only`].
+    pub(crate) fn rekey_only(&mut self, only: (u64, &[u8]), key: u64) -> bool {
+        if let Some(Node::Leaf(pack)) = &mut self.root { pack.rekey_only(only, key) } else { false }
+    }
+
     /// Makes a change. `see` gets the element that was at the place; `None` without one, and for [`Edit::Insert`].
     #[inline(always)]
     pub(crate) fn edit<T>(&mut self, at: At<'_>, edit: Edit<'_>, see: impl FnOnce(Option<&[u8]>) -> T) -> T {

@@ -338,6 +338,18 @@ impl<const W: usize> Pack<W> {
         bytes[6..8].copy_from_slice(&(index as u16 + 1).to_le_bytes());
     }
 
+    /// Gives the only element another key, if it is this one and that needs no allocation. Returns whether it did.
+    pub(crate) fn rekey_only(&mut self, (old_key, element): (u64, &[u8]), key: u64) -> bool {
+        const FRAME_BASE: Range<usize> = 10..18;
+        let is_only = Self::IS_FRAMED
+            && self.len() == 1
+            && self.frame() == Frame::of(old_key)
+            && self.parts().elements == element;
+        let Some(bytes) = Arc::get_mut(&mut self.0).filter(|_| is_only) else { return false };
+        bytes[FRAME_BASE].copy_from_slice(&key.to_le_bytes());
+        true
+    }
+
     /// Removes elements. Returns their bytes.
     pub(crate) fn remove(&mut self, indexes: Range<usize>) -> usize {
         let before = self.element_bytes();
