@@ -177,11 +177,18 @@ impl Moves {
     /// group ignores or rejects a command that it has applied.
     async fn change(&self, command: &MetaCommand) -> Result<rpc::ChangeReply, ControlError> {
         let deadline = Instant::now() + REPEAT_TIMEOUT;
+        let mut unknown = None;
         loop {
-            match self.changes.change_when_led(Change::Reshard(protocol::to_json(command))).await {
-                Err(ControlError::Indefinite(_)) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            let error = match self.changes.change(Change::Reshard(protocol::to_json(command))).await {
+                Err(error @ ControlError::Indefinite(_)) => unknown.insert(error).clone(),
+                // A failed repetition does not prove that the first attempt had no effect.
+                Err(error) if error.is_transient() => unknown.clone().unwrap_or(error),
                 outcome => return outcome,
+            };
+            if Instant::now() >= deadline {
+                return Err(error);
             }
+            sleep(RETRY_PAUSE).await;
         }
     }
 

@@ -171,7 +171,8 @@ impl Moves {
         let transfers: Vec<Transfer> = plan.moves.iter().map(|planned| planned.transfer.clone()).collect();
         let queues = !transfers.is_empty() || leaving.is_some();
         let may_evict = request.allow_eviction && topology.level.supports(Feature::EvictingMigration);
-        let queue = MetaCommand::MoveSlots { transfers, bandwidth: request.bandwidth, leaving, may_evict };
+        let bandwidth = request.bandwidth;
+        let queue = MetaCommand::MoveSlots { transfers: transfers.clone(), bandwidth, leaving, may_evict };
         queue.applied_to(&topology)?;
         if request.dry_run {
             return Ok(plan);
@@ -192,7 +193,12 @@ impl Moves {
                 Ok(reply) => reply.last_move,
                 // If the meta leader died before its reply, the next one has rejected the repeated command.
                 Err(error) => {
-                    let find = |topology: &Topology| last_queued(&plan, leaving, &now, topology);
+                    let find = |topology: &Topology| match leaving {
+                        Some(shard) if transfers.is_empty() => {
+                            topology.has_removed(shard).then_some(topology.moves.last)
+                        }
+                        _ => last_queued(&transfers, &topology.moves, now.moves.last),
+                    };
                     find(&*self.topology_with(|topology| find(topology).is_some()).await?).ok_or(error)?
                 }
             };
@@ -272,19 +278,14 @@ impl Moves {
     }
 }
 
-/// The ID of a plan's last move, if the plan was queued between these topologies.
-fn last_queued(
-    plan: &ReshardPlan,
-    leaving: Option<ShardId>,
-    before: &Topology,
-    after: &Topology,
-) -> Option<u64> {
-    let Some(last) = plan.moves.last() else {
-        return leaving.is_some_and(|shard| after.has_removed(shard)).then_some(after.moves.last);
+/// The ID of the last of these transfers, if they were all queued together, later than the move `after`.
+fn last_queued(transfers: &[Transfer], moves: &kvorum_cluster::Moves, after: u64) -> Option<u64> {
+    let queued = moves.queue.iter().map(|it| (it.id, &it.transfer));
+    let known = BTreeMap::from_iter(queued.chain(moves.ended.iter().map(|it| (it.id, &it.transfer))));
+    let ends_at = |last: &u64| {
+        (0..=*last).rev().zip(transfers.iter().rev()).all(|(id, transfer)| known.get(&id) == Some(&transfer))
     };
-    let queued = after.moves.queue.iter().map(|it| (it.id, &it.transfer));
-    let mut known = queued.chain(after.moves.ended.iter().map(|it| (it.id, &it.transfer)));
-    known.find(|(id, transfer)| *id > before.moves.last && **transfer == last.transfer).map(|(id, _)| id)
+    (after + transfers.len() as u64..=moves.last).find(ends_at)
 }
 
 /// The slots whose loads a plan needs. Their shards must have leaders.
@@ -318,5 +319,22 @@ fn check(topology: &Topology, reshard: &Reshard) -> Result<(), Rejection> {
         Reshard::AddShards { fills: false, .. } | Reshard::MoveSlots(_) => Ok(()),
         _ if topology.moves.queue.is_empty() => Ok(()),
         _ => Err(Rejection::MigrationInProgress),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_cluster::{EndedMove, MoveEnd, SlotMove};
+
+    #[test]
+    fn a_plan_is_recognised_only_by_all_its_transfers() {
+        let to = |target| Transfer { slots: SlotSet::all(), source: ShardId(0), target: ShardId(target) };
+        let queued = SlotMove { id: 5, transfer: to(2), bandwidth: 0, cancelled: false, may_evict: false };
+        let ended = EndedMove { id: 4, transfer: to(1), end: MoveEnd::Finished };
+        let moves = kvorum_cluster::Moves { last: 5, queue: vec![queued], ended: vec![ended] };
+        assert_eq!(last_queued(&[to(1), to(2)], &moves, 3), Some(5));
+        assert_eq!(last_queued(&[to(3), to(2)], &moves, 3), None);
+        assert_eq!(last_queued(&[to(1), to(2)], &moves, 4), None);
     }
 }

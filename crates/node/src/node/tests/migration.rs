@@ -227,3 +227,18 @@ async fn a_shard_is_added_and_filled_once_whenever_the_meta_leader_dies() {
         assert_eq!(Vec::from_iter(plan.moves.iter().map(|it| it.id)), [1, 2], "after {delay_ms} ms");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_is_in_flight_when_the_majority_dies_has_an_unknown_outcome() {
+    let mut town = Town::of(Durability::QuorumFsync, 2).await;
+    let survivor = meta_leader(&town).await % 3 + 1;
+    let asked = town.node(survivor);
+    eventually("all servers are up", || (1..=3).all(|id| town.topology().is_up(ServerId(id)))).await;
+    town.delay_messages(10);
+    let request = Reshard::AddShards { count: 1, fills: false }.into();
+    let adding = tokio::spawn(async move { asked.reshard(request).await });
+    sleep(Duration::from_millis(25)).await;
+    (1..=3).filter(|server| *server != survivor).for_each(|server| town.kill(server));
+    let error = adding.await.unwrap().unwrap_err();
+    assert!(matches!(error, crate::ControlError::Indefinite(_)), "{error}");
+}
