@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 /// The first byte of a record with a handshake message, and of one with an alert.
 const HANDSHAKE: u8 = 0x16;
@@ -105,12 +106,18 @@ async fn compute<T: Send + 'static>(
     threads: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    let thread = threads.acquire().await.map_err(io::Error::other)?;
-    let step = move || {
-        let _thread = thread;
-        work()
-    };
-    Ok(tokio::task::spawn_blocking(step).await?)
+    // A task waits for the thread, because the caller may never be polled again: a gRPC channel whose request was
+    // cancelled keeps its unfinished connection. Dropping the set aborts the task.
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let thread = threads.acquire().await.map_err(io::Error::other)?;
+        let step = move || {
+            let _thread = thread;
+            work()
+        };
+        Ok(tokio::task::spawn_blocking(step).await?)
+    });
+    task.join_next().await.expect("the set has a task")?
 }
 
 async fn reject_hello(mut tcp: TcpStream, error: rustls::Error, mut alert: AcceptedAlert) -> io::Error {
@@ -136,4 +143,23 @@ async fn receive(
 
 async fn send(tls: &mut rustls::Connection, tcp: &mut TcpStream) -> io::Result<()> {
     poll_fn(|cx| pending_if_blocked(flush(tls, &mut Polled(tcp, cx)))).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    #[tokio::test]
+    async fn a_handshake_that_is_no_longer_polled_keeps_no_thread() {
+        static THREADS: Semaphore = Semaphore::const_new(1);
+        let busy = THREADS.acquire().await.unwrap();
+        let mut parked = pin!(compute(&THREADS, || ()));
+        assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        tokio::task::yield_now().await;
+        drop(busy);
+        let next = tokio::time::timeout(Duration::from_secs(30), compute(&THREADS, || 7)).await;
+        assert_eq!(next.expect("the thread is free again").unwrap(), 7);
+    }
 }
