@@ -78,7 +78,7 @@ impl Topology {
     }
 
     /// Whether a shard is leaving, and has neither slots nor a move.
-    pub(super) fn is_drained(&self, shard: &Shard) -> bool {
+    pub fn is_drained(&self, shard: &Shard) -> bool {
         shard.leaving
             && shard.slots.is_empty()
             && !self.moves.queue.iter().any(|it| it.transfer.concerns(shard.id))

@@ -188,8 +188,8 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
     })
 }
 
-/// Replicas and slots that are moving or still have to move.
-fn to_do(topology: &Topology, databases: &Databases) -> Vec<String> {
+/// Replicas and slots that are moving or still have to move, and shards that await their removal.
+pub(super) fn to_do(topology: &Topology, databases: &Databases) -> Vec<String> {
     let on_the_way = topology.all_replicas().filter_map(|(shard, replica)| {
         let (id, server, shard) = (replica.id, replica.server, shard.id);
         Some(match replica.stage {
@@ -209,7 +209,9 @@ fn to_do(topology: &Topology, databases: &Databases) -> Vec<String> {
         let remark = databases.remark(slots);
         format!("{} slots are migrating from shard {source} to shard {target}{remark}", slots.len())
     });
-    on_the_way.chain(moves).collect()
+    let drained = topology.shards.iter().filter(|shard| topology.is_drained(shard));
+    let removals = drained.map(|shard| format!("shard {} is empty and waiting to be removed", shard.id));
+    on_the_way.chain(moves).chain(removals).collect()
 }
 
 fn role_name(role: Role) -> &'static str {

@@ -41,6 +41,9 @@ impl Town {
             leaving: Some(shard),
         })
         .await;
+        let to_do = || crate::node::status::to_do(&self.topology(), &Default::default());
+        let line = format!("shard {shard} is empty and waiting to be removed");
+        eventually("the status names the removal", || to_do().contains(&line)).await;
         eventually("the removal", || self.topology().has_removed(shard)).await;
     }
 
