@@ -12,11 +12,25 @@ const TOLERANCE_MS: u64 = 10_000;
 pub(super) struct Comparator {
     /// The commands of the open transaction.
     queued: Vec<Vec<Vec<u8>>>,
+    /// Whether Redis has rejected the last SELECT.
+    has_rejected_select: bool,
 }
 
 impl Comparator {
     /// Like [`agree`]. Compares each element of the reply to EXEC as the reply to its command.
     pub(super) fn agree(&mut self, argv: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+        let results = if let Reply::Array(results) = theirs
+            && is(argv, "EXEC")
+        {
+            &results[..]
+        } else {
+            &[]
+        };
+        for (argv, reply) in self.queued.iter().map(Vec::as_slice).zip(results).chain([(argv, theirs)]) {
+            if is(argv, "SELECT") && reply.render() != "QUEUED" {
+                self.has_rejected_select = matches!(reply, Reply::Error(_));
+            }
+        }
         match (ours, theirs) {
             (_, Reply::Simple(status)) if status == "QUEUED" => self.queued.push(argv.to_vec()),
             (_, Reply::Simple(_)) if is(argv, "MULTI") => self.queued.clear(),
@@ -28,6 +42,12 @@ impl Comparator {
             _ => return agree(argv, ours, theirs),
         }
         ours == theirs
+    }
+
+    /// Whether an endpoint has refused FLUSHDB after a rejected SELECT, as docs/reference/endpoint.md describes. The
+    /// servers' data may differ from then on.
+    pub(super) fn is_guarded_flush(&self, ours: &Reply) -> bool {
+        self.has_rejected_select && ours.render().contains("the last SELECT of this connection was rejected")
     }
 }
 

@@ -272,6 +272,9 @@ fn episode(
                 return Ok(Some(Stop::NoLeader));
             }
             if !comparators[connection].agree(argv, &ours, &theirs) {
+                if comparators[connection].is_guarded_flush(&ours) {
+                    return Ok(None);
+                }
                 let difference = Difference { at, ours: shown(&ours), theirs: shown(&theirs) };
                 history.truncate(at + 1);
                 return Ok(Some(Stop::Difference(difference)));
