@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http;
 use kvorum_testkit::cluster::{info_fields, succeed};
-use kvorum_testkit::{Cluster, Connection, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Shape, Value, wait};
 
 use super::backup::{backup, prepare, restore, start};
 use super::handover::under_load;
@@ -225,6 +225,21 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
     assert_populated(&cluster, 5000).await;
     let deadline = cluster.client().call(&["PEXPIRETIME", "{b}dies"]).await.expect_ok();
     assert_eq!(deadline.integer(), Some(4_102_444_800_000));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_whose_server_dies_reports_an_unknown_outcome() -> Result<()> {
+    let mut cluster = populated(1).await?;
+    // Without a majority, the server keeps the request for seconds.
+    cluster.kill_together(&[2, 3])?;
+    let mut command = cluster.kvorum(&["cluster", "add-shard", "--empty", "--server", &cluster.peer_addr(1)]);
+    let command = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    wait::until("the request has arrived", async || cluster.log(1).contains("add-shard --count 1 --empty"))
+        .await?;
+    cluster.kill(1)?;
+    let error = String::from_utf8(command.wait_with_output()?.stderr)?;
+    ensure!(error.contains("The outcome is unknown") && !error.contains("peer port"), "{error}");
     Ok(())
 }
 

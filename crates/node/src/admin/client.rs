@@ -42,7 +42,8 @@ const PLAINTEXT_HINT: &str =
 pub struct AdminClient {
     addr: String,
     client: admin_client::AdminClient<Channel>,
-    has_tls: bool,
+    /// The connection has TLS or has returned a status, so [`PLAINTEXT_HINT`] cannot apply.
+    is_peer_port: bool,
 }
 
 impl AdminClient {
@@ -63,7 +64,7 @@ impl AdminClient {
         Ok(AdminClient {
             addr: addr.to_owned(),
             client: admin_client::AdminClient::new(channel),
-            has_tls: connector.has_tls(),
+            is_peer_port: connector.has_tls(),
         })
     }
 
@@ -72,7 +73,7 @@ impl AdminClient {
         let error = match std::error::Error::source(status) {
             // The server has sent this status.
             None => ControlError::from(status),
-            Some(cause) if self.has_tls => Indefinite::Connection(root_cause(cause)).into(),
+            Some(cause) if self.is_peer_port => Indefinite::Connection(root_cause(cause)).into(),
             Some(cause) => Indefinite::Connection(format!("{}; {PLAINTEXT_HINT}", root_cause(cause))).into(),
         };
         AdminError::new(&self.addr, &error)
@@ -160,6 +161,7 @@ impl AdminClient {
     ) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
         Box::pin(async move {
             let reply = self.client.status(request).await;
+            self.is_peer_port |= reply.is_ok();
             let json = reply.map_err(|status| self.error(&status))?.into_inner().json;
             serde_json::from_str(&json)
                 .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))

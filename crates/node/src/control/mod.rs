@@ -101,7 +101,7 @@ pub enum Indefinite {
     MetaLeaderLost(String),
     #[error("invalid response: {0}")]
     InvalidResponse(String),
-    #[error("no majority of the meta group responded in time")]
+    #[error("no majority of the meta group responded in time; the change may have taken effect")]
     NoQuorum,
     #[error("the outcome of the proposal is unknown")]
     ProposalLost,

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_cluster::{Mode, MoveEnd, ShardId, SlotSet, Transfer};
 use kvorum_config::Bytes;
 use kvorum_node::{
-    DatabaseStatus, Databases, FailoverClient, Load, MovesStatus, Reshard, ReshardPlan, ReshardRequest,
-    Weight,
+    AdminError, DatabaseStatus, Databases, FailoverClient, Load, MovesStatus, Reshard, ReshardPlan,
+    ReshardRequest, Weight,
 };
 use kvorum_progress::{Progress, Reading, Unit, bytes};
 use std::collections::BTreeMap;
@@ -229,7 +229,14 @@ async fn run(admin: &Admin, reshard: Reshard, plan_args: PlanArgs) -> Result<()>
     let is_by_load = plan_args.by == Some(Weight::Load);
     let mut watch = Watch::new(admin, &args.server).await?;
     let leaving = if let Reshard::RemoveShard(id) = reshard { Some(id) } else { None };
-    let plan = watch.client.current().reshard(plan_args.request(reshard)).await?;
+    let plan = match watch.client.current().reshard(plan_args.request(reshard)).await {
+        Err(error @ AdminError::Indefinite { .. }) if !args.dry_run => {
+            bail!(
+                "{error}\nThe outcome is unknown. Check `kvorum cluster status` before you repeat the command."
+            )
+        }
+        outcome => outcome?,
+    };
     print(&describe(&plan, leaving, is_by_load))?;
     if let Some(warning) = load_sample::warning(&plan).filter(|_| is_by_load) {
         eprintln!("{warning}");
