@@ -26,7 +26,7 @@ pub(super) const MALFORMED: Error =
 /// A command on one slot of database 0.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
-    /// The position of its [`Request`] in the epoch.
+    /// The position of its [`Request`](super::Request) in the epoch.
     pub request: u32,
     /// The slot of its keys; slot 0 if it has none.
     pub slot: Slot,
