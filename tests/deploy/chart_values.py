@@ -121,13 +121,21 @@ def upgrades_keep_password_and_claims(release: Release) -> None:
 
 
 def an_installation_of_0_3_upgrades_unchanged(release: Release) -> None:
+    upgrade_unchanged(release, "9df63f1")
+
+
+def an_installation_of_0_4_upgrades_unchanged(release: Release) -> None:
+    upgrade_unchanged(release, "ffd3d35")
+
+
+def upgrade_unchanged(release: Release, commit: str) -> None:
     def state() -> object:
         spec = release.get("statefulset", "kvorum")["spec"]
         service = release.get("service", "kvorum")["spec"]
         return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], released_fields(spec["template"]["spec"]), service
 
     values = {"servers": 5, "cluster": {"mode": "cluster"}, "extraEnv": [{"name": "A", "value": "b"}]}
-    release.upgrade(chart=ROOT / "tests/released/9df63f1-chart.tar.gz", **values)
+    release.upgrade(chart=ROOT / f"tests/released/{commit}-chart.tar.gz", **values)
     installed = state()
     # The first upgrade also passes every default value of the released chart.
     for upgrade in [partial(release.upgrade, "--reuse-values"), partial(release.upgrade, **values)]:
@@ -216,6 +224,7 @@ def main() -> None:
             numbers_keep_their_digits,
             upgrades_keep_password_and_claims,
             an_installation_of_0_3_upgrades_unchanged,
+            an_installation_of_0_4_upgrades_unchanged,
             a_null_password_is_reported,
             only_a_new_password_restarts_pods,
             the_scale_down_check_has_three_modes,

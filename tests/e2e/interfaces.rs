@@ -12,7 +12,7 @@ use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value, client::http, wait};
 
 /// Paths that are tried. A list has those that answer.
-const ROUTES: [&str; 16] = [
+const ROUTES: [&str; 17] = [
     "/",
     "/console.css",
     "/console.js",
@@ -23,6 +23,7 @@ const ROUTES: [&str; 16] = [
     "/console/history",
     "/console/keys",
     "/console/overview",
+    "/console/prefixes",
     "/console/servers",
     "/console/value?key=b",
     "/events",
@@ -171,7 +172,8 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
     let list = |commit: &str| workspace().join(format!("tests/released/{commit}.interfaces.txt"));
     let recorded = std::env::var("KVORUM_RECORD").ok();
     let mut wanted = BTreeSet::new();
-    for commit in ["ae6f4dd", "b194e70", "0021cce", "9df63f1"].into_iter().filter(|_| recorded.is_none()) {
+    let releases = ["ae6f4dd", "b194e70", "0021cce", "9df63f1", "ffd3d35"];
+    for commit in releases.into_iter().filter(|_| recorded.is_none()) {
         wanted.extend(std::fs::read_to_string(list(commit))?.lines().map(str::to_owned));
     }
     let mut found = Found::default();

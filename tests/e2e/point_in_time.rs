@@ -264,11 +264,26 @@ async fn the_listed_time_undoes_a_flush() -> Result<()> {
     Ok(())
 }
 
-/// The marks hold the checksums that the recording version computed, so any change in how its entries apply fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_archive_of_format_1_is_replayed() -> Result<()> {
+async fn the_archive_of_0_3_is_replayed() -> Result<()> {
+    replay_released("archive-format-1.tar.gz").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_archive_of_0_4_is_replayed_with_its_cross_slot_requests_and_databases() -> Result<()> {
+    let server = replay_released("ffd3d35-archive.tar.gz").await?;
+    let mut client = server.connect(1, 0).await?;
+    assert_eq!(client.call(&["GET", "{a}across"]).await?, Value::bulk("4"));
+    assert_eq!(client.call(&["GET", "{b}across"]).await?, Value::bulk("5"));
+    client.call(&["SELECT", "3"]).await?;
+    assert_eq!(client.call(&["GET", "pinned"]).await?, Value::bulk("6"));
+    Ok(())
+}
+
+/// The marks hold the checksums that the recording version computed, so any change in how its entries apply fails.
+async fn replay_released(file: &str) -> Result<Cluster> {
     let dir = tempfile::tempdir()?;
-    let fixture = binary::workspace().join("tests/released/archive-format-1.tar.gz");
+    let fixture = binary::workspace().join("tests/released").join(file);
     succeed(Command::new("tar").arg("-xzf").arg(fixture).current_dir(&dir))?;
     let place = dir.path().join("backups");
     ensure!(listing(&place)?.contains("FLUSHALL at"));
@@ -280,5 +295,5 @@ async fn an_archive_of_format_1_is_replayed() -> Result<()> {
     let values: Vec<_> =
         reply.items().context("values")?.iter().map(|value| value.text().unwrap_or_default()).collect();
     assert_eq!(values, ["", "1", "2", "3"]);
-    Ok(())
+    Ok(server)
 }

@@ -1,7 +1,7 @@
 //! The program opens the data directories that each release wrote (`tests/released/`), and gives the replies that the release
 //! gave. Those of ae6f4dd pass through `kvorum migrate`, which may be killed, and which refuses damaged ones.
 //!
-//! The topologies in the archives fix the ports: 28100 to 28399, and 22100 to 22499. `PortBlock` leaves them free.
+//! The topologies in the archives fix the ports: 28100 to 28499, and 22100 to 22499. `PortBlock` leaves them free.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -71,17 +71,23 @@ impl Released {
         (1..=4).filter(|number| self.path(&format!("server-{number}")).exists()).collect()
     }
 
-    fn base_port(&self, number: u16) -> Result<u16> {
+    fn port(&self, number: u16, setting: &str) -> Result<u16> {
         let config = fs::read_to_string(self.path(&format!("server-{number}/kvorum.toml")))?;
-        Ok(config
-            .lines()
-            .find_map(|line| line.strip_prefix("base-port = "))
-            .context("no base-port")?
-            .parse()?)
+        let value = config.lines().find_map(|line| line.strip_prefix(setting)?.strip_prefix(" = "));
+        Ok(value.with_context(|| format!("no {setting}"))?.parse()?)
+    }
+
+    fn base_port(&self, number: u16) -> Result<u16> {
+        self.port(number, "base-port")
     }
 
     fn endpoint_port(&self) -> Result<u16> {
         Ok(self.base_port(1)? + 100)
+    }
+
+    /// A client of the endpoint of a server.
+    fn endpoint(&self, number: u16) -> Result<Client> {
+        Ok(Client { seeds: vec![self.port(number, "endpoint-port")?], ..self.client()? })
     }
 
     /// Leaves one server without data, which has an endpoint.
@@ -262,6 +268,49 @@ fn each_release_opens_with_all_its_data() -> Result<()> {
 }
 
 #[test]
+fn the_clusters_of_0_4_open_with_all_their_data() -> Result<()> {
+    for (cluster, replies) in
+        [("standalone-stopped", 120), ("converted-killed", 179), ("cluster-killed", 121)]
+    {
+        let mut released = Released::unpack("ffd3d35", cluster)?;
+        released.start(&released.numbers())?;
+        assert_eq!(released.check_with(released.endpoint(1)?).context(cluster)?, replies);
+        // A lock that a snapshot holds is gone, and the undone demotion has no effect.
+        let written = released.endpoint(1)?.call(0, &["MSET", "{a}slow", "0", "{b}slow", "0"])?;
+        assert_eq!(written, Reply::Simple("OK".to_owned()));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_primary_of_0_4_reads_that_its_standby_was_promoted() -> Result<()> {
+    let mut released = Released::unpack("ffd3d35", "sites")?;
+    released.start(&[1, 2])?;
+    assert_eq!(released.check_with(released.endpoint(2)?)?, 61);
+    assert_eq!(released.endpoint(2)?.call(0, &["INCR", "promoted"])?, Reply::Int(1));
+    let former_primary = ("127.0.0.1", released.port(1, "endpoint-port")?);
+    wait::blocking("the former primary rejects writes", || {
+        let reply = Plain::open(former_primary)?.call(&["INCR", "promoted"])?;
+        ensure!(matches!(&reply, Reply::Error(error) if error.starts_with(b"READONLY")), "{reply:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_backups_and_log_archives_of_0_4_are_restored() -> Result<()> {
+    for (cluster, source) in [("cluster-killed", "backup"), ("converted-killed", "archive --at latest")] {
+        let mut released = Released::unpack("ffd3d35", cluster)?;
+        released.replace_servers()?;
+        let restore = format!("restore --config server-1/kvorum.toml --from {source}");
+        released.run(&Vec::from_iter(restore.split(' ')))?;
+        released.start(&[1])?;
+        ensure!(released.check_with(released.endpoint(1)?).context(cluster)? > 100);
+        assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
+    }
+    Ok(())
+}
+
+#[test]
 fn backups_and_log_archives_are_restored_at_the_newest_level() -> Result<()> {
     let clusters = [
         ("0021cce", "standalone-killed", "backup"),
@@ -297,9 +346,8 @@ fn the_databases_of_a_standalone_backup_are_restored_into_shards() -> Result<()>
         released.refuses(&[&restore[..], &["--level", "3"]].concat(), "only database 0 below level 4")?;
         released.run(&restore)?;
         released.start(&[1])?;
-        let port = released.endpoint_port()?;
         released.expected.retain(|(db, ..)| *db > 0);
-        ensure!(released.check_with(Client { seeds: vec![port], ..released.client()? })? > 300);
+        ensure!(released.check_with(released.endpoint(1)?)? > 300);
     }
     Ok(())
 }
@@ -316,7 +364,7 @@ fn a_standalone_cluster_of_0_3_is_converted_and_gets_more_shards() -> Result<()>
     for step in ["upgrade --finish", "convert --yes", "add-shard --count 2"] {
         released.run(&Vec::from_iter(format!("cluster {step} --server {peer}").split(' ')))?;
     }
-    ensure!(released.check_with(Client { seeds: vec![port], ..released.client()? })? > 500);
+    ensure!(released.check_with(released.endpoint(1)?)? > 500);
     Ok(())
 }
 
@@ -328,6 +376,11 @@ fn a_playground_of_0_2_continues_with_its_data_and_is_upgraded() -> Result<()> {
 #[test]
 fn a_playground_of_0_3_continues_with_its_data_and_is_upgraded() -> Result<()> {
     continue_playground("9df63f1-playground", 40)
+}
+
+#[test]
+fn a_playground_of_0_4_continues_with_its_data_and_is_upgraded() -> Result<()> {
+    continue_playground("ffd3d35-playground", 50)
 }
 
 fn continue_playground(archive: &str, replies: usize) -> Result<()> {

@@ -13,8 +13,8 @@ use kvorum_testkit::{Cluster, Outcome, Shape, Value, Via, client::http, os::bina
 use super::backup;
 
 /// The level of the binary under test, and the version that introduced it.
-pub(super) const NEWEST_LEVEL: u16 = 4;
-const NEWEST_VERSION: &str = "Kvorum 0.4";
+pub(super) const NEWEST_LEVEL: u16 = 5;
+const NEWEST_VERSION: &str = "Kvorum 0.5";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_write_is_lost_and_no_replica_is_replaced_from_level_1() -> Result<()> {
@@ -34,6 +34,11 @@ async fn no_write_through_a_leader_port_is_lost() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_proxies_see_no_error_from_level_3() -> Result<()> {
     upgrade_under_load(3, Target::OneAddress { servers: 3, via: Via::Proxy, is_standalone: false }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_proxies_see_no_error_from_level_4() -> Result<()> {
+    upgrade_under_load(4, Target::OneAddress { servers: 3, via: Via::Proxy, is_standalone: false }).await
 }
 
 /// Upgrades, rolls back, upgrades again and finishes.
@@ -85,6 +90,11 @@ async fn an_operator_is_told_each_step_from_level_2() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_is_told_each_step_from_level_3() -> Result<()> {
     upgrade_step_by_step(3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_is_told_each_step_from_level_4() -> Result<()> {
+    upgrade_step_by_step(4).await
 }
 
 /// After the upgrade, the earlier version can neither join nor open a data directory.

@@ -1,6 +1,8 @@
 //! Everything that the clients of a leader learn from an entry, as RESP3.
 
-use kvorum_cluster::{ApplyObserver, BatchEnd, BatchRejection, BatchTag, Refusal, ShardMachine};
+use kvorum_cluster::{
+    ApplyObserver, BatchEnd, BatchRejection, BatchTag, CommittedBatch, Refusal, ShardMachine,
+};
 use kvorum_keyspace::{Clients, Sink, format_double};
 use std::io::Write;
 
@@ -52,6 +54,7 @@ impl ApplyObserver for Transcript {
             Refusal::NotOwner(_) => "another shard has its slot",
             Refusal::NotConfigured => "the shard is not configured",
             Refusal::Incomplete => "chunks are missing",
+            Refusal::SlotLocked => "its slot is locked",
             _ => "of no reason that a log has",
         };
         self.event(format!("command {n} is refused: {why}"));
@@ -68,6 +71,11 @@ impl ApplyObserver for Transcript {
             BatchEnd::Cut => "has ended early",
         };
         self.event(format!("batch {number} in lane {lane} of session {session} {state}"));
+    }
+
+    fn batch_committed(&mut self, batch: CommittedBatch<'_>) {
+        let BatchTag { session, lane, number, .. } = batch.tag;
+        self.event(format!("batch {number} in lane {lane} of session {session} is committed"));
     }
 
     fn batch_skipped(&mut self, rejection: BatchRejection, _: &ShardMachine) {

@@ -3,10 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 use kvorum_cluster::{
-    BASE_LEVEL, Entry, FEATURE_LEVEL, LoggedReply, MAX_MEMORY_POLICY, Part, Phase, SessionPart, ShardMachine,
+    BASE_LEVEL, Entry, EpochPart, FEATURE_LEVEL, LoggedReply, MAX_MEMORY_POLICY, Part, Phase, SessionPart,
+    ShardMachine,
 };
-use kvorum_corpus::{Recording, replay};
-use kvorum_keyspace::{command, lookup, records};
+use kvorum_corpus::{Recording, Snapshot, replay};
+use kvorum_keyspace::{command, home_slot, lookup, records};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -43,7 +44,9 @@ impl Coverage {
     }
 
     fn add_variant(&mut self, category: &'static str, value: &Value) {
-        self.add(category, value.as_object().unwrap().keys().next().unwrap());
+        // A variant without fields is a string.
+        let name = value.as_str().unwrap_or_else(|| value.as_object().unwrap().keys().next().unwrap());
+        self.add(category, name);
     }
 
     fn add_part(&mut self, part: Part<'_>) {
@@ -76,7 +79,14 @@ impl Coverage {
                 self.add_variant("step", &serde_json::to_value(step).unwrap());
                 "move"
             }
-            Part::Epoch(_) => "epoch",
+            Part::Epoch(part) => match *part {
+                EpochPart::Lock { extends: 0, .. } => "lock",
+                EpochPart::Lock { .. } => "extended-lock",
+                EpochPart::Finish(delivery) if delivery.effects.is_empty() => "abort",
+                EpochPart::Finish(_) => "finish",
+                EpochPart::Commit { .. } => "commit",
+                EpochPart::Forget { .. } => "forget-delivery",
+            },
             Part::Tick { .. } => "tick",
             Part::Check => "check",
             Part::Shift { .. } => "shift",
@@ -92,6 +102,7 @@ impl Coverage {
             Part::Session(SessionPart::End) => "batch-end",
             Part::Session(SessionPart::Read { .. }) => "read",
             Part::Session(SessionPart::Reply(LoggedReply::Withheld)) => "withheld-reply",
+            Part::Session(SessionPart::Reply(LoggedReply::Referring { .. })) => "referring-reply",
             Part::Session(SessionPart::Reply(_)) => "reply",
         };
         self.add("part", kind);
@@ -148,8 +159,22 @@ fn level_2_covers_every_write_part_policy_aggregator_and_migration_step() {
 
 #[test]
 fn level_3_also_covers_sessions_and_module_types() {
-    let coverage = Coverage::of_level(3);
-    assert_covers_the_features_of_level_2(&coverage, 3);
+    assert_covers_the_features_of_level_3(&Coverage::of_level(3), 3);
+}
+
+#[test]
+fn level_4_also_covers_epochs_databases_and_sites() {
+    let coverage = Coverage::of_level(4);
+    assert_covers_the_features_of_level_3(&coverage, 4);
+    coverage.assert_has("part", "lock extended-lock commit finish abort forget-delivery");
+    coverage.assert_has("part", "shift batch-end referring-reply");
+    coverage.assert_has("command", "await-key");
+    coverage.assert_has("meta", "convert enable_databases choose_leader choose_leader_zone reset_choices");
+    coverage.assert_has_outcomes(&["is committed", "has ended early", r#""demotion":1"#, r#""demotion":2"#]);
+}
+
+fn assert_covers_the_features_of_level_3(coverage: &Coverage, level: u16) {
+    assert_covers_the_features_of_level_2(coverage, level);
     coverage.assert_has("part", "open close forget batch read reply withheld-reply");
     coverage.assert_has("effect", "json.del topk.add");
     coverage.assert_has("policy", "8 9");
@@ -187,9 +212,23 @@ fn assert_covers_the_features_of_level_2(coverage: &Coverage, level: u16) {
 
 #[test]
 fn level_2_has_a_snapshot_with_staged_keys() {
-    let recordings = Recording::of_level(2).unwrap();
-    let target = recordings.iter().find(|recording| recording.name == "migration-target").unwrap();
-    let shard = ShardMachine::restore(&mut target.snapshots[0].content.as_slice()).unwrap();
+    let shard = &snapshots(2, "migration-target")[0];
     assert!(matches!(shard.last_move().unwrap().phase, Phase::Receiving { .. }));
     assert!(shard.staged_bytes() > 0);
+}
+
+#[test]
+fn level_4_has_snapshots_during_an_epoch_and_during_the_migration_of_a_database() {
+    assert!(snapshots(4, "cross-slot-coordinator").iter().any(|shard| !shard.epochs().outbox().is_empty()));
+    assert!(snapshots(4, "cross-slot-participant").iter().any(|shard| shard.epochs().lock().is_some()));
+    let migration = snapshots(4, "conversion-target")[0].last_move().unwrap().clone();
+    assert!(matches!(migration.phase, Phase::Receiving { .. }));
+    assert!(migration.slots.contains(home_slot(3).unwrap()));
+}
+
+fn snapshots(level: u16, name: &str) -> Vec<ShardMachine> {
+    let recordings = Recording::of_level(level).unwrap();
+    let recording = recordings.iter().find(|recording| recording.name == name).unwrap();
+    let restore = |snapshot: &Snapshot| ShardMachine::restore(&mut snapshot.content.as_slice()).unwrap();
+    recording.snapshots.iter().map(restore).collect()
 }

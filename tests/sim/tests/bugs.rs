@@ -17,7 +17,7 @@ const LEFT_OUT: [&str; 4] =
     ["lagging-learner-promoted", "changes-told-early", "half-script-kept", "read-only-epoch-unconfirmed"];
 /// Changes of behaviour that no single version can show. Each comes with the level and the name of the
 /// recording in the corpus that detects it.
-const CHANGES: [(&str, u16, &str); 9] = [
+const CHANGES: [(&str, u16, &str); 11] = [
     ("text-changed", 1, "commands"),
     ("cost-changed", 1, "scripts"),
     ("size-changed", 1, "commands"),
@@ -27,6 +27,8 @@ const CHANGES: [(&str, u16, &str); 9] = [
     ("session-changed", 3, "sessions"),
     ("json-update-changed", 3, "json"),
     ("allocated-size-changed", 3, "commands"),
+    ("cross-slot-changed", 4, "cross-slot-participant"),
+    ("pinned-database-changed", 4, "conversion-target"),
 ];
 
 /// The first seed that shows the bug. The search begins at the recorded one, and wraps around.

@@ -167,10 +167,14 @@ pub enum Bug {
     JsonUpdateChanged,
     /// An element of the TTL index counts for one allocated byte more than in the release.
     AllocatedSizeChanged,
+    /// The effects of a cross-slot request apply a millisecond later than in the release.
+    CrossSlotChanged,
+    /// The keys of a pinned database belong to their own slots, unlike in the release.
+    PinnedDatabaseChanged,
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 79] = [
+pub const BUGS: [(&str, Bug); 81] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -250,6 +254,8 @@ pub const BUGS: [(&str, Bug); 79] = [
     ("session-changed", Bug::SessionChanged),
     ("json-update-changed", Bug::JsonUpdateChanged),
     ("allocated-size-changed", Bug::AllocatedSizeChanged),
+    ("cross-slot-changed", Bug::CrossSlotChanged),
+    ("pinned-database-changed", Bug::PinnedDatabaseChanged),
 ];
 
 static CHOSEN: OnceLock<Option<Bug>> = OnceLock::new();

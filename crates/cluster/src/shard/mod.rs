@@ -1101,6 +1101,10 @@ impl ShardMachine {
             return Ok(Span::One);
         }
         if let Some(home) = home_slot(db).filter(|_| self.is_pinned(db)) {
+            #[cfg(feature = "bugs")]
+            if kvorum_bugs::has(kvorum_bugs::Bug::PinnedDatabaseChanged) {
+                return self.check_slots(command, args);
+            }
             self.uses.count(home);
             // The topology enables the databases before this log does.
             let is_here = db < self.keyspace.databases() && self.owns(home);

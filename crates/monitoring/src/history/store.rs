@@ -320,6 +320,7 @@ mod tests {
     fn the_history_of_each_release_shows_what_that_release_showed() {
         check_history_of("0021cce");
         check_history_of("9df63f1");
+        check_history_of("ffd3d35");
     }
 
     fn check_history_of(commit: &str) {

@@ -105,8 +105,7 @@ fn is_receiving(phase: &Phase) -> bool {
 
 /// Keeps snapshots of both shards once the target is in a phase.
 fn save_in_phase(run: &mut Run, is_wanted: fn(&Phase) -> bool) -> Result<()> {
-    wait::blocking("the target is in the wanted phase", || {
-        let target = ShardMachine::restore(&mut run.snapshot(TARGET)?.as_slice())?;
+    run.save_when(TARGET, |target: &ShardMachine| {
         ensure!(target.last_move().is_some_and(|last| is_wanted(&last.phase)), "{:?}", target.last_move());
         Ok(())
     })?;

@@ -6,6 +6,8 @@
 
 mod client;
 mod commands;
+mod cross_slot;
+mod databases;
 mod directory;
 mod eviction;
 mod meta;
@@ -20,11 +22,11 @@ use crate::recording::{Recording, Snapshot};
 use crate::replay::replay;
 use anyhow::{Context, Result, ensure};
 use client::{Clients, words};
-use kvorum_cluster::{Layout, MetaMachine};
+use kvorum_cluster::{Layout, MetaMachine, ShardMachine};
 use kvorum_testkit::client::reply::Reply;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::golden::Subject;
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::{Cluster, Shape, wait};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -55,6 +57,16 @@ pub enum Workload {
     Recovery,
     /// A log that begins at the previous level
     Upgrade,
+    /// Transactions, scripts and commands across shards
+    CrossSlot,
+    /// The conversion to cluster mode, and the migration of a pinned database
+    Conversion,
+    /// Pinned databases in an upgraded cluster
+    Databases,
+    /// The correction of the clocks
+    Clock,
+    /// A demotion
+    Site,
 }
 
 /// Runs a workload on a released binary, and writes its recordings into a directory.
@@ -63,7 +75,11 @@ pub enum Workload {
 /// When the binary fails, or this build does not apply the log as the binary did.
 pub async fn record(program: &Path, workload: Workload, folder: &Path) -> Result<()> {
     let shape = match workload {
-        Workload::Migration | Workload::Sessions => Shape { servers: 1, shards: 2, ..Shape::default() },
+        Workload::Migration | Workload::Sessions | Workload::CrossSlot => {
+            Shape { servers: 1, shards: 2, ..Shape::default() }
+        }
+        Workload::Clock => Shape { servers: 2, shards: 2, ..Shape::default() },
+        Workload::Databases => Shape { servers: 1, shards: 1, ..Shape::default() },
         Workload::Cluster => Shape { shards: 2, spares: 1, ..Shape::default() },
         Workload::Recovery => Shape { shards: 2, ..Shape::default() },
         _ => Shape::standalone(1, "quorum-fsync"),
@@ -126,8 +142,25 @@ pub async fn record(program: &Path, workload: Workload, folder: &Path) -> Result
             meta::recovery(run).await?;
             run.finish(&["recovery", "recovery-meta"])?
         }
-        Workload::Upgrade => {
-            meta::upgrade(program, &run.cluster).await?.finish(&["upgrade", "upgrade-meta"])?
+        Workload::Upgrade => meta::upgrade(program, run).await?.finish(&["upgrade", "upgrade-meta"])?,
+        Workload::CrossSlot => {
+            cross_slot::through_a_proxy(run).await?;
+            run.finish(&["cross-slot-coordinator", "cross-slot-participant"])?
+        }
+        Workload::Conversion => {
+            databases::converted(run).await?;
+            run.finish(&["conversion", "conversion-target", "conversion-meta"])?
+        }
+        Workload::Databases => {
+            databases::enabled(program, run).await?.finish(&["databases", "databases-meta"])?
+        }
+        Workload::Clock => {
+            meta::clock(run).await?;
+            run.finish(&["clock"])?
+        }
+        Workload::Site => {
+            meta::demotion(run).await?;
+            run.finish(&["site", "site-meta"])?
         }
     };
     recordings.iter().try_for_each(|recording| recording.save(folder))
@@ -171,6 +204,12 @@ impl Run {
         Ok(())
     }
 
+    /// Also records a shard that was added.
+    fn record_shard(&mut self, shard: u16) -> Result<()> {
+        self.snapshots.insert(shard, Vec::new());
+        wait::blocking("the new shard listens", || self.connect())
+    }
+
     /// Makes the server take a snapshot of a shard, and returns its content.
     fn snapshot(&mut self, shard: u16) -> Result<Vec<u8>> {
         let reply = self.clients.call(&connection_of(shard), &words("SAVE"))?;
@@ -185,6 +224,17 @@ impl Run {
             self.snapshots.entry(shard).or_default().push(content);
         }
         self.save_topology()
+    }
+
+    /// Keeps the first snapshot of a shard that passes a check.
+    fn save_when(&mut self, shard: u16, check: impl Fn(&ShardMachine) -> Result<()>) -> Result<()> {
+        let content = wait::blocking("the shard is in the wanted state", || {
+            let content = self.snapshot(shard)?;
+            check(&ShardMachine::restore(&mut content.as_slice())?)?;
+            Ok(content)
+        })?;
+        self.snapshots.entry(shard).or_default().push(content);
+        Ok(())
     }
 
     fn save_topology(&mut self) -> Result<()> {

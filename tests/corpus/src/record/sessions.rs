@@ -22,6 +22,8 @@ pub(super) async fn through_a_proxy(run: &mut Run) -> Result<()> {
 
     block(run, &proxy)?;
     drop(proxy);
+    // Until the leader has noticed, it would serve the client of the dead proxy.
+    run.clients.sleep(500);
     // These entries pin the second in which the closed session is deleted.
     for second in 0..SESSION_EXPIRY_MS / 1000 + 10 {
         run.clients.succeed(&["RPUSH {c}queue kept"])?;
@@ -39,8 +41,13 @@ fn batches(run: &mut Run, proxy: &Proxy) -> Result<()> {
     clients.succeed(&["INCR a", "INCR b", "WATCH c", "MULTI", "INCR c", "GET c", "EXEC"])?;
     clients.pipeline(&["GET c", "INCR c", "LPUSH c wrong", "STRLEN c", "INCR c"].map(words))?;
     clients.eval("redis.call('publish', 'news', 1) return redis.call('incr', KEYS[1])", "1 c")?;
-    clients.eval("redis.call('incr', KEYS[1]) return string.rep('x', 2000000)", "1 c")?;
+    clients.eval("redis.call('incr', KEYS[1]) return string.rep('x', 20000000)", "1 c")?;
     clients.call("", &[words("SET {c}large"), vec![b"0123456789".repeat(110_000)]].concat())?;
+    // The log refers to a value that a script returns.
+    clients.eval("redis.call('incr', 'c') return redis.call('getrange', KEYS[1], 0, 9999)", "1 {c}large")?;
+    // A batch ends before its replies grow too large. A client that has had large replies would send no such batch.
+    clients.connect("", &proxy.addr())?;
+    clients.pipeline(&["INCR c", "GET {c}large", "INCR c"].map(words))?;
     clients.succeed(&["DEL {c}large", "BLPOP {c}absent 0.2", "FLUSHALL"])?;
     run.connect()
 }

@@ -244,7 +244,16 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "upgrade",
         Concurrent,
-        GateExcept(40, &["no_write_"]),
+        GateExcept(
+            30,
+            &[
+                "no_write_",
+                "clients_of_proxies_see_no_error_from_level_3",
+                "an_operator_is_told_each_step_from_level_1",
+                "an_operator_is_told_each_step_from_level_2",
+                "an_operator_is_told_each_step_from_level_3",
+            ],
+        ),
         120,
         &[],
         &[DATA, CLIENTS, REPLICATION, SERVER, BACKUP, "jepsen/ tests/e2e/backup.rs"],

@@ -148,7 +148,7 @@ impl ShardMachine {
                 let locked_ms = if kvorum_bugs::has(kvorum_bugs::Bug::FinishUsesCurrentClock) {
                     clock_ms
                 } else {
-                    locked_ms
+                    locked_ms + u64::from(kvorum_bugs::has(kvorum_bugs::Bug::CrossSlotChanged))
                 };
                 self.clock_ms = locked_ms;
             }

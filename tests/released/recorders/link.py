@@ -1,24 +1,19 @@
-#!/usr/bin/env python3
-"""Records the link protocol between the proxy and a server of a release.
+"""The link protocol between a proxy and a server: `COMMIT-link/`."""
 
-Usage: record_link.py BINARY COMMIT
-
-Writes COMMIT-link/ into the directory of this script. Needs redis-cli 7 and the loopback ports 28100 to 28399.
-"""
-
+import contextlib
 import select
 import socket
 import socketserver
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
 
-from record import PORT, call
+from .release import PORT, Release, call
 
-RELAY = PORT + 100
+# Each data port has a relay at this distance.
+RELAY_OFFSET = 350
+DATA_PORTS = [PORT, PORT + 1]
 PROXY = PORT + 200
 HANDSHAKE = b"$4\r\nLINK\r\n$1\r\n1\r\n"
 
@@ -31,8 +26,13 @@ class Relay(socketserver.BaseRequestHandler):
     """Forwards a connection of the proxy, and keeps what follows a link handshake."""
 
     def handle(self):
+        # The proxy starts before the server listens, and either side may reset a connection.
+        with contextlib.suppress(ConnectionError):
+            self.forward()
+
+    def forward(self):
         link = None
-        with socket.create_connection(("127.0.0.1", PORT)) as server:
+        with socket.create_connection(("127.0.0.1", self.server.server_address[1] - RELAY_OFFSET)) as server:
             while True:
                 source = select.select([self.request, server], [], [])[0][0]
                 data = source.recv(1 << 20)
@@ -70,32 +70,40 @@ def converse():
         client(f"CLIENT SETNAME {name}", option, "GET k")
 
 
-def record(binary, out, directory):
+def converse_across_slots():
+    """The keys `b` and `c` are on shard 0, and `a` is on shard 1."""
+    client("INCR b", "MULTI", "INCR b", "INCR c", "EXEC", "MGET a b")
+    client("WATCH a b", "MULTI", "INCR a", "INCR b", "EXEC", "BLPOP {a}absent {b}absent 0.5")
+    client("EVAL \"return redis.call('incr', 'a')\" 1 b")
+    client("CONFIG SET cross-slot yes", "MGET a b")
+
+
+def record(release: Release, directory: Path) -> None:
     socketserver.ThreadingTCPServer.allow_reuse_address = True
-    relay = socketserver.ThreadingTCPServer(("127.0.0.1", RELAY), Relay)
-    threading.Thread(target=relay.serve_forever, daemon=True).start()
+    for port in DATA_PORTS:
+        relay = socketserver.ThreadingTCPServer(("127.0.0.1", port + RELAY_OFFSET), Relay)
+        threading.Thread(target=relay.serve_forever, daemon=True).start()
+    relayed = ",".join(f"127.0.0.1:{port}=127.0.0.1:{port + RELAY_OFFSET}" for port in DATA_PORTS)
     commands = [
         ["server", "--standalone", f"--dir={directory}", f"--base-port={PORT}", "--sentinel-port=0", "--endpoint-port=0"],
-        ["proxy", f"--seeds=127.0.0.1:{RELAY}", f"--port={PROXY}", f"--http-port={PROXY + 1}",
-         f"--upstream-addresses=127.0.0.1:{PORT}=127.0.0.1:{RELAY}"],
+        ["proxy", f"--seeds=127.0.0.1:{PORT + RELAY_OFFSET}", f"--port={PROXY}", f"--http-port={PROXY + 1}",
+         f"--upstream-addresses={relayed}"],
     ]
-    processes = [subprocess.Popen([binary, *command]) for command in commands]
+    processes = [subprocess.Popen([release.binary, *command]) for command in commands]
     try:
         time.sleep(5)
         converse()
+        release.operate("cluster", "convert", "--yes")
+        release.operate("cluster", "add-shard", "--empty")
+        release.operate("cluster", "move-slots", "--slots", "8192-16383", "--to", "1")
+        converse_across_slots()
         status = call("KVORUM", "STATUS")[1]
     finally:
         for process in processes:
             process.terminate()
             process.wait()
+    out = release.fixture("-link")
     out.mkdir()
     (out / "status.json").write_text(status + "\n")
     (out / "requests").write_bytes(b"".join(requests for requests, _ in links))
     (out / "responses").write_bytes(b"".join(responses.removeprefix(b"+OK\r\n") for _, responses in links))
-
-
-if __name__ == "__main__":
-    if len(sys.argv) != 3:
-        sys.exit(__doc__)
-    with tempfile.TemporaryDirectory() as directory:
-        record(Path(sys.argv[1]).resolve(), Path(__file__).resolve().parent / f"{sys.argv[2]}-link", directory)
