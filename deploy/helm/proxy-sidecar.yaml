@@ -16,7 +16,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: kvorum-proxy
-          image: REGISTRY/kvorum:0.4.0
+          image: REGISTRY/kvorum:0.5.0
           # A native sidecar starts before the application and stops after it.
           restartPolicy: Always
           args:

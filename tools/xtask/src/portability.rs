@@ -11,7 +11,7 @@ use crate::cargo;
 
 const TARGETS: [&str; 2] = ["aarch64-apple-darwin", "aarch64-unknown-linux-gnu"];
 /// Packages whose build scripts compile C for the target.
-const C_PACKAGES: [&str; 2] = ["libmimalloc-sys", "ring"];
+const C_PACKAGES: [&str; 3] = ["kvorum-allocator", "libmimalloc-sys", "ring"];
 /// `--all-targets` omits the test targets with `test = false`.
 const SELECTIONS: [&str; 2] = ["--all-targets", "--test=*"];
 
