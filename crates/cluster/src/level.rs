@@ -63,6 +63,9 @@ const CHANGES: &[(u16, &str)] = &[
         4,
         "`kvorum cluster demote` hands over to a standby without loss, and a promoted standby demotes its primary.",
     ),
+    (5, "Kvorum 0.4 servers are rejected, and that version can neither take backups nor restore new ones."),
+    (5, "Random commands such as SRANDMEMBER draw independently in a transaction that writes."),
+    (5, "The error of FUNCTION RESTORE and the transactions in MONITOR look as in Redis."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

@@ -5,7 +5,7 @@
 //! for lower levels. A released level is frozen: see `docs/contribute/releasing.md`.
 
 /// The highest level that this version knows.
-pub const FEATURE_LEVEL: u16 = 4;
+pub const FEATURE_LEVEL: u16 = 5;
 
 /// The level of data that does not state its level.
 pub const BASE_LEVEL: u16 = 1;
@@ -121,6 +121,12 @@ pub enum Feature {
     Conversion,
     /// A demoted cluster rejects the writes of clients, so that its standby can take over.
     Demotion,
+    /// Each read of a transaction that writes has random numbers of its own.
+    IndependentDraws,
+    /// FUNCTION RESTORE does not quote the name of an existing library.
+    UnquotedLibrary,
+    /// A transaction keeps its client's spelling of MULTI, EXEC and PUBLISH, for MONITOR.
+    SpelledTransactions,
 }
 
 impl Feature {
@@ -181,6 +187,7 @@ impl Feature {
             | Feature::CrossSlot
             | Feature::Conversion
             | Feature::Demotion => 4,
+            Feature::IndependentDraws | Feature::UnquotedLibrary | Feature::SpelledTransactions => 5,
         }
     }
 }

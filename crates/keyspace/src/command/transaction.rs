@@ -15,7 +15,8 @@ use super::{Command, Flags, Run, message};
 use crate::access::budget::reserve;
 use crate::scratch::{self, Demand};
 use crate::{
-    ArgVec, Args, BASE_LEVEL, Called, Error, Feature, Outcome, Reader, Seen, Sink, Watched, Writer,
+    ArgVec, Args, BASE_LEVEL, Called, Error, Feature, FeatureLevel, Outcome, Reader, Seen, Sink, Watched,
+    Writer,
     argv::{self, Malformed},
 };
 
@@ -41,7 +42,22 @@ static ROWS: [(&[u8], Command); 3] = [
 
 /// The row of a transaction with this name in the log.
 pub(super) fn row(name: &[u8]) -> Option<&'static Command> {
-    ROWS.iter().find(|(own, _)| *own == name).map(|(_, row)| row)
+    row_index(name).map(|index| &ROWS[index].1)
+}
+
+fn row_index(name: &[u8]) -> Option<usize> {
+    let first_word = words(name).next()?;
+    ROWS.iter().position(|(own, _)| *own == first_word)
+}
+
+/// The name of a transaction is that of its row, followed by any [spellings](Transaction::keep_spellings).
+fn words(name: &[u8]) -> impl Iterator<Item = &[u8]> {
+    name.split(|byte| *byte == b' ')
+}
+
+/// A command's name as the client of a transaction has spelled it.
+pub fn spelling<'a>(args: Args<'a>, capitals: &'a [u8]) -> &'a [u8] {
+    words(args[0]).find(|word| word.eq_ignore_ascii_case(capitals)).unwrap_or(capitals)
 }
 
 /// Builds the command that runs a transaction.
@@ -51,6 +67,8 @@ pub struct Transaction {
     parts: Vec<Vec<u8>>,
     /// Index in [`ROWS`].
     row: usize,
+    /// Its name with spellings; empty if it has none.
+    spelled_name: Vec<u8>,
 }
 
 /// The kinds of parts, each in the first byte of an argument.
@@ -65,7 +83,8 @@ impl Transaction {
     pub fn from_command(args: Args<'_>) -> Option<Transaction> {
         let [name, watched, parts @ ..] = args else { return None };
         Some(Transaction {
-            row: ROWS.iter().position(|(own, _)| own == name)?,
+            row: row_index(name)?,
+            spelled_name: if name.contains(&b' ') { name.to_vec() } else { Vec::new() },
             watched: watched.to_vec(),
             parts: parts.iter().map(|part| part.to_vec()).collect(),
         })
@@ -107,6 +126,14 @@ impl Transaction {
         self.parts.push(part);
     }
 
+    /// Keeps the client's spellings of MULTI, EXEC and PUBLISH, which have no part of their own. Must follow the last
+    /// [`push`](Self::push). Needs [`Feature::SpelledTransactions`].
+    pub fn keep_spellings(&mut self, spellings: &[Vec<u8>]) {
+        if !spellings.is_empty() {
+            self.spelled_name = [ROWS[self.row].0, b" ", &spellings.join(&b' ')].concat();
+        }
+    }
+
     /// The [encoded replies](Self::push_reply), each with its index in the reply of EXEC.
     pub fn replies(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.parts.iter().enumerate().filter_map(|(n, part)| Some((n, part.strip_prefix(&[ENCODED])?)))
@@ -135,7 +162,8 @@ impl Transaction {
     /// The row of the command, and its arguments with the name.
     pub fn command(&self) -> (&'static Command, ArgVec<'_>) {
         let (name, row) = &ROWS[self.row];
-        (row, [*name, &self.watched].into_iter().chain(self.parts.iter().map(Vec::as_slice)).collect())
+        let name = if self.spelled_name.is_empty() { name } else { self.spelled_name.as_slice() };
+        (row, [name, &self.watched].into_iter().chain(self.parts.iter().map(Vec::as_slice)).collect())
     }
 }
 
@@ -208,7 +236,8 @@ pub fn level(args: Args<'_>) -> Result<u16, Vec<u8>> {
         let command = super::DATA.lookup(argv[0]).and_then(|command| command.resolve(&argv).ok());
         command.map(|command| command.level).ok_or_else(|| argv[0].to_vec())
     };
-    args[2..].iter().map(level_of).try_fold(BASE_LEVEL, |highest, level| Ok(level?.max(highest)))
+    let of_name = if args[0].contains(&b' ') { Feature::SpelledTransactions.level() } else { BASE_LEVEL };
+    args[2..].iter().map(level_of).try_fold(of_name, |highest, level| Ok(level?.max(highest)))
 }
 
 /// The database of each watched key and of each command on data.
@@ -385,7 +414,12 @@ fn call(
 }
 
 fn write(writer: &mut Writer<'_>, command: &Command, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let Run::Write(run) = command.run else { return read(&writer.reader(), command, args, out) };
+    let Run::Write(run) = command.run else {
+        if writer.rules().level.supports(Feature::IndependentDraws) {
+            writer.begin_command();
+        }
+        return read(&writer.reader(), command, args, out);
+    };
     writer.begin_command();
     writer.admit_part(command, args)?;
     if writer.context().logs_effects() && !command.runs_lua(args) {

@@ -104,19 +104,19 @@ pub(super) fn fcall(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) 
     outcome
 }
 
-/// Compiles a library that is to be added to `scripts`. Its source may run for a second.
-fn prepare(
-    writer: &Writer<'_>,
-    scripts: &Scripts,
-    source: &[u8],
-    replaces: bool,
-) -> Result<Arc<StoredLibrary>, Error> {
-    let library = writer.context().run(true, || StoredLibrary::load(scripts.version(), source))?;
-    scripts.admit_library(&library, replaces)?;
+/// Compiles a library. Its source may run for a second.
+fn compile(writer: &Writer<'_>, source: &[u8]) -> Result<Arc<StoredLibrary>, Error> {
+    let version = writer.scripts().version();
+    writer.context().run(true, || StoredLibrary::load(version, source)).map(Arc::new)
+}
+
+/// Checks that a library can be added to `scripts`.
+fn admit(writer: &Writer<'_>, scripts: &Scripts, library: &StoredLibrary, replaces: bool) -> Outcome {
+    scripts.admit_library(library, replaces)?;
     if writer.context().logs_effects() {
-        scripts.admit_names(&library)?;
+        scripts.admit_names(library)?;
     }
-    Ok(Arc::new(library))
+    Ok(())
 }
 
 fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
@@ -128,7 +128,8 @@ fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         }
         replaces = true;
     }
-    let library = prepare(writer, writer.scripts(), source, replaces)?;
+    let library = compile(writer, source)?;
+    admit(writer, writer.scripts(), &library, replaces)?;
     if writer.context().logs_effects() {
         records::add_library(writer, &library)?;
     } else {
@@ -281,7 +282,13 @@ fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     }
     let mut libraries = Vec::new();
     for source in &sources {
-        let library = prepare(writer, &after, source, policy == b"replace")?;
+        let library = compile(writer, source)?;
+        let replaces = policy == b"replace";
+        let is_taken = !replaces && after.libraries().contains_key(&library.name);
+        if is_taken && after.level.supports(Feature::UnquotedLibrary) {
+            return Err(Error::owned(format!("ERR Library {} already exists", library.name)));
+        }
+        admit(writer, &after, &library, replaces)?;
         after.add_library(Arc::clone(&library));
         libraries.push(library);
     }
