@@ -16,6 +16,7 @@ pub use error::ConfigError;
 pub use limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 pub use memory::budget::{KernelLimits, MIB, MemoryBudget, less_margin, memory_for, setting_for};
 pub use memory::kernel::{KernelMemory, usable_memory_bytes};
+pub use settings::client_limits::ClientLimitValues;
 pub use settings::cluster::{ClusterValues, parse_cluster_value, show_cluster_value};
 pub use settings::redis::{IMMUTABLE, PortProperties, RedisSetting};
 pub use settings::reload::Reloaded;

@@ -9,6 +9,7 @@
 
 mod bootstrap;
 mod check;
+pub(crate) mod client_limits;
 pub(crate) mod cluster;
 pub(crate) mod name;
 pub(crate) mod redis;
@@ -105,6 +106,8 @@ pub(crate) struct LiveRow {
     parse: Parse,
     /// Takes over the value of a configuration.
     take: fn(&Settings, &Config),
+    /// Whether it has another value than at the start.
+    has_changed: fn(&Settings) -> bool,
     /// The value for the configuration file.
     pub(crate) in_file: fn(&Settings) -> toml_edit::Value,
 }
@@ -203,6 +206,7 @@ macro_rules! settings {
                         Ok(Box::new(move |settings| settings.$name.set(value)))
                     },
                     take: |settings, config| settings.$name.set(config.$name.clone()),
+                    has_changed: |settings| settings.$name.get() != settings.start.$name,
                     in_file: |settings| settings.$name.get().in_file(),
                 }),
             },)*
@@ -712,8 +716,14 @@ impl Settings {
 
 /// Whether the value of this setting is a password, or the user name beside one.
 pub fn is_secret_setting(name: &[u8]) -> bool {
-    const SECRETS: [&[u8]; 5] =
-        [b"requirepass", b"masterauth", b"masteruser", b"tls-key-file-pass", b"tls-client-key-file-pass"];
+    const SECRETS: [&[u8]; 6] = [
+        b"requirepass",
+        b"masterauth",
+        b"primaryauth",
+        b"masteruser",
+        b"tls-key-file-pass",
+        b"tls-client-key-file-pass",
+    ];
     SECRETS.iter().any(|secret| name.eq_ignore_ascii_case(secret))
 }
 

@@ -11,6 +11,9 @@ use crate::values::spelling::flag;
 /// The port of a Redis that has no `port`.
 pub(super) const DEFAULT_PORT: u16 = 6379;
 
+/// The setting of which each line or flag changes only the classes of clients that it names.
+pub(super) const PER_CLASS: &str = "client-output-buffer-limit";
+
 /// Directives that [`translate`] turns into settings.
 const TRANSLATED: [&str; 6] = ["availability-zone", "cluster-enabled", "include", "port", "tls-port", "user"];
 
@@ -171,11 +174,11 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
                 done.warnings.push(directive.remark(format!("ignored: {why}")));
                 continue;
             }
-            // Redis has a line for each class of clients.
+            // Redis has a line or a flag for each class of clients.
             if let Some((_, earlier)) =
                 done.settings.iter().rfind(|(_, earlier)| earlier.name == directive.name)
-                && directive.name == "client-output-buffer-limit"
-                && directive.place.is_redis_conf()
+                && directive.name == PER_CLASS
+                && (directive.place.is_redis_conf() || matches!(directive.place, Place::Flag))
             {
                 // Three classes of four words are all that counts.
                 let mut limits = crate::settings::Config::default();

@@ -1,10 +1,12 @@
-//! Settings on the command line, also in the forms of redis-server: `--port 6379 --save 60 1000`.
+//! Settings on the command line, also in the forms of redis-server: `--port 6379 --save 60 1000`, or
+//! `"--port 6379"` as one argument, which is read like a line of a redis.conf.
 //!
 //! clap cannot know how many words such a flag has, so [`Source::normalize`] first makes one argument of each.
 
-use super::{Directive, Place, directives};
+use super::{Directive, Place, directives, redis_conf};
+use crate::error::ConfigError;
 use crate::settings::name::{Setting, normal};
-use crate::settings::{Config, cluster};
+use crate::settings::{Config, cluster, is_secret_setting};
 use crate::values::spelling::{Form, flag};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches};
@@ -57,15 +59,22 @@ impl Source {
     pub fn redact(args: &[OsString]) -> Vec<OsString> {
         let mut redacted = Vec::new();
         let mut is_password = false;
+        let mut has_user = false;
         for arg in args {
-            let (name, attached) = split(arg.as_bytes().strip_prefix(b"--").unwrap_or_default());
-            let is_secret = name == "pass" || crate::settings::is_secret_setting(name.as_bytes());
-            let hidden = match attached {
+            let flag = arg.as_bytes().strip_prefix(b"--").unwrap_or_default();
+            let name_end = flag.iter().position(|byte| *byte == b'=' || byte.is_ascii_whitespace());
+            let name = first_word(flag);
+            let is_secret = name == "pass" || is_secret_setting(name.as_bytes());
+            has_user = name == "user" || has_user && name.is_empty();
+            // In the rules of a user, a password follows `>` or `<`.
+            let rule = arg.as_bytes().iter().position(|byte| has_user && b"<>".contains(byte));
+            let hidden = match (name_end, rule) {
                 _ if is_password => arg.len(),
-                Some(value) if is_secret => value.len(),
+                (Some(end), _) if is_secret => flag.len() - end - 1,
+                (_, Some(start)) => arg.len() - start - 1,
                 _ => 0,
             };
-            is_password = is_secret && attached.is_none();
+            is_password = is_secret && name_end.is_none();
             let mut bytes = arg.as_bytes().to_vec();
             bytes[arg.len() - hidden..].fill(b'*');
             redacted.push(OsString::from_vec(bytes));
@@ -74,10 +83,18 @@ impl Source {
     }
 
     /// Makes one argument `--name=value` of each setting among the arguments. All others stay as they are.
-    pub fn normalize(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    ///
+    /// # Errors
+    /// When a setting has more or fewer words than it takes. The error quotes none of them.
+    pub fn normalize(args: impl IntoIterator<Item = OsString>) -> Result<Vec<OsString>, ConfigError> {
         let (mut args, mut normalized) = (args.into_iter().peekable(), Vec::new());
         while let Some(arg) = args.next() {
-            let (name, attached) = split(arg.as_bytes().strip_prefix(b"--").unwrap_or_default());
+            let flag_text = arg.as_bytes().strip_prefix(b"--").unwrap_or_default();
+            let (name, attached) = match read_as_line(flag_text)? {
+                Some(directive) => (directive.name, Some(directive.value)),
+                None => split(flag_text),
+            };
+            let is_secret = is_secret_setting(name.as_bytes());
             let (mut joined, form) = match Setting::named(&name) {
                 Some(setting) => (format!("--{}=", setting.name()).into_bytes(), setting.form()),
                 None if directives::is_of_redis(&name) => {
@@ -90,17 +107,25 @@ impl Source {
             };
             let is_value = |next: &OsString, is_first: bool| match (form, next.as_bytes()) {
                 (Form::Flag, _) => is_first && next.to_str().and_then(flag).is_some(),
-                (_, [b'-', b'-', ..] | b"-h") => false,
+                // A password may look like a flag.
+                (_, [b'-', b'-', rest @ ..]) => is_first && is_secret && !is_known(&first_word(rest)),
+                (_, b"-h") => false,
                 // The configuration file may follow a list.
                 (_, word) => {
                     is_first
                         || form.has_several_words() && !word.ends_with(b".toml") && !word.ends_with(b".conf")
                 }
             };
-            let mut words = Vec::from_iter(attached.map(<[u8]>::to_vec));
+            let mut words = Vec::from_iter(attached.clone());
             while let Some(word) = args.next_if(|next| attached.is_none() && is_value(next, words.is_empty()))
             {
                 words.push(word.into_vec());
+            }
+            // Otherwise the rest of a password would be reported as a missing configuration file.
+            if is_secret
+                && args.peek().is_some_and(|next| !next.as_bytes().starts_with(b"-") && !is_file(next))
+            {
+                return Err(not_one_value(&name));
             }
             if words.is_empty() && form == Form::Flag {
                 // A next word that is no file is a wrong value, not the configuration file.
@@ -116,14 +141,45 @@ impl Source {
             joined.extend(words.join(&b' '));
             normalized.push(OsString::from_vec(joined));
         }
-        normalized
+        Ok(normalized)
     }
 }
 
+fn is_known(name: &str) -> bool {
+    Setting::named(name).is_some() || directives::is_of_redis(name) || ["config", "help"].contains(&name)
+}
+
+fn is_file(arg: &OsStr) -> bool {
+    let path = std::path::Path::new(arg);
+    path.exists() || path.extension().is_some_and(|extension| extension == "toml" || extension == "conf")
+}
+
+fn first_word(text: &[u8]) -> String {
+    let word = text.split(|byte| *byte == b'=' || byte.is_ascii_whitespace()).next();
+    normal(&String::from_utf8_lossy(word.unwrap_or_default()))
+}
+
+/// Reads `name value`, if the text has that form and the name is known.
+fn read_as_line(text: &[u8]) -> Result<Option<Directive>, ConfigError> {
+    let name = first_word(text);
+    if !text.get(name.len()).is_some_and(u8::is_ascii_whitespace) || !is_known(&name) {
+        return Ok(None);
+    }
+    let words = redis_conf::words_of(text).map_err(|why| ConfigError(format!("--{name}: {why}")))?;
+    let value = redis_conf::value_of(&name, text, &words[1..]).ok_or_else(|| not_one_value(&name))?;
+    Ok(Some(of_flag(&name, &value)))
+}
+
+fn not_one_value(name: &str) -> ConfigError {
+    ConfigError(format!(
+        "--{name}: expected one value; quote a value with spaces, and pass each flag separately"
+    ))
+}
+
 /// Splits `name=value`.
-fn split(text: &[u8]) -> (String, Option<&[u8]>) {
+fn split(text: &[u8]) -> (String, Option<Vec<u8>>) {
     let mut parts = text.splitn(2, |byte| *byte == b'=');
-    (normal(&String::from_utf8_lossy(parts.next().unwrap_or_default())), parts.next())
+    (normal(&String::from_utf8_lossy(parts.next().unwrap_or_default())), parts.next().map(<[u8]>::to_vec))
 }
 
 fn of_flag(name: &str, value: &[u8]) -> Directive {
@@ -196,7 +252,7 @@ impl clap::FromArgMatches for Source {
         }
         for (index, text) in given(OF_REDIS) {
             let (name, value) = split(text.as_bytes());
-            flags.push((index, of_flag(&name, value.unwrap_or_default())));
+            flags.push((index, of_flag(&name, &value.unwrap_or_default())));
         }
         flags.sort_by_key(|(index, _)| *index);
         Ok(Source(flags.into_iter().map(|(_, directive)| directive).collect()))

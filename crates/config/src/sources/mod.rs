@@ -173,7 +173,8 @@ impl Directive {
 
     /// A text about this directive, behind its place. Only the value of a setting is quoted, because that of a directive may be a password.
     fn remark(&self, text: impl fmt::Display) -> String {
-        let value = String::from_utf8_lossy(&self.value);
+        let is_secret = crate::settings::is_secret_setting(self.name.as_bytes());
+        let value = String::from_utf8_lossy(if is_secret { b"(hidden)" } else { &self.value });
         match &self.place {
             Place::Line { .. } => format!("{}: {}: {text}", self.place, self.name),
             Place::Variable(name) => format!("{name}={value:?}: {text}"),

@@ -3,7 +3,7 @@
 //! The proxy shares the server's settings for client connections. It ignores the server's variables, because
 //! the container image sets those to listen on all interfaces.
 
-use super::directives::DEFAULT_PORT;
+use super::directives::{DEFAULT_PORT, PER_CLASS};
 use super::environment::is_of_kubernetes;
 use super::{Directive, Env, Place};
 use crate::error::ConfigError;
@@ -13,7 +13,7 @@ use crate::values::spelling::{Form, flag, items};
 use crate::values::{HTTP_PORT_OFFSET, HttpPort, PeerAddresses};
 use clap::{Arg, ArgAction, ArgMatches};
 use kvorum_cluster::{Address, is_host};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -81,6 +81,8 @@ static FLAGS: LazyLock<Vec<(String, &str, &str)>> = LazyLock::new(|| {
 pub struct ProxyConfig {
     /// The settings for client connections. `endpoint_port` is the proxy's port.
     pub clients: Config,
+    /// The names of the server settings that the proxy has too, and does not take from the servers.
+    pub own_settings: BTreeSet<String>,
     /// Client ports through which the proxy finds the cluster.
     pub seeds: Vec<Address>,
     /// Whether the proxy switches to a cluster that was restored or recovered from its own.
@@ -137,6 +139,7 @@ impl ProxyConfig {
         let seeds = parsed(flags.get("seeds", env), |text| items(text).map(parse_seed).collect())?;
         Ok(ProxyConfig {
             clients: ProxyConfig::client_settings(env, flags)?,
+            own_settings: own_settings(env, flags),
             seeds: seeds.filter(|seeds: &Vec<Address>| !seeds.is_empty()).ok_or_else(missing)?,
             follows_successor: parsed(flags.get("follow-successor", env), parse_flag)?.unwrap_or(true),
             addresses: parsed(flags.get("upstream-addresses", env), str::parse)?.unwrap_or_default(),
@@ -170,6 +173,14 @@ impl ProxyConfig {
         let checked = Config { endpoint_port: 0, http_port: HttpPort(Some(0)), ..config }.checked()?;
         Ok(Config { endpoint_port: port, http_port: HttpPort(Some(http)), ..checked })
     }
+}
+
+fn own_settings(env: Env<'_>, flags: &ProxyFlags) -> BTreeSet<String> {
+    let is_own = |name: &String| match Setting::named(name) {
+        Some(Setting::Own(row)) => !row.is_client_limit() || flags.get(name, env).is_some(),
+        _ => false,
+    };
+    FLAGS.iter().map(|(name, ..)| name.clone()).filter(is_own).collect()
 }
 
 fn variable_of(name: &str) -> String {
@@ -219,13 +230,13 @@ impl clap::Args for ProxyFlags {
             let arg = Arg::new(name.as_str())
                 .long(name.as_str())
                 .value_name(*value)
-                .action(ArgAction::Set)
+                .action(ArgAction::Append)
                 .help(*help)
                 .help_heading("Settings (also as KVORUM_PROXY_<NAME> in the environment)")
                 .hide_short_help(index >= OWN.len());
             if *value == "yes|no" { arg.num_args(0..=1).default_missing_value("yes") } else { arg }
         });
-        command.args(args).args_override_self(true)
+        command.args(args)
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
@@ -235,8 +246,14 @@ impl clap::Args for ProxyFlags {
 
 impl clap::FromArgMatches for ProxyFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<ProxyFlags, clap::Error> {
-        let names = FLAGS.iter().map(|(name, ..)| name);
-        Ok(names.fold(ProxyFlags::default(), |flags, name| flags.with(name, matches.get_one::<String>(name))))
+        let mut flags = ProxyFlags::default();
+        for (name, ..) in FLAGS.iter() {
+            let Some(values) = matches.get_many::<String>(name) else { continue };
+            let mut values: Vec<String> = values.cloned().collect();
+            let value = if name == PER_CLASS { Some(values.join(" ")) } else { values.pop() };
+            flags = flags.with(name, value);
+        }
+        Ok(flags)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -276,6 +293,16 @@ mod tests {
         let config = load(&variables, "--port 7100 --upstream-cacert ca.crt").unwrap();
         assert_eq!((config.clients.endpoint_port, config.clients.timeout), (7100, 120));
         assert!(config.tls.is_some());
+    }
+
+    #[test]
+    fn each_buffer_limit_flag_changes_its_own_class() {
+        let command = ProxyFlags::augment_args(clap::Command::new("proxy").no_binary_name(true));
+        let flag = "--client-output-buffer-limit";
+        let matches = command.get_matches_from([flag, "pubsub 1 2 3", flag, "normal 4 5 6"]);
+        let flags = ProxyFlags::from_arg_matches(&matches).unwrap();
+        let limits = ProxyConfig::client_settings(&|_| None, &flags).unwrap().client_output_buffer_limit;
+        assert_eq!([limits.pubsub().hard_bytes, limits.normal().hard_bytes], [1, 4]);
     }
 
     #[test]

@@ -284,7 +284,8 @@ fn load(files: &[(&str, &str)], variables: &[(&str, &str)], flags: &str) -> Resu
         std::fs::write(path, text).unwrap();
     }
     let command = Source::augment_args(clap::Command::new("server").no_binary_name(true));
-    let matches = command.try_get_matches_from(Source::normalize(flags.split_whitespace().map(Into::into)));
+    let matches =
+        command.try_get_matches_from(Source::normalize(flags.split_whitespace().map(Into::into)).unwrap());
     let flags =
         matches.and_then(|matches| Source::from_arg_matches(&matches)).map_err(|error| error.to_string())?;
     let env =
@@ -462,8 +463,36 @@ fn a_flag_takes_its_words_and_leaves_the_file() {
         ("--standalone k.toml --timeout 1 file", "--standalone=yes|k.toml|--timeout=1|file"),
         ("--config c --zone=a file -h", "--config|c|--zone=a|file|-h"),
     ] {
-        assert_eq!(Source::normalize(flags.split(' ').map(Into::into)).join("|".as_ref()), wanted);
+        assert_eq!(Source::normalize(flags.split(' ').map(Into::into)).unwrap().join("|".as_ref()), wanted);
     }
+}
+
+#[test]
+fn one_argument_with_a_flag_and_its_value_is_read_like_a_line() {
+    let normalized = |flags: &str| Source::normalize(flags.split('|').map(Into::into));
+    for (flags, wanted) in [
+        ("--requirepass a=b|--timeout\t30 |k.toml", "--requirepass=a=b|--timeout=30|k.toml"),
+        (
+            "--requirepass \"open sesame\"|--save 60 1|--save ''",
+            "--requirepass=open sesame|--of-redis=save=60 1|--of-redis=save=",
+        ),
+        ("--requirepass=open sesame", "--requirepass=open sesame"),
+        ("--requirepass|--sesame|--port|1", "--requirepass=--sesame|--of-redis=port=1"),
+        ("--requirepass|--standalone", "--requirepass|--standalone=yes"),
+    ] {
+        assert_eq!(normalized(flags).unwrap().join("|".as_ref()), wanted);
+    }
+    for flags in ["--requirepass sesame --port 1", "--requirepass 'sesame", "--requirepass|open|sesame"] {
+        let error = normalized(flags).unwrap_err().to_string();
+        assert!(error.starts_with("--requirepass: ") && !error.contains("sesame"), "{error}");
+    }
+}
+
+#[test]
+fn each_buffer_limit_flag_changes_only_its_own_class() {
+    let flags = "--client-output-buffer-limit pubsub 4 5 6 --client-output-buffer-limit normal 7 8 9";
+    let config = in_redis_conf("client-output-buffer-limit replica 1 2 3", flags).unwrap();
+    assert_eq!(config.client_output_buffer_limit.to_string(), "normal 7 8 9 slave 1 2 3 pubsub 4 5 6");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use kvorum_config::Source;
 
 const HIDDEN: &str = "(hidden)";
@@ -26,6 +26,12 @@ pub(super) fn usage_error(mut error: clap::Error, args: &[OsString]) -> clap::Er
         let is_flag = kind == ContextKind::InvalidArg && text.starts_with(['-', '<', '[']);
         if (has_secrets || is_transfer) && !is_flag && !text.is_empty() {
             error.insert(kind, ContextValue::String(HIDDEN.to_owned()));
+        } else if let Some((flag, _)) = text.split_once(char::is_whitespace)
+            && error.kind() == ErrorKind::UnknownArgument
+        {
+            // A flag and its value came as one argument. The tips would quote both.
+            error.insert(kind, ContextValue::String(format!("{flag} {HIDDEN}")));
+            error.remove(ContextKind::Suggested);
         }
     }
     error
@@ -43,14 +49,18 @@ mod tests {
 
     use super::*;
 
+    /// A plus sign stands for a space within an argument.
     fn words(line: &str) -> Vec<OsString> {
-        line.split(' ').map(OsString::from).collect()
+        line.split(' ').map(|word| word.replace('+', " ").into()).collect()
     }
 
     #[test]
     fn the_process_list_shows_no_credentials() {
         let redacted = arguments(&words("kvorum import --from a:1,Password=x redis://x@a --to b:2"));
         assert_eq!(redacted, words("kvorum import --from ************** *********** --to b:2"));
+        let redacted =
+            arguments(&words("kvorum server --requirepass+x=y --user+a+>xy --user b on >xy --port 1"));
+        assert_eq!(redacted, words("kvorum server --requirepass+*** --user+a+>** --user b on >** --port 1"));
     }
 
     #[test]
@@ -63,6 +73,8 @@ mod tests {
             "kvorum import --form=redis://:sesame@a",
             "kvorum export --from a:1 --to b:1, password=sesame",
             "kvorum redis://:sesame@a",
+            "kvorum server --requirpass+sesame",
+            "kvorum cluster status --pass+sesame",
         ] {
             let args = words(line);
             let error = crate::cli::Cli::command().try_get_matches_from(&args).unwrap_err();
