@@ -29,7 +29,11 @@ async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
                 ("FLUSHDB", "the last SELECT"),
                 ("MULTI; FLUSHDB; EXEC", "EXECABORT"),
                 ("EXISTS session", "(integer) 1"),
-                ("SELECT 0; FLUSHDB; EXISTS session", "(integer) 0"),
+                ("SELECT 0; MULTI; SELECT 1; EXEC; FLUSHDB", "the last SELECT"),
+                ("SELECT 0; MULTI; SELECT; EXEC; FLUSHDB", "the last SELECT"),
+                ("SELECT 0; MULTI; SELECT 16; GET; EXEC; FLUSHDB", "the last SELECT"),
+                ("SELECT 0; MULTI; SELECT 0; GET; EXEC; FLUSHDB; EXISTS session", "(integer) 0"),
+                ("SELECT 16; SET session 1; SELECT 0; FLUSHDB; EXISTS session", "(integer) 0"),
             ],
         )
         .await?;

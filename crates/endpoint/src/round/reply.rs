@@ -41,7 +41,7 @@ impl Reply {
         let text = Error::one_line(text.as_ref());
         Reply {
             encoded: [b"-", text.text(), b"\r\n"].concat().into(),
-            ran: text.text().starts_with(b"UNKNOWN"),
+            ran: text.text().starts_with(b"UNKNOWN") || text.text() == UNBLOCKED.as_bytes(),
         }
     }
 

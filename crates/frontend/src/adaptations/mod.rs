@@ -74,6 +74,14 @@ adaptations! {
         setting: Some("tiebreaker-address"),
         scope: Scope::All,
     }
+    ONE_DATABASE {
+        libraries: "StackExchange.Redis, NRedisStack",
+        behaviour: "With `full` in cluster mode, an endpoint or proxy answers `CONFIG GET databases` with 1.",
+        reason: "From version 2.7.20, they take a server with more databases for a standalone one. Foundatio would \
+                 then use other key names, and miss the jobs that a cluster client has queued.",
+        setting: Some("endpoint-topology"),
+        scope: Scope::Named(&["SE.Redis", "NRedisStack"]),
+    }
     SLOTS_BEFORE_PERMISSIONS {
         libraries: "Redisson",
         behaviour: "At an endpoint or proxy, a restricted user gets `CROSSSLOT` instead of `NOPERM` if both apply.",

@@ -2,6 +2,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod claim;
+pub(crate) mod counts;
 pub(crate) mod ids;
 pub(crate) mod leak;
 pub(crate) mod monitor;
@@ -38,7 +39,7 @@ pub(crate) struct Clients {
     port: u16,
     is_endpoint: bool,
     ids: Arc<ClientIds>,
-    /// Has one more owner for each blocked command of a proxy's client.
+    /// Has one more owner for each command of a proxy's client that CLIENT PAUSE holds.
     proxied_waiters: Arc<()>,
     live: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
@@ -162,8 +163,8 @@ pub(crate) struct Meters {
     used_ms: AtomicU64,
     /// When the client last got a message, on the same scale; 0 for never.
     heard_ms: AtomicU64,
-    /// Number of clients that a proxy has reported on this connection.
-    pub(crate) proxied_clients: AtomicUsize,
+    /// The last report of a proxy on this connection, and when it came.
+    report: Mutex<Option<(Instant, counts::ClientReport)>>,
     /// Number of watched keys.
     pub(crate) watched: AtomicUsize,
     /// Bytes received but not parsed yet.
@@ -311,10 +312,8 @@ impl Clients {
         Arc::clone(&self.proxied_waiters)
     }
 
-    /// Number of blocked clients, including those of proxies.
-    pub(crate) fn blocked(&self) -> usize {
-        let proxied = Arc::strong_count(&self.proxied_waiters) - 1;
-        proxied + self.live.lock().values().filter(|client| client.is_shown_blocked()).count()
+    fn paused_for_proxies(&self) -> usize {
+        Arc::strong_count(&self.proxied_waiters) - 1
     }
 }
 

@@ -83,6 +83,8 @@ struct Service {
     selects_database: bool,
     uses_keys: bool,
     uses_counters: bool,
+    lists_settings: bool,
+    changes_settings: bool,
     is_uncounted: bool,
     scope: endpoint::Scope,
     proxy_step: Option<ProxyStep>,
@@ -112,6 +114,8 @@ const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> S
         selects_database: false,
         uses_keys: false,
         uses_counters: false,
+        lists_settings: false,
+        changes_settings: false,
         is_uncounted: false,
         scope: endpoint::Scope::Process,
         proxy_step: None,
@@ -156,6 +160,16 @@ impl Service {
     /// It shows or resets the counters of commands.
     const fn using_counters(self) -> Service {
         Service { uses_counters: true, ..self }
+    }
+
+    /// Its arguments are patterns for the names of settings.
+    const fn listing_settings(self) -> Service {
+        Service { lists_settings: true, ..self }
+    }
+
+    /// Its arguments are the names and new values of settings.
+    const fn changing_settings(self) -> Service {
+        Service { changes_settings: true, ..self }
     }
 
     /// It is left out of the statistics, because it only polls or carries what counts instead.
@@ -245,6 +259,16 @@ pub(crate) fn names_leaders(command: &Command) -> bool {
 /// Whether a proxy has to report its counts before this command runs.
 pub(crate) fn uses_counters(command: &Command) -> bool {
     service(command).is_some_and(|service| service.uses_counters)
+}
+
+/// Whether the command is CONFIG GET.
+fn lists_settings(command: &Command) -> bool {
+    service(command).is_some_and(|service| service.lists_settings)
+}
+
+/// Whether the command is CONFIG SET.
+pub(crate) fn changes_settings(command: &Command) -> bool {
+    service(command).is_some_and(|service| service.changes_settings)
 }
 
 /// Whether the statistics omit this command.

@@ -52,11 +52,11 @@ pub(super) fn uses_data(command: &Command) -> bool {
     matches!(command.run, Run::Read(_) | Run::Write(_)) || command.flags.has(Flags::PUBLISHES)
 }
 
-fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
+fn multi(Call { session, args, out, .. }: Call<'_>) -> Answer {
     if session.multi.is_some() {
         return Err(NESTED);
     }
-    session.multi = Some(Multi::default());
+    session.multi.insert(Multi::default()).note_spelling(args[0]);
     out.ok();
     DONE
 }
@@ -66,11 +66,16 @@ fn discarded(cause: &Error) -> Error {
     Error::owned([b"EXECABORT Transaction discarded because of: ", reason].concat())
 }
 
-fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
-    let multi = session.multi.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
+fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    let mut multi = session.multi.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
     let mut watches = std::mem::take(&mut session.watches);
     if multi.failed {
+        session.reject_queued_selects(&multi, context.port);
         return Err(ABORTED);
+    }
+    multi.note_spelling(args[0]);
+    if !session.role.sends_spellings(context.level()) {
+        multi.spellings.clear();
     }
     watches.forget_rejected(|is_used| {
         for (command, args) in &multi.commands {
@@ -87,7 +92,10 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
         }
         // Each has passed this check when it was queued, but the cluster may have changed its mode or databases since.
         for (_, args) in multi.commands.iter().filter(|(command, _)| selects_database(command)) {
-            session.check_queued_select(&args[1], context).map_err(|error| discarded(&error))?;
+            if let Err(error) = session.check_queued_select(&args[1], context) {
+                session.reject_queued_selects(&multi, context.port);
+                return Err(discarded(&error));
+            }
         }
     }
     let mut reply_bytes = 0;
@@ -131,6 +139,9 @@ fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
                 &mut tally,
             ),
             Err(error) => {
+                if selects_database(command) {
+                    session.reject_select(&args, context.port);
+                }
                 sink.error(error.text());
                 count_error(&context.port.stats, error.text());
                 None
@@ -296,6 +307,7 @@ impl Prepared {
                 Part::Reply(sink, _) => transaction.push_reply(sink.bytes()),
             }
         }
+        transaction.keep_spellings(&self.multi.spellings);
         transaction
     }
 

@@ -123,14 +123,15 @@ impl Announcement<'_> {
 
 /// Shows a packed transaction as its client sent it.
 fn show_transaction(db: u16, args: Args<'_>, show: &mut dyn FnMut(u16, Args<'_>)) {
-    show(db, &[b"MULTI"]);
+    let spelled = |name: &'static [u8]| transaction::spelling(args, name);
+    show(db, &[spelled(b"MULTI")]);
     for part in args.iter().skip(2).filter_map(|packed| transaction::part(packed).ok()) {
         match part {
             Part::Data(_, db, args) => show(db, &args),
-            Part::Message(args, false) => show(db, &[b"PUBLISH", args[0], args[1]]),
-            Part::Message(args, true) => show(db, &[b"SPUBLISH", args[0], args[1]]),
+            Part::Message(args, false) => show(db, &[spelled(b"PUBLISH"), args[0], args[1]]),
+            Part::Message(args, true) => show(db, &[spelled(b"SPUBLISH"), args[0], args[1]]),
             Part::Encoded(_) | Part::Hello(..) => {}
         }
     }
-    show(db, &[b"EXEC"]);
+    show(db, &[spelled(b"EXEC")]);
 }

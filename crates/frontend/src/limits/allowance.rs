@@ -114,6 +114,11 @@ impl Allowance {
         self.request_bytes.store(shares.request_bytes, Ordering::Relaxed);
     }
 
+    /// The memory for clients by `maxmemory-clients`.
+    pub(crate) fn client_bytes(&self) -> u64 {
+        self.client_bytes.load(Ordering::Relaxed)
+    }
+
     /// Lowers the memory for clients until the next [`set`](Self::set).
     pub(crate) fn cap_client_bytes(&self, bytes: u64) {
         self.client_bytes.fetch_min(bytes, Ordering::Relaxed);

@@ -200,17 +200,13 @@ impl<'a> Job<'a> {
 
     /// Waits until CLIENT PAUSE should be checked again.
     pub(super) async fn pause(&self, until: Instant) -> Result<(), Stop> {
-        let _counted = self.count_as_blocked();
+        // A proxy cannot tell that its client is held.
+        let _counted = self.link.client.is_some().then(|| self.link.port().clients.count_proxied_waiter());
         tokio::select! {
             biased;
             () = self.cancelled(Cancellation::Abandon) => Err(Stop::Cancelled),
             () = self.link.port().pause.changed(until) => Ok(()),
         }
-    }
-
-    /// Counts a proxy's client until the result is dropped. A server counts its own clients.
-    fn count_as_blocked(&self) -> Option<Arc<()>> {
-        self.link.client.is_some().then(|| self.link.port().clients.count_proxied_waiter())
     }
 
     fn check(&self, origin: &Origin<'_>) -> Result<Checked, Stop> {
@@ -299,7 +295,6 @@ impl<'a> Job<'a> {
     /// The reply of a blocked command; `None` if the log ended its wait first.
     async fn wait(&self, origin: &Origin<'_>, mut waiter: Waiter) -> Result<Option<Box<BatchOutcome>>, Stop> {
         let mut permission = PermissionWatch::new(&origin.port.server.users, origin.user_name(), &waiter);
-        let _counted = self.count_as_blocked();
         let _watched = Arc::clone(&self.link.waiters);
         // The endpoint's own timer expires first, unless the endpoint is gone.
         let timeout = waiter.timeout.unwrap_or(Duration::MAX);

@@ -10,6 +10,8 @@
 //! - A stopping endpoint repeats the message to all clients that have its answer. The others repeat it after the
 //!   choice has changed, until each client has got the new answer promptly.
 //! - A server without `tiebreaker-address` neither answers nor is named.
+//! - An address that several servers have is never named, because it may be that of a dead one.
+//! - A server that was paused counts as one that has returned.
 
 use super::Port;
 use super::presence::PeerRequest;
@@ -38,6 +40,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const PROMPT: Duration = Duration::from_millis(250);
 /// How long the message is repeated after a change. A client ignores it for up to its own connect timeout.
 const REMINDER_TIME: Duration = Duration::from_secs(30);
+/// A server that has not renewed its own offer for this long was paused.
+const PAUSE: Duration = Duration::from_secs(2);
 
 /// An endpoint that clients can be sent to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,6 +58,10 @@ pub(crate) struct TieBreaker(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     candidates: BTreeMap<ServerId, Candidate>,
+    /// The last address of each member, also while it is unavailable.
+    addresses: BTreeMap<ServerId, Address>,
+    /// This server, and when it last renewed its offer.
+    renewed: Option<(ServerId, Instant)>,
     chosen: Option<ServerId>,
     changed: Option<Instant>,
     /// The last answer to each client, by its ID; `None` also if it came late.
@@ -62,10 +70,42 @@ struct State {
 
 impl State {
     fn choose(&mut self, view: &View) {
-        let available = self.candidates.iter().filter(|(server, _)| is_available(view, **server));
+        self.withdraw_after_pause();
+        let available = self.candidates.iter().filter(|(server, candidate)| {
+            is_available(view, **server) && !self.is_duplicate(&candidate.address)
+        });
         let chosen = available.min_by_key(|(_, candidate)| candidate.since).map(|(server, _)| *server);
         if std::mem::replace(&mut self.chosen, chosen) != chosen {
             self.changed = Some(clock::now());
+        }
+    }
+
+    fn is_duplicate(&self, address: &Address) -> bool {
+        self.addresses.values().filter(|other| *other == address).count() > 1
+    }
+
+    fn withdraw_after_pause(&mut self) {
+        if let Some((me, _)) = self.renewed.take_if(|(_, at)| clock::since(*at) > PAUSE) {
+            self.candidates.remove(&me);
+        }
+    }
+
+    /// Keeps this server a candidate, or makes it the newest one.
+    fn renew(&mut self, me: ServerId, address: &Address) {
+        self.withdraw_after_pause();
+        self.renewed = Some((me, clock::now()));
+        if !self.candidates.contains_key(&me) {
+            self.record(me, Some(Candidate { since: clock::wall_time(), address: address.clone() }));
+        }
+    }
+
+    fn record(&mut self, server: ServerId, offer: Option<Candidate>) {
+        if let Some(candidate) = offer {
+            self.addresses.insert(server, candidate.address.clone());
+            self.candidates.insert(server, candidate);
+        } else {
+            self.addresses.remove(&server);
+            self.candidates.remove(&server);
         }
     }
 }
@@ -73,7 +113,9 @@ impl State {
 impl TieBreaker {
     /// What a server has offered.
     pub(crate) fn candidate(&self, server: ServerId) -> Option<Candidate> {
-        self.0.lock().candidates.get(&server).cloned()
+        let mut state = self.0.lock();
+        state.withdraw_after_pause();
+        state.candidates.get(&server).cloned()
     }
 
     /// The value for a client that has read [`KEY`] and found nothing. Its request `arrived` then.
@@ -115,12 +157,11 @@ pub(crate) async fn run(endpoint: Arc<Port>, node: Node) {
             _ => sleep(INTERVAL).await,
         }
     };
-    let own = || Candidate { since: clock::wall_time(), address: address.clone() };
     let asking = async {
         loop {
             ask_peers(&endpoint, &node, me).await;
             // Only now, so that a server that returns does not name itself first.
-            endpoint.server.tie_breaker.0.lock().candidates.entry(me).or_insert_with(own);
+            endpoint.server.tie_breaker.0.lock().renew(me, &address);
             sleep(INTERVAL).await;
         }
     };
@@ -142,13 +183,11 @@ async fn ask_peers(endpoint: &Port, node: &Node, me: ServerId) {
     let state = &server.tie_breaker.0;
     // A server that returns must not inherit the seniority of its last run.
     state.lock().candidates.retain(|id, _| *id == me || is_available(&view, *id));
+    state.lock().addresses.retain(|id, _| view.topology.server(*id).is_some());
     let ask = async |peer: ServerId| {
-        let response = server.peers.request(peer, &PeerRequest::TieBreaker, &[], INTERVAL).await;
-        match response {
-            Ok((Some(candidate), _)) => _ = state.lock().candidates.insert(peer, candidate),
-            Ok((None, _)) => _ = state.lock().candidates.remove(&peer),
-            // The view decides whether a slow server is still available.
-            Err(_) => {}
+        // The view decides whether a slow server is still available.
+        if let Ok((offer, _)) = server.peers.request(peer, &PeerRequest::TieBreaker, &[], INTERVAL).await {
+            state.lock().record(peer, offer);
         }
     };
     let peers = view.topology.servers.keys().copied().filter(|id| *id != me && is_available(&view, *id));
@@ -186,6 +225,38 @@ mod tests {
     use crate::port::backend::Backend;
     use crate::testing::Scripted;
     use kvorum_cluster::Mode;
+
+    fn offer(since_s: u64, port: u16) -> Option<Candidate> {
+        Some(Candidate { since: Duration::from_secs(since_s), address: Address::new("db", port) })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copied_address_is_not_named_until_it_is_corrected() {
+        let mut view = View::clone(&Scripted::leading(Mode::Standalone).view());
+        let tie_breaker = TieBreaker::default();
+        tie_breaker.0.lock().record(ServerId(1), offer(10, 1));
+        tie_breaker.0.lock().record(ServerId(2), offer(20, 1));
+        assert_eq!(tie_breaker.answer(7, clock::now(), &view), None);
+
+        view.outage.stopping.insert(ServerId(1));
+        tie_breaker.0.lock().candidates.remove(&ServerId(1));
+        assert_eq!(tie_breaker.answer(7, clock::now(), &view), None);
+        tie_breaker.0.lock().record(ServerId(2), offer(30, 2));
+        assert_eq!(tie_breaker.answer(7, clock::now(), &view), Some(Address::new("db", 2)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_server_loses_its_seniority() {
+        let view = Scripted::leading(Mode::Standalone).view();
+        let tie_breaker = TieBreaker::default();
+        tie_breaker.0.lock().record(ServerId(1), offer(10, 1));
+        tie_breaker.0.lock().record(ServerId(2), offer(20, 2));
+        for (gap, named) in [(INTERVAL, 1), (INTERVAL, 1), (2 * PAUSE, 2), (INTERVAL, 2)] {
+            sleep(gap).await;
+            tie_breaker.0.lock().renew(ServerId(1), &Address::new("db", 1));
+            assert_eq!(tie_breaker.answer(7, clock::now(), &view), Some(Address::new("db", named)));
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_is_reminded_until_it_gets_the_new_answer_promptly() {

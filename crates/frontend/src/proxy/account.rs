@@ -11,6 +11,7 @@ use super::follow::Followed;
 use super::monitor::MonitorFeed;
 use super::publish::Publisher;
 use crate::acl::DEFAULT;
+use crate::client::counts::{ClientCounts, ClientReport};
 use crate::port::upstream::MessageOrigin;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Address, ShardId};
@@ -21,7 +22,6 @@ use kvorum_node::Publication;
 use kvorum_resp::BufferMeter;
 use parking_lot::Mutex;
 use std::io;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -53,8 +53,8 @@ pub(super) struct Account {
     pub(super) publisher: Publisher,
     pub(super) feed: Feed,
     pub(super) monitors: Mutex<Weak<MonitorFeed>>,
-    /// The number of its clients at the last cleanup.
-    pub(super) clients: AtomicUsize,
+    /// Its clients, when they were last counted.
+    pub(super) clients: Mutex<ClientReport>,
     /// Notified whenever a followed server answers.
     pub(super) heartbeat: Notify,
     pub(super) closed: CancellationToken,
@@ -72,7 +72,7 @@ impl Account {
             publisher: Publisher::default(),
             feed: Feed::default(),
             monitors: Mutex::default(),
-            clients: AtomicUsize::new(0),
+            clients: Mutex::new(ClientReport { reporter: rand::random(), counts: ClientCounts::default() }),
             heartbeat: Notify::new(),
             closed: CancellationToken::new(),
         })

@@ -7,13 +7,13 @@ use super::account::Account;
 use super::{Shared, follow};
 use crate::acl::{DEFAULT, to_text};
 use crate::client::auth::login;
+use crate::client::counts::ClientCounts;
 use crate::port::Port;
 use kvorum_cluster::{StoredUser, StoredUsers};
 use kvorum_config::Password;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::info;
@@ -132,20 +132,36 @@ impl Accounts {
         self.apply(&entries);
     }
 
-    /// Counts each account's clients, and closes the accounts without any. That of a `default` user without a
-    /// password only loses its links.
-    pub(super) fn close_unused(&self) {
+    /// Counts each account's clients. The first account also gets the tracking table, which all users share.
+    pub(super) fn count_clients(&self) {
         let is_open = !self.port.server.users.needs_login();
-        let logins = self.port.clients.all().into_iter().map(|client| client.login());
-        let mut counts: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
-        for login in logins.filter(|login| is_open || login.proof.is_some()) {
-            *counts.entry(login.name().to_vec()).or_default() += 1;
+        let mut by_user: BTreeMap<Vec<u8>, ClientCounts> = BTreeMap::new();
+        for client in self.port.clients.all() {
+            let login = client.login();
+            if is_open || login.proof.is_some() {
+                *by_user.entry(login.name().to_vec()).or_default() += ClientCounts::of(&client);
+            }
         }
+        let mut tracking_sizes = self.port.tracking.sizes().map(|size| size as u32);
+        for account in self.all() {
+            let counts = by_user.remove(&account.name).unwrap_or_default();
+            account.clients.lock().counts =
+                ClientCounts { tracking_sizes: std::mem::take(&mut tracking_sizes), ..counts };
+        }
+    }
+
+    pub(super) fn is_first(&self, name: &[u8]) -> bool {
+        self.entries.lock().keys().next().is_some_and(|first| first == name)
+    }
+
+    /// Closes the accounts without clients. That of a `default` user without a password only loses its links.
+    pub(super) fn close_unused(&self) {
+        self.count_clients();
+        let is_open = !self.port.server.users.needs_login();
         let mut entries = self.entries.lock();
         let before = entries.len();
         entries.retain(|name, entry| {
-            let clients = counts.get(name).copied().unwrap_or(0);
-            entry.account.clients.store(clients, Ordering::Relaxed);
+            let clients = entry.account.clients.lock().counts.connected;
             if clients > 0 || entry.account.carries_messages() {
                 entry.last_used = Instant::now();
             }

@@ -1,6 +1,7 @@
 //! Opens connections to servers. Host names are resolved and TLS files are checked for every connection.
 
 use super::error::UpstreamError;
+use crate::client::counts::ClientReport;
 use crate::client::monitor::OUTBOX_BYTES;
 use crate::command::proxy_protocol::clients::claim_prefix;
 use crate::command::proxy_protocol::for_proxy::{FOLLOWS_CONVERSION, POLL_TIME, Status};
@@ -147,6 +148,14 @@ impl ServerConnection {
     /// Reads the current status.
     pub(super) async fn refresh(&mut self) -> Result<(), UpstreamError> {
         (self.digest, self.status) = parse_status(&self.step(&[b"KVORUM", b"STATUS"]).await?)?;
+        Ok(())
+    }
+
+    /// The server must [take such reports](Status::takes_client_reports). It answers as promptly as after a poll.
+    pub(super) async fn report_clients(&mut self, report: ClientReport) -> Result<(), UpstreamError> {
+        let json = serde_json::to_vec(&report).expect("it has only numbers");
+        self.resp.queue(&[&b"KVORUM"[..], b"CLIENTS", &json]);
+        timeout(POLL_TIME + POLL_GRACE, self.resp.read_reply()).await??;
         Ok(())
     }
 

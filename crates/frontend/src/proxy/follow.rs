@@ -9,6 +9,7 @@ use super::dial::{STEP_TIMEOUT, ServerConnection};
 use super::error::{RETRY_PAUSE, UpstreamError};
 use super::servers::Failures;
 use crate::acl::DEFAULT;
+use crate::client::counts::ClientCounts;
 use crate::command::proxy_protocol::for_proxy::{POLL_TIME, Status};
 use kvorum_cluster::Address;
 use std::convert::Infallible;
@@ -39,6 +40,10 @@ struct FollowedServer {
 impl Followed {
     pub(super) fn home(&self) -> Option<&Address> {
         self.servers[self.home].as_ref().map(|server| &server.address)
+    }
+
+    pub(super) fn is_home(&self, server_id: &str) -> bool {
+        self.servers[self.home].as_ref().is_some_and(|server| server.id == server_id)
     }
 
     pub(super) fn has_majority(&self) -> bool {
@@ -158,10 +163,17 @@ impl Follower {
         while self.claim(connection) {
             account.shared.record(account, &connection.status);
             account.heartbeat.notify_waiters();
+            let mut report = *account.clients.lock();
             // Only one server may count the clients.
-            let is_home = account.followed.borrow().home == self.index;
-            let clients = if is_home { account.clients.load(Ordering::Relaxed) } else { 0 };
-            let question = connection.poll(&[answer.as_slice(), clients.to_string().as_bytes()]).await?;
+            if account.followed.borrow().home != self.index {
+                report.counts = ClientCounts::default();
+            }
+            let question = if connection.status.takes_client_reports() {
+                connection.report_clients(report).await?;
+                connection.poll(&[&answer]).await?
+            } else {
+                connection.poll(&[&answer, report.counts.connected.to_string().as_bytes()]).await?
+            };
             answer = crate::command::proxy_protocol::for_proxy::answer(
                 &account.shared.port,
                 &account.name,

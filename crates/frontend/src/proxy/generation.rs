@@ -15,7 +15,6 @@ use crate::client::tracking::Tracking;
 use crate::command::role::proxy::is_counted_locally;
 use crate::connection::accept::endpoint_listener::EndpointListener;
 use crate::connection::accept::listener;
-use crate::limits::allowance::Shares;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::role::PortRole;
 use crate::port::server::shutdown::Control;
@@ -26,6 +25,7 @@ use crate::stats::{SAMPLE_INTERVAL, clock};
 use kvorum_config::{Config, usable_memory_bytes};
 use kvorum_node::{MemoryPool, PoolLimits};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, UnixListener};
@@ -42,6 +42,7 @@ pub(super) struct Blueprint {
     pub(super) clients: Config,
     pub(super) settings: LiveSettings,
     pub(super) seeds: Arc<Seeds>,
+    pub(super) own_settings: BTreeSet<String>,
     pub(super) is_pinned: bool,
     pub(super) stopping: CancellationToken,
 }
@@ -55,7 +56,7 @@ pub(super) struct Generation {
 impl Generation {
     /// Without an ID, the first server that answers determines the cluster.
     pub(super) fn start(blueprint: &Blueprint, cluster_id: Option<String>) -> Generation {
-        let shares = shares(&blueprint.clients, false);
+        let shares = shares(blueprint.clients.maxmemory_clients, false);
         let pool = MemoryPool::new(PoolLimits { shared: shares.spare_bytes, ..PoolLimits::NONE });
         let server = blueprint.settings.context(Control::default(), pool.clone(), "");
         server.allowance.set(shares);
@@ -82,6 +83,8 @@ impl Generation {
             has_pinned_databases: Flag::default(),
             is_converted: Flag::default(),
             resends: Flag::default(),
+            own_settings: blueprint.own_settings.clone(),
+            followed_limits: Mutex::default(),
             counters: Counters::default(),
             stopping: blueprint.stopping.clone(),
         });
@@ -91,7 +94,7 @@ impl Generation {
 
         let mut tasks = JoinSet::new();
         tasks.spawn(follow::discover(Arc::clone(&shared)));
-        tasks.spawn(enforce_limits(Arc::clone(&endpoint.port), shares));
+        tasks.spawn(enforce_limits(Arc::clone(&endpoint.port)));
         tasks.spawn(super::report::run(Arc::clone(&shared)));
         tasks.spawn(close_unused(Arc::clone(&shared)));
         Generation { shared, endpoint, _tasks: tasks }
@@ -135,12 +138,12 @@ impl Generation {
     }
 }
 
-async fn enforce_limits(port: Arc<Port>, shares: Shares) {
+async fn enforce_limits(port: Arc<Port>) {
     loop {
         sleep(SAMPLE_INTERVAL).await;
         listener::sweep(&port, clock::now());
         port.tracking.shrink(port.max_tracked_keys());
-        client_memory::end_largest([&*port].into_iter(), shares.client_bytes);
+        client_memory::end_largest([&*port].into_iter(), port.server.allowance.client_bytes());
     }
 }
 

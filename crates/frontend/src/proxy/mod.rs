@@ -15,6 +15,7 @@ mod feed;
 mod follow;
 mod generation;
 mod health;
+mod limits;
 mod monitor;
 mod publish;
 mod report;
@@ -33,12 +34,12 @@ use self::dial::ServerConnection;
 use self::error::{RETRY_PAUSE, UpstreamError};
 use self::generation::{Blueprint, Generation};
 use self::health::Counters;
+use self::limits::shares;
 use self::servers::{Failures, Seeds, Servers};
 use self::turns::Turns;
 use crate::client::{Client, Flag};
 use crate::command::proxy_protocol::for_proxy::Status;
 use crate::connection::accept::listener;
-use crate::limits::allowance::{Resources, Shares};
 use crate::port::Port;
 use crate::serve::ServeError;
 use crate::serve::endpoint::open_listeners;
@@ -46,9 +47,10 @@ use crate::serve::reload::LiveSettings;
 use crate::stats::clock;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Feature, FeatureLevel, Mode};
-use kvorum_config::{Config, ConfigError, Password, ProxyConfig, usable_memory_bytes};
+use kvorum_config::{ClientLimitValues, ConfigError, Password, ProxyConfig};
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -90,13 +92,14 @@ impl Proxy {
     /// See [`ProxyError`].
     pub fn start(config: ProxyConfig) -> Result<Proxy, ProxyError> {
         clock::process_start();
-        let connections = shares(&config.clients, true).connections;
+        let connections = shares(config.clients.maxmemory_clients, true).connections;
         if connections < config.clients.maxclients {
             warn!(connections, "the open file limit allows fewer clients than maxclients");
         }
         let blueprint = Blueprint {
             clients: config.clients.clone(),
             settings: LiveSettings::new(config.clients.clone(), None)?,
+            own_settings: config.own_settings.clone(),
             is_pinned: !config.follows_successor,
             seeds: Arc::new(Seeds::new(config)?),
             stopping: CancellationToken::new(),
@@ -156,6 +159,10 @@ struct Shared {
     is_converted: Flag,
     /// Whether a server has reported a feature level that has feeds and resends messages.
     resends: Flag,
+    /// See [`ProxyConfig::own_settings`].
+    own_settings: BTreeSet<String>,
+    /// The servers' limits that were applied last.
+    followed_limits: Mutex<Option<ClientLimitValues>>,
     counters: Counters,
     /// Held while a report is on its way to a server.
     reporting: tokio::sync::Mutex<()>,
@@ -199,25 +206,17 @@ impl Shared {
         }
         if status.level.supports(Feature::ResentMessages) && !self.resends.is_on() {
             self.resends.set(true);
-            self.port.server.allowance.set(shares(&self.port.settings.start, true));
+            self.update_shares();
         }
     }
 
     /// Applies the status of one of an account's connections.
     fn record(&self, account: &Account, status: &Status) {
         self.record_features(status);
+        self.follow_limits(account, status);
         if let Some(access) = &status.access {
             self.servers.record(&access.view);
             self.accounts.record(&account.name, &access.user, status.version);
         }
     }
-}
-
-/// The limits for clients. The other files are for connections to servers: without feeds, one for each subscriber.
-fn shares(config: &Config, has_feeds: bool) -> Shares {
-    let files = kvorum_platform::process::open_file_limit().unwrap_or(u64::MAX);
-    let memory = usable_memory_bytes();
-    let client_bytes = config.maxmemory_clients.bytes(usable_memory_bytes);
-    let peer_files = if has_feeds { files / 4 } else { files / 2 };
-    Resources { files, peer_files, replicas: 0, memory, shared_bytes: memory / 2, client_bytes }.shares()
 }

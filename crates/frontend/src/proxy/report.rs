@@ -58,8 +58,22 @@ impl Shared {
         Ok(())
     }
 
+    /// Makes the next command on a connection of this account see the current counts.
+    pub(super) async fn report_now(
+        &self,
+        account: &Account,
+        connection: &mut ServerConnection,
+    ) -> Result<(), UpstreamError> {
+        if connection.status.takes_client_reports() {
+            self.accounts.count_clients();
+            let report = *account.clients.lock();
+            connection.report_clients(report).await?;
+        }
+        self.report_on(connection).await
+    }
+
     /// Returns once the servers have all counts so far, including those that another task is sending.
-    pub(super) async fn report_on(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+    async fn report_on(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
         let _sending = self.reporting.lock().await;
         if !self.port.stats.has_report() || !accepts_claims(&connection.status) {
             return Ok(());

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::client::pubsub::check_room;
 use crate::command::proxy_protocol::clients::claim_prefix;
 use crate::command::proxy_protocol::for_proxy::{check_request, run_request};
-use crate::command::uses_counters;
+use crate::command::{changes_settings, uses_counters};
 use crate::executor::is_audited;
 use crate::port::routers::Routers;
 use crate::port::upstream::{ListenChange, MessageOrigin, RunContext, Upstream};
@@ -192,6 +192,9 @@ impl Upstream for ClusterUpstream {
         args: Args<'_>,
         context: RunContext,
     ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        if changes_settings(command) {
+            self.shared.warn_of_own_settings(args);
+        }
         let request = run_request(client, context, args);
         let shared = Arc::clone(&self.shared);
         let client = Arc::clone(client);
@@ -201,7 +204,7 @@ impl Upstream for ClusterUpstream {
                 count_relayed_error(&shared.port.stats, error.trim_ascii_end());
             }
             if changes_state(command) && ["acl", "config"].contains(&command.container()) {
-                // As on a server, a change to users applies to all clients before it is acknowledged.
+                // As on a server, a change to users or limits applies to all clients before it is acknowledged.
                 let accounts = shared.accounts.all();
                 join_all(accounts.iter().map(|account| account.refresh())).await;
             }
@@ -274,7 +277,7 @@ impl Shared {
             let mut connection = account.await_connection(&retries).await?;
             let address = connection.address.clone();
             if matches!(purpose, Purpose::Run(command) if uses_counters(command))
-                && let Err(error) = self.report_on(&mut connection).await
+                && let Err(error) = self.report_now(&account, &mut connection).await
             {
                 retries.after(error).await?;
                 continue;

@@ -95,6 +95,11 @@ impl PortStats {
         });
     }
 
+    /// Reports a command that has run on a shard, and has got its error here.
+    pub(crate) fn report_failure(&self, command: &'static Command) {
+        self.change_report(|report| report.of(command).failed += 1);
+    }
+
     /// Reports WATCH commands that were answered without a shard.
     pub(crate) fn report_watches(&self, watch: &'static Command, calls: u64) {
         self.change_report(|report| report.of(watch).calls += calls);
@@ -152,6 +157,7 @@ impl PortStats {
         let row = self.index.rows[index];
         let counters = &self.commands[index];
         counters.rejected.fetch_add(MAX_COUNT.min(reported.rejected), Ordering::Relaxed);
+        counters.failed.fetch_add(MAX_COUNT.min(reported.failed), Ordering::Relaxed);
         if reported.cross_slot > 0 {
             *self.cross_slot.lock().entry(row.name).or_default() += MAX_COUNT.min(reported.cross_slot);
         }
@@ -162,7 +168,6 @@ impl PortStats {
         let calls = MAX_COUNT.min(reported.calls);
         self.commands_processed.fetch_add(calls, Ordering::Relaxed);
         counters.calls.fetch_add(calls, Ordering::Relaxed);
-        counters.failed.fetch_add(MAX_COUNT.min(reported.failed), Ordering::Relaxed);
         counters.nanos.fetch_add(reported.nanos.min(calls * histogram::MOST_NS), Ordering::Relaxed);
         let mut untimed = if tracks_latency { calls } else { 0 };
         for (ns, calls) in &reported.latencies {

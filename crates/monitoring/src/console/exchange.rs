@@ -325,11 +325,17 @@ impl AnswersConsole for ConsoleRpcHandler {
         serde_json::to_string(&answer).expect("numbers and texts have a JSON form")
     }
 
-    fn problems(&self) -> BoxFuture<'_, Option<Vec<serde_json::Value>>> {
+    fn problems(&self) -> BoxFuture<'_, Option<kvorum_node::Diagnosis>> {
         Box::pin(async move {
             let console = self.0.upgrade()?;
             console.ask_others(FRESH_FOR_STATUS).await;
-            console.problems().iter().map(|problem| serde_json::to_value(problem).ok()).collect()
+            let state = console.current_state();
+            let problems = state.problems.iter().map(|problem| serde_json::to_value(problem).ok());
+            let down = state.servers.iter().filter(|server| !server.up);
+            Some(kvorum_node::Diagnosis {
+                problems: problems.collect::<Option<_>>()?,
+                down_servers: down.map(|server| server.id).collect(),
+            })
         })
     }
 

@@ -202,9 +202,13 @@ impl Console {
 
     /// The current problems, given the last reports of the other servers.
     pub(crate) fn problems(&self) -> Vec<problems::Problem> {
+        self.current_state().problems
+    }
+
+    pub(super) fn current_state(&self) -> Overview {
         match self.node.view().filter(|_| !self.node.is_removed()) {
-            Some(view) => self.state(&view, &self.journal.notes()).problems,
-            None => self.alone().problems,
+            Some(view) => self.state(&view, &self.journal.notes()),
+            None => self.alone(),
         }
     }
 

@@ -81,6 +81,14 @@ impl Console {
             has_cross_slot_errors: own.has_cross_slot_errors,
             cross_slot: own.cross_slot.clone(),
             slow_ordering: self.status.slow_ordering(),
+            tiebreaker_address: self
+                .status
+                .settings()
+                .start
+                .tiebreaker_address
+                .0
+                .as_ref()
+                .map(ToString::to_string),
             has_slow_disk: machine::has_slow_disk(&own.samples),
             disk_full: self.node.is_disk_full(),
             cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),

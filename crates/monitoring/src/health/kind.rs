@@ -91,6 +91,8 @@ kinds! {
     SlotsLocked = "slots-locked",
     /// A client's signals cost many round trips in the last ten minutes.
     SlowOrdering = "slow-ordering",
+    /// Several servers have the same `tiebreaker-address`.
+    DuplicateTiebreaker = "duplicate-tiebreaker",
     /// A limit refused connections in the last ten seconds.
     ConnectionsRefused = "connections-refused",
     /// A buffer limit disconnected clients in the last ten seconds.

@@ -56,6 +56,8 @@ pub(crate) struct Report {
     pub(crate) cross_slot: super::cross_slot::CrossSlotReport,
     /// A client whose signals cost many round trips lately.
     pub(crate) slow_ordering: Option<String>,
+    /// Its `tiebreaker-address`.
+    pub(crate) tiebreaker_address: Option<String>,
     /// See [`has_slow_disk`](super::machine::has_slow_disk).
     pub(crate) has_slow_disk: bool,
     /// Whether its disk is full.
@@ -261,6 +263,9 @@ pub struct ServerRow {
     /// See [`Report::slow_ordering`].
     #[serde(skip)]
     pub(crate) slow_ordering: Option<String>,
+    /// See [`Report::tiebreaker_address`].
+    #[serde(skip)]
+    pub(crate) tiebreaker_address: Option<String>,
     /// See [`Report::has_slow_disk`].
     #[serde(skip)]
     pub(crate) has_slow_disk: bool,
@@ -449,6 +454,7 @@ pub(crate) fn join(
                 rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
                 rejections: report.map(|report| report.rejections.clone()).unwrap_or_default(),
                 slow_ordering: report.and_then(|report| report.slow_ordering.clone()),
+                tiebreaker_address: report.and_then(|report| report.tiebreaker_address.clone()),
                 has_slow_disk: report.is_some_and(|report| report.has_slow_disk),
                 clock_skew_ms: 0,
                 disk_full: report.is_some_and(|report| report.disk_full),

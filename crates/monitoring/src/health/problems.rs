@@ -113,6 +113,7 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(super::trust::problem(scene.servers));
     found.extend(down(scene, &lost_zones));
     found.extend(scene.servers.iter().find_map(slow_ordering));
+    found.extend(duplicate_tiebreaker(scene.servers));
     found.extend(super::machine::problems(scene.servers, scene.shards));
     found.extend(servers(scene));
     found.extend(scene.servers.iter().filter_map(connections));
@@ -158,6 +159,22 @@ fn slow_ordering(server: &ServerRow) -> Option<Found> {
                 safe if applications await a write before they announce it under another key.";
     let title = "Ordering across shards slows a client down".to_owned();
     Some(found(ProblemKind::SlowOrdering, Level::Advice, title, None, means, vec![remedy(text, None)]))
+}
+
+fn duplicate_tiebreaker(servers: &[ServerRow]) -> Option<Found> {
+    let owners = |address: &String| {
+        let owners = servers.iter().filter(|server| server.tiebreaker_address.as_ref() == Some(address));
+        Vec::from_iter(owners.map(|server| server.id.to_string()))
+    };
+    let mut addresses = servers.iter().filter_map(|server| server.tiebreaker_address.as_ref());
+    let address = addresses.find(|address| owners(address).len() > 1)?;
+    let title = format!("Servers {} have the same tiebreaker-address", owners(address).join(", "));
+    let means = format!(
+        "No endpoint names {address} to its clients, because that could be the address of a dead server. So \
+         StackExchange.Redis may not leave a stopping endpoint in time."
+    );
+    let text = "Set tiebreaker-address on each server to the address of its own endpoint, and restart it.";
+    Some(found(ProblemKind::DuplicateTiebreaker, Level::Advice, title, None, means, vec![remedy(text, None)]))
 }
 
 /// A problem, and when it began, if that is known.

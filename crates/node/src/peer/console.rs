@@ -11,13 +11,21 @@ use kvorum_proto::admin as rpc;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+/// What a console finds wrong with its cluster.
+pub struct Diagnosis {
+    /// The problems, as the console shows them.
+    pub problems: Vec<serde_json::Value>,
+    /// The servers that these problems treat as down. The topology learns of a failure later.
+    pub down_servers: Vec<u64>,
+}
+
 /// Answers the console's questions of other servers.
 pub trait AnswersConsole: Send + Sync {
     /// Answers a question.
     fn answer(&self, question: &str) -> String;
 
     /// The present problems of the cluster; `None` when they are not known.
-    fn problems(&self) -> BoxFuture<'_, Option<Vec<serde_json::Value>>>;
+    fn problems(&self) -> BoxFuture<'_, Option<Diagnosis>>;
 
     /// The clients whose SELECT was rejected, by the reports that [`problems`](Self::problems) has collected.
     fn rejected_selects(&self) -> Vec<String>;
@@ -45,7 +53,7 @@ impl Console {
     }
 
     /// The problems that this server's console names.
-    pub(crate) async fn problems(&self) -> Option<Vec<serde_json::Value>> {
+    pub(crate) async fn problems(&self) -> Option<Diagnosis> {
         self.handler.get()?.problems().await
     }
 

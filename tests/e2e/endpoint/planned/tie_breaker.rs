@@ -159,3 +159,25 @@ async fn it_is_off_without_addresses_and_below_level_4() -> Result<()> {
     let dir = tempfile::tempdir()?;
     expect_off(start(&binary::at_level(dir.path(), 3)?).await?).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copied_address_is_reported_and_a_dead_server_is_never_listed_as_up() -> Result<()> {
+    let settings = vec![r#"tiebreaker-address = "db1:6379""#.to_owned()];
+    let mut cluster =
+        Cluster::start(Shape { settings, shards: 1, ..Shape::default() }.with_leader_endpoints()).await?;
+    let reports = |status: &serde_json::Value, kind| status["problems"].to_string().contains(kind);
+    until("the status reports it", async || {
+        cluster.status().is_ok_and(|it| reports(&it, "duplicate-tiebreaker"))
+    })
+    .await?;
+    cluster.kill(3)?;
+    let status = until("the status reports the dead server", async || {
+        let status = cluster.status()?;
+        ensure!(reports(&status, "server-down"));
+        Ok(status)
+    })
+    .await?;
+    assert_eq!(status["servers"][2]["up"], false, "{status}");
+    assert_eq!(call(&mut cluster.connect_endpoint(2).await?, GET).await?, Value::Null);
+    Ok(())
+}

@@ -1,6 +1,7 @@
 //! Users, passwords and TLS.
 
 use anyhow::{Result, ensure};
+use kvorum_testkit::client::http;
 use kvorum_testkit::cluster::tls;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::{Cluster, Proxy, Shape, wait};
@@ -90,7 +91,11 @@ async fn users_behave_as_on_a_server() -> Result<()> {
     expect(&mut direct, "AUTH hunter0 => OK").await?;
     // The other connection is the one that determines readiness.
     wait::until("the links end", async || {
-        expect(&mut direct, r"INFO clients => connected_clients:2\r").await
+        let metrics = http::get(&cluster.http_addr(1), "/metrics").await?.body;
+        ensure!(
+            http::Exposition::parse(&metrics)?.value("kvorum_connected_clients", &[("shard", "0")]) == 2.0
+        );
+        Ok(())
     })
     .await?;
 

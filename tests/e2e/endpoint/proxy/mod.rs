@@ -5,6 +5,7 @@ mod delivery;
 mod diagnostics;
 mod leak;
 mod lifecycle;
+mod like_redis;
 mod messages;
 mod order;
 mod successor;

@@ -12,23 +12,21 @@ const TOLERANCE_MS: u64 = 10_000;
 pub(super) struct Comparator {
     /// The commands of the open transaction.
     queued: Vec<Vec<Vec<u8>>>,
-    /// Whether Redis has rejected the last SELECT.
+    /// Whether the last SELECT has not succeeded on Redis.
     has_rejected_select: bool,
 }
 
 impl Comparator {
     /// Like [`agree`]. Compares each element of the reply to EXEC as the reply to its command.
     pub(super) fn agree(&mut self, argv: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
-        let results = if let Reply::Array(results) = theirs
-            && is(argv, "EXEC")
-        {
-            &results[..]
-        } else {
-            &[]
+        let results = match theirs {
+            Reply::Array(results) if is(argv, "EXEC") => &results[..],
+            _ => &[],
         };
         for (argv, reply) in self.queued.iter().map(Vec::as_slice).zip(results).chain([(argv, theirs)]) {
-            if is(argv, "SELECT") && reply.render() != "QUEUED" {
-                self.has_rejected_select = matches!(reply, Reply::Error(_));
+            // A queued SELECT counts as rejected until it has run, because its transaction may be aborted.
+            if is(argv, "SELECT") {
+                self.has_rejected_select = reply.render() != "OK";
             }
         }
         match (ours, theirs) {

@@ -64,6 +64,11 @@ pub struct Pair {
     pub scope: Scope,
 }
 
+/// Whether a server is an endpoint or a proxy, and not a data port.
+fn is_endpoint(addr: &str) -> Result<bool> {
+    Ok(Plain::open(addr)?.call(&["INFO", "stats"])?.render().contains("endpoint_stale_shards"))
+}
+
 /// The part of a server that random commands use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
@@ -272,7 +277,7 @@ fn episode(
                 return Ok(Some(Stop::NoLeader));
             }
             if !comparators[connection].agree(argv, &ours, &theirs) {
-                if comparators[connection].is_guarded_flush(&ours) {
+                if comparators[connection].is_guarded_flush(&ours) && is_endpoint(&pair.ours)? {
                     return Ok(None);
                 }
                 let difference = Difference { at, ours: shown(&ours), theirs: shown(&theirs) };

@@ -222,11 +222,6 @@ impl Tracking {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Number of clients that are told of changes.
-    pub(crate) fn len(&self) -> usize {
-        self.table.lock().clients.len()
-    }
-
     /// Publishes the number of clients and feeds, and empties a table that has none.
     fn record_listeners(&self, table: &mut Table) {
         let count = table.clients.len() + table.feeds.len();

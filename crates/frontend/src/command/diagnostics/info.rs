@@ -241,23 +241,21 @@ fn other_ports(port: &Port) -> String {
 fn clients(facts: &Facts<'_>) -> String {
     let port = facts.context.port;
     let (input, output) = port.clients.largest_buffers();
-    let clients = port.clients.all();
-    let proxied = clients.iter().map(|client| client.meters.proxied_clients.load(Ordering::Relaxed));
-    let watched = clients.iter().map(|client| client.meters.watched.load(Ordering::Relaxed));
+    let counts = port.clients.counts();
     section(
         "Clients",
         &[
-            ("connected_clients", &(clients.len() + proxied.sum::<usize>())),
+            ("connected_clients", &counts.connected),
             ("cluster_connections", &0),
             ("maxclients", &port.settings.maxclients.get()),
             ("client_recent_max_input_buffer", &input),
             ("client_recent_max_output_buffer", &output),
-            ("blocked_clients", &port.clients.blocked()),
-            ("tracking_clients", &facts.context.port.tracking.len()),
-            ("pubsub_clients", &clients.iter().filter(|client| client.is_subscriber()).count()),
-            ("watching_clients", &watched.clone().filter(|keys| *keys > 0).count()),
+            ("blocked_clients", &counts.blocked),
+            ("tracking_clients", &counts.tracking),
+            ("pubsub_clients", &counts.subscribed),
+            ("watching_clients", &counts.watching),
             ("clients_in_timeout_table", &0),
-            ("total_watched_keys", &watched.sum::<usize>()),
+            ("total_watched_keys", &counts.watched_keys),
             ("total_blocking_keys", &facts.keyspace.awaited_keys.0),
             ("total_blocking_keys_on_nokey", &facts.keyspace.awaited_keys.1),
             ("kvorum_connection_limit", &port.most_connections()),
@@ -450,7 +448,9 @@ fn stats(facts: &Facts<'_>) -> String {
     let refused = refused.join(",");
     let [commands, input, output] = stats.rates();
     let snapshots = facts.context.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
-    let [tracked_keys, readers, prefixes] = facts.context.port.tracking.sizes();
+    let own_sizes = port.tracking.sizes();
+    let proxied_sizes = port.clients.proxied_counts().tracking_sizes;
+    let [tracked_keys, readers, prefixes] = std::array::from_fn(|n| own_sizes[n] + proxied_sizes[n] as usize);
     let kilobits = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     section(
         "Stats",

@@ -6,7 +6,7 @@ use crate::command::{Answer, Call, DONE, help, in_order, serve, table};
 use crate::port::PortContext;
 use crate::stats::clock::wall_time;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, WAL_SYNC};
-use kvorum_cluster::{Feature, FeatureLevel, Mode};
+use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use kvorum_resp::client::Reply;
 use kvorum_resp::{Protocol, RespSink};
@@ -139,9 +139,9 @@ fn histogram_part(call: Call<'_>) -> Answer {
     histogram(call)
 }
 
-/// Adds the commands that endpoints and proxies answer themselves to those of the leader.
+/// Adds the commands that endpoints and proxies answer themselves to those of the leaders.
 fn merged_histogram(call: Call<'_>) -> Answer {
-    if call.context.mode() == Mode::Cluster || !call.context.level().supports(Feature::ProxyClients) {
+    if !call.context.level().supports(Feature::ProxyClients) {
         return leaders::standalone_only(call);
     }
     Broadcast::new(&call).read(|replies, out| {

@@ -2,10 +2,14 @@
 
 use crate::command::endpoint::leaders;
 use crate::command::{Answer, Call, DONE, DeferredReply, help, in_order, reply, serve};
+use crate::limits::memory::report::MemoryReport;
 use crate::port::PortContext;
 use crate::stats::keyspace::DatabaseStats;
+use kvorum_cluster::Mode;
 use kvorum_keyspace::command::memory::USAGE;
 use kvorum_keyspace::{Command, Run, Sink};
+use kvorum_resp::client::Reply;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
@@ -21,7 +25,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("memory", -2
         serve("memory|purge", 2, &in_order(purge).at_endpoint(leaders::all))
             .tips("request_policy:all_shards response_policy:all_succeeded")
             .about("server", "4.0.0", "Returns unused memory to the operating system"),
-        serve("memory|stats", 2, &in_order(stats).on_standalone_leader())
+        serve("memory|stats", 2, &in_order(stats).at_endpoint(total_stats))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
             .about("server", "4.0.0", "Breaks down memory usage"),
         serve("memory|help", 2, &in_order(help)).flags("loading stale").about(
@@ -120,12 +124,62 @@ fn malloc_stats(Call { context, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
+/// The figures of MEMORY STATS.
+struct Stats {
+    memory: Memory,
+    keys: u64,
+    /// The databases that have keys.
+    filled: BTreeSet<usize>,
+    server: MemoryReport,
+}
+
+impl Stats {
+    fn of(context: PortContext<'_>) -> Stats {
+        let memory = Memory::of(context);
+        Stats {
+            keys: memory.keys() as u64,
+            filled: (0..memory.databases.len()).filter(|&db| memory.databases[db].keys > 0).collect(),
+            server: *context.port.server.all_ports.memory.lock(),
+            memory,
+        }
+    }
+
+    /// Adds the figures of a leader's data port, from its reply in RESP2.
+    fn add_port(&mut self, reply: &Reply) {
+        for field in reply.elements().chunks_exact(2) {
+            let number = field[1].integer().unwrap_or(0);
+            match field[0].text().as_str() {
+                "peak.allocated" => self.memory.peak += number,
+                "clients.normal" => self.memory.clients += number,
+                "dataset.bytes" => self.memory.dataset += number,
+                "keys.count" => self.keys += number,
+                name => self.filled.extend(name.strip_prefix("db.").and_then(|db| db.parse::<usize>().ok())),
+            }
+        }
+    }
+}
+
 fn stats(Call { context, out, .. }: Call<'_>) -> Answer {
-    let memory = Memory::of(context);
+    write_stats(Stats::of(context), out);
+    DONE
+}
+
+/// MEMORY STATS at an endpoint. As in INFO, data and clients are sums, and the rest is about this server.
+fn total_stats(call: Call<'_>) -> Answer {
+    if call.context.mode() == Mode::Standalone {
+        return leaders::forward_as_is(&call, None);
+    }
+    let mut stats = Stats::of(call.context);
+    leaders::merge(&call, move |replies, out| {
+        for (_, reply) in &replies {
+            stats.add_port(reply);
+        }
+        write_stats(stats, out);
+    })
+}
+
+fn write_stats(Stats { memory, keys, filled, server }: Stats, out: &mut dyn Sink) {
     let used = memory.used();
-    let filled: Vec<usize> =
-        (0..memory.databases.len()).filter(|&db| memory.databases[db].keys > 0).collect();
-    let keys = memory.keys() as u64;
     let fields: [(&str, u64); 12] = [
         ("peak.allocated", memory.peak),
         ("total.allocated", used),
@@ -140,7 +194,6 @@ fn stats(Call { context, out, .. }: Call<'_>) -> Answer {
         ("functions.caches", 0),
         ("script.VMs", 0),
     ];
-    let server = *context.port.server.all_ports.memory.lock();
     out.map(fields.len() + filled.len() + 22 + server.fields().count());
     for (name, value) in fields {
         out.bulk(name.as_bytes());
@@ -203,7 +256,6 @@ fn stats(Call { context, out, .. }: Call<'_>) -> Answer {
         out.bulk(format!("server.{}", name.replace('_', "-")).as_bytes());
         out.int(bytes.cast_signed());
     }
-    DONE
 }
 
 /// The reply to MEMORY DOCTOR.

@@ -82,7 +82,10 @@ fn forward(call: &Call<'_>, slot: Option<Slot>, retry: Retry) -> Answer {
 }
 
 /// Calls all leaders with a command that is safe to repeat, and decodes their replies.
-fn merge(call: &Call<'_>, write: fn(Vec<(ShardId, Reply)>, &mut RespSink)) -> Answer {
+pub(in crate::command) fn merge(
+    call: &Call<'_>,
+    write: impl FnOnce(Vec<(ShardId, Reply)>, &mut RespSink) + Send + 'static,
+) -> Answer {
     answer(call_leaders(call, None, Protocol::Resp2, Retry::Always), move |replies, out| {
         let decode = |(shard, mut bytes)| Some((shard, Reply::decode_trusted(&mut bytes)?));
         write(replies.into_iter().filter_map(decode).collect(), out);

@@ -3,6 +3,7 @@
 //! - `KVORUM FOR id address name RUN|CHECK ...` is `KVORUM RUN` or `KVORUM CHECK` with a [`Claim`].
 //! - `KVORUM FOR id address name AUTH user password` is AUTH with a claim.
 //! - `KVORUM REPORT json` adds a [`ProxyReport`](crate::stats::report::ProxyReport) to the endpoint's counters.
+//! - `KVORUM CLIENTS json` replaces the proxy's last [`ClientReport`](crate::client::counts::ClientReport).
 //!
 //! They need no ACL permission themselves, and grant none.
 
@@ -29,6 +30,10 @@ pub(super) const REPORT: Command = serve("kvorum|report", 3, &in_order(report).u
     .flags(FLAGS)
     .usage("counts")
     .about("connection", "7.4.0", "Adds a proxy's commands and errors to the statistics");
+pub(super) const CLIENTS: Command = serve("kvorum|clients", 3, &in_order(report_clients).uncounted())
+    .flags(FLAGS)
+    .usage("counts")
+    .about("connection", "7.4.0", "Reports the numbers of a proxy's clients for INFO");
 
 /// In a proxy: the words that precede RUN, CHECK or AUTH to name a client.
 pub(crate) fn claim_prefix(client: &Client) -> Vec<Vec<u8>> {
@@ -109,6 +114,14 @@ pub(super) fn show_to_monitors(
 fn write_uncounted(error: &Error, out: &mut RespSink) -> Next {
     out.encoded(&[b"-", error.text(), b"\r\n"].concat());
     Next::Continue
+}
+
+fn report_clients(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    check_attached(session, context.port)?;
+    let report = serde_json::from_slice(args[2]).map_err(|_| Error::new("ERR malformed report"))?;
+    session.client.record_report(report);
+    out.ok();
+    DONE
 }
 
 fn report(Call { session, args, context, out, .. }: Call<'_>) -> Answer {

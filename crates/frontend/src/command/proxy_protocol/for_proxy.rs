@@ -2,7 +2,8 @@
 //!
 //! - `KVORUM STATUS [digest [answer [clients]]]` replies with a digest, a [`Status`] in JSON, and a question about
 //!   the proxy's clients. Given the current digest it is a long poll, and an unchanged status is null. A
-//!   connection that passes an answer, which may be empty, receives questions. INFO counts `clients`.
+//!   connection that passes an answer, which may be empty, receives questions. Where one side has
+//!   version 0.4, `clients` replaces KVORUM CLIENTS.
 //! - `KVORUM RUN context protocol db client-id command...` replies with the encoded reply as a bulk string.
 //! - `KVORUM CHECK context command...` only checks the permissions, so that ACL LOG has the denial.
 //! - `KVORUM PUBLISHER token sequence` numbers the connection's next messages, starting at `sequence`.
@@ -13,7 +14,7 @@ use super::clients::show_to_monitors;
 use super::feed::FeedConnection;
 use super::forwarded::ForwardedCall;
 use crate::acl::{Context, Hash};
-use crate::client::auth::Users;
+use crate::client::counts::{ClientCounts, ClientReport};
 use crate::client::proxies::ProxyHandle;
 use crate::client::{Client, ids};
 use crate::command::session::{NO_AUTH, Session};
@@ -21,12 +22,13 @@ use crate::command::{
     Answer, Call, DONE, DeferredReply, Next, ProxyStep, in_order, integer, lookup, proxy_step, reply, role,
     serve, service, transaction,
 };
-use crate::port::Port;
 use crate::port::upstream::RunContext;
+use crate::port::{Port, ServerContext};
 use crate::route::addressing::Addressing;
 use crate::stats::clock;
 use crate::stats::notices::Notice;
 use kvorum_cluster::{Lineage, Mode, StoredUser};
+use kvorum_config::ClientLimitValues;
 use kvorum_endpoint::ClusterView;
 use kvorum_keyspace::{Args, Command, Error, Flags, Sink};
 use kvorum_node::MessageId;
@@ -133,10 +135,19 @@ pub(crate) struct Access {
     pub(crate) view: ClusterView,
     /// The connection's user, without password hashes.
     pub(crate) user: StoredUser,
+    /// The limits that a proxy applies to its clients. Servers of version 0.4 omit them.
+    #[serde(default)]
+    pub(crate) client_limits: Option<ClientLimitValues>,
 }
 
 impl Status {
-    fn of(node: &Node, users: &Users, client: &Client, addressing: Addressing) -> Option<Status> {
+    /// Whether the server knows KVORUM CLIENTS, which is as old as `client_limits`.
+    pub(crate) fn takes_client_reports(&self) -> bool {
+        self.access.as_ref().is_some_and(|access| access.client_limits.is_some())
+    }
+
+    fn of(node: &Node, server: &ServerContext, client: &Client, addressing: Addressing) -> Option<Status> {
+        let users = &server.users;
         // Users change before the view does, so the rules below are at least as new as its version.
         let view = addressing.view(node.view().filter(|_| !users.are_unknown())?);
         let topology = &view.topology;
@@ -163,7 +174,11 @@ impl Status {
             is_partitioned: !is_member || 2 * view.outage.servers.len() >= topology.servers.len(),
             lacks_leader: serving
                 .any(|shard| view.is_leaderless(shard.id) || view.leaders.last(shard.id).is_none()),
-            access: user.map(|user| Access { view: shown, user: user.without_hashes() }),
+            access: user.map(|user| Access {
+                view: shown,
+                user: user.without_hashes(),
+                client_limits: Some(server.settings.limits_for_proxies()),
+            }),
         })
     }
 
@@ -176,7 +191,7 @@ impl Status {
 
 /// Whether CLIENT PAUSE must not hold a request, because the server would appear to hang.
 pub(crate) fn ignores_pause(args: Args<'_>) -> bool {
-    matches!(args, [b"KVORUM", b"STATUS" | b"REPORT", ..])
+    matches!(args, [b"KVORUM", b"STATUS" | b"REPORT" | b"CLIENTS", ..])
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {
@@ -197,17 +212,18 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         return Ok(Next::Close);
     }
     let node = context.node.ok_or(NO_CLUSTER)?.clone();
-    let users = Arc::clone(&context.port.server.users);
+    let server = Arc::clone(&context.port.server);
     let client = Arc::clone(&session.client);
     let questions = args.get(3).map(|answer| take_answer(session, context.port, answer)).transpose()?;
     if let Some(count) = args.get(4) {
-        let count = u32::try_from(integer(count)?).map_err(|_| Error::SYNTAX)?;
-        client.meters.proxied_clients.store(count as usize, Ordering::Relaxed);
+        let connected = u32::try_from(integer(count)?).map_err(|_| Error::SYNTAX)?;
+        let counts = ClientCounts { connected, ..ClientCounts::default() };
+        client.record_report(ClientReport { reporter: client.id, counts });
     }
     session.role.mark_as_proxy(&client);
     let addressing = Addressing::of(&context.port.settings, client.peer);
     let mut views = node.views();
-    let (digest, json) = Status::of(&node, &users, &client, addressing).ok_or(NO_CLUSTER)?.encode();
+    let (digest, json) = Status::of(&node, &server, &client, addressing).ok_or(NO_CLUSTER)?.encode();
     let known = args.get(2).map(|known| {
         let unmarked = known.strip_prefix(FOLLOWS_CONVERSION);
         client.is_old_proxy.set(unmarked.is_none());
@@ -222,7 +238,7 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             Some(question) = async { Some(questions.as_ref()?.next_question().await) } => to_json(&question),
             _ = tokio::time::timeout(POLL_TIME, views.changed()) => Vec::new(),
         };
-        let changed = Status::of(&node, &users, &client, addressing)
+        let changed = Status::of(&node, &server, &client, addressing)
             .map(|status| status.encode())
             .filter(|new| new.0 != digest);
         reply(move |out| match changed {
@@ -415,9 +431,11 @@ mod tests {
     /// The `interfaces` suite checks the other direction: that no field is gone.
     #[test]
     fn the_status_of_a_released_server_is_understood() {
-        let json = std::fs::read("../../tests/released/9df63f1-link/status.json").unwrap();
-        let status: Status = serde_json::from_slice(&json).unwrap();
-        assert_eq!(status.level, 3);
-        assert!(status.access.unwrap().view.shards[0].leader.is_some());
+        for (commit, level) in [("9df63f1", 3), ("ffd3d35", 4)] {
+            let json = std::fs::read(format!("../../tests/released/{commit}-link/status.json")).unwrap();
+            let status: Status = serde_json::from_slice(&json).unwrap();
+            assert_eq!(status.level, level);
+            assert!(status.access.unwrap().view.shards[0].leader.is_some());
+        }
     }
 }

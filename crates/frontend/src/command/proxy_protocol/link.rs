@@ -12,6 +12,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("kvorum", -2
 
 static SUBCOMMANDS: &[Command] = &[
     attach::ATTACH,
+    clients::CLIENTS,
     clients::FOR,
     clients::REPORT,
     databases::DATABASES,

@@ -125,6 +125,12 @@ impl Role {
         matches!(self, Role::DataPort(_)) && multi.commands.iter().any(|(command, _)| command.is_write())
     }
 
+    /// Whether a transaction tells its leader how the client has spelled it. On a data port, monitors have seen the
+    /// commands already.
+    pub(super) fn sends_spellings(&self, level: u16) -> bool {
+        !matches!(self, Role::DataPort(_)) && level.supports(Feature::SpelledTransactions)
+    }
+
     /// Whether the client is a cluster client on a base port without a replica. It uses that port as a seed,
     /// and would give up on a node that claims to be standalone. So the port acts as the first shard's leader.
     #[inline]
@@ -240,6 +246,10 @@ pub(super) enum ReplicationSource {
 /// that a session answers, such as label queries.
 pub(super) fn dispatch(call: Call<'_>, without_service: fn(Call<'_>) -> Answer) -> Answer {
     let session = &mut *call.session;
+    if session.sees_one_database(call.command, call.args, call.context) {
+        super::admin::config::parameters::get(call.context, 1, &call.args[2..], false, call.out);
+        return super::DONE;
+    }
     match (&mut session.role, service(call.command)) {
         (Role::Proxy(role), _) if proxy::is_remote(call.command) => {
             proxy::run(role, &session.client, call.command, call.args, session.run_context)

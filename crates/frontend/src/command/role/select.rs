@@ -2,10 +2,13 @@
 //! that it is still in.
 
 use super::Role;
-use crate::command::session::Session;
+use crate::adaptations::ONE_DATABASE;
+use crate::command::session::{Multi, Session};
+use crate::command::{lists_settings, selects_database};
 use crate::port::{Port, PortContext};
 use crate::stats::notices::Notice;
 use kvorum_cluster::Mode;
+use kvorum_config::EndpointTopology;
 use kvorum_keyspace::command::integer;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, other_database};
 use std::sync::atomic::Ordering;
@@ -32,6 +35,21 @@ impl Session {
             false if self.sees_pinned_databases => context.all_databases(),
             false => context.databases(),
         }
+    }
+
+    /// Whether [`ONE_DATABASE`] applies to a request.
+    pub(super) fn sees_one_database(
+        &self,
+        command: &Command,
+        args: Args<'_>,
+        context: PortContext<'_>,
+    ) -> bool {
+        lists_settings(command)
+            && matches!(args, [_, _, name] if name.eq_ignore_ascii_case(b"databases"))
+            && context.port.role.is_endpoint()
+            && context.port.settings.endpoint_topology.get() == EndpointTopology::Full
+            && context.mode() == Mode::Cluster
+            && self.client.with_profile(|profile| ONE_DATABASE.applies_to(&profile.lib_name))
     }
 
     /// The database that SELECT with this argument chooses.
@@ -68,6 +86,13 @@ impl Session {
         self.has_rejected_select = true;
         if !self.lacks_password(port) {
             self.report(Notice::RejectedSelect, port);
+        }
+    }
+
+    /// A transaction is aborted by an error, and any SELECT in it with it.
+    pub(crate) fn reject_queued_selects(&mut self, multi: &Multi, port: &Port) {
+        for (_, args) in multi.commands.iter().filter(|(command, _)| selects_database(command)) {
+            self.reject_select(&[&args[0], &args[1]], port);
         }
     }
 

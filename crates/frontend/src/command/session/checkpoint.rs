@@ -147,7 +147,7 @@ impl Session {
         self.replies = checkpoint.replies;
         let client = &self.client;
         client.select(checkpoint.db);
-        self.has_rejected_select = checkpoint.has_rejected_select;
+        self.has_rejected_select |= checkpoint.has_rejected_select;
         client.set_protocol(checkpoint.protocol);
         client.set_login(checkpoint.login.clone());
         // The user may have been changed or deleted meanwhile.

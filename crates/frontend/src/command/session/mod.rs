@@ -98,9 +98,18 @@ pub(crate) struct Multi {
     pub(crate) bytes: usize,
     /// One of them was refused, so that EXEC runs none.
     pub(crate) failed: bool,
+    /// The client's spellings of MULTI, EXEC and PUBLISH, unless they are in capitals.
+    pub(super) spellings: Vec<Vec<u8>>,
 }
 
 impl Multi {
+    pub(super) fn note_spelling(&mut self, name: &[u8]) {
+        let is_known = |known: &Vec<u8>| known.eq_ignore_ascii_case(name);
+        if name.iter().any(u8::is_ascii_lowercase) && !self.spellings.iter().any(is_known) {
+            self.spellings.push(name.to_vec());
+        }
+    }
+
     pub(super) fn uses_data(&self) -> bool {
         self.commands.iter().any(|(command, _)| uses_data(command))
     }
@@ -451,6 +460,9 @@ impl Session {
             /// Memory of an argument beside its bytes, and of a command beside its arguments.
             const OVERHEAD_BYTES: usize = 32;
             multi.bytes += OVERHEAD_BYTES + args.iter().map(|arg| OVERHEAD_BYTES + arg.len()).sum::<usize>();
+            if command.flags.has(Flags::PUBLISHES) {
+                multi.note_spelling(args[0]);
+            }
             multi.commands.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
         }
     }
@@ -467,7 +479,9 @@ impl Session {
         }
         if let Some(multi) = self.multi.as_mut().filter(|_| *error != WATCH_INSIDE) {
             multi.failed = true;
-            multi.commands = Vec::new();
+            // EXEC has to reject these.
+            multi.commands.retain(|(queued, _)| command::selects_database(queued));
+            multi.commands.shrink_to_fit();
         }
     }
 

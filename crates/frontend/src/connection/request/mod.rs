@@ -73,10 +73,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.finishing = true;
             }
             Action::Refuse { command, error } => {
-                match command.filter(|_| self.session.multi.is_none()).map(|command| command.name) {
+                match command.map(|command| command.name) {
                     Some("select") => self.session.reject_select(args, &self.shared.port),
                     // The slots of a restricted user are checked before its permissions.
-                    Some("watch") if error == CROSS_SLOT => {
+                    Some("watch") if error == CROSS_SLOT && self.session.multi.is_none() => {
                         _ = self.session.watches.ask(self.client.db(), &args[1..], !self.session.is_muted());
                     }
                     _ => {}

@@ -46,10 +46,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if is_data && let Some(error) = self.rejected_in_transaction(command, args) {
             return self.refuse_request(Some(command), &error);
         }
-        if crate::command::selects_database(command)
+        let is_select = crate::command::selects_database(command);
+        if is_select
             && let Err(error) =
                 self.session.check_queued_select(args[1], context(&self.shared, &self.replica))
         {
+            self.session.reject_select(args, &self.shared.port);
             return self.refuse_request(Some(command), &error);
         }
         let refusal = match is_data.then(|| self.decide(command, args, self.options())).flatten() {
@@ -73,6 +75,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 return;
             }
         };
+        if is_select {
+            self.session.reject_select(args, &self.shared.port);
+        }
         self.refuse_request(Some(command), &refusal);
     }
 

@@ -9,6 +9,7 @@ mod signal_waits;
 
 use super::request::transaction::has_extra_replies;
 use super::*;
+use crate::command::UNBLOCKED;
 use crate::stats::count_relayed_error;
 use crate::stats::notices::Notice;
 use futures::future::BoxFuture;
@@ -323,6 +324,10 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
             connection.close_if_leader_is_unreachable(error);
         } else if is_unknown {
             connection.tally.fail(command, error);
+        } else if error == UNBLOCKED {
+            // The leader has seen only a cancelled wait.
+            connection.tally.fail(command, error);
+            connection.shared.port.stats.report_failure(command);
         } else {
             if self.latency.is_some() {
                 connection.tally.fail(command, error);

@@ -414,12 +414,12 @@ async fn a_pause_holds_clients_and_refuses_nothing() {
     client.expect_silence().await;
     eventually("a held client is shown as such", || described(&server, 2).contains(" flags=b ")).await;
     assert!(described(&server, 2).contains(" cmd=set "), "{}", described(&server, 2));
-    assert_eq!(server.shared.port.clients.blocked(), 1);
+    assert_eq!(server.shared.port.clients.counts().blocked, 1);
     assert_eq!(replica.log(), [""; 0]);
     admin.send("CLIENT UNPAUSE\r\n").await;
     admin.expect("+OK\r\n").await;
     client.expect("+OK\r\n$1\r\n1\r\n+PONG\r\n:2\r\n-ERR unknown command 'NOPE'\r\n").await;
-    eventually("it is held no more", || server.shared.port.clients.blocked() == 0).await;
+    eventually("it is held no more", || server.shared.port.clients.counts().blocked == 0).await;
     assert_eq!(server.held(), 0, "no hold for want of a leader");
 }
 

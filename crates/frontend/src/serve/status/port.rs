@@ -57,8 +57,7 @@ impl PortStatus {
 
     /// The number of clients that proxies have reported to this port. Each client counts on one server.
     pub fn proxied_connections(&self) -> u64 {
-        let clients = self.port.clients.all();
-        clients.iter().map(|client| client.meters.proxied_clients.load(Ordering::Relaxed) as u64).sum()
+        self.port.clients.proxied_counts().connected.into()
     }
 
     /// The connection limit, given `maxclients` and the limit on open files.

@@ -19,16 +19,20 @@ use std::sync::Arc;
 pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Container)
     .about("server", "2.0.0", "Reads and changes the configuration")
     .subcommands(&[
-        serve("config|get", -3, &observing(get).on_server())
+        serve("config|get", -3, &observing(get).listing_settings().on_server())
             .flags("admin noscript loading stale inspects")
             .usage("pattern:string [pattern:string ...]")
             .about("server", "2.0.0", "Lists settings that match patterns"),
-        serve("config|set", -4, &in_order(set).in_parts(Ports::Endpoint, set_per_server, set_everywhere))
-            .secret(crate::command::secrets::of_config_set)
-            .flags("admin noscript loading stale")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .usage("parameter value [parameter value ...]")
-            .about("server", "2.0.0", "Changes settings"),
+        serve(
+            "config|set",
+            -4,
+            &in_order(set).changing_settings().in_parts(Ports::Endpoint, set_per_server, set_everywhere),
+        )
+        .secret(crate::command::secrets::of_config_set)
+        .flags("admin noscript loading stale")
+        .tips("request_policy:all_nodes response_policy:all_succeeded")
+        .usage("parameter value [parameter value ...]")
+        .about("server", "2.0.0", "Changes settings"),
         serve(
             "config|resetstat",
             2,
