@@ -69,6 +69,11 @@ fn an_export_follows_pinned_databases() -> Result<()> {
 }
 
 #[test]
+fn an_aof_with_commands_across_slots_imports() -> Result<()> {
+    run("files.across_slots")
+}
+
+#[test]
 fn nothing_is_written_before_a_refusal() -> Result<()> {
     run("files.refusals")
 }

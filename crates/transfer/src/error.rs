@@ -129,6 +129,11 @@ pub(crate) enum SourceError {
     #[error("--replace works only with RDB files; an AOF or a live source requires an empty target")]
     ReplaceNeedsRdb,
     #[error(
+        "the AOF has commands across slots, such as RENAME, and the keys of those slots do not fit into \
+         --validation-memory; raise it, or run BGREWRITEAOF on the source first"
+    )]
+    JoinedSlotsTooLarge,
+    #[error(
         "only RDB files can be combined; import an AOF, a backup or a server by itself, and put a connection \
          string in quotes"
     )]

@@ -5,6 +5,7 @@ import shutil
 
 import dataset
 import make_files
+import rdb
 from checks import assert_same, digest, noise
 from dataset import describe, send
 from disturbances import Relay
@@ -54,6 +55,42 @@ def databases(world: World) -> None:
     wait("expiry", lambda: target.ask("GET", "over") is None)
 
 
+def across_slots(world: World) -> None:
+    """An AOF whose commands use several slots gives the data of its server, also when the import is resumed."""
+    source, target = Redis(world, "--appendonly", "yes", "--appendfsync", "always"), Kvorum(world, 1, shards=3)
+    send(source.client, "RPUSH queue a b c", "SADD tags x y", "ZADD board 1 p", "SET {queue}other 1", "SET alone 1")
+    source.rewrite_aof()
+    send(source.client, "LMOVE queue active LEFT RIGHT", "RPOPLPUSH queue active", "INCR {queue}other", "INCR alone")
+    send(source.client, "SET new 1 EX 1000", "RENAME new report", "SMOVE tags seen x", "SUNIONSTORE all tags seen")
+    send(source.client, "ZUNIONSTORE top 2 board all", "MSET report2 1 queue2 2 tags3 3", "COPY top top2", "DEL seen queue2")
+    for number in range(300):
+        source.client.set(f"draft:{number}", noise(2000))
+        source.client.rename(f"draft:{number}", f"page:{number}")
+    folder = source.dir / "appendonlydir"
+    world.importer(folder, target).finish("Imported")
+    assert digest(target.leaders()) == digest([source.client])
+    assert target.ask("PEXPIRETIME", "report") == source.client.execute_command("PEXPIRETIME", "report")
+
+    target = Kvorum(world, 1, shards=1)
+    relay = Relay(world, target.leader_port(0))
+    send(source.client, "SORT all BY weight:* STORE sorted")
+    importer = world.kvorum("import", "--from", folder, "--to", f"127.0.0.1:{relay.port}")
+    relay.replacement = (str(relay.to).encode(), str(relay.port).encode())
+    relay.hold(b"page:99")
+    importer.kill()
+    assert 0 < target.keys() < source.client.dbsize()
+    world.importer(folder, target).finish("Resuming", "Imported")
+    assert digest(target.leaders()) == digest([source.client])
+
+    # Flushes and compaction rules in such slots count, too.
+    file = world.path("rules.aof")
+    series = ("TS.CREATE {a}raw", "TS.CREATE {a}sum", "TS.CREATERULE {a}raw {a}sum AGGREGATION sum 10", "TS.ADD {a}raw 1 5")
+    file.write_bytes(rdb.aof("SET {b}flushed 1", "FLUSHALL", *series, "SET a 1", "RENAME a b"))
+    world.importer(file, target, "--flush").finish("Imported")
+    target.ask("TS.ADD", "{a}raw", 11, 1)
+    assert target.keys() == 3 and target.ask("TS.GET", "{a}sum") == [0, b"5"]
+
+
 def refusals(world: World) -> None:
     """A dry run, a damaged file, unsupported data and a target with keys: nothing is written."""
     target, good = Kvorum(world, 1, shards=2), DATA / "redis-8.8/dump.rdb"
@@ -74,8 +111,10 @@ def refusals(world: World) -> None:
     world.importer(aof, target).finish(f"{increment}: truncated at offset {len(kept)}", code=1)
     increment.unlink()
     world.importer(aof, target).finish(str(increment), code=1)
-    damaged.write_bytes(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n*3\r\n$6\r\nRENAME\r\n$1\r\na\r\n$1\r\nb\r\n")
-    world.importer(damaged, target).finish("RENAME with cross-slot keys", code=1)
+    damaged.write_bytes(rdb.aof("TS.CREATE a", "TS.CREATE b", "TS.CREATERULE a b AGGREGATION sum 10"))
+    world.importer(damaged, target).finish("TS.CREATERULE with cross-slot keys", code=1)
+    damaged.write_bytes(rdb.aof("SETRANGE a 2000000 x", "RENAME a b"))
+    world.importer(damaged, target, "--validation-memory", "1").finish("do not fit into --validation-memory", code=1)
     assert target.keys() == 0
 
     world.importer(unsupported, target, "--skip-unsupported").finish("Imported 3 keys")

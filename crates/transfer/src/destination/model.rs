@@ -7,11 +7,14 @@ use kvorum_keyspace::{
     Budget, EncodingLimits, Error as Rejection, ErrorRate, FEATURE_LEVEL, Feature, FeatureLevel,
     FilterSettings, Keyspace, ModuleKind, NullSink, Outcome, Run, Settings,
 };
+use kvorum_resp::client::Reply;
+use kvorum_resp::{Protocol, RespSink};
 
 use super::Target;
-use crate::error::Result;
+use crate::error::{Result, SourceError};
+use crate::format::input::Input;
 use crate::format::rdb::Entry;
-use crate::format::value::Value;
+use crate::format::value::{self, Value};
 use crate::net::connection::Connection;
 use crate::net::info::Info;
 use crate::report::size;
@@ -245,6 +248,35 @@ impl ShardModel {
         );
         drop(self.keyspace.take_garbage());
         outcome
+    }
+
+    /// The names of the keys in database 0.
+    pub(crate) fn sorted_keys(&self) -> Result<Vec<Vec<u8>>> {
+        let mut keys =
+            Vec::from_iter(self.read(&[b"KEYS", b"*"])?.elements().iter().map(|key| key.bytes().to_vec()));
+        keys.sort_unstable();
+        Ok(keys)
+    }
+
+    /// Removes an existing key of database 0, and returns it.
+    pub(crate) fn take_entry(&mut self, key: Vec<u8>) -> Result<Entry> {
+        let deadline_ms =
+            self.read(&[b"PEXPIRETIME", &key])?.integer().filter(|deadline: &i64| *deadline >= 0);
+        let dump = self.read(&[b"DUMP", &key])?;
+        let value = value::read_dump(&mut Input::new(dump.bytes()), dump.bytes().len() as u64)?;
+        self.remove(0, &key);
+        Ok(Entry { db: 0, key, value, deadline_ms, usage: None })
+    }
+
+    /// Runs a read that can fail only for lack of memory.
+    fn read(&self, words: &[&[u8]]) -> Result<Reply> {
+        let Some(Run::Read(read)) = kvorum_keyspace::lookup(words[0]).map(|command| command.run) else {
+            unreachable!("the callers name reads");
+        };
+        let mut out = RespSink::new(Protocol::Resp2);
+        let reader = self.keyspace.reader(0, self.limits.now_ms, self.limits.now_ms);
+        read(&reader, words, &mut out).map_err(|_| SourceError::JoinedSlotsTooLarge)?;
+        Ok(Reply::decode_trusted(&mut out.bytes().to_vec().into()).expect("a read writes one reply"))
     }
 
     fn remove(&mut self, db: u16, key: &[u8]) {

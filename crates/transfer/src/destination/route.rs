@@ -1,9 +1,10 @@
 //! Decides which shards get a command of the source, and in which words.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
+use std::sync::OnceLock;
 
-use kvorum_keyspace::{DATABASES, FEATURE_LEVEL};
+use kvorum_keyspace::{DATABASES, FEATURE_LEVEL, SLOTS};
 use redis_protocol::redis_keyslot;
 
 use super::model::ValueLimits;
@@ -27,6 +28,9 @@ const MAX_REPEATED_WORDS: usize = 16;
 /// The databases of a target in standalone mode that does not tell.
 const USUAL_DATABASES: u32 = 16;
 
+/// Stands for a shard in the routes of [joined slots](Router::join), whose commands run in the importer.
+pub(crate) const JOINED: usize = usize::MAX;
+
 type Words<'a> = Vec<&'a [u8]>;
 
 #[derive(PartialEq, Eq, Debug)]
@@ -39,6 +43,8 @@ pub(crate) enum Route<'a> {
     Function(Words<'a>),
     /// Commands, each with its shard.
     Shards(Vec<(usize, Words<'a>)>),
+    /// It needs these slots of database 0 in one place, and they are not joined.
+    AcrossSlots(Vec<u16>),
     /// The target cannot take it. The text names such commands in the plural.
     Unsupported(String),
 }
@@ -69,6 +75,7 @@ pub(crate) struct Router {
     pub(crate) series: SeriesSupport,
     pub(crate) modules: ModuleRequirements,
     pub(crate) skipped_keys: SkippedKeys,
+    joined_slots: OnceLock<BTreeSet<u16>>,
 }
 
 impl Router {
@@ -101,6 +108,7 @@ impl Router {
             series: SeriesSupport::of_kvorum(level),
             modules: ModuleRequirements::of_kvorum(level),
             skipped_keys: SkippedKeys::default(),
+            joined_slots: OnceLock::new(),
         })
     }
 
@@ -145,6 +153,25 @@ impl Router {
         self.slots.shard_of(target_db, target_key)
     }
 
+    /// Routes the keys and commands of these slots to [`JOINED`] from now on. Only the first call has an effect.
+    pub(crate) fn join(&self, slots: BTreeSet<u16>) {
+        self.joined_slots.get_or_init(|| slots);
+    }
+
+    fn is_joined(&self, slot: u16) -> bool {
+        self.joined_slots.get().is_some_and(|slots| slots.contains(&slot))
+    }
+
+    /// Like [`shard_of`](Self::shard_of), or [`JOINED`].
+    pub(crate) fn place_of(&self, target_db: u32, target_key: &[u8]) -> usize {
+        let has_joined = self.joined_slots.get().is_some_and(|slots| !slots.is_empty());
+        if has_joined && self.slots.is_sharded(target_db) && self.is_joined(redis_keyslot(target_key)) {
+            JOINED
+        } else {
+            self.shard_of(target_db, target_key)
+        }
+    }
+
     pub(crate) fn shards(&self) -> usize {
         self.slots.shards()
     }
@@ -171,8 +198,27 @@ impl Router {
 
     /// The reason why the target cannot take the selected part of this command of the source.
     pub(crate) fn refuses_command(&self, source_db: u32, words: Words<'_>) -> Option<String> {
-        let refusal =
-            |route: Route<'_>| if let Route::Unsupported(reason) = route { Some(reason) } else { None };
+        let name = words[0];
+        let mut slots = BTreeSet::new();
+        let reason = self.check_command(source_db, words, &mut slots);
+        if slots.is_empty() { reason } else { Some(needs_one_slot(name)) }
+    }
+
+    /// The same for a caller that can [join](Self::join) slots. Adds those that the command needs to `to_join`.
+    pub(crate) fn check_command(
+        &self,
+        source_db: u32,
+        words: Words<'_>,
+        to_join: &mut BTreeSet<u16>,
+    ) -> Option<String> {
+        let mut refusal = |route: Route<'_>| match route {
+            Route::Unsupported(reason) => Some(reason),
+            Route::AcrossSlots(slots) => {
+                to_join.extend(slots);
+                None
+            }
+            _ => None,
+        };
         if self.selection.is_everything() {
             return refusal(self.route(source_db, words));
         }
@@ -251,23 +297,52 @@ impl Router {
             [] => return unsupported("commands (cannot be replayed)"),
             [key, ref others @ ..] => {
                 let is_apart = |other: &&[u8]| redis_keyslot(other) != redis_keyslot(key);
-                if self.slots.is_sharded(db) && others.iter().any(is_apart) {
-                    let Some(commands) = by_key(&words) else {
-                        return unsupported(
-                            "with cross-slot keys (requires a pinned database or standalone mode)",
-                        );
-                    };
-                    let routed = commands.into_iter().map(|words| (self.slots.shard_of(db, words[1]), words));
-                    return Route::Shards(routed.collect());
+                if self.slots.is_sharded(db) && (others.iter().any(is_apart) || reads_by_pattern(&words)) {
+                    return self.route_across_slots(db, words, &keys);
                 }
-                self.slots.shard_of(db, key)
+                self.place_of(db, key)
             }
         };
+        if shard == JOINED {
+            return Route::Shards(vec![(JOINED, words)]);
+        }
         match shortened(words) {
             Some(commands) => Route::Shards(commands.into_iter().map(|words| (shard, words)).collect()),
             None => unsupported(&format!("with more than {MAX_WORDS} arguments")),
         }
     }
+
+    fn route_across_slots<'a>(&self, db: u32, words: Words<'a>, keys: &[&[u8]]) -> Route<'a> {
+        if let Some(commands) = by_key(&words) {
+            return Route::Shards(
+                commands.into_iter().map(|words| (self.place_of(db, words[1]), words)).collect(),
+            );
+        }
+        // A compaction rule would go on needing both slots.
+        if words[0].starts_with(b"TS.") {
+            return Route::Unsupported(needs_one_slot(words[0]));
+        }
+        let slots: Vec<u16> = match reads_by_pattern(&words) {
+            true => (0..SLOTS).collect(),
+            false => keys.iter().map(|key| redis_keyslot(key)).collect(),
+        };
+        if slots.iter().all(|slot| self.is_joined(*slot)) {
+            Route::Shards(vec![(JOINED, words)])
+        } else {
+            Route::AcrossSlots(slots)
+        }
+    }
+}
+
+/// The reason why a command with keys in several slots cannot be replayed.
+pub(crate) fn needs_one_slot(name: &[u8]) -> String {
+    format!("{} with cross-slot keys (requires a pinned database or standalone mode)", shown(name))
+}
+
+/// Whether the command is a SORT whose BY or GET option reads other keys.
+pub(crate) fn reads_by_pattern(words: &[&[u8]]) -> bool {
+    let [b"SORT", _, options @ ..] = words else { return false };
+    options.windows(2).any(|pair| is_any(pair[0], &["BY", "GET"]) && pair[1].contains(&b'*'))
 }
 
 pub(crate) fn shown(name: &[u8]) -> String {
@@ -442,6 +517,7 @@ pub(crate) mod tests {
             series: SeriesSupport::FULL,
             modules: ModuleRequirements::default(),
             skipped_keys: SkippedKeys::default(),
+            joined_slots: OnceLock::new(),
         }
     }
 
@@ -475,9 +551,22 @@ pub(crate) mod tests {
         for command in
             ["RENAME a b", "SORT a store b", "ZUNIONSTORE a 2 a b", "CMS.MERGE a 1 b", "TDIGEST.MERGE a 1 b"]
         {
-            assert!(routed(true, 0, command).contains("cross-slot"));
+            assert!(routed(true, 0, command).starts_with("AcrossSlots"));
             assert_eq!(routed(false, 0, command), format!("0: {command}"));
         }
+    }
+
+    #[test]
+    fn joined_slots_keep_all_their_commands_from_the_shards() {
+        let router = router(true);
+        let words = |command: &'static str| command.split(' ').map(str::as_bytes).collect();
+        assert!(router.refuses_command(0, words("LMOVE a b LEFT LEFT")).unwrap().contains("cross-slot"));
+        let mut slots = BTreeSet::new();
+        assert_eq!(router.check_command(0, words("RENAME a b"), &mut slots), None);
+        router.join(slots);
+        assert_eq!(routed_by(&router, 0, "RENAME {b}1 a"), format!("{JOINED}: RENAME {{b}}1 a"));
+        assert_eq!(routed_by(&router, 0, "DEL a d"), format!("{JOINED}: DEL a; 1: DEL d"));
+        assert!(routed_by(&router, 0, "SORT a BY w:* STORE a").starts_with("AcrossSlots([0, 1, 2"));
     }
 
     #[test]
@@ -505,7 +594,7 @@ pub(crate) mod tests {
         for (db, command) in [(0, "MOVE a 1"), (1, "MOVE a 0"), (1, "COPY a a DB 2"), (0, "SWAPDB 1 2")] {
             assert!(routed_by(&router, db, command).contains("between databases"), "{command}");
         }
-        assert!(routed_by(&router, 0, "RENAME a b").contains("cross-slot"));
+        assert!(routed_by(&router, 0, "RENAME a b").starts_with("AcrossSlots"));
         assert!(routed_by(&router, 16, "SET a 1").contains("out of range"));
     }
 

@@ -27,6 +27,8 @@ pub(super) struct Findings {
     pub(super) footprint: Footprint,
     pub(super) permissions: PermissionCheck,
     pub(super) lost_rules: LostRules,
+    /// The slots that commands of an AOF use together.
+    pub(super) slots_to_join: BTreeSet<u16>,
     /// Whether the target gets a time series.
     pub(super) has_series: bool,
     /// The JSON documents and probabilistic values that the target gets.

@@ -8,7 +8,7 @@ use kvorum_keyspace::{Feature, FeatureLevel};
 
 use super::findings::Findings;
 use super::progress::Gauge;
-use crate::destination::route::{Route, Router};
+use crate::destination::route::{JOINED, Route, Router, needs_one_slot};
 use crate::destination::sink::Sink;
 use crate::error::{Result, SourceError};
 use crate::export::libraries::name_of;
@@ -119,6 +119,9 @@ impl Replay {
         }
         let Some(entry) = on_target(&self.router, entry) else { return Ok(()) };
         self.gauge.keys.add(1);
+        if self.router.place_of(entry.db, &entry.key) == JOINED {
+            return Ok(());
+        }
         self.sink.key(entry)
     }
 
@@ -161,14 +164,18 @@ impl Replay {
     }
 
     fn route(&mut self, db: u32, words: Vec<&[u8]>, subject: &[u8]) -> Result<()> {
-        let is_deletion = matches!(words[0], b"DEL" | b"UNLINK" | b"HDEL");
+        let name = words[0];
+        let is_deletion = matches!(name, b"DEL" | b"UNLINK" | b"HDEL");
         match self.router.route(db, words) {
             Route::Nowhere => return Ok(()),
             Route::Unsupported(reason) => return self.skip(reason, subject),
+            Route::AcrossSlots(_) => return self.skip(needs_one_slot(name), subject),
             Route::Function(words) => self.sink.function(&words)?,
             Route::Flush(db, name) => self.sink.flush(db, name),
             Route::Shards(commands) => {
-                commands.iter().try_for_each(|(shard, words)| self.sink.command(*shard, db, words))?;
+                for (shard, words) in commands.iter().filter(|(shard, _)| *shard != JOINED) {
+                    self.sink.command(*shard, db, words)?;
+                }
             }
         }
         self.gauge.commands.add(1);

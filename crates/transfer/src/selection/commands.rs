@@ -4,7 +4,7 @@
 //! the selection into it cannot be replayed, because the target lacks its input.
 
 use super::Selection;
-use crate::destination::route::{Router, by_key, is_any, shown};
+use crate::destination::route::{Router, by_key, is_any, reads_by_pattern, shown};
 use crate::format::number;
 
 /// What the target must do for a command of the source. Databases and keys are those of the target.
@@ -99,7 +99,7 @@ impl SourceCommand<'_> {
         // Commands without known keys pass through, and the router ignores or rejects them.
         let keys = self.router.key_positions(self.words);
         if keys.iter().all(|at| self.is_selected(self.words[*at])) {
-            if self.reads_by_pattern() && !self.selection.has_whole_databases() {
+            if reads_by_pattern(self.words) && !self.selection.has_whole_databases() {
                 return self.lacks_input();
             }
             return vec![SelectedEffect::Command { db, words: self.renamed(&keys) }];
@@ -132,12 +132,6 @@ impl SourceCommand<'_> {
             [name, ..] if name.ends_with(b"STORE") && !is_first_selected => Vec::new(),
             _ => self.lacks_input(),
         }
-    }
-
-    /// Whether the command is a SORT whose BY or GET option reads other keys.
-    fn reads_by_pattern(&self) -> bool {
-        let [b"SORT", _, options @ ..] = self.words else { return false };
-        options.windows(2).any(|pair| is_any(pair[0], &["BY", "GET"]) && pair[1].contains(&b'*'))
     }
 
     fn is_selected(&self, key: &[u8]) -> bool {

@@ -32,7 +32,9 @@ impl Files {
                 Unit::Commands(commands) => {
                     for command in &commands {
                         findings.commands += 1;
-                        if let Some(reason) = router.refuses_command(command.db, command.words()) {
+                        if let Some(reason) =
+                            router.check_command(command.db, command.words(), &mut findings.slots_to_join)
+                        {
                             findings.add(reason, replay::subject(command));
                         }
                     }

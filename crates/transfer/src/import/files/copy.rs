@@ -14,6 +14,8 @@ const CHECKPOINT_BYTES: u64 = 64 << 20;
 #[derive(Default)]
 pub(in crate::import) struct Copied {
     pub(super) checksum: u64,
+    /// The position behind the files.
+    pub(super) end: u64,
     pub(super) keys: u64,
     /// The keys that cannot expire.
     pub(super) lasting_keys: u64,
@@ -37,6 +39,7 @@ impl Files {
         let mut settled = start;
         let mut copied = Copied::default();
         let checksum = self.walk(Values::Keep, &gauge, |_, place, mut unit| {
+            copied.end = place.position;
             match &mut unit {
                 Unit::Record(Record::Key(entry)) if router.selection().contains(entry.db, &entry.key) => {
                     if now_ms.is_some_and(|now_ms| entry.has_expired(now_ms)) {

@@ -3,6 +3,7 @@
 mod check;
 mod copy;
 mod duplicates;
+mod joined;
 mod locate;
 mod lookup;
 mod rehearsal;
@@ -21,6 +22,7 @@ use crate::error::{Context, Error, FileError, Result, SourceError, TargetError};
 use crate::net::keyspace;
 use crate::report::{counted, note, say};
 use copy::Copied;
+use joined::JoinedKeys;
 use locate::{DataSet, locate};
 use lookup::KeyLookup;
 pub(super) use walk::Files;
@@ -49,9 +51,11 @@ pub(super) fn import(args: &Args) -> Result<()> {
     if has_several {
         duplicates::check(&files, router.selection(), gauge)?;
     }
-    if has_commands && (findings.is_clean() || args.skip_unsupported) {
-        findings.has_unchecked_commands = !rehearsal::rehearse(&files, &router, gauge, &mut findings)?;
-    }
+    let joined = if has_commands && (findings.is_clean() || args.skip_unsupported) {
+        rehearsal::rehearse(&files, &router, gauge, &mut findings)?
+    } else {
+        JoinedKeys::default()
+    };
     let merge = plan.merge();
     if args.replace && merge == Merge::Add && plan.capacity.check(&findings.footprint, merge).is_err() {
         lookup.subtract_overwritten(&mut findings.footprint)?;
@@ -81,6 +85,7 @@ pub(super) fn import(args: &Args) -> Result<()> {
         if copied.checksum != checksum {
             return Err(FileError::Modified).in_file(args.from[0].0.as_ref());
         }
+        joined.write(&mut replay.sink, copied.end)?;
         let after = Capacity::read(&target)?;
         claim.release()?;
         Ok((copied, after))
