@@ -1,6 +1,7 @@
 #!/bin/sh
 # Like `docker compose up`, but recreates one server at a time, and only while all others are ready.
-# Usage: rolling-up.sh [--force] [SERVICE...]; the default is all servers. Run it where you run `docker compose`.
+# Usage: rolling-up.sh [--force] [SERVICE...]; the default is all servers, and then the proxy if it runs.
+# Run it where you run `docker compose`.
 # With --force, it does not wait for the other servers, and so can stop a majority.
 set -eu
 
@@ -43,3 +44,6 @@ for server in $selected; do
     compose up --detach --no-deps "$server"
 done
 wait_until_ready "${server:?this project has no Kvorum server}"
+if [ $# -eq 0 ] && echo "$services" | grep -qx kvorum-proxy && [ -n "$(compose ps --quiet kvorum-proxy)" ]; then
+    compose up --detach --no-deps kvorum-proxy
+fi

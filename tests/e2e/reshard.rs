@@ -230,16 +230,33 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_whose_server_dies_reports_an_unknown_outcome() -> Result<()> {
-    let mut cluster = populated(1).await?;
-    // Without a majority, the server keeps the request for seconds.
-    cluster.kill_together(&[2, 3])?;
-    let mut command = cluster.kvorum(&["cluster", "add-shard", "--empty", "--server", &cluster.peer_addr(1)]);
-    let command = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-    wait::until("the request has arrived", async || cluster.log(1).contains("add-shard --count 1 --empty"))
-        .await?;
-    cluster.kill(1)?;
-    let error = String::from_utf8(command.wait_with_output()?.stderr)?;
-    ensure!(error.contains("The outcome is unknown") && !error.contains("peer port"), "{error}");
+    for (line, logged) in
+        [("add-shard --empty", "add-shard --count 1 --empty"), ("replicas --count 2", "replicas --count 2")]
+    {
+        let mut cluster = populated(1).await?;
+        // Without a majority, the server keeps the request for seconds.
+        cluster.kill_together(&[2, 3])?;
+        let mut command = cluster.kvorum(&["cluster"]);
+        command.args(line.split(' ')).args(["--server", &cluster.peer_addr(1)]);
+        let command = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+        wait::until("the request has arrived", async || cluster.log(1).contains(logged)).await?;
+        cluster.kill(1)?;
+        let error = String::from_utf8(command.wait_with_output()?.stderr)?;
+        ensure!(error.contains("The outcome is unknown") && !error.contains("peer port"), "{line}: {error}");
+        // A command that changes nothing has no outcome.
+        ensure!(!refusal(&cluster, "moves").contains("outcome"));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn add_shard_fills_the_shard_that_an_interruption_has_left_empty() -> Result<()> {
+    let cluster = Cluster::start(Shape { servers: 1, shards: 1, ..Shape::default() }).await?;
+    operate(&cluster, "add-shard --empty")?;
+    let said = operate(&cluster, "add-shard")?;
+    ensure!(said.contains("shard 1 has no slots") && !said.contains("shard 2"), "{said}");
+    ensure!(!cluster.slots_of(1).await?.is_empty());
+    ensure!(operate(&cluster, "add-shard --dry-run")?.contains("new shard 2"));
     Ok(())
 }
 

@@ -94,7 +94,7 @@ pub use moves::{
 pub use node::Node;
 pub use peer::archive::{ArchiveCall, ArchiveTransport};
 pub use peer::client_uses::{ClientUse, StandaloneFeature};
-pub use peer::console::AnswersConsole;
+pub use peer::console::{AnswersConsole, Diagnosis};
 pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 pub use peer::lane::RESEND_TIME;
 pub use peer::link::LinkGreeting;

@@ -288,7 +288,7 @@ async fn the_affected_clients_are_named_and_obstacles_are_rejected() -> Result<(
         ("hopper", cluster.leader_port(follower), "MULTI; INCR n; SELECT 1; INCR n; EXEC"),
         ("selector", proxy.addr(), "EVAL redis.call('select',1) 0"),
         ("sorter", proxy.addr(), "SORT a BY *"),
-        ("admin", proxy.addr(), "MEMORY STATS"),
+        ("admin", proxy.addr(), "CLIENT UNPAUSE"),
         ("scanner", proxy.addr(), "EVAL redis.call('keys','*') 0"),
         ("sizer", proxy.addr(), "MULTI; INCR n; DBSIZE; EXEC"),
         ("loader", proxy.addr(), "MULTI; SCRIPT LOAD return; EXEC"),

@@ -5,7 +5,7 @@ use super::protocol::{Claim, Request, Role};
 use super::standby::PromotionOrder;
 use crate::archive::decisions::Promotion;
 use anyhow::Result;
-use kvorum_node::AdminClient;
+use kvorum_node::{AdminClient, AdminError};
 use serde::de::DeserializeOwned;
 
 /// A connection to a server. Its methods fail with a [`SiteError`], or with an error of the connection.
@@ -44,7 +44,11 @@ impl SiteClient<'_> {
     }
 
     async fn ask<T: DeserializeOwned>(self, request: &Request) -> Result<T> {
-        let response = self.0.ask_site(serde_json::to_vec(request)?).await?;
+        let response = self.0.ask_site(serde_json::to_vec(request)?).await;
+        let response = match request {
+            Request::Role { .. } | Request::DemotedMark => response.map_err(AdminError::of_read)?,
+            _ => response?,
+        };
         Ok(serde_json::from_slice::<Result<T, SiteError>>(&response)??)
     }
 }

@@ -27,6 +27,9 @@ pub enum SiteError {
     /// An error of the store or of the cluster.
     #[error("{0}")]
     Failed(String),
+    /// The same, if the request may have taken effect.
+    #[error("{0}")]
+    Indefinite(String),
 }
 
 impl From<anyhow::Error> for SiteError {

@@ -137,10 +137,10 @@ impl Site {
     }
 
     async fn store_demotion(&self, demotion: Demotion) -> Result<(), SiteError> {
-        self.node
-            .change_settings(demotion.setting())
-            .await
-            .map_err(|error| SiteError::Failed(error.to_string()))
+        self.node.change_settings(demotion.setting()).await.map_err(|error| match error {
+            kvorum_node::ControlError::Indefinite(_) => SiteError::Indefinite(error.to_string()),
+            _ => SiteError::Failed(error.to_string()),
+        })
     }
 }
 

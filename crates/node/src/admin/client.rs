@@ -33,7 +33,7 @@ const CUT_BYTES: usize = 16 * kvorum_cluster::USERS_BYTES;
 /// Most bytes of a console's response, which can have the metrics of all shards.
 const CONSOLE_BYTES: usize = 256 << 20;
 
-/// The usual causes when a connection without TLS breaks.
+/// The usual causes when the first request on a connection without TLS breaks it.
 const PLAINTEXT_HINT: &str =
     "is this a peer port (base-port + 98)? If the cluster has a secret, pass it with --cluster-secret-file";
 
@@ -42,8 +42,7 @@ const PLAINTEXT_HINT: &str =
 pub struct AdminClient {
     addr: String,
     client: admin_client::AdminClient<Channel>,
-    /// The connection has TLS or has returned a status, so [`PLAINTEXT_HINT`] cannot apply.
-    is_peer_port: bool,
+    has_tls: bool,
 }
 
 impl AdminClient {
@@ -64,7 +63,7 @@ impl AdminClient {
         Ok(AdminClient {
             addr: addr.to_owned(),
             client: admin_client::AdminClient::new(channel),
-            is_peer_port: connector.has_tls(),
+            has_tls: connector.has_tls(),
         })
     }
 
@@ -73,8 +72,7 @@ impl AdminClient {
         let error = match std::error::Error::source(status) {
             // The server has sent this status.
             None => ControlError::from(status),
-            Some(cause) if self.is_peer_port => Indefinite::Connection(root_cause(cause)).into(),
-            Some(cause) => Indefinite::Connection(format!("{}; {PLAINTEXT_HINT}", root_cause(cause))).into(),
+            Some(cause) => Indefinite::Connection(root_cause(cause)).into(),
         };
         AdminError::new(&self.addr, &error)
     }
@@ -89,6 +87,11 @@ impl AdminClient {
         }
     }
 
+    fn parse<T: serde::de::DeserializeOwned>(&self, json: &[u8]) -> Result<T, AdminError> {
+        serde_json::from_slice(json)
+            .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
+    }
+
     /// Asks for the server's description.
     ///
     /// # Errors
@@ -96,7 +99,14 @@ impl AdminClient {
     pub fn describe(&mut self) -> BoxFuture<'_, Result<Description, AdminError>> {
         Box::pin(async move {
             let reply = self.client.describe(rpc::DescribeRequest::default()).await;
-            Ok(Description::from(reply.map_err(|status| self.error(&status))?.into_inner()))
+            let reply = reply.map_err(|status| match std::error::Error::source(&status) {
+                Some(cause) if !self.has_tls => {
+                    let reason = format!("{}; {PLAINTEXT_HINT}", root_cause(cause));
+                    AdminError::Interrupted { addr: self.addr.clone(), reason }
+                }
+                _ => self.error(&status).of_read(),
+            })?;
+            Ok(Description::from(reply.into_inner()))
         })
     }
 
@@ -161,10 +171,8 @@ impl AdminClient {
     ) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
         Box::pin(async move {
             let reply = self.client.status(request).await;
-            self.is_peer_port |= reply.is_ok();
-            let json = reply.map_err(|status| self.error(&status))?.into_inner().json;
-            serde_json::from_str(&json)
-                .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
+            let json = reply.map_err(|status| self.error(&status).of_read())?.into_inner().json;
+            self.parse(json.as_bytes()).map_err(AdminError::of_read)
         })
     }
 
@@ -188,9 +196,8 @@ impl AdminClient {
     pub fn failover_events(&mut self) -> BoxFuture<'_, Result<Vec<TimelineEvent>, AdminError>> {
         Box::pin(async move {
             let reply = self.client.failover_events(rpc::FailoverEventsRequest {}).await;
-            let json = reply.map_err(|status| self.error(&status))?.into_inner().json;
-            serde_json::from_str(&json)
-                .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
+            let json = reply.map_err(|status| self.error(&status).of_read())?.into_inner().json;
+            self.parse(json.as_bytes()).map_err(AdminError::of_read)
         })
     }
 
@@ -206,7 +213,7 @@ impl AdminClient {
         Box::pin(async move {
             let mut client = self.client.clone().max_decoding_message_size(CONSOLE_BYTES);
             let reply = client.console(rpc::ConsoleRequest { cluster_id, question }).await;
-            Ok(reply.map_err(|status| self.error(&status))?.into_inner().answer)
+            Ok(reply.map_err(|status| self.error(&status).of_read())?.into_inner().answer)
         })
     }
 
@@ -262,10 +269,11 @@ impl AdminClient {
         data: Bytes,
     ) -> Result<T, AdminError> {
         let advice = "its version cannot recover a shard in place: use `kvorum cluster recover`";
+        let changes = matches!(&call, RecoveryCall::Recover(request) if request.commits);
         let reply = self.client.recover(call.encode(String::new(), data)).await;
-        let reply = reply.map_err(|status| self.error_or_advice(&status, advice))?;
-        serde_json::from_slice(&reply.into_inner().json)
-            .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
+        let reply = reply.map_err(|status| self.error_or_advice(&status, advice));
+        let outcome = reply.and_then(|reply| self.parse(&reply.into_inner().json));
+        if changes { outcome } else { outcome.map_err(AdminError::of_read) }
     }
 
     /// Adds a new server to the cluster and returns its number. Any server of the cluster accepts this request. With
@@ -398,10 +406,16 @@ impl AdminClient {
         request: MigrationRequest,
     ) -> Result<T, AdminError> {
         let advice = "its version does not support slot migration: upgrade the cluster first";
+        let changes = match &request {
+            MigrationRequest::Reshard(request) => !request.dry_run,
+            MigrationRequest::Status { cancels } => *cancels,
+            MigrationRequest::FindRules { .. } | MigrationRequest::CheckConversion => false,
+            _ => true,
+        };
         let reply = self.client.r#move(request.encode(String::new(), Bytes::new())).await;
-        let reply = reply.map_err(|status| self.error_or_advice(&status, advice))?;
-        serde_json::from_slice(&reply.into_inner().json)
-            .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
+        let reply = reply.map_err(|status| self.error_or_advice(&status, advice));
+        let outcome = reply.and_then(|reply| self.parse(&reply.into_inner().json));
+        if changes { outcome } else { outcome.map_err(AdminError::of_read) }
     }
 
     /// Sends an encoded request about a standby or a demotion, and returns the encoded response.
@@ -425,7 +439,7 @@ impl AdminClient {
             let advice = "its version does not support backups: connect to an upgraded server";
             let mut client = self.client.clone().max_decoding_message_size(CUT_BYTES);
             let reply = client.backup(rpc::BackupRequest { replayable }).await;
-            let parts = reply.map_err(|status| self.error_or_advice(&status, advice))?.into_inner();
+            let parts = reply.map_err(|status| self.error_or_advice(&status, advice).of_read())?.into_inner();
             Ok(BackupParts { addr: self.addr.clone(), parts })
         })
     }
@@ -500,7 +514,10 @@ impl BackupParts {
             let json = self.part(limit).await?;
             serde_json::from_slice(&json).map_err(|error| {
                 let hint = format!("{error}; does the server run another version than this binary?");
-                AdminError::new(&self.addr, &Indefinite::InvalidResponse(hint).into())
+                AdminError::Rejected {
+                    addr: self.addr.clone(),
+                    reason: Indefinite::InvalidResponse(hint).to_string(),
+                }
             })
         })
     }
@@ -581,6 +598,15 @@ pub enum AdminError {
 }
 
 impl AdminError {
+    /// The same error for a request that changes nothing, and so has no unknown outcome.
+    #[must_use]
+    pub fn of_read(self) -> AdminError {
+        match self {
+            AdminError::Indefinite { addr, reason } => AdminError::Interrupted { addr, reason },
+            error => error,
+        }
+    }
+
     fn new(addr: &str, error: &ControlError) -> AdminError {
         let addr = addr.to_owned();
         let reason = error.to_string();

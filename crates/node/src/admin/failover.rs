@@ -76,20 +76,24 @@ impl FailoverClient {
         false
     }
 
-    /// Sends a read-only request to one server after the other, until it succeeds.
+    /// Sends a request that can be repeated to one server after the other, until it succeeds.
     ///
     /// # Errors
-    /// The last error, after a minute.
+    /// The last error after a minute, unless an earlier attempt may have taken effect.
     pub async fn query<T>(
         &mut self,
         request: fn(&mut AdminClient) -> BoxFuture<'_, Result<T, AdminError>>,
     ) -> Result<T, AdminError> {
         let deadline = Instant::now() + QUERY_TIMEOUT;
+        let mut unknown = None;
         loop {
             match request(&mut self.client).await {
-                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-                result => return result,
+                Ok(response) => return Ok(response),
+                Err(error) if Instant::now() >= deadline => return Err(unknown.unwrap_or(error)),
+                Err(error @ AdminError::Indefinite { .. }) => unknown = Some(error),
+                Err(_) => {}
             }
+            sleep(RETRY_PAUSE).await;
             self.switch().await;
         }
     }

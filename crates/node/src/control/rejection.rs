@@ -119,6 +119,10 @@ pub enum Rejection {
     #[error("at least one shard must be added")]
     NoShardsToAdd,
     #[error(
+        "{cause}. Shard {shard} was added before that, and has no slots; `add-shard` fills it instead of adding another"
+    )]
+    PartlyAdded { shard: ShardId, cause: String },
+    #[error(
         "a slot migration is in progress: wait with `kvorum cluster moves --wait`, or run \
          `kvorum cluster moves --cancel`"
     )]

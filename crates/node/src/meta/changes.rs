@@ -66,17 +66,41 @@ impl MetaChanges {
         &self,
         change: Change,
     ) -> BoxFuture<'_, Result<rpc::ChangeReply, ControlError>> {
-        Box::pin(async move {
-            let deadline = Instant::now() + ELECTION_TIMEOUT;
-            loop {
-                match self.change(change.clone()).await {
-                    Err(error) if error.is_transient() && Instant::now() < deadline => {
-                        sleep(RETRY_PAUSE).await
-                    }
-                    outcome => return outcome,
-                }
+        Box::pin(self.retry(change, ControlError::is_transient))
+    }
+
+    /// Like [`change_when_led`](Self::change_when_led), and also repeats the change while its outcome is unknown. For
+    /// changes that the meta group ignores or rejects once it has applied them.
+    pub(crate) fn change_repeatable(
+        &self,
+        change: Change,
+    ) -> BoxFuture<'_, Result<rpc::ChangeReply, ControlError>> {
+        Box::pin(
+            self.retry(change, |error| error.is_transient() || matches!(error, ControlError::Indefinite(_))),
+        )
+    }
+
+    async fn retry(
+        &self,
+        change: Change,
+        may_repeat: fn(&ControlError) -> bool,
+    ) -> Result<rpc::ChangeReply, ControlError> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        let mut unknown = None;
+        loop {
+            let error = match self.change(change.clone()).await {
+                Err(error) if may_repeat(&error) => error,
+                outcome => return outcome,
+            };
+            if matches!(error, ControlError::Indefinite(_)) {
+                unknown = Some(error.clone());
             }
-        })
+            if Instant::now() >= deadline {
+                // A failed repetition does not prove that an earlier attempt had no effect.
+                return Err(unknown.unwrap_or(error));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// Changes settings of the whole cluster (see [`kvorum_cluster::SETTINGS`]): all of them, or none. Returns when this server and its replicas have them.

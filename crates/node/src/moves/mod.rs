@@ -53,7 +53,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use target::PieceId;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 /// How often the job looks whether this server leads a shard that has a move.
 const TURN: Duration = Duration::from_millis(50);
@@ -63,8 +63,6 @@ const QUIET_TURN: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a server waits for a topology that another one has.
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a change of the topology is repeated. An operator's call times out after five seconds.
-const REPEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How far a move is, in accounted bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -173,23 +171,9 @@ impl Moves {
         Ok(progress.collect())
     }
 
-    /// Has the meta group apply a command, and repeats it while its outcome is unknown. Repeating is harmless: the meta
-    /// group ignores or rejects a command that it has applied.
+    /// Has the meta group apply a command.
     async fn change(&self, command: &MetaCommand) -> Result<rpc::ChangeReply, ControlError> {
-        let deadline = Instant::now() + REPEAT_TIMEOUT;
-        let mut unknown = None;
-        loop {
-            let error = match self.changes.change(Change::Reshard(protocol::to_json(command))).await {
-                Err(error @ ControlError::Indefinite(_)) => unknown.insert(error).clone(),
-                // A failed repetition does not prove that the first attempt had no effect.
-                Err(error) if error.is_transient() => unknown.clone().unwrap_or(error),
-                outcome => return outcome,
-            };
-            if Instant::now() >= deadline {
-                return Err(error);
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+        self.changes.change_repeatable(Change::Reshard(protocol::to_json(command))).await
     }
 
     fn view(&self) -> Result<Arc<View>, ControlError> {

@@ -1,6 +1,7 @@
 //! The requests of operators: measures the slots, makes a plan, checks that it fits, and queues its moves.
 //!
-//! Contract: a request that is refused has changed nothing. Once its moves are queued, no part of it depends on the one who asked.
+//! Contract: a request that is refused has changed nothing, unless the error names a shard that it has added.
+//! Once its moves are queued, no part of it depends on the one who asked.
 
 use super::planner::{Draft, Loads, Planner};
 use super::{Moves, Progress, RETRY_PAUSE};
@@ -107,6 +108,9 @@ impl From<Reshard> for ReshardRequest {
 pub struct ReshardPlan {
     /// The new shards, each with its servers.
     pub added: Vec<(ShardId, Vec<ServerId>)>,
+    /// The existing shards without slots that are filled instead of new ones.
+    #[serde(default)]
+    pub reused: Vec<ShardId>,
     /// The moves, in their order.
     pub moves: Vec<PlannedMove>,
     /// The load of each shard before them; empty if only their slots were measured.
@@ -185,8 +189,15 @@ impl Moves {
             moves = plan.moves.len(),
             "administrative request"
         );
-        for command in &additions {
-            self.apply(command).await?;
+        // A failure after the first addition must not read as if nothing had changed.
+        let after_adding = |added: usize, error: ControlError| match plan.added[..added].last() {
+            Some((shard, _)) if !matches!(error, ControlError::Indefinite(_)) => {
+                Rejection::PartlyAdded { shard: *shard, cause: error.to_string() }.into()
+            }
+            _ => error,
+        };
+        for (added, command) in additions.iter().enumerate() {
+            self.apply(command).await.map_err(|error| after_adding(added, error))?;
         }
         if queues {
             let last_move = match self.apply(&queue).await {
@@ -199,7 +210,8 @@ impl Moves {
                         }
                         _ => last_queued(&transfers, &topology.moves, now.moves.last),
                     };
-                    find(&*self.topology_with(|topology| find(topology).is_some()).await?).ok_or(error)?
+                    let topology = self.topology_with(|topology| find(topology).is_some()).await?;
+                    find(&topology).ok_or_else(|| after_adding(additions.len(), error))?
                 }
             };
             plan.moves.iter_mut().rev().zip((0..=last_move).rev()).for_each(|(planned, id)| planned.id = id);

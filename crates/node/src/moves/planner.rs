@@ -64,8 +64,13 @@ impl Planner<'_> {
     fn add_shards(&self, excluded: &[ServerId], draw: &dyn Fn() -> u64) -> Result<Draft, PlanError> {
         let mut draft =
             Draft { additions: Vec::new(), topology: self.now.clone(), plan: ReshardPlan::default() };
-        let Reshard::AddShards { count, .. } = self.request.reshard else { return Ok(draft) };
-        for added in 0..usize::from(count) {
+        let Reshard::AddShards { count, fills } = self.request.reshard else { return Ok(draft) };
+        if fills {
+            // An interrupted request leaves such shards, and repeating it must not add more.
+            let empty = self.now.shards.iter().filter(|shard| shard.slots.is_empty() && !shard.leaving);
+            draft.plan.reused = empty.map(|shard| shard.id).take(count.into()).collect();
+        }
+        for added in 0..usize::from(count) - draft.plan.reused.len() {
             let command = draft.topology.next_shard(draw(), excluded).map_err(|refusal| match added {
                 0 => refusal.into(),
                 _ => PlanError::TooManyShards(added, refusal),
@@ -89,7 +94,9 @@ impl Planner<'_> {
         let mut transfers = match &self.request.reshard {
             Reshard::AddShards { fills: false, .. } => return Ok(()),
             Reshard::MoveSlots(given) => given_transfers(topology, given)?,
-            Reshard::AddShards { .. } => self.choose(topology, Goal::Fill(&added), plan),
+            Reshard::AddShards { .. } => {
+                self.choose(topology, Goal::Fill(&[plan.reused.clone(), added].concat()), plan)
+            }
             Reshard::RemoveShard(id) => self.choose(topology, Goal::Empty(*id), plan),
             Reshard::Rebalance => self.choose(topology, Goal::Even, plan),
         };

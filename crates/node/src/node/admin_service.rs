@@ -272,7 +272,13 @@ impl Admin for AdminService {
         };
         let (status, problems) = tokio::join!(cluster_status(&self.node, self.connector()), problems);
         let rejected_selects = problems.iter().flat_map(|_| self.node.0.console.rejected_selects()).collect();
-        let status = ClusterStatus { problems, rejected_selects, ..status? };
+        let mut status = ClusterStatus { rejected_selects, ..status? };
+        if let Some(diagnosis) = problems {
+            for server in &mut status.servers {
+                server.up &= !diagnosis.down_servers.contains(&server.id);
+            }
+            status.problems = Some(diagnosis.problems);
+        }
         let json = serde_json::to_string(&status).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(rpc::StatusReply { json }))
     }

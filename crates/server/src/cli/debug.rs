@@ -1,8 +1,8 @@
 //! `kvorum debug bundle`: writes what a bug report needs into one JSON file, which its sender can read first.
 
 use std::fs::File;
-use std::io::Write as _;
-use std::path::PathBuf;
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kvorum_frontend::wall_time;
@@ -48,12 +48,26 @@ pub(crate) fn run(Command::Bundle(args): Command) -> Result<()> {
     if path.as_os_str() == "-" {
         return print(&text);
     }
-    let written = File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes()));
-    written.with_context(|| format!("cannot create {}", path.display()))?;
+    let path = write(path, &text)?;
     print(&format!(
         "Wrote {}. It has addresses, paths and names of clients; read it before you share it.\n",
         path.display()
     ))
+}
+
+/// Creates the file, and returns its path. In the image, the working directory is read-only, so a plain name may
+/// end up in the temporary directory.
+fn write(mut path: PathBuf, text: &str) -> Result<PathBuf> {
+    let mut created = File::create_new(&path);
+    let is_plain_name = path.parent() == Some(Path::new(""));
+    if is_plain_name && created.as_ref().is_err_and(|error| error.kind() != ErrorKind::AlreadyExists) {
+        path = kvorum_backup::temporary_dir().join(path);
+        created = File::create_new(&path);
+    }
+    let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
+    written
+        .with_context(|| format!("cannot create {} (`--to -` writes to standard output)", path.display()))?;
+    Ok(path)
 }
 
 async fn collect(admin: &Admin, peer: &str) -> Result<Value> {

@@ -1,7 +1,8 @@
 //! The command line.
 //!
 //! Each command is a module with its arguments and a function `run`. Commands write their results to standard output. An
-//! error is one line on standard error that starts with `kvorum: `. The exit code is 0 when the command succeeded, 1 when it
+//! error is one line on standard error that starts with `kvorum: `. If the outcome is unknown, a second line says so.
+//! The exit code is 0 when the command succeeded, 1 when it
 //! failed, and 2 when its arguments are wrong.
 
 mod access;
@@ -31,7 +32,9 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use kvorum_backup::SiteError;
 use kvorum_config::Source;
+use kvorum_node::AdminError;
 use kvorum_progress::show_during;
 
 const EXAMPLES: &str = "\
@@ -138,7 +141,10 @@ enum Command {
 pub(crate) fn run() -> ExitCode {
     // Files with data belong to their owner alone.
     kvorum_platform::fs::make_new_files_private();
-    let done = match parse().command {
+    let command = parse().command;
+    let status_command =
+        if matches!(command, Command::Standby { .. }) { "standby status" } else { "cluster status" };
+    let done = match command {
         Command::Dev(args) => dev::run(args),
         Command::Server(args) => server::run(*args),
         Command::Proxy(args) => proxy::run(&args),
@@ -166,6 +172,12 @@ pub(crate) fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kvorum: {}", with_causes(&error));
+            if has_unknown_outcome(&error) {
+                eprintln!(
+                    "The outcome is unknown: the request may have taken effect, or may still do so. Check \
+                     `kvorum {status_command}` before you repeat the command."
+                );
+            }
             let of_standby = error.is::<standby::status::AtRisk>().then_some(cluster::Health::Risk);
             error.downcast_ref().copied().or(of_standby).map_or(ExitCode::FAILURE, cluster::Health::exit_code)
         }
@@ -181,7 +193,9 @@ fn parse() -> Cli {
         let _ = kvorum_platform::process::overwrite_arguments(&redacted);
     }
     if args.get(1).is_some_and(|command| command == "server" || command == "config") {
-        args = Source::normalize(args);
+        args = Source::normalize(args).unwrap_or_else(|error| {
+            clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("{error}\n")).exit()
+        });
     }
     let mut matches = Cli::command()
         .try_get_matches_from(&args)
@@ -204,6 +218,11 @@ fn suggest_cluster_command(mut error: clap::Error) -> clap::Error {
         error.insert(ContextKind::SuggestedSubcommand, suggestion);
     }
     error
+}
+
+fn has_unknown_outcome(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(AdminError::Indefinite { .. }))
+        || matches!(error.downcast_ref(), Some(SiteError::Indefinite(_)))
 }
 
 /// The text of an error and of its causes. Many errors already quote their cause; it is not repeated.

@@ -55,6 +55,14 @@ async fn a_bundle_describes_each_server_without_keys_values_or_secrets() -> Resu
     ensure!(admin(&cluster, "debug bundle --to bundle.json")?.contains("Wrote bundle.json"));
     let refusal = admin(&cluster, "debug bundle --to bundle.json").unwrap_err();
     ensure!(format!("{refusal:#}").contains("cannot create bundle.json"), "{refusal:#}");
+    // As in the image, nothing can be created in the working directory, and there is no temporary one.
+    let mut in_image =
+        cluster.kvorum(&["debug", "bundle", "--to", "b.json", "--server", &cluster.peer_addr(served)]);
+    in_image.current_dir("/dev/fd").env("TMPDIR", "/nonexistent").env("KVORUM_DIR", cluster.dir());
+    let elsewhere = cluster.dir().join("b.json");
+    ensure!(
+        succeed(&mut in_image)?.contains(&format!("Wrote {}", elsewhere.display())) && elsewhere.exists()
+    );
 
     let text = std::fs::read_to_string(cluster.dir().join("bundle.json"))?;
     assert_eq!(text.lines().find(|line| line.to_lowercase().contains("planted")), None);

@@ -30,7 +30,7 @@ const CHANGES: &[(&str, &[(StandaloneFeature, &str)])] = &[
             (StandaloneFeature::KeyPattern, "SORT with a BY or GET pattern in database 0"),
             (
                 StandaloneFeature::ServerCommand,
-                "Commands for one server, such as CLIENT PAUSE, FAILOVER, MEMORY STATS and SYNC, except on data ports",
+                "Commands for one server, such as CLIENT PAUSE, FAILOVER, HOTKEYS and SYNC, except on data ports",
             ),
         ],
     ),

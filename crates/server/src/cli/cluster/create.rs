@@ -42,7 +42,10 @@ pub(super) async fn run(admin: &Admin, args: CreateArgs) -> Result<()> {
 /// Creates a cluster.
 pub(crate) async fn create(admin: &Admin, request: &CreateCluster) -> Result<Created> {
     check(request)?;
-    Ok(admin.connect(&request.servers[0]).await?.create_cluster(request).await?)
+    let mut client = admin.connect(&request.servers[0]).await?;
+    // A wrong port or secret fails here, and so leaves no doubt about the outcome.
+    client.describe().await?;
+    Ok(client.create_cluster(request).await?)
 }
 
 /// Checks the flags of a new cluster.

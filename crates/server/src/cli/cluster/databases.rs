@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use kvorum_cluster::{Feature, FeatureLevel, Mode};
 use kvorum_node::{AdminClient, ClusterStatus, FailoverClient, Rejection};
 use tokio::time::{Instant, sleep};
@@ -62,7 +62,8 @@ pub(super) async fn enable(admin: &Admin, args: &EnableArgs) -> Result<()> {
 pub(super) async fn await_databases(client: &mut FailoverClient, done: &str) -> Result<()> {
     let deadline = Instant::now() + SHARDS_TIMEOUT;
     loop {
-        let databases = client.query(AdminClient::status).await?.databases.0;
+        let status = client.query(AdminClient::status).await;
+        let databases = status.with_context(|| format!("{done}, but no server confirms that"))?.databases.0;
         let waits_for = match databases.iter().find(|database| database.keys.is_none()) {
             Some(database) => format!("shard {}", database.shard),
             None if databases.is_empty() => "a server".to_owned(),

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_cluster::{Mode, MoveEnd, ShardId, SlotSet, Transfer};
 use kvorum_config::Bytes;
 use kvorum_node::{
-    AdminError, DatabaseStatus, Databases, FailoverClient, Load, MovesStatus, Reshard, ReshardPlan,
-    ReshardRequest, Weight,
+    DatabaseStatus, Databases, FailoverClient, Load, MovesStatus, Reshard, ReshardPlan, ReshardRequest,
+    Weight,
 };
 use kvorum_progress::{Progress, Reading, Unit, bytes};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub(crate) struct PlanArgs {
 /// Arguments of `kvorum cluster add-shard`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddArgs {
-    /// Number of new shards
+    /// Number of new shards. Existing shards without slots count as new ones, unless --empty
     #[arg(long, value_name = "N", default_value_t = 1)]
     count: u16,
     /// Do not migrate slots to the new shards
@@ -174,8 +174,9 @@ fn database(text: &str) -> Result<(u16, SlotSet), &'static str> {
 
 pub(super) async fn add(admin: &Admin, args: AddArgs) -> Result<()> {
     let mut client = admin.connect(&args.plan.moves.server).await?;
-    print(&super::shard_ports::preview(&mut client, args.count).await?)?;
-    run(admin, Reshard::AddShards { count: args.count, fills: !args.empty }, args.plan).await
+    let reshard = Reshard::AddShards { count: args.count, fills: !args.empty };
+    print(&super::shard_ports::preview(&mut client, args.plan.request(reshard.clone())).await?)?;
+    run(admin, reshard, args.plan).await
 }
 
 pub(super) async fn remove(admin: &Admin, args: RemoveArgs) -> Result<()> {
@@ -229,14 +230,7 @@ async fn run(admin: &Admin, reshard: Reshard, plan_args: PlanArgs) -> Result<()>
     let is_by_load = plan_args.by == Some(Weight::Load);
     let mut watch = Watch::new(admin, &args.server).await?;
     let leaving = if let Reshard::RemoveShard(id) = reshard { Some(id) } else { None };
-    let plan = match watch.client.current().reshard(plan_args.request(reshard)).await {
-        Err(error @ AdminError::Indefinite { .. }) if !args.dry_run => {
-            bail!(
-                "{error}\nThe outcome is unknown. Check `kvorum cluster status` before you repeat the command."
-            )
-        }
-        outcome => outcome?,
-    };
+    let plan = watch.client.current().reshard(plan_args.request(reshard)).await?;
     print(&describe(&plan, leaving, is_by_load))?;
     if let Some(warning) = load_sample::warning(&plan).filter(|_| is_by_load) {
         eprintln!("{warning}");
@@ -303,6 +297,9 @@ fn shown(slots: &SlotSet, databases: &Databases) -> String {
 
 fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) -> String {
     let mut text = String::new();
+    for id in &plan.reused {
+        let _ = writeln!(text, "shard {id} has no slots, so it takes the place of a new shard");
+    }
     for (id, servers) in &plan.added {
         let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
         let _ = writeln!(text, "new shard {id} on servers {}", servers.join(", "));
@@ -450,6 +447,10 @@ impl Watch {
             let copied = self.moves.iter_mut().map(|(id, watched)| watched.update(*id, &status)).sum();
             let remark = match status.leaderless.first() {
                 Some(shard) => format!(", shard {shard} has no leader"),
+                None if status.moves.queue.is_empty() && !status.leaving.is_empty() => {
+                    ", keeping the shard for up to a minute, until its clients know the outcome of their writes"
+                        .to_owned()
+                }
                 None => backlog(status.progress.values().map(|progress| progress.backlog).sum()),
             };
             readings.send_replace(self.reading(copied, remark));

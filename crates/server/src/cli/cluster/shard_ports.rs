@@ -4,22 +4,15 @@ use crate::cli::local;
 use anyhow::{Result, bail};
 use kvorum_cluster::{Address, REPLICAS_PER_SERVER};
 use kvorum_config::Source;
-use kvorum_node::{AdminClient, Reshard, ReshardRequest, Weight};
+use kvorum_node::{AdminClient, ReshardRequest};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// Lists the ports of `count` new shards on all servers, since replicas can move.
+/// Lists the ports of the request's new shards on all servers, since replicas can move.
 ///
 /// Fails if the local server is a member, and one of the ports is beyond its `announce-last-port`.
-pub(super) async fn preview(client: &mut AdminClient, count: u16) -> Result<String> {
-    let request = ReshardRequest {
-        reshard: Reshard::AddShards { count, fills: false },
-        by: Weight::default(),
-        bandwidth: 0,
-        dry_run: true,
-        allow_eviction: false,
-    };
-    let mut added = client.reshard(request).await?.added;
+pub(super) async fn preview(client: &mut AdminClient, request: ReshardRequest) -> Result<String> {
+    let mut added = client.reshard(ReshardRequest { dry_run: true, ..request }).await?.added;
     // Shards with higher IDs get any free port when they are created.
     added.retain(|(shard, _)| shard.0 < REPLICAS_PER_SERVER);
     let servers = client.status().await?.servers;

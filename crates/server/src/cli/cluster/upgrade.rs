@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kvorum_cluster::level::changes_between;
 use kvorum_cluster::recount::{OLD_LEVEL, OverLimit};
 use kvorum_cluster::{Address, FEATURE_LEVEL, VersionOf};
@@ -61,7 +61,8 @@ pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) 
     }
     let deadline = Instant::now() + SHARDS_TIMEOUT;
     loop {
-        let now = client.query(AdminClient::status).await?;
+        let now = client.query(AdminClient::status).await;
+        let now = now.context("the upgrade is committed, but no server confirms that the shards have it")?;
         let behind = now.shards.iter().find(|shard| {
             !shard
                 .replicas

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_backup::{Claim, Promotion, PromotionOrder, RecoveryTarget, SeedReport, SiteClient, SiteError};
+use kvorum_cluster::Address;
 use kvorum_node::MarkId;
 use tokio::time::{Instant, sleep};
 
@@ -28,7 +29,7 @@ pub(crate) struct Args {
     #[arg(long)]
     accept_data_loss: bool,
     /// Promote only these seeds, which must be a majority; the others join when they return [default: all]
-    #[arg(long, value_name = "HOST:PEERPORT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST[:PEERPORT],…", value_delimiter = ',')]
     servers: Vec<String>,
 }
 
@@ -92,9 +93,7 @@ pub(super) async fn run(admin: &Admin, peer: &str, args: &Args) -> Result<()> {
 
 /// Two majorities share a server, so repeated promotions cannot form two clusters.
 fn chosen_servers(seeds: Vec<String>, named: &[String]) -> Result<Vec<String>> {
-    if let Some(stranger) = named.iter().find(|peer| !seeds.contains(peer)) {
-        bail!("--servers: {stranger} is not one of the seeds {}", seeds.join(","));
-    }
+    let named = named.iter().map(|name| seed_named(&seeds, name)).collect::<Result<Vec<_>>>()?;
     let chosen =
         Vec::from_iter(seeds.iter().filter(|seed| named.is_empty() || named.contains(seed)).cloned());
     ensure!(
@@ -103,6 +102,22 @@ fn chosen_servers(seeds: Vec<String>, named: &[String]) -> Result<Vec<String>> {
         seeds.len()
     );
     Ok(chosen)
+}
+
+/// The seed with this address, or the only one on this host.
+fn seed_named<'a>(seeds: &'a [String], name: &str) -> Result<&'a String> {
+    let is_named = |seed: &&String| {
+        *seed == name
+            || seed.parse::<Address>().is_ok_and(|address| address.host() == name.trim_matches(['[', ']']))
+    };
+    match Vec::from_iter(seeds.iter().filter(is_named))[..] {
+        [seed] => Ok(seed),
+        [] => bail!("--servers: {name} is not one of the seeds {}", seeds.join(",")),
+        _ => bail!(
+            "--servers: {name} needs a port, because several of the seeds {} are there",
+            seeds.join(",")
+        ),
+    }
 }
 
 /// Waits until each server has tried to reach the newest mark. `None` if one has already started the new cluster.
@@ -203,5 +218,20 @@ impl Notice {
             eprintln!("waiting for {waits_for}; its log has the details");
         }
         sleep(POLL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_without_a_port_names_its_only_seed() {
+        let list = |text: &str| Vec::from_iter(text.split(',').map(str::to_owned));
+        let choose = |named| chosen_servers(list("a:7198,b:7198,b:7298"), &list(named));
+        assert_eq!(choose("a,b:7298").unwrap(), list("a:7198,b:7298"));
+        for (named, cause) in [("a,b", "needs a port"), ("a,c", "not one of"), ("a,a:7198", "a majority")] {
+            assert!(choose(named).unwrap_err().to_string().contains(cause), "{named}");
+        }
     }
 }

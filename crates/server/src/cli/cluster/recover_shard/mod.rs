@@ -108,14 +108,7 @@ impl RecoverCommand {
         }
 
         request.commits = args.accept_data_loss;
-        let plan = match self.send(&request) {
-            Err(error @ AdminError::Indefinite { .. }) if request.commits => {
-                bail!(
-                    "{error}; the recovery may be committed. Check `kvorum cluster status`, or repeat this command"
-                )
-            }
-            plan => plan?,
-        };
+        let plan = self.send(&request)?;
         print(&report::plan(&plan, &backups))?;
         if !request.commits {
             return print(&report::next_step(&plan));
