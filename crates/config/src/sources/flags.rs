@@ -101,6 +101,7 @@ impl Source {
                     (format!("--{OF_REDIS}={name}=").into_bytes(), Form::List)
                 }
                 None => {
+                    check_other_argument(&arg)?;
                     normalized.push(arg);
                     continue;
                 }
@@ -127,6 +128,10 @@ impl Source {
             {
                 return Err(not_one_value(&name));
             }
+            // Otherwise an ignored flag would take the next one with it, and an error would quote that.
+            if name != "requirepass" && has_another_flag(&words.join(&b' ')) {
+                return Err(not_one_value(&name));
+            }
             if words.is_empty() && form == Form::Flag {
                 // A next word that is no file is a wrong value, not the configuration file.
                 let is_wrong = |next: &OsString| {
@@ -147,6 +152,23 @@ impl Source {
 
 fn is_known(name: &str) -> bool {
     Setting::named(name).is_some() || directives::is_of_redis(name) || ["config", "help"].contains(&name)
+}
+
+/// Whether a value contains a flag, or a password behind the name of its setting.
+fn has_another_flag(value: &[u8]) -> bool {
+    value.split(u8::is_ascii_whitespace).enumerate().any(|(position, word)| match word.strip_prefix(b"--") {
+        Some(flag) => is_known(&first_word(flag)),
+        None => position > 0 && is_secret_setting(word),
+    })
+}
+
+/// Rejects a password whose flag lacks its dashes, because the error for a missing file would quote it.
+fn check_other_argument(arg: &OsStr) -> Result<(), ConfigError> {
+    let name = first_word(arg.to_string_lossy().trim_start_matches([' ', '\t', '-']).as_bytes());
+    if is_secret_setting(name.as_bytes()) && !is_file(arg) {
+        return Err(ConfigError(format!("{name}: the argument must begin with `--{name}`")));
+    }
+    Ok(())
 }
 
 fn is_file(arg: &OsStr) -> bool {

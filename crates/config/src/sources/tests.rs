@@ -489,6 +489,22 @@ fn one_argument_with_a_flag_and_its_value_is_read_like_a_line() {
 }
 
 #[test]
+fn a_misplaced_password_is_neither_ignored_nor_quoted() {
+    for (flags, reason) in [
+        ("--appendonly yes --requirepass sesame", "--appendonly: expected one value"),
+        ("--save|60 1 --requirepass=sesame", "--save: expected one value"),
+        ("--appendonly|yes|requirepass|sesame", "--appendonly: expected one value"),
+        ("--bind 0.0.0.0 --requirepass sesame", "--bind: expected one value"),
+        ("--hz 10 --maxmemory 1gb", "--hz: expected one value"),
+        (" --requirepass sesame", "must begin with `--requirepass`"),
+        ("requirepass|sesame", "must begin with `--requirepass`"),
+    ] {
+        let error = Source::normalize(flags.split('|').map(Into::into)).unwrap_err().to_string();
+        assert!(error.contains(reason) && !error.contains("sesame"), "{flags}: {error}");
+    }
+}
+
+#[test]
 fn each_buffer_limit_flag_changes_only_its_own_class() {
     let flags = "--client-output-buffer-limit pubsub 4 5 6 --client-output-buffer-limit normal 7 8 9";
     let config = in_redis_conf("client-output-buffer-limit replica 1 2 3", flags).unwrap();
