@@ -215,7 +215,7 @@ fn a_large_filter_is_not_duplicated() {
     assert!(peak < LITTLE && checked.is_ok(), "verification: {peak} bytes");
 
     let host = support::copies::Interleaved::new(bare, |_, _| {});
-    let file = host.bare.lock().unwrap().keyspace.rdb_file(0, true, host.clone());
+    let file = host.bare.lock().unwrap().keyspace.rdb_file(0, true, Some(host.clone()));
     let (peak, ()) = peak_while(|| file.write(&mut std::io::sink()).unwrap());
     assert!(peak < LITTLE, "RDB file: {peak} bytes");
 }

@@ -99,6 +99,7 @@ def ttls_and_memory(world: World) -> None:
     wait("the raised limit", lambda: client.hset("wide", "field", bytes(7 << 20)))
     location = back_up(world, cluster)
     send(client, "DEL wide", "CONFIG SET server-memory 64mb")
+    wait("the lowered limit", lambda: client.info("memory")["server_memory_data_limit"] < 64 << 20)
     world.importer(location, cluster, "--dry-run").finish("server-memory", code=1)
     send(client, "DEL bitmap")
     world.importer(location, cluster, "--match", "wide").finish("Restored 1 key")

@@ -37,7 +37,8 @@ pub struct RdbFile {
 
 impl Keyspace {
     /// The functions and, if `with_keys`, the keys that have not expired at `now_ms`. Equal arguments give equal bytes.
-    pub fn rdb_file(&self, now_ms: u64, with_keys: bool, host: Arc<dyn CopyHost>) -> RdbFile {
+    /// Without a host, the file shares the tables of the keyspace.
+    pub fn rdb_file(&self, now_ms: u64, with_keys: bool, host: Option<Arc<dyn CopyHost>>) -> RdbFile {
         let databases = (0..self.databases()).filter(|db| with_keys && self.len(*db) > 0);
         let has_field_deadlines = databases.clone().any(|db| self.with_expiring_fields(db) > 0);
         let version = if has_field_deadlines { VERSION_FIELD_DEADLINES } else { VERSION };
@@ -49,7 +50,7 @@ impl Keyspace {
         RdbFile {
             head,
             databases: databases.map(|db| (db, self.len(db), self.expiring(db))).collect(),
-            keys: KeySource::of(self, if with_keys { None } else { Some(&[]) }, Some(host)),
+            keys: KeySource::of(self, if with_keys { None } else { Some(&[]) }, host),
             rules: self.rules.clone(),
             expiry_ms: self.rules.expiry_ms(now_ms),
         }

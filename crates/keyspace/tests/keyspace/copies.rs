@@ -69,7 +69,8 @@ fn streams_follow_splits_joins_swaps_flushes_and_trials() {
             }
         });
         let snapshots = [host.snapshot(), host.snapshot()];
-        let files = [(); 2].map(|()| host.bare.lock().unwrap().keyspace.rdb_file(0, true, host.clone()));
+        let files =
+            [(); 2].map(|()| host.bare.lock().unwrap().keyspace.rdb_file(0, true, Some(host.clone())));
         assert!(snapshots.iter().all(|snapshot| snapshot.dump() == expected), "seed {seed}");
         let [first, second] = files.map(|file| {
             let mut bytes = Vec::new();

@@ -7,14 +7,12 @@ use kvorum_keyspace::{
     Budget, EncodingLimits, Error as Rejection, ErrorRate, FEATURE_LEVEL, Feature, FeatureLevel,
     FilterSettings, Keyspace, ModuleKind, NullSink, Outcome, Run, Settings,
 };
-use kvorum_resp::client::Reply;
-use kvorum_resp::{Protocol, RespSink};
 
 use super::Target;
-use crate::error::{Result, SourceError};
+use crate::error::Result;
 use crate::format::input::Input;
-use crate::format::rdb::Entry;
-use crate::format::value::{self, Value};
+use crate::format::rdb::{self, Entry, Record};
+use crate::format::value::{Value, Values};
 use crate::net::connection::Connection;
 use crate::net::info::Info;
 use crate::report::size;
@@ -250,33 +248,20 @@ impl ShardModel {
         outcome
     }
 
-    /// The names of the keys in database 0.
-    pub(crate) fn sorted_keys(&self) -> Result<Vec<Vec<u8>>> {
-        let mut keys =
-            Vec::from_iter(self.read(&[b"KEYS", b"*"])?.elements().iter().map(|key| key.bytes().to_vec()));
-        keys.sort_unstable();
-        Ok(keys)
-    }
-
-    /// Removes an existing key of database 0, and returns it.
-    pub(crate) fn take_entry(&mut self, key: Vec<u8>) -> Result<Entry> {
-        let deadline_ms =
-            self.read(&[b"PEXPIRETIME", &key])?.integer().filter(|deadline: &i64| *deadline >= 0);
-        let dump = self.read(&[b"DUMP", &key])?;
-        let value = value::read_dump(&mut Input::new(dump.bytes()), dump.bytes().len() as u64)?;
-        self.remove(0, &key);
-        Ok(Entry { db: 0, key, value, deadline_ms, usage: None })
-    }
-
-    /// Runs a read that can fail only for lack of memory.
-    fn read(&self, words: &[&[u8]]) -> Result<Reply> {
-        let Some(Run::Read(read)) = kvorum_keyspace::lookup(words[0]).map(|command| command.run) else {
-            unreachable!("the callers name reads");
-        };
-        let mut out = RespSink::new(Protocol::Resp2);
-        let reader = self.keyspace.reader(0, self.limits.now_ms, self.limits.now_ms);
-        read(&reader, words, &mut out).map_err(|_| SourceError::JoinedSlotsTooLarge)?;
-        Ok(Reply::decode_trusted(&mut out.bytes().to_vec().into()).expect("a read writes one reply"))
+    /// All keys, expired or not. They pass through an RDB file, because DUMP would omit compaction rules.
+    pub(crate) fn into_entries(self) -> Result<Vec<Entry>> {
+        let mut bytes = Vec::new();
+        self.keyspace.rdb_file(0, true, None).write(&mut bytes).expect("a vector takes everything");
+        drop(self);
+        let mut input = Input::with_checksum(&bytes[..]);
+        let mut reader = rdb::Reader::open(&mut input, Values::Keep)?;
+        let mut entries = Vec::new();
+        while let Some(record) = reader.next()? {
+            if let Record::Key(entry) = record {
+                entries.push(entry);
+            }
+        }
+        Ok(entries)
     }
 
     fn remove(&mut self, db: u16, key: &[u8]) {

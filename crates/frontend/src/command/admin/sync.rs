@@ -97,7 +97,7 @@ impl Export {
         let mark = crate::port::random_hex();
         let copy = shard.copy(|machine, host| {
             let start =
-                || machine.keyspace().rdb_file(machine.clock_ms(), !self.only_functions, host.clone());
+                || machine.keyspace().rdb_file(machine.clock_ms(), !self.only_functions, Some(host.clone()));
             let file = start();
             let measured = (!self.has_mark).then(start);
             move |out: &mut dyn Write| {

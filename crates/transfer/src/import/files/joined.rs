@@ -18,15 +18,12 @@ pub(super) struct JoinedKeys(Vec<Entry>);
 
 impl JoinedKeys {
     /// Takes the keys out of the rehearsal's model, and checks them like those of a snapshot.
-    pub(super) fn take(
-        mut joined: ShardModel,
-        router: &Router,
-        findings: &mut Findings,
-    ) -> Result<JoinedKeys> {
+    pub(super) fn take(joined: ShardModel, router: &Router, findings: &mut Findings) -> Result<JoinedKeys> {
         let mut model = ShardModel::new(router.value_limits, 1);
         let mut entries = Vec::new();
-        for key in joined.sorted_keys()? {
-            let entry = joined.take_entry(key)?;
+        let mut keys = joined.into_entries()?;
+        keys.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        for entry in keys {
             match model.measure(&entry)? {
                 KeyVerdict::Accepted(size) | KeyVerdict::Unchecked(size) => {
                     findings.footprint.add_key(router.shard_of(entry.db, &entry.key), &entry, size);
