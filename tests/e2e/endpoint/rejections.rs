@@ -83,3 +83,34 @@ async fn a_known_cross_slot_watch_aborts_only_transactions_on_its_keys() -> Resu
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_select_counts_as_rejected_when_its_exec_fails() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "quorum-fsync"), &[]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    for mut client in [proxy.connect().await?, cluster.connect_endpoint(1).await?] {
+        expect(
+            &mut client,
+            &[
+                ("WATCH k; SET k 1; MULTI; SELECT 1; SET k 2; EXEC; FLUSHDB", "OK"),
+                ("MULTI; SELECT 1; EXEC now; FLUSHDB", "the last SELECT"),
+                ("SELECT 0; SETRANGE large 3000000 x; CONFIG SET maxmemory 1mb", "OK"),
+            ],
+        )
+        .await?;
+        wait::until("the shard is full", async || {
+            call(&mut client, "SET k 1").await.is_ok_and(|reply| reply.error().is_some())
+        })
+        .await?;
+        expect(
+            &mut client,
+            &[
+                ("MULTI; SELECT 1; SET k 1; EXEC", "EXECABORT"),
+                ("FLUSHDB", "the last SELECT"),
+                ("SELECT 0; DEL large; CONFIG SET maxmemory 0", "OK"),
+            ],
+        )
+        .await?;
+    }
+    Ok(())
+}

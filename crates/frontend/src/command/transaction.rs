@@ -74,7 +74,7 @@ fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         return Err(ABORTED);
     }
     multi.note_spelling(args[0]);
-    if !session.role.sends_spellings(context.level()) {
+    if !multi.spellings.is_empty() && !session.role.sends_spellings(context, &session.client) {
         multi.spellings.clear();
     }
     watches.forget_rejected(|is_used| {
@@ -88,6 +88,7 @@ fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     };
     if session.role.checks_slots() {
         if watched.iter().any(|watched| watched.db != session.client.db()) {
+            session.reject_queued_selects(&multi, context.port);
             return Err(discarded(&other_database("EXEC with keys watched in another database")));
         }
         // Each has passed this check when it was queued, but the cluster may have changed its mode or databases since.

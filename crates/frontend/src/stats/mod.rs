@@ -251,7 +251,7 @@ impl PortStats {
         }
     }
 
-    /// Commands that were called or refused.
+    /// Commands that were called, were refused or have failed.
     pub(crate) fn commands(&self) -> impl Iterator<Item = CommandStats> {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         self.commands
@@ -264,7 +264,7 @@ impl PortStats {
                 rejected: get(&counters.rejected),
                 failed: get(&counters.failed),
             })
-            .filter(|stats| stats.calls + stats.rejected > 0)
+            .filter(|stats| stats.calls + stats.rejected + stats.failed > 0)
     }
 
     /// For each command that was called: how long its calls took.

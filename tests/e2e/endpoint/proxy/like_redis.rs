@@ -37,7 +37,7 @@ async fn config_set_reaches_the_clients_unless_the_proxy_has_its_own_limit() -> 
     expect(&mut subscriber, "SUBSCRIBE news => subscribe").await?;
     expect(&mut admin, "CONFIG SET client-output-buffer-limit pubsub~1kb~0~0 proto-max-bulk-len 1mb => OK")
         .await?;
-    expect(&mut admin, "SETRANGE large 2000000 x => 2000001").await?;
+    assert_eq!(admin.call(&["ECHO", &"x".repeat(2_000_000)]).await?.error(), None);
     ensure!(proxy.log().contains("the proxy has its own"), "{}", proxy.log());
     admin.call(&["PUBLISH", "news", &"x".repeat(100_000)]).await?;
     expect_closed(&mut subscriber).await?;

@@ -127,8 +127,10 @@ impl Role {
 
     /// Whether a transaction tells its leader how the client has spelled it. On a data port, monitors have seen the
     /// commands already.
-    pub(super) fn sends_spellings(&self, level: u16) -> bool {
-        !matches!(self, Role::DataPort(_)) && level.supports(Feature::SpelledTransactions)
+    pub(super) fn sends_spellings(&self, context: PortContext<'_>, client: &Client) -> bool {
+        let routes = || context.router(client)?.routes();
+        !matches!(self, Role::DataPort(_))
+            && routes().is_some_and(|routes| routes.level.supports(Feature::SpelledTransactions))
     }
 
     /// Whether the client is a cluster client on a base port without a replica. It uses that port as a seed,

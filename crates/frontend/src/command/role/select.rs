@@ -75,12 +75,17 @@ impl Session {
         Ok(())
     }
 
-    /// A SELECT has failed. A data port ignores that, as Redis does.
+    /// A SELECT has failed.
     #[cold]
     pub(crate) fn reject_select(&mut self, args: Args<'_>, port: &Port) {
-        if matches!(self.role, Role::DataPort(_))
-            || args.get(1).and_then(|db| integer(db).ok()) == Some(self.client.db().into())
-        {
+        if args.get(1).and_then(|db| integer(db).ok()) != Some(self.client.db().into()) {
+            self.guard_database(port);
+        }
+    }
+
+    /// The client may believe that it is in another database. A data port ignores that, as Redis does.
+    pub(in crate::command) fn guard_database(&mut self, port: &Port) {
+        if matches!(self.role, Role::DataPort(_)) {
             return;
         }
         self.has_rejected_select = true;

@@ -47,6 +47,8 @@ pub(crate) struct Checkpoint {
     /// Whether a shard has to run the transaction.
     may_abort: bool,
     pub(crate) has_run: bool,
+    /// A watched key has changed, which aborts the transaction without an error.
+    has_conflict: bool,
 }
 
 impl Session {
@@ -72,6 +74,7 @@ impl Session {
             errors: Vec::new(),
             may_abort: !self.watches.is_empty() || self.multi.as_ref().is_some_and(super::Multi::uses_data),
             has_run: false,
+            has_conflict: false,
         }));
     }
 
@@ -85,6 +88,7 @@ impl Session {
     pub(crate) fn record_outcome(&mut self, reply: &[u8]) -> bool {
         let Some(checkpoint) = &mut self.checkpoint else { return false };
         checkpoint.has_run = matches!(reply, [b'*', b'0'..=b'9', ..]);
+        checkpoint.has_conflict = !checkpoint.has_run && !reply.starts_with(b"-");
         if checkpoint.has_run { self.muted } else { checkpoint.muted }
     }
 
@@ -145,6 +149,9 @@ impl Session {
         self.end_subscriptions(&checkpoint.added, port);
         self.authenticated = checkpoint.authenticated;
         self.replies = checkpoint.replies;
+        if self.client.db() != checkpoint.db && !checkpoint.has_conflict {
+            self.guard_database(port);
+        }
         let client = &self.client;
         client.select(checkpoint.db);
         self.has_rejected_select |= checkpoint.has_rejected_select;

@@ -477,7 +477,7 @@ impl Session {
             self.forget_watched();
             return;
         }
-        if let Some(multi) = self.multi.as_mut().filter(|_| *error != WATCH_INSIDE) {
+        if let Some(multi) = self.multi.as_mut().filter(|multi| !multi.failed && *error != WATCH_INSIDE) {
             multi.failed = true;
             // EXEC has to reject these.
             multi.commands.retain(|(queued, _)| command::selects_database(queued));

@@ -209,8 +209,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.last_command = command.name;
             self.record_rejection(command, error.text());
         }
-        self.session.record_refusal(command, error);
         let is_exec = command.is_some_and(|command| command.flags.has(Flags::RUNS_TRANSACTION));
+        if is_exec && let Some(multi) = self.session.multi.take() {
+            self.session.reject_queued_selects(&multi, &self.shared.port);
+        }
+        self.session.record_refusal(command, error);
         let aborted = (is_exec && !error.text().starts_with(b"EXECABORT")).then(|| {
             let why = String::from_utf8_lossy(error.text());
             Error::owned(format!(
