@@ -100,7 +100,7 @@ impl AdminClient {
         Box::pin(async move {
             let reply = self.client.describe(rpc::DescribeRequest::default()).await;
             let reply = reply.map_err(|status| match std::error::Error::source(&status) {
-                Some(cause) if !self.has_tls => {
+                Some(cause) if !self.has_tls && !is_timeout(cause) => {
                     let reason = format!("{}; {PLAINTEXT_HINT}", root_cause(cause));
                     AdminError::Interrupted { addr: self.addr.clone(), reason }
                 }
@@ -633,6 +633,10 @@ impl From<AdminError> for ControlError {
     }
 }
 
+fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.is::<tonic::TimeoutExpired>() || error.source().is_some_and(is_timeout)
+}
+
 /// The innermost error of a chain, such as "connection refused" instead of "transport error".
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
@@ -640,4 +644,19 @@ fn root_cause(error: &dyn std::error::Error) -> String {
         cause = inner;
     }
     cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_server_is_not_taken_for_a_wrong_port() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut client = AdminClient::connect(&address, None).await.unwrap();
+        tokio::time::pause();
+        let error = client.describe().await.unwrap_err().to_string();
+        assert!(error.contains("Timeout expired") && !error.contains("peer port"), "{error}");
+    }
 }
