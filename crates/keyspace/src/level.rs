@@ -127,6 +127,12 @@ pub enum Feature {
     UnquotedLibrary,
     /// A transaction keeps its client's spelling of MULTI, EXEC and PUBLISH, for MONITOR.
     SpelledTransactions,
+    /// Without a cluster secret, peer ports serve only their own machine, and ask for the cluster's password.
+    GuardedPeerPorts,
+    /// `import-mode` can be limited to the keys that an import selects.
+    ImportScopes,
+    /// An upgraded cluster has the databases and the defaults of a new one.
+    UpgradedDefaults,
 }
 
 impl Feature {
@@ -187,7 +193,12 @@ impl Feature {
             | Feature::CrossSlot
             | Feature::Conversion
             | Feature::Demotion => 4,
-            Feature::IndependentDraws | Feature::UnquotedLibrary | Feature::SpelledTransactions => 5,
+            Feature::IndependentDraws
+            | Feature::UnquotedLibrary
+            | Feature::SpelledTransactions
+            | Feature::GuardedPeerPorts
+            | Feature::ImportScopes
+            | Feature::UpgradedDefaults => 5,
         }
     }
 }

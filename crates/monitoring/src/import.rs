@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use kvorum_cluster::IMPORT_MODE;
 use kvorum_frontend::ServerStatus;
 use kvorum_node::Node;
 
@@ -12,7 +11,7 @@ use kvorum_node::Node;
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn is_mode_on(node: &Node) -> bool {
-    node.view().is_some_and(|view| view.topology.setting(IMPORT_MODE) == 1)
+    node.view().is_some_and(|view| kvorum_cluster::is_importing(&view.topology.settings))
 }
 
 /// Whether an importer is sending heartbeats to this server. `None` while the mode is off.

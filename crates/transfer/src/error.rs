@@ -253,6 +253,11 @@ pub(crate) enum TargetError {
     FailedImport { recorded_reply: String },
     #[error("import-mode did not take effect on every shard within {0:?}")]
     ImportModeTimeout(Duration),
+    #[error(
+        "cannot enable import-mode ({0}), which keeps keys from expiring before a TTL update arrives. It needs CONFIG \
+         SET, no running slot migration, and for a selection a finished upgrade to Kvorum 0.5"
+    )]
+    ImportModeRejected(Box<Error>),
     #[error("import-mode is still on, so keys do not expire: {0}")]
     ImportModeStaysOn(Box<Error>),
     #[error("source and target differ in {}", counted(*.0, "key"))]

@@ -239,6 +239,10 @@ def selection(world: World) -> None:
         send(source.client, "MSET in:1 1 in:2 2")
         flags = ("--method", method, "--match", "in:*", "--db", "0:2", "--prefix", "p:")
         importer = following(world, source.url, target, *flags)
+        send(inside, "SET p:in:kept x PXAT 1", "SET p:token x PX 1")
+        target.ask("SET", "p:in:token", "x", "PX", 1)
+        wait("the expiry outside the selection", lambda: not inside.exists("p:token") and not target.ask("EXISTS", "p:in:token"))
+        assert inside.delete("p:in:kept") == 1 and target.import_mode() == b"yes"
         send(source.client, "FLUSHALL", "MSET in:3 3 out 4", "RENAME out in:4", "SWAPDB 0 1", "SET in:5 5", "SWAPDB 0 1")
         cut_over(importer, "Compared 2 keys")
         found = {key: inside.get(key) for key in inside.keys()}

@@ -48,6 +48,12 @@ def commands(world: World) -> None:
     swap = write_aof(world, "SET old x", "FLUSHALL", "SET a 1", "SET b 2", "MOVE b 63", "SWAPDB 0 63")
     world.importer(swap, target, "--db", "0:1").finish("SWAPDB", "outside the selection", code=1)
     world.importer(swap, target, "--db", "0:1,63:2").finish("Imported")
+    imported = target.leaders(db=1)[0]
+    assert imported.set("late", 1, pxat=1) and not imported.exists("late"), "import-mode is still on"
+    limited = Kvorum(world, 1)
+    send(limited.leaders()[0], "ACL SETUSER mover on >pw ~* +@all -config")
+    renewed = write_aof(world, "SET k v PXAT 1", "PERSIST k")
+    world.importer(renewed, limited, "--user", "mover", "--pass", "pw").finish("needs CONFIG SET", code=1)
     transaction = write_aof(world, "SET a 1", "MULTI", "RENAME a b", "FLUSHALL", "SET c 3", "EXEC")
     world.importer(transaction, target, "--prefix", "*").finish("Imported")
 

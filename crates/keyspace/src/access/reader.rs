@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
     /// The record of a key; counts neither as a hit, a miss nor a use.
     pub fn peek(&self, key: &[u8]) -> Option<Record<'_>> {
         let at = self.keyspace.key(&self.context, key).at;
-        self.see(self.keyspace.tables(self.db).get(key, at)?)
+        self.see(key, self.keyspace.tables(self.db).get(key, at)?)
     }
 
     /// The change sequence of a key: that of its last change or, when it is absent, of the last deletion in its
@@ -237,7 +237,7 @@ impl<'a> Reader<'a> {
         visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
     ) {
         self.keyspace.tables(self.db).visit_slot(slot, from, &mut |hash, key, record| {
-            self.see(record).is_none_or(|record| visit(hash, key, record))
+            self.see(key, record).is_none_or(|record| visit(hash, key, record))
         });
     }
 
@@ -248,14 +248,14 @@ impl<'a> Reader<'a> {
         let tables = self.keyspace.tables(self.db);
         for _ in 0..DRAWS {
             let (first, second) = (self.draw(), self.draw());
-            let found = if self.random.is_some()
-                && self.keyspace.rules.level.supports(Feature::OrderedRandomKey)
-            {
-                tables.random_in_order(first, second).filter(|key| self.peek(key).is_some())
-            } else {
-                let found = tables.random(first, second).filter(|(_, record)| self.see(*record).is_some());
-                found.map(|(key, _)| key.to_vec())
-            };
+            let found =
+                if self.random.is_some() && self.keyspace.rules.level.supports(Feature::OrderedRandomKey) {
+                    tables.random_in_order(first, second).filter(|key| self.peek(key).is_some())
+                } else {
+                    let found =
+                        tables.random(first, second).filter(|(key, record)| self.see(key, *record).is_some());
+                    found.map(|(key, _)| key.to_vec())
+                };
             if found.is_some() {
                 return found;
             }
@@ -278,9 +278,9 @@ impl<'a> Reader<'a> {
     }
 
     /// The record as this reader sees it; `None` when it has expired.
-    pub(crate) fn see<'r>(&'r self, record: Record<'r>) -> Option<Record<'r>> {
-        let [now_ms, log_clock_ms] =
-            [self.now_ms, self.log_clock_ms].map(|ms| self.keyspace.rules.expiry_ms(ms));
+    pub(crate) fn see<'r>(&'r self, key: &[u8], record: Record<'r>) -> Option<Record<'r>> {
+        let now_ms = self.keyspace.rules.expiry_ms(self.db, key, self.now_ms);
+        let log_clock_ms = self.log_clock_ms.min(now_ms);
         let record = record.as_of(Moment::of_reader(now_ms, log_clock_ms, &self.waits_for));
         match record.deadline_ms {
             _ if record.value.is_gone() => None,

@@ -269,10 +269,10 @@ impl<'a> Writer<'a> {
         self.keyspace.clock_offset().to_wall(self.now_ms)
     }
 
-    /// The time with which deadlines are compared.
+    /// The time with which the deadlines of a key are compared.
     #[inline]
-    pub(crate) fn expiry_ms(&self) -> u64 {
-        self.keyspace.rules.expiry_ms(self.now_ms)
+    pub(crate) fn expiry_ms(&self, key: Key<'_>) -> u64 {
+        self.keyspace.rules.expiry_ms(self.db, key.bytes, self.now_ms)
     }
 
     /// The entry's random seed.
@@ -332,7 +332,7 @@ impl<'a> Writer<'a> {
     fn look(&self, key: Key<'_>) -> Option<Record<'_>> {
         let record = self.keyspace.tables(self.db).get(key.bytes, key.at)?;
         record.used.touch_under(&self.keyspace.rules.limits.eviction, self.now_ms);
-        Some(record.as_of(Moment::of_entry(self.expiry_ms())))
+        Some(record.as_of(Moment::of_entry(self.expiry_ms(key))))
     }
 
     /// Like [`get`](Self::get), with a `keymiss` notification if the key does not exist.
@@ -384,7 +384,7 @@ impl<'a> Writer<'a> {
     ) {
         self.named(first).replace(key, (NewValue::Bytes(text), Encoding::Whole), None, Some(deadline_ms));
         self.notify(second, key.bytes);
-        if deadline_ms <= self.expiry_ms() {
+        if deadline_ms <= self.expiry_ms(key) {
             self.expire(key);
         }
     }
@@ -438,7 +438,7 @@ impl<'a> Writer<'a> {
         dump: Option<&[u8]>,
         deadline_ms: Option<u64>,
     ) {
-        if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms()) {
+        if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms(key)) {
             // Nothing is restored, so the only event is the removal.
             self.event.take_if(|_| dump.is_some());
             self.remove(key);
@@ -504,7 +504,7 @@ impl<'a> Writer<'a> {
         }
         let record = self.keyspace.tables(db).get(key.bytes, key.at)?;
         let reader = Reader::new(self.keyspace, db, self.now_ms, self.now_ms);
-        reader.see(record).map(|record| record.value.type_name())
+        reader.see(key.bytes, record).map(|record| record.value.type_name())
     }
 
     /// Sends `expired` for a key that is overwritten before active expiration has deleted it. Returns whether it did.
@@ -515,7 +515,8 @@ impl<'a> Writer<'a> {
         }
         let deadline_ms =
             self.keyspace.tables(db).get(key.bytes, key.at).and_then(|record| record.deadline_ms);
-        let is_due = deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
+        let expiry_ms = self.keyspace.rules.expiry_ms(db, key.bytes, self.now_ms);
+        let is_due = deadline_ms.is_some_and(|deadline| deadline <= expiry_ms);
         if is_due {
             self.keyspace.notify(db, "expired", key.bytes);
         }
@@ -543,7 +544,7 @@ impl<'a> Writer<'a> {
         let record = NewRecord { value, form, sequence: self.advance(), deadline_ms, now_ms: self.now_ms };
         let old_deadline = self.database().put(key.bytes, key.at, record);
         self.notify_waiters(key, Some(form));
-        if old_deadline.is_some_and(|deadline| deadline <= self.expiry_ms()) {
+        if old_deadline.is_some_and(|deadline| deadline <= self.expiry_ms(key)) {
             self.keyspace.expired_keys += 1;
         }
     }
@@ -776,6 +777,9 @@ impl<'a> Writer<'a> {
         }
         self.keyspace.touch(db.max(with));
         let databases = &mut self.keyspace.databases;
+        for db in [db, with] {
+            databases[usize::from(db)].resume_expiry();
+        }
         databases.swap(usize::from(db), usize::from(with));
         databases[usize::from(db)].swapped(sequence);
         databases[usize::from(with)].swapped(sequence);
@@ -808,7 +812,7 @@ impl<'a> Writer<'a> {
         let Some(record) = self.get(key) else { return false };
         // Under an LRM policy, the lookup has not done this.
         record.used.touch(now_ms);
-        if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms()) {
+        if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms(key)) {
             return self.remove(key);
         }
         self.save(key, Mutation::Retime);
@@ -823,7 +827,7 @@ impl<'a> Writer<'a> {
     /// Removes a key; returns false when it did not exist or had expired.
     pub fn remove(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return false };
-        let due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
+        let due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms(key));
         self.save(key, Mutation::Replace);
         let sequence = self.advance();
         self.delete(key, sequence);
@@ -989,13 +993,13 @@ impl<'a> Writer<'a> {
     /// Removes a key that has expired.
     fn expire(&mut self, key: Key<'_>) {
         // In most databases nothing is due, and the key need not be looked up.
-        let expiry_ms = self.expiry_ms();
+        let expiry_ms = self.expiry_ms(key);
         if self.database().next_due().is_none_or(|(deadline_ms, _)| deadline_ms > expiry_ms) {
             return;
         }
         let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return };
-        let is_due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
-        if is_due || record.value.as_of(Moment::of_entry(self.expiry_ms())).is_gone() {
+        let is_due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms(key));
+        if is_due || record.value.as_of(Moment::of_entry(self.expiry_ms(key))).is_gone() {
             self.keyspace.before_change(self.db, key, Mutation::Replace);
             let sequence = self.advance();
             self.delete(key, sequence);

@@ -63,6 +63,7 @@ fn fetch(reader: &Reader<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         return Err(Fault::Request(DATA_TOO_LARGE));
     }
     keyspace.hold(COPIES * size)?;
-    let export = || portable::export(&record, &keyspace.rules, reader.now_ms());
+    let export =
+        || portable::export(&record, &keyspace.rules, keyspace.rules.expiry_ms(0, key, reader.now_ms()));
     reader.context().run(size > SHORT_BYTES, export).map(Some).ok_or(Fault::Request(MALFORMED))
 }

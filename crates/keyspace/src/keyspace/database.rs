@@ -257,6 +257,16 @@ impl Database {
         self.deadlines.first()
     }
 
+    /// See [`Deadlines::suspend`].
+    pub(crate) fn suspend_expiry(&mut self, deadline_ms: u64, at: Locator) {
+        self.deadlines.suspend(deadline_ms, at);
+    }
+
+    /// See [`Deadlines::resume`].
+    pub(crate) fn resume_expiry(&mut self) {
+        self.deadlines.resume();
+    }
+
     /// The earliest deadline of each slot, ascending.
     pub(crate) fn first_deadlines(&self) -> impl Iterator<Item = (u64, Locator)> {
         self.deadlines.firsts()

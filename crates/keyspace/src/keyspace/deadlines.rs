@@ -27,6 +27,8 @@ pub(crate) struct Deadlines {
     /// Created when one of their slots gets a deadline.
     pages: Vec<Option<Box<[SlotDeadlines]>>>,
     counts: Counts,
+    /// The deadlines that have passed for keys of an import. In the slots, they would hide the later ones.
+    suspended: BTreeSet<(u64, Locator)>,
     /// Whether a TTL was set since the last [`Deadlines::prefetch`]. Only a hint.
     is_changing: AtomicBool,
 }
@@ -159,7 +161,23 @@ impl Deadlines {
         }
     }
 
+    /// Sets a deadline aside until [`resume`](Self::resume).
+    pub(crate) fn suspend(&mut self, deadline_ms: u64, at: Locator) {
+        self.remove(deadline_ms, at);
+        self.suspended.insert((deadline_ms, at));
+    }
+
+    /// Puts back the deadlines that were set aside.
+    pub(crate) fn resume(&mut self) {
+        for (deadline_ms, at) in std::mem::take(&mut self.suspended) {
+            self.insert(deadline_ms, at);
+        }
+    }
+
     pub(crate) fn remove(&mut self, deadline_ms: u64, at: Locator) {
+        if self.suspended.remove(&(deadline_ms, at)) {
+            return;
+        }
         let slot = self.slot_mut(at.slot);
         let is_first = slot.first(at.slot) == Some((deadline_ms, at));
         if is_first && slot.due.len() == 1 {
@@ -200,6 +218,7 @@ impl Deadlines {
 
     /// Takes a slot out.
     pub(crate) fn take(&mut self, slot: Slot) -> Option<SlotDeadlines> {
+        self.resume();
         let first = self.slot(slot)?.first(slot)?;
         let taken = std::mem::take(self.slot_mut(slot));
         self.firsts.remove(&first);

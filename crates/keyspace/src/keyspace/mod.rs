@@ -234,6 +234,9 @@ impl Keyspace {
         if let Some(redo) = self.redo.as_mut().filter(|_| limits != self.rules.limits) {
             redo.interrupt("the settings have changed");
         }
+        if limits.import != self.rules.limits.import {
+            self.databases.iter_mut().for_each(Database::resume_expiry);
+        }
         self.rules.limits = limits;
     }
 
@@ -262,6 +265,11 @@ impl Keyspace {
             let database = self.database(db);
             let key = database.tables().key_due(at, deadline_ms).map(<[u8]>::to_vec);
             let key = key.expect("the index of deadlines holds no key that is gone");
+            // This does not count against the limit, because a replica that has loaded a snapshot does it again.
+            if self.rules.keeps_expired(db, &key) {
+                self.databases[usize::from(db)].suspend_expiry(deadline_ms, at);
+                continue;
+            }
             let record = database.tables().get(&key, at);
             if record.is_some_and(|record| record.deadline_ms.is_none_or(|deadline| deadline > now_ms)) {
                 removed +=
@@ -365,7 +373,10 @@ impl Keyspace {
         &self,
         first: impl Fn(u16, &Database) -> Option<(u64, Locator)>,
     ) -> Option<(u64, u16, Locator)> {
-        let due = (0..).zip(self.touched()).filter(|_| !self.rules.limits.keeps_expired);
+        let import = self.rules.limits.import.as_ref();
+        let due = (0..)
+            .zip(self.touched())
+            .filter(|(db, _)| !import.is_some_and(|scope| scope.contains_database(*db)));
         due.filter_map(|(db, database)| first(db, database).map(|(deadline_ms, at)| (deadline_ms, db, at)))
             .min()
     }

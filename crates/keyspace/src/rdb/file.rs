@@ -32,7 +32,7 @@ pub struct RdbFile {
     databases: Vec<(u16, usize, usize)>,
     keys: KeySource,
     rules: Rules,
-    expiry_ms: u64,
+    now_ms: u64,
 }
 
 impl Keyspace {
@@ -52,7 +52,7 @@ impl Keyspace {
             databases: databases.map(|db| (db, self.len(db), self.expiring(db))).collect(),
             keys: KeySource::of(self, if with_keys { None } else { Some(&[]) }, host),
             rules: self.rules.clone(),
-            expiry_ms: self.rules.expiry_ms(now_ms),
+            now_ms,
         }
     }
 }
@@ -74,9 +74,10 @@ impl RdbFile {
             write_len(expiring, &mut bytes);
             for slot in self.keys.slots(db) {
                 walk.visit(&slot, &mut |key, record| {
-                    let record = record.as_of(Moment::of_entry(self.expiry_ms));
+                    let expiry_ms = self.rules.expiry_ms(db, key, self.now_ms);
+                    let record = record.as_of(Moment::of_entry(expiry_ms));
                     if !record.value.is_gone()
-                        && record.deadline_ms.is_none_or(|deadline| deadline > self.expiry_ms)
+                        && record.deadline_ms.is_none_or(|deadline| deadline > expiry_ms)
                     {
                         write_key(key, record, &self.rules, &mut bytes, &mut file);
                     }

@@ -118,8 +118,8 @@ pub struct EncodingLimits {
     pub supervised_memory: u64,
     /// How keys make room when the data have reached a limit.
     pub eviction: crate::Policy,
-    /// Whether keys and fields stay when their deadlines pass. During an import, the source decides when they expire.
-    pub keeps_expired: bool,
+    /// The keys of a running import. They and their fields stay when their deadlines pass.
+    pub import: Option<crate::ImportScope>,
     /// Whether clients may not write, because the cluster is demoted.
     pub is_demoted: bool,
     /// Set by `kvorum cluster correct-clock`.
@@ -151,7 +151,7 @@ impl Default for EncodingLimits {
             supervised_time: Duration::from_secs(30),
             supervised_memory: 1 << 30,
             eviction: crate::Policy::default(),
-            keeps_expired: false,
+            import: None,
             is_demoted: false,
             clock_offset: ClockOffset(0),
             series: crate::SeriesSettings::default(),
@@ -171,10 +171,15 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// The time with which deadlines are compared when the clock shows `now_ms`.
+    /// The time with which the deadlines of a key are compared when the clock shows `now_ms`.
     #[inline]
-    pub(crate) fn expiry_ms(&self, now_ms: u64) -> u64 {
-        if self.limits.keeps_expired { 0 } else { now_ms }
+    pub(crate) fn expiry_ms(&self, db: u16, key: &[u8], now_ms: u64) -> u64 {
+        if self.keeps_expired(db, key) { 0 } else { now_ms }
+    }
+
+    #[inline]
+    pub(crate) fn keeps_expired(&self, db: u16, key: &[u8]) -> bool {
+        self.limits.import.as_ref().is_some_and(|scope| scope.contains(db, key))
     }
 
     /// Whether commands behave as in Redis 8.6, and not as in release 0.2.

@@ -13,11 +13,10 @@ pub(crate) struct OwnedValue {
     pub(crate) deadline_ms: Option<u64>,
 }
 
-/// The portable form of a stored record, without the hash fields that have expired at `now_ms`.
+/// The portable form of a stored record, without the hash fields that have expired at `expiry_ms`.
 /// `None` if nothing is left of it.
-pub(crate) fn export(record: &Record<'_>, rules: &Rules, now_ms: u64) -> Option<Vec<u8>> {
+pub(crate) fn export(record: &Record<'_>, rules: &Rules, expiry_ms: u64) -> Option<Vec<u8>> {
     let offset = rules.limits.clock_offset;
-    let expiry_ms = rules.expiry_ms(now_ms);
     let deadline_ms = record.deadline_ms.map(|deadline| offset.to_wall(deadline));
     let bytes = encode(record.form, record.value, deadline_ms);
     // A shard whose clock is behind would bring such fields back.

@@ -9,6 +9,7 @@ mod cross_slot;
 mod dumps;
 mod eviction;
 mod filters;
+mod import_scope;
 mod json;
 mod key_sizes;
 mod labels;

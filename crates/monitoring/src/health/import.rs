@@ -40,7 +40,7 @@ impl ImportState {
                 "Rerun the import to resume it",
             ),
         };
-        let means = "Expiration and eviction are suspended: locks and sessions outlive their TTL.";
+        let means = "Eviction is suspended, and the keys of the import outlive their TTL. Without a selection, those are all keys.";
         let command = address.map(|address| format!("kvorum import --abandon --to {address}"));
         let remedies = vec![remedy(format!("{action}, or abandon the import and keep its keys:"), command)];
         Some(found(kind, level, title.to_owned(), None, means, remedies))

@@ -1,4 +1,4 @@
-//! The target's `import-mode`, which suspends expiration and eviction.
+//! The target's `import-mode`, which suspends eviction, and the expiration of the selected keys.
 //!
 //! The setting outlives an importer. So an importer sends heartbeats, whose absence the cluster reports, and every import that finishes
 //! ends the mode, whoever set it.
@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use super::Target;
 use super::marker::marker_name;
-use crate::error::{Result, TargetError};
+use crate::error::{Error, Result, TargetError};
 use crate::net::connection::{Connection, integer};
 use crate::report::warn;
+use crate::selection::Selection;
 
 /// The servers look for a client with this name.
 const CLIENT_NAME: &str = "kvorum-import";
@@ -27,16 +28,33 @@ pub(crate) struct Heartbeat {
     _stop: Sender<()>,
 }
 
-/// Turns the mode on in every shard. Only warns if the target refuses it.
-pub(crate) fn enter(target: &Target) -> Result<Heartbeat> {
+/// Turns the mode on in every shard.
+pub(crate) fn enter(target: &Target, selection: &Selection) -> Result<Heartbeat> {
     let heartbeat = Heartbeat::start(target)?;
-    match set(target, true) {
-        Err(error) if error.is_permanent_rejection() => warn(format_args!(
-            "cannot enable import-mode ({error}); keys may expire on the target before a TTL update arrives"
-        )),
+    turn_on(target, selection)?;
+    Ok(heartbeat)
+}
+
+/// Like [`enter`], for a live import. It can do without the mode, because its cutover then compares every key.
+pub(crate) fn enter_if_allowed(target: &Target, selection: &Selection) -> Result<Heartbeat> {
+    let heartbeat = Heartbeat::start(target)?;
+    match turn_on(target, selection) {
+        Err(error @ Error::Target(TargetError::ImportModeRejected(_))) => {
+            warn(format_args!("{error}. Continuing without it, so the cutover compares all keys"));
+        }
         outcome => outcome?,
     }
     Ok(heartbeat)
+}
+
+fn turn_on(target: &Target, selection: &Selection) -> Result<()> {
+    let value = selection.scope().map_or_else(|| "yes".to_owned(), |scope| scope.to_string());
+    match set(target, &value) {
+        Err(error) if error.is_permanent_rejection() => {
+            Err(TargetError::ImportModeRejected(error.into()).into())
+        }
+        outcome => outcome,
+    }
 }
 
 pub(crate) fn is_on(target: &Target) -> Result<bool> {
@@ -49,13 +67,14 @@ pub(crate) fn is_on(target: &Target) -> Result<bool> {
 /// Returns once the mode is off in every shard.
 pub(crate) fn end(target: &Target) -> Result<()> {
     if target.is_kvorum()? && is_on(target)? {
-        set(target, false).map_err(|cause| TargetError::ImportModeStaysOn(cause.into()))?;
+        set(target, "no").map_err(|cause| TargetError::ImportModeStaysOn(cause.into()))?;
     }
     Ok(())
 }
 
-fn set(target: &Target, is_on: bool) -> Result<()> {
-    let command = ["CONFIG", "SET", "import-mode", if is_on { "yes" } else { "no" }];
+fn set(target: &Target, value: &str) -> Result<()> {
+    let is_on = value != "no";
+    let command = ["CONFIG", "SET", "import-mode", value];
     target.leader(0).run(|connection| connection.call(&command))?;
     let started = Instant::now();
     for shard in 0..target.slots.shards() {

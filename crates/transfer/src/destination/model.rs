@@ -133,7 +133,8 @@ impl ShardModel {
         let databases = u16::try_from(databases.max(1)).unwrap_or(u16::MAX);
         let mut keyspace = Keyspace::new(Settings { databases, hash_seed: rand::random() });
         keyspace.set_level(limits.level);
-        let mut encoding = EncodingLimits { keeps_expired: true, ..EncodingLimits::default() };
+        let mut encoding =
+            EncodingLimits { import: Some(kvorum_keyspace::ImportScope::all()), ..EncodingLimits::default() };
         for ((_, limit), value) in encoding_settings(&mut encoding).into_iter().zip(limits.encoding) {
             *limit = value.unwrap_or(*limit);
         }

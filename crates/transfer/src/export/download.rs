@@ -8,6 +8,7 @@ use std::fs::File;
 use kvorum_progress::ByteCounter;
 use kvorum_resp::client::ErrorCode;
 
+use super::error::ExportError;
 use super::output::Output;
 use crate::destination::{Leader, Target};
 use crate::error::{Context, Error, Result, SourceError};
@@ -15,7 +16,6 @@ use crate::net::connection::Connection;
 use crate::net::retry::Retry;
 use crate::net::slots::Slots;
 use crate::net::snapshot::{self, Incoming};
-use crate::report::warn;
 
 /// Returns the shards' RDB files. After a transient error, all shards begin again.
 pub(super) fn download_all(cluster: &Target, output: &Output) -> Result<Vec<File>> {
@@ -67,10 +67,7 @@ fn announce(connection: &mut Connection) -> Result<()> {
 /// Returns false if the cluster has no cross-slot transactions.
 fn pause(connection: &mut Connection) -> Result<bool> {
     match connection.call(&["REPLCONF", "cut", "begin"]) {
-        Err(error) if error.code() == Some(ErrorCode::NoPerm) => {
-            warn("the user may not run REPLCONF, so the export may have parts of cross-slot transactions");
-            Ok(false)
-        }
+        Err(error) if error.code() == Some(ErrorCode::NoPerm) => Err(ExportError::CutDenied.into()),
         // A server before version 0.4 does not know the option.
         Err(error) if error.is_permanent_rejection() => Ok(false),
         reply => Ok(reply?.integer() == Some(1)),

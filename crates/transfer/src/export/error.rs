@@ -10,6 +10,8 @@ const SKIP_HINT: &str = "use --skip-unsupported to export the rest";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExportError {
+    #[error("the export could have parts of cross-slot transactions; grant the user +replconf")]
+    CutDenied,
     #[error("invalid --to: {0}")]
     Url(UrlError),
     #[error(

@@ -97,7 +97,13 @@ impl Connection {
         self.renew_login()?;
         if db != self.db {
             self.pins_databases()?;
-            self.call(&["SELECT", &db.to_string()])?;
+            if let Err(error) = self.call(&["SELECT", &db.to_string()]) {
+                // Kvorum rejects data commands until the client shows that it has noticed this.
+                if error.reply().is_some() {
+                    _ = self.call(&["SELECT", &self.db.to_string()]);
+                }
+                return Err(error);
+            }
             self.db = db;
         }
         Ok(())

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::str::FromStr;
 
-use kvorum_keyspace::glob;
+use kvorum_keyspace::{ImportScope, ScopeClause, glob};
 
-use crate::destination::marker::is_marker;
+use crate::destination::marker::{PREFIX, is_marker};
 use crate::error::Result;
 use crate::format::CRC;
 use crate::format::rdb::Record;
@@ -213,6 +213,21 @@ impl Selection {
             }
         }
         Ok(count)
+    }
+
+    /// The keys of the target that only the source may expire, with the importer's own; `None` for all keys.
+    pub(crate) fn scope(&self) -> Option<ImportScope> {
+        if self.is_everything() {
+            return None;
+        }
+        // No target has a database with a higher number.
+        let databases =
+            Vec::from_iter(self.databases.values().map(|db| u16::try_from(*db).unwrap_or(u16::MAX)));
+        let patterns = if self.has_whole_databases() { vec![Vec::new()] } else { self.target_patterns() };
+        let selected =
+            patterns.into_iter().map(|pattern| ScopeClause { databases: databases.clone(), pattern });
+        let own = ScopeClause { databases: Vec::new(), pattern: format!("{PREFIX}*").into_bytes() };
+        Some(selected.chain([own]).collect())
     }
 
     /// Glob patterns for the selected names on the target.

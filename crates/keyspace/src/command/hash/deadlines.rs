@@ -50,7 +50,7 @@ fn retime(writer: &mut Writer<'_>, key: Key<'_>, changed: &Changed<'_>, deadline
     if fields.is_empty() {
         return Ok(());
     }
-    if deadline_ms.is_some_and(|deadline| deadline <= writer.expiry_ms()) {
+    if deadline_ms.is_some_and(|deadline| deadline <= writer.expiry_ms(key)) {
         return remove(writer, key, &fields).map(|_| ());
     }
     if writer.rules().follows_8_6() {
@@ -76,7 +76,8 @@ fn expire(
     let Arguments { fields: names, conditions, deadline, .. } =
         parse(writer, args, Syntax::Expire(expiry, command))?;
     let deadline_ms = deadline.expect("this syntax has a time")?;
-    let (key, expiry_ms) = (writer.key(args[1]), writer.expiry_ms());
+    let key = writer.key(args[1]);
+    let expiry_ms = writer.expiry_ms(key);
     allow_ttls(writer, key);
     let hash = of_record(writer.get(key))?;
     let done = if deadline_ms <= expiry_ms { REMOVED } else { DONE };
@@ -201,7 +202,8 @@ pub(super) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
 pub(super) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let options = parse(writer, args, Syntax::GetEx)?;
     let names = options.fields;
-    let (key, expiry_ms) = (writer.key(args[1]), writer.expiry_ms());
+    let key = writer.key(args[1]);
+    let expiry_ms = writer.expiry_ms(key);
     if options.is_fixed || options.deadline.is_some() {
         allow_ttls(writer, key);
     }
@@ -228,7 +230,8 @@ pub(super) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     let options = parse(writer, args, Syntax::SetEx)?;
     let pairs = options.fields;
     let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
-    let (key, expiry_ms) = (writer.key(args[1]), writer.expiry_ms());
+    let key = writer.key(args[1]);
+    let expiry_ms = writer.expiry_ms(key);
     let hash = of_record(writer.get(key))?;
     let deadline_ms = options.deadline.transpose()?;
     let fits_key = options.key_exists.is_none_or(|exists| exists != hash.is_empty());

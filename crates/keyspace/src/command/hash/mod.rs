@@ -136,7 +136,7 @@ fn set(
     (event, life): (&'static str, Life),
     pairs: &[&[u8]],
 ) -> Result<usize, Error> {
-    let at = Moment::of_entry(writer.expiry_ms());
+    let at = Moment::of_entry(writer.expiry_ms(key));
     let (number, with_number);
     let mut detail = pairs;
     if let Life::Until(deadline) = life {
@@ -236,7 +236,7 @@ fn hstrlen(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 
 /// Removes fields. Returns how many there were.
 fn remove(writer: &mut Writer<'_>, key: Key<'_>, fields: &[&[u8]]) -> Result<usize, Error> {
-    let at = Moment::of_entry(writer.expiry_ms());
+    let at = Moment::of_entry(writer.expiry_ms(key));
     let mut removed = 0;
     writer.try_change(key, "hdel", fields, |form, data, _| {
         check_type(form, data)?;
@@ -255,7 +255,7 @@ fn hdel(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 fn hincrby(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let by = number::integer(args[3])?;
     let key = writer.key(args[1]);
-    let (at, mut new) = (Moment::of_entry(writer.expiry_ms()), by);
+    let (at, mut new) = (Moment::of_entry(writer.expiry_ms(key)), by);
     writer.try_change(key, "hincrby", &args[2..], |form, data, rules| {
         check_type(form, data)?;
         let value = hash::value_mut(data, args[2], at);

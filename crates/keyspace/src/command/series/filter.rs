@@ -122,5 +122,5 @@ pub(super) fn representatives<'r>(
 
 fn series_at<'r>(reader: &'r Reader<'_>, at: Locator) -> impl Iterator<Item = (&'r [u8], &'r Series)> {
     let records = reader.keyspace().tables(reader.db()).at(at);
-    records.filter_map(|(key, record)| Some((key, reader.see(record)?.value.series().ok()?)))
+    records.filter_map(|(key, record)| Some((key, reader.see(key, record)?.value.series().ok()?)))
 }

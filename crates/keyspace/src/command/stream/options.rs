@@ -25,7 +25,7 @@ impl<'a> Addition<'a> {
         let mut fields = apply_leading(Given::KEYWORDS, &mut given, args)?;
         let id = fields.split_off_first().map_or(Ok(NewId::Auto), |id| NewId::parse(id))?;
         // The source of an import replicates the ID that it has generated.
-        let is_generated = matches!(id, NewId::Auto) || rules.limits.keeps_expired;
+        let is_generated = matches!(id, NewId::Auto) || rules.limits.import.is_some();
         require(
             is_generated || given.idempotency.is_none(),
             "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",

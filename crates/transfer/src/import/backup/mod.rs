@@ -140,7 +140,13 @@ pub(super) fn import(location: &str, args: &Args) -> Result<()> {
     }
     let router = Router::of(&target)?.with_selection(selection);
     let BackupSourceArgs { at, cluster, work_dir, .. } = &args.backup;
-    let selector = BackupSelector { cluster: cluster.clone(), at: *at, work_dir: work_dir.clone() };
+    // An import usually undoes deletions, which the end of the archive would repeat.
+    let selector = BackupSelector {
+        cluster: cluster.clone(),
+        at: *at,
+        prefers_archive: false,
+        work_dir: work_dir.clone(),
+    };
     let selected = selector.select(location).map_err(unreadable)?;
     say(selected.describe().trim_end());
 
@@ -232,7 +238,9 @@ impl<'a> BackupImport<'a> {
             }
             loaded => loaded?,
         }
-        let _heartbeat = (fit == Fit::Tight).then(|| import_mode::enter(self.client.target())).transpose()?;
+        let _heartbeat = (fit == Fit::Tight)
+            .then(|| import_mode::enter(self.client.target(), self.router.selection()))
+            .transpose()?;
         let mapping = self.mapping()?;
         let mut writer = KeyWriter::new(&mut self.client, &survey.rules, self.args.replace);
         if capacity.evicts && self.args.ignore_memory {

@@ -76,7 +76,9 @@ pub(super) fn import(args: &Args) -> Result<()> {
 
     progress.enter(Phase::Copying);
     let copy = || -> Result<(Copied, Capacity)> {
-        let _heartbeat = (has_commands || is_near_limit).then(|| import_mode::enter(&target)).transpose()?;
+        let _heartbeat = (has_commands || is_near_limit)
+            .then(|| import_mode::enter(&target, router.selection()))
+            .transpose()?;
         // Each key of a snapshot is written with one value only, so a repetition does no harm.
         let delivery = if has_commands { Delivery::ExactlyOnce } else { Delivery::AtLeastOnce };
         let mut replay = Replay::new(Sink::open(&claim, 0, delivery)?, &router, gauge, args.skip_unsupported);

@@ -261,7 +261,9 @@ impl Migration {
         requests: &CutoverRequests,
     ) -> Result<()> {
         let is_import = self.router.redis_version.is_none();
-        let _heartbeat = is_import.then(|| import_mode::enter(&self.target)).transpose()?;
+        let _heartbeat = is_import
+            .then(|| import_mode::enter_if_allowed(&self.target, self.router.selection()))
+            .transpose()?;
         loop {
             let writers = Arc::new(Threads::default());
             let changes = self.start_writers(feed, &claim, &writers)?;
