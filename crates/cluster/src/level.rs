@@ -64,6 +64,12 @@ const CHANGES: &[(u16, &str)] = &[
         "`kvorum cluster demote` hands over to a standby without loss, and a promoted standby demotes its primary.",
     ),
     (5, "Kvorum 0.4 servers are rejected, and that version can neither take backups nor restore new ones."),
+    (
+        5,
+        "Peer ports are protected: they need a cluster secret, or else must listen on loopback and ask for the password.",
+    ),
+    (5, "`cross-slot`, `adaptive-failover-hold` and databases 1 to 15 are enabled, as in a new cluster."),
+    (5, "An import suspends expiration only for the keys that it selects."),
     (5, "Random commands such as SRANDMEMBER draw independently in a transaction that writes."),
     (5, "The error of FUNCTION RESTORE and the transactions in MONITOR look as in Redis."),
 ];

@@ -18,6 +18,7 @@ mod hex;
 mod ids;
 mod leaders;
 pub mod level;
+mod origin;
 pub mod plan;
 pub mod recount;
 mod route;
@@ -34,11 +35,12 @@ pub use leaders::failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, 
 pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
 pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel, NewerLevel, VERSION, VersionOf};
+pub use origin::{ClusterOrigin, gives_way};
 pub use route::{ExpectedRole, Intent, Route, route};
 pub use settings::{
     ADAPTIVE_HOLD, CLOCK_OFFSET, CROSS_SLOT, CROSS_SLOT_SCRIPT_LIMIT, ClusterSetting, CrossSlot, DEMOTION,
     Demotion, IMPORT_MODE, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, SettingValue,
-    SettingValues, Unit, UnknownSetting, WORK_PER_US, clock_offset, keep_former_defaults,
+    SettingValues, Unit, UnknownSetting, WORK_PER_US, clock_offset, is_importing, upgrade_defaults,
 };
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::epochs::{

@@ -2,8 +2,8 @@
 
 use crate::{BASE_LEVEL, Feature, FeatureLevel, Layout, Mode, VERSION};
 use kvorum_keyspace::{
-    ClockOffset, EncodingLimits, ErrorRate, FilterSettings, IdempotencyWindow, Order, POLICIES, Policy,
-    SeriesSetting, SeriesSettings,
+    ClockOffset, EncodingLimits, ErrorRate, FilterSettings, IdempotencyWindow, ImportScope, Order, POLICIES,
+    Policy, SeriesSetting, SeriesSettings,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, time::Duration};
@@ -45,6 +45,8 @@ pub enum Unit {
     Series(SeriesSetting),
     /// The canonical text of an [`ErrorRate`].
     ErrorRate,
+    /// 0, 1 for all keys, or the text of an [`ImportScope`].
+    ImportMode,
     /// Anything else.
     Count,
 }
@@ -93,7 +95,7 @@ const SAMPLES: &str = "maxmemory-samples";
 const LOG_FACTOR: &str = "lfu-log-factor";
 const DECAY_TIME: &str = "lfu-decay-time";
 
-/// 1 while an import runs: nothing expires, and nothing is evicted.
+/// On while an import runs: its keys do not expire, and nothing is evicted. See [`is_importing`].
 pub const IMPORT_MODE: &str = "import-mode";
 
 /// The changes of keys that subscribers are told of.
@@ -134,6 +136,16 @@ impl Layout {
     /// Whether the cluster was in standalone mode before, so that its clients expect one Redis.
     pub fn is_converted(&self) -> bool {
         self.mode == Mode::Cluster && self.setting(CONVERTED) == 1
+    }
+
+    /// Gives the cluster a higher level, with the defaults and the databases that come with it.
+    pub(crate) fn raise_level(&mut self, level: u16) {
+        upgrade_defaults(&mut self.settings, self.level, level);
+        let lacks_databases = self.mode == Mode::Cluster && self.databases == 1;
+        if lacks_databases && level > self.level && level.supports(Feature::UpgradedDefaults) {
+            self.databases = kvorum_keyspace::DATABASES;
+        }
+        self.level = self.level.max(level);
     }
 
     /// Turns standalone mode into cluster mode, with the settings that keep its clients working.
@@ -315,9 +327,10 @@ pub const SETTINGS: &[ClusterSetting] = &[
         ..of_feature(
             Feature::ImportMode,
             IMPORT_MODE,
-            Unit::Word(&["no", "yes"]),
+            Unit::ImportMode,
             0,
-            "Suspend expiration and eviction. `kvorum import` sets this while it replicates from a source",
+            "Suspend eviction and expiration. `kvorum import` sets this while it replicates from a source, and \
+             keys outside its selection then still expire",
         )
     },
     ClusterSetting {
@@ -334,8 +347,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         name: ADAPTIVE_HOLD,
         old_name: None,
         about: "Endpoints and proxies without an explicit `failover-hold-ms` answer go-redis before its default \
-                timeout, after which it would resend the command. It is `no` in a cluster that was upgraded \
-                from 0.3 or earlier",
+                timeout, after which it would resend the command",
         unit: Unit::Word(&["no", "yes"]),
         default: 1,
         range: 0..=1,
@@ -347,7 +359,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         old_name: None,
         about: "With `yes`, endpoints and proxies run transactions, scripts and multi-key commands across the \
                 slots of database 0. `atomic` also makes MGET, MSET, DEL and EXISTS atomic. `no` returns `CROSSSLOT`; \
-                restart the clients after switching to it. An upgraded cluster keeps `no`",
+                restart the clients after switching to it",
         unit: Unit::Word(&["no", "yes", "atomic"]),
         default: 1,
         range: 0..=2,
@@ -603,6 +615,7 @@ impl ClusterSetting {
                 SeriesSettings::default().set(setting, text).is_ok()
             }
             (Unit::ErrorRate, SettingValue::Text(text)) => ErrorRate::parse(text.as_bytes()).is_some(),
+            (Unit::ImportMode, SettingValue::Text(text)) => text.parse::<ImportScope>().is_ok(),
             (Unit::Series(_) | Unit::ErrorRate, _) | (_, SettingValue::Text(_)) => false,
             (Unit::ChunkBytes, SettingValue::Number(bytes)) if bytes % 8 != 0 => false,
             (_, SettingValue::Number(number)) => self.range.contains(number),
@@ -611,6 +624,9 @@ impl ClusterSetting {
 
     /// The feature level that the named setting needs for a value.
     pub fn level_for(name: &str, value: &SettingValue) -> u16 {
+        if name == IMPORT_MODE && matches!(value, SettingValue::Text(_)) {
+            return Feature::ImportScopes.level();
+        }
         ClusterSetting::named(name).map_or(BASE_LEVEL, |setting| setting.level_of(value.number()))
     }
 
@@ -627,7 +643,7 @@ impl ClusterSetting {
     }
 }
 
-/// The settings that are on by default only in clusters that were created with their feature.
+/// The settings that are off in a cluster that was upgraded to their feature, until level 5.
 const OFF_AFTER_UPGRADE: [(&str, Feature); 2] =
     [(ADAPTIVE_HOLD, Feature::AdaptiveHold), (CROSS_SLOT, Feature::CrossSlot)];
 
@@ -646,10 +662,15 @@ fn value_of(changed: &SettingValues, name: &str, level: u16) -> i64 {
     changed.get(name).map(SettingValue::number).or_else(former).or_else(default).unwrap_or(0)
 }
 
-/// Stores the values that a cluster keeps when it moves to a level at which new clusters have other defaults.
-pub fn keep_former_defaults(changed: &mut SettingValues, from_level: u16, to_level: u16) {
+/// Adapts the stored values when a cluster moves to a level at which new clusters have other defaults. Level 4 keeps
+/// the former ones, and level 5 ends them.
+pub fn upgrade_defaults(changed: &mut SettingValues, from_level: u16, to_level: u16) {
+    let gains = |feature| to_level.supports(feature) && !from_level.supports(feature);
     for (name, feature) in OFF_AFTER_UPGRADE {
-        if to_level.supports(feature) && !from_level.supports(feature) {
+        if gains(Feature::UpgradedDefaults) {
+            // A stored `no` may be the operator's, but more likely stems from the upgrade to level 4.
+            changed.retain(|own, value| own != name || value.number() != 0);
+        } else if gains(feature) {
             changed.entry(name.to_owned()).or_insert(0.into());
         }
     }
@@ -685,6 +706,11 @@ impl Demotion {
     pub fn setting(self) -> SettingValues {
         [(DEMOTION.to_owned(), self.0.cast_signed().into())].into()
     }
+}
+
+/// Whether [`IMPORT_MODE`] is on among these settings, for all keys or for some.
+pub fn is_importing(changed: &SettingValues) -> bool {
+    changed.get(IMPORT_MODE).is_some_and(|value| *value != SettingValue::Number(0))
 }
 
 /// The value of [`CLOCK_OFFSET`] among these settings.
@@ -725,7 +751,10 @@ impl Layout {
 pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
     let value = |name| usize::try_from(value_of(changed, name, BASE_LEVEL)).unwrap_or(0);
     let supervised = |name| value_of(changed, name, Feature::ScriptEffects.level()).unsigned_abs();
-    let is_importing = value(IMPORT_MODE) == 1;
+    let import = match changed.get(IMPORT_MODE) {
+        Some(SettingValue::Text(text)) => Some(text.parse().expect("the settings were checked")),
+        _ => is_importing(changed).then(ImportScope::all),
+    };
     let is_demoted = Demotion::of(changed).is_active();
     let policy = Policy::numbered(value(MAX_MEMORY_POLICY));
     EncodingLimits {
@@ -752,10 +781,10 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
             samples: value(SAMPLES),
             log_factor: value(LOG_FACTOR) as u64,
             decay_minutes: value(DECAY_TIME) as u64,
-            order: policy.order.filter(|_| !is_importing && !is_demoted),
+            order: policy.order.filter(|_| import.is_none() && !is_demoted),
             ..policy
         },
-        keeps_expired: is_importing,
+        import,
         is_demoted,
         clock_offset: clock_offset(changed),
         series: series_settings(changed),

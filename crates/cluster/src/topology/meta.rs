@@ -691,8 +691,7 @@ impl MetaCommand {
                 {
                     layout.choices = crate::PlacementChoices::inferred_from(topology);
                 }
-                settings::keep_former_defaults(&mut layout.settings, layout.level, *level);
-                layout.level = layout.level.max(*level);
+                layout.raise_level(*level);
                 Ok(())
             }),
         }

@@ -4,7 +4,7 @@
 //! order of their ids, and a move that runs keeps running until it ends. No slot is in two moves. The topology only records an end: the log of the
 //! source has decided it before ([`crate::Step`]).
 
-use crate::{Feature, FeatureLevel, IMPORT_MODE, Layout, Mode, ShardId, SlotSet, Topology};
+use crate::{Feature, FeatureLevel, Layout, Mode, ShardId, SlotSet, Topology};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -171,7 +171,7 @@ impl Layout {
         may_evict: bool,
     ) -> Result<(), MoveRefusal> {
         self.may_reshard()?;
-        if self.setting(IMPORT_MODE) != 0 {
+        if crate::is_importing(&self.settings) {
             return Err(MoveRefusal::Importing);
         }
         if self.moves.queue.len() + transfers.len() > QUEUED_MOVES_MAX {

@@ -67,9 +67,7 @@ impl Topology {
         let mut shards: Vec<Shard> = shards.collect();
         super::ports::assign(&mut shards);
         let alone = self.durability == Durability::None;
-        let mut settings = self.settings.clone();
-        crate::keep_former_defaults(&mut settings, self.level, FEATURE_LEVEL);
-        Topology::new(Layout {
+        let mut layout = Layout {
             version: self.version + 1,
             cluster_id,
             servers: BTreeMap::from([(server.id, server)]),
@@ -78,8 +76,6 @@ impl Topology {
             recoveries: Vec::new(),
             last_server: 0,
             freed_ports: BTreeMap::new(),
-            level: FEATURE_LEVEL,
-            settings,
             choices: crate::PlacementChoices {
                 leader_zone: self.choices.leader_zone.clone(),
                 ..Default::default()
@@ -87,6 +83,8 @@ impl Topology {
             lineage: self.lineage.continued(&self.cluster_id, at_ms),
             wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(self.present_replicas()) },
             ..self.layout().clone()
-        })
+        };
+        layout.raise_level(FEATURE_LEVEL);
+        Topology::new(layout)
     }
 }

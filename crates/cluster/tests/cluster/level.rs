@@ -56,25 +56,34 @@ fn the_level_of_the_topology_rises_when_all_servers_are_named_and_never_falls() 
 }
 
 #[test]
-fn the_adaptive_hold_and_cross_slot_are_on_in_a_new_cluster_and_off_after_an_upgrade() {
+fn the_adaptive_hold_and_cross_slot_are_on_in_a_new_cluster_and_off_after_an_upgrade_to_level_4() {
     let raise = MetaCommand::RaiseLevel { level: 4, servers: [1, 2, 3].map(ServerId).into() };
     let released = meta(3).topology().unwrap();
     for name in [ADAPTIVE_HOLD, CROSS_SLOT] {
         assert_eq!(meta(4).topology().unwrap().setting(name), 1);
         assert_eq!(released.setting(name), 0);
         assert_eq!(after(&released, &raise).setting(name), 0);
-        assert_eq!(recovered(&released).unwrap().setting(name), 0);
     }
     assert_eq!(raise.applied_to(&meta(4).topology().unwrap()), Ok(None));
 }
 
 #[test]
-fn a_recovered_cluster_keeps_its_cross_slot_setting() {
-    let new = meta(4).topology().unwrap();
-    for mode in 0..=2 {
-        let source =
-            after(&new, &MetaCommand::Set { settings: [(CROSS_SLOT.to_owned(), mode.into())].into() });
-        assert_eq!(recovered(&source).unwrap().setting(CROSS_SLOT), mode);
+fn level_5_enables_what_a_new_cluster_has_and_then_keeps_a_choice() {
+    let raise = |level| MetaCommand::RaiseLevel { level, servers: [1, 2, 3].map(ServerId).into() };
+    let mut sharded = MetaMachine::new();
+    sharded
+        .apply(0, &MetaCommand::Create(Create { level: 3, ..create(3, 1, Mode::Cluster) }).encode())
+        .unwrap();
+    let released = sharded.topology().unwrap();
+    let at_level_4 = after(&released, &raise(4));
+    for new in [after(&released, &raise(5)), after(&at_level_4, &raise(5)), recovered(&at_level_4).unwrap()] {
+        assert_eq!([new.setting(ADAPTIVE_HOLD), new.setting(CROSS_SLOT)], [1, 1]);
+        assert!(new.has_pinned_databases() && !at_level_4.has_pinned_databases());
+    }
+    for (level, mode, kept) in [(4, 0, 1), (4, 2, 2), (5, 0, 0), (5, 1, 1), (5, 2, 2)] {
+        let choose = MetaCommand::Set { settings: [(CROSS_SLOT.to_owned(), mode.into())].into() };
+        let source = after(&meta(level).topology().unwrap(), &choose);
+        assert_eq!(recovered(&source).unwrap().setting(CROSS_SLOT), kept, "{mode} at level {level}");
     }
 }
 

@@ -77,7 +77,7 @@ pub(super) async fn await_databases(client: &mut FailoverClient, done: &str) -> 
     }
 }
 
-fn affected_clients(status: &ClusterStatus) -> String {
+pub(super) fn affected_clients(status: &ClusterStatus) -> String {
     let mut text = String::new();
     if status.rejected_selects.is_empty() {
         text.push_str("No SELECT was rejected since the servers started.\n");
@@ -86,10 +86,14 @@ fn affected_clients(status: &ClusterStatus) -> String {
         for client in &status.rejected_selects {
             let _ = writeln!(text, "  {}", sanitized(client));
         }
-        text.push_str(
-            "\nA client that ignored the error has its keys in database 0. After its next SELECT, usually when it\n\
-             reconnects, it will use an empty database instead. To keep its keys, configure it for database 0 first.\n",
-        );
+        text.push_str("\nA client that ignored the error may have keys in database 0.");
+        if status.mode == Mode::Cluster && status.databases.0.is_empty() {
+            text.push_str(
+                " After its next SELECT, usually when it\n\
+                 reconnects, it will use an empty database instead.",
+            );
+        }
+        text.push_str(" To keep its keys, configure it for database 0 first.\n");
     }
     for server in status.servers.iter().filter(|server| server.read_mode.is_none()) {
         let _ = writeln!(

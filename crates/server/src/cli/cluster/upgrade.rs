@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_cluster::level::changes_between;
 use kvorum_cluster::recount::{OLD_LEVEL, OverLimit};
-use kvorum_cluster::{Address, FEATURE_LEVEL, VersionOf};
-use kvorum_node::{AdminClient, ClusterStatus};
+use kvorum_cluster::{Address, FEATURE_LEVEL, Feature, FeatureLevel, Mode, VersionOf};
+use kvorum_node::{AdminClient, AdminError, ClusterStatus};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::databases::{affected_clients, await_databases};
 use crate::cli::access::Admin;
-use crate::cli::output::columns;
+use crate::cli::output::{columns, print};
 
 /// Time-out for the version of a server.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,6 +32,9 @@ pub(crate) struct Args {
     /// Finish even if the new memory accounting makes the cluster evict keys or reject writes
     #[arg(long, requires = "finish")]
     allow_over_limit: bool,
+    /// Finish although a server has rejected a client's SELECT
+    #[arg(long, short, requires = "finish")]
+    yes: bool,
 }
 
 /// Runs the command, and returns its output.
@@ -38,12 +42,35 @@ pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
     if !args.finish {
         return Ok(report(&status(admin, &args.server).await?, &args.server));
     }
-    Ok(match finish(admin, &args.server, args.allow_over_limit).await? {
-        (before, level) if before == level => format!("the cluster is already at feature level {level}\n"),
-        (_, level) => {
-            format!("the upgrade to {} is finished (feature level {level})\n", VersionOf(level))
+    let before = admin.connect(&args.server).await?.status_with_problems().await?;
+    let gains_defaults = !before.level.supports(Feature::UpgradedDefaults)
+        && before
+            .servers
+            .iter()
+            .filter_map(|row| row.build.as_ref())
+            .all(|build| build.level.supports(Feature::UpgradedDefaults));
+    if gains_defaults && !before.rejected_selects.is_empty() {
+        print(&affected_clients(&before))?;
+        ensure!(
+            args.yes,
+            "no changes made; check these clients, whose SELECT was rejected, and then add --yes"
+        );
+    }
+    let (from, level) = finish(admin, &args.server, args.allow_over_limit).await?;
+    if from == level {
+        return Ok(format!("the cluster is already at feature level {level}\n"));
+    }
+    let mut text = String::new();
+    if level.supports(Feature::UpgradedDefaults) && before.mode == Mode::Cluster {
+        // Without the password, the status is no longer available. The shards hold early commands meanwhile.
+        if let Ok(mut client) = admin.connect_with_failover(&args.server).await {
+            await_databases(&mut client, "the upgrade is committed").await?;
         }
-    })
+        text.push_str("cross-slot, adaptive-failover-hold and databases 1 to 15 are enabled\n");
+    } else if level.supports(Feature::UpgradedDefaults) {
+        text.push_str("adaptive-failover-hold is enabled\n");
+    }
+    Ok(format!("{text}the upgrade to {} is finished (feature level {level})\n", VersionOf(level)))
 }
 
 /// Raises the level of the cluster, and waits until each shard has it. Returns the levels before and after.
@@ -61,8 +88,17 @@ pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) 
     }
     let deadline = Instant::now() + SHARDS_TIMEOUT;
     loop {
-        let now = client.query(AdminClient::status).await;
-        let now = now.context("the upgrade is committed, but no server confirms that the shards have it")?;
+        let now = match client.current().status().await {
+            Ok(now) => now,
+            // Only the new level asks for the password, so the operator need not have given it.
+            Err(AdminError::Rejected { .. }) if newest > before.level => {
+                return await_replicas(client.current(), before.level, deadline).await;
+            }
+            Err(_) => {
+                let now = client.query(AdminClient::status).await;
+                now.context("the upgrade is committed, but no server confirms that the shards have it")?
+            }
+        };
         let behind = now.shards.iter().find(|shard| {
             !shard
                 .replicas
@@ -83,9 +119,28 @@ pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) 
     }
 }
 
+/// Waits until the replicas of one server have its level, by its description, which needs no password.
+async fn await_replicas(client: &mut AdminClient, before: u16, deadline: Instant) -> Result<(u16, u16)> {
+    loop {
+        let server = client
+            .describe()
+            .await
+            .context("the upgrade is committed, but the server does not confirm that")?;
+        let Some(behind) = server.replicas.iter().find(|replica| replica.level < server.build.level) else {
+            return Ok((before, server.build.level));
+        };
+        ensure!(
+            Instant::now() < deadline,
+            "the upgrade is committed, but shard {} has not applied it yet",
+            behind.shard
+        );
+        sleep(POLL).await;
+    }
+}
+
 /// Whether [`finish`] has failed because the data would exceed a memory limit.
 pub(crate) fn is_over_limit(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(kvorum_node::AdminError::OverLimit { .. }))
+    matches!(error.downcast_ref(), Some(AdminError::OverLimit { .. }))
 }
 
 /// Explains why a new cluster does not have the newest level; empty if it has.
