@@ -241,6 +241,13 @@ async fn the_listed_time_undoes_a_flush() -> Result<()> {
     for key in ["a", "b", "c"] {
         assert_eq!(endpoint.call(&["SET", key, "kept"]).await?, Value::ok());
     }
+    archived(&cluster, &place).await?;
+    let verify = || succeed(cluster.kvorum(&["restore", "--verify", "--from"]).arg(&place));
+    let verified = verify()?;
+    assert!(
+        verified.contains("Replayed") && verified.contains("keys: 4"),
+        "archived writes are missing: {verified}"
+    );
     assert_eq!(endpoint.call(&["FLUSHALL"]).await?, Value::ok());
     let mut leader = Connection::open(&cluster.leader(0).await?).await?;
     leader.pipeline(&["SET b 1", "MULTI", "FLUSHDB", "EXEC", "SET b 2"].map(words)).await?;
@@ -250,6 +257,8 @@ async fn the_listed_time_undoes_a_flush() -> Result<()> {
     assert_eq!(listing.matches("FLUSHDB of database 0").count(), 2, "{listing}");
     let line = listing.lines().find(|line| line.contains("FLUSHALL")).context(listing.clone())?;
     let before = line.split_once("(shards: 3); before it: --at ").context(listing.clone())?.1;
+    let undecided = format!("{:#}", verify().expect_err("a flush follows the backup"));
+    assert!(undecided.contains(&format!("add --at {before}")), "{undecided}");
 
     succeed(cluster.kvorum(&["import", "--at", before, "--to", &cluster.addr(1, 0), "--from"]).arg(&place))?;
     let ports = PortBlock::take()?;

@@ -2,8 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use kvorum_cluster::{
-    Durability, IMPORT_MODE, Lineage, Mode, NewerLevel, SettingValues, SlotSet, StoredUsers, Topology,
-    VERSION,
+    Durability, Lineage, Mode, NewerLevel, SettingValues, SlotSet, StoredUsers, Topology, VERSION,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -123,7 +122,7 @@ impl Manifest {
 
     /// Lines that describe the backup at this location.
     pub fn describe(&self, location: &str) -> String {
-        let import = if self.settings.get(IMPORT_MODE) == Some(&1.into()) {
+        let import = if kvorum_cluster::is_importing(&self.settings) {
             "An import was in progress. The backup contains its kvorum-import:{…} keys and may be missing \
              other keys.\n"
         } else {

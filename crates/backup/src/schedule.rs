@@ -124,13 +124,13 @@ impl Schedule {
 
     /// Takes one backup, reports the outcome, and offers the backup to the archive.
     async fn back_up(&self, node: &Node, bases: &BaseBackups) -> Option<CompletedBackup> {
-        let tls = node.config().peer_tls.clone();
+        let credentials = node.config().credentials();
         if self.archives_log {
             bases.begin_backup();
         }
         let taking = self.with_store(node, move |schedule, store| {
             let (backup, cut) =
-                take_with_cut(&schedule.peer, tls, store, Origin::Schedule, schedule.archives_log)?;
+                take_with_cut(&schedule.peer, credentials, store, Origin::Schedule, schedule.archives_log)?;
             let to = store.location(&backup.folder);
             info!(to, keys = backup.manifest.keys(), held = ?backup.held, "backup finished");
             Ok((backup, cut))

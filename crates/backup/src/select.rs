@@ -17,6 +17,8 @@ pub struct BackupSelector {
     pub cluster: Option<String>,
     /// A point in the log archive.
     pub at: Option<RecoveryTarget>,
+    /// Without `at`, use the whole log archive instead of only the newest backup.
+    pub prefers_archive: bool,
     /// The directory for a temporary copy of the backup. Default: [`temporary_dir`].
     pub work_dir: Option<PathBuf>,
 }
@@ -44,6 +46,9 @@ impl BackupSelector {
         let work_dir = self.work_dir.clone().unwrap_or_else(temporary_dir);
         let cluster_id = newest.manifest.cluster_id.clone();
         let mut target = self.at;
+        if target.is_none() && self.prefers_archive {
+            target = archive::default_target(&store, &newest.manifest)?;
+        }
         let mut warning = archive::check_end(&store, &newest.manifest, target)?.unwrap_or_default();
         if target == Some(RecoveryTarget::Latest) {
             warning += &archive::unusable_end(&store, &cluster_id)?.unwrap_or_default();

@@ -6,9 +6,8 @@ use crate::retention::{ABANDONED_MS, remove_incomplete};
 use crate::store::Store;
 use anyhow::{Context, Result, ensure};
 use kvorum_cluster::{Feature, FeatureLevel};
+use kvorum_node::AdminCredentials;
 use kvorum_node::{AdminError, BackupCut, BackupParts, FailoverClient};
-use kvorum_tls::PeerTls;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tracing::warn;
@@ -51,17 +50,17 @@ pub struct CompletedBackup {
 /// Those of the store, or of the last attempt. The store then has no new manifest.
 pub fn take(
     server: &str,
-    tls: Option<Arc<PeerTls>>,
+    credentials: AdminCredentials,
     store: &Store,
     origin: Origin,
 ) -> Result<CompletedBackup> {
-    take_with_cut(server, tls, store, origin, false).map(|(backup, _)| backup)
+    take_with_cut(server, credentials, store, origin, false).map(|(backup, _)| backup)
 }
 
 /// Like [`take`]. A `replayable` backup has the whole state of each shard, and can be a base of the log archive.
 pub(crate) fn take_with_cut(
     server: &str,
-    tls: Option<Arc<PeerTls>>,
+    credentials: AdminCredentials,
     store: &Store,
     origin: Origin,
     replayable: bool,
@@ -72,7 +71,7 @@ pub(crate) fn take_with_cut(
         .enable_all()
         .build()
         .context("starting the async runtime")?;
-    let mut client = runtime.block_on(FailoverClient::connect(server, tls))?;
+    let mut client = runtime.block_on(FailoverClient::connect(server, credentials))?;
     let meter = BackupMeter::start();
     let (mut pause, mut deadline) = (PAUSES.0, None);
     let (mut backup, cut) = loop {

@@ -1,12 +1,42 @@
 //! Keeps a restore from leaving out archived writes unnoticed.
 
 use super::error::{ArchiveError, ReplayError};
+use super::flushes::Flush;
 use super::history::{History, end_ms, folder, supersedes};
 use super::target::{RecoveryTarget, Timestamp};
+use super::undo::{flush_commands, precedes};
 use crate::archiver::Cursor;
 use crate::manifest::Manifest;
 use crate::store::Store;
 use anyhow::Result;
+
+/// The target of a restore that names none: `latest`, or `None` for the `newest` backup if there is no archive.
+///
+/// # Errors
+/// When a flush follows that backup. Only the user knows whether the restore is meant to undo it.
+pub(crate) fn default_target(store: &Store, newest: &Manifest) -> Result<Option<RecoveryTarget>> {
+    let histories = History::all(store, &newest.cluster_id)?;
+    for history in &histories {
+        let (commands, errors) = flush_commands(history)?;
+        if let Some(error) = errors.into_iter().next() {
+            return Err(ReplayError::FlushesUnknown(error).into());
+        }
+        // Positions in the log are exact, whereas times come from different clocks.
+        let base = history.base(newest.at_ms).ok();
+        let is_later = |command: &&Vec<Flush>| match &base {
+            Some(base) => precedes(&base.mark, command),
+            None => command[0].at_ms > newest.at_ms,
+        };
+        if let Some(flush) = commands.iter().find(is_later).map(|command| command[0]) {
+            return Err(ReplayError::FlushFollows {
+                flush: format!("{} at {}", flush.scope, Timestamp(flush.at_ms)),
+                before: RecoveryTarget::BeforeFlush(flush.id()),
+            }
+            .into());
+        }
+    }
+    Ok((!histories.is_empty()).then_some(RecoveryTarget::Latest))
+}
 
 /// Compares the archive with the cluster's `newest` backup. Returns a line for the user if `target` takes that
 /// backup although the archive reaches further, or because there is none, or takes an older archive.

@@ -61,6 +61,15 @@ pub(crate) enum ReplayError {
          `backup-log` writes"
     )]
     NoArchive(String),
+    #[error(
+        "{flush} follows the newest backup; add --at {before} to restore the data before it, or --at latest to \
+         include it"
+    )]
+    FlushFollows { flush: String, before: RecoveryTarget },
+    #[error(
+        "cannot tell whether a flush follows the newest backup: {0}; choose a time with --at, such as --at latest"
+    )]
+    FlushesUnknown(ArchiveError),
     #[error("nothing is recoverable at or before that time; `kvorum restore --list` shows what is")]
     TooEarly,
     #[error(

@@ -28,7 +28,7 @@ pub(crate) mod tests;
 mod timeline;
 mod undo;
 
-pub(crate) use end::check_end;
+pub(crate) use end::{check_end, default_target};
 pub(crate) use error::ArchiveError;
 pub(crate) use history::{History, end_ms, folder, newest_mark, supersedes, unusable_end};
 pub(crate) use record::{Base, Gap, Mark, ShardMark};

@@ -42,11 +42,12 @@ pub(super) fn topology(
     let mut settings = old.settings.clone();
     settings.remove(IMPORT_MODE);
     settings.remove(kvorum_cluster::DEMOTION);
-    kvorum_cluster::keep_former_defaults(&mut settings, report.level, level);
+    kvorum_cluster::upgrade_defaults(&mut settings, report.level, level);
     // The servers apply the others when the level is raised.
     let configured = shape.settings.clone().into_iter();
     settings.extend(configured.filter(|(name, value)| ClusterSetting::level_for(name, value) <= level));
     let databases = match mode {
+        Mode::Cluster if level.supports(Feature::UpgradedDefaults) => DATABASES,
         _ if mode == old.mode => report.database_count,
         Mode::Cluster if level.supports(Feature::PinnedDatabases) => DATABASES,
         _ => usual.databases,
@@ -64,7 +65,9 @@ pub(super) fn topology(
     );
     let mut random = SplitMix64::new(seed ^ u64::from(crc32c::crc32c(&serde_json::to_vec(&inputs)?)));
     let create = MetaCommand::Create(Create {
-        cluster_id: hex(32, || random.draw()),
+        // All machines know the time of the backup, and the restored cluster is at least that old.
+        cluster_id: kvorum_cluster::ClusterOrigin::Deliberate
+            .cluster_id(&hex(32, || random.draw()), old.at_ms),
         mode,
         durability,
         databases,
