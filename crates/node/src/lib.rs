@@ -28,7 +28,7 @@
 //! | `health` | readiness, metrics, and the memory and disk usage of all servers |
 //! | `peer` | liveness and addresses of other servers, forwarding, relays and pub/sub |
 //! | `shard` | [`Shard`]: proposals, apply, reads and sessions |
-//! | `local` | this server's settings, platform, identity, tasks and view of the cluster |
+//! | `local` | this server's settings, platform, identity, tasks and view of the cluster, and who may use its peer port |
 //! | `data_dir` | the small files of the data directory |
 //! | `control` | requests between servers: their types, transport, errors and version checks |
 //! | `memory` | the budget and the pool, copies of data, and defragmentation |
@@ -55,6 +55,8 @@ pub use admin::{
     AdminClient, AdminError, BackupCut, BackupError, BackupParts, BackupProgress, ClusterStatus,
     CreateCluster, Created, Description, FailoverClient, ReplicaStatus, ServerStatus, ShardStatus,
 };
+pub use control::Denial;
+pub use control::proof::{AdminCredentials, Login, Proof};
 pub use control::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
 pub use control::version::{Build, IncompatibleVersion};
 pub use control::{
@@ -77,6 +79,8 @@ pub use kvorum_raft::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use leadership::timeline::{Peer, TIMELINE_LENGTH, TimelineEvent};
 pub use leadership::transfer::TransferReason;
 pub use local::ServerIdentity;
+pub use local::access::members::{PeerPort, has_unguarded_cluster};
+pub use local::access::{Administrators, PeerAccess};
 pub use local::config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
 pub use local::error::{Failure, StartError};
 pub use local::platform::{Observer, Platform, boot_id};

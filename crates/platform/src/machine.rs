@@ -15,25 +15,9 @@ pub fn operating_system() -> String {
     format!("{name} {release} {}", std::env::consts::ARCH)
 }
 
-/// Whether this is a virtual machine whose host is known to freeze it together with its clocks, as Azure does
-/// during maintenance. Containers see the firmware's data too.
-pub fn freezes_clocks() -> bool {
-    std::fs::read_to_string("/sys/class/dmi/id/chassis_asset_tag").is_ok_and(|tag| is_azure(&tag))
-}
-
-fn is_azure(chassis_asset_tag: &str) -> bool {
-    chassis_asset_tag.trim() == "7783-7084-3265-9085-8269-3286-77"
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_tag_of_azure_counts() {
-        assert!(is_azure("7783-7084-3265-9085-8269-3286-77\n"));
-        assert!(!["", "\n", "Amazon EC2\n", "1234-5678-3265-9085-8269-3286-77\n"].into_iter().any(is_azure));
-    }
 
     #[test]
     fn the_boot_id_is_a_stable_uuid() {

@@ -24,6 +24,17 @@ pub fn port_holder(addr: SocketAddr) -> Option<PortHolder> {
     features().port_holder(addr)
 }
 
+/// The ID of the user whose process on this machine has connected from `from` to `to`. Can take milliseconds.
+/// Only Linux tells users apart; other systems name this process's user.
+pub fn caller_user(from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    features().caller_user(from, to)
+}
+
+/// Like [`caller_user`], for the process that listens at `addr`.
+pub fn listener_user(addr: SocketAddr) -> Option<u32> {
+    features().listener_user(addr)
+}
+
 /// How long ago data last arrived on a TCP connection, accurate to 10 ms. Only Linux reports it.
 pub fn since_last_data(socket: impl AsFd) -> Option<Duration> {
     features().since_last_data(socket.as_fd())

@@ -77,6 +77,11 @@ pub fn overwrite_arguments(args: &[OsString]) -> io::Result<()> {
     features().overwrite_arguments(&terminated.collect::<Vec<u8>>())
 }
 
+/// The ID of the user that owns the files and sockets of this process.
+pub fn user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
 /// How long ago this process started; zero if unknown.
 pub fn age() -> Duration {
     native::age().unwrap_or_default()

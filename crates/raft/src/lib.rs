@@ -50,10 +50,11 @@ pub use replica::visibility::{EAGER_COMMITS, LeaderCheck};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use state_machine::{ApplyError, Committed, Fatal, Image, Machine, MachineError};
 pub use transport::{
-    AddressBook, Answer, Append, Connector, Departure, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake,
-    Identity, Inbound, Link, LinkDirection, LinkError, LinkStats, LocalNetwork, LocalTransport, MeetError,
-    NetworkFaults, NoteError, NoteTaker, PeerIncoming, PeerService, RELAY_TAKEN, TcpConfig, TcpTransport,
-    Transport, WrongServer, open_relay, peer_port_files,
+    AddressBook, Answer, Append, Connector, Departure, ENTRY_BYTES, Ends, FRAME_BYTES, GrpcCaller,
+    GrpcStream, Handshake, Identity, Inbound, Link, LinkDirection, LinkError, LinkStats, LocalNetwork,
+    LocalTransport, MeetError, NetworkFaults, NoteError, NoteTaker, PeerIncoming, PeerService,
+    PlaintextGuard, RELAY_TAKEN, TcpConfig, TcpTransport, Transport, WrongServer, open_relay,
+    peer_port_files,
 };
 pub use types::status::{GroupStats, Position, ProposeError, Role, Status};
 pub use types::timing::RaftTiming;

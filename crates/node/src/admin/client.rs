@@ -4,9 +4,11 @@ use super::backup::{BackupCut, Parts};
 use super::{CALL_TIMEOUT, CreateCluster, Created};
 use crate::admin::status::{ClusterStatus, Description};
 use crate::control::endpoint::endpoint;
+use crate::control::proof::{AdminCredentials, Proof, Prover};
 use crate::control::version::Build;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::leadership::timeline::TimelineEvent;
+use crate::local::config::NodeConfig;
 use crate::moves::{
     ConversionReport, CrossSlotRules, MigrationRequest, MovesStatus, ReshardPlan, ReshardRequest, RulesPage,
 };
@@ -19,11 +21,10 @@ use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_client;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::Connector;
-use kvorum_tls::PeerTls;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -41,29 +42,48 @@ const PLAINTEXT_HINT: &str =
 #[derive(Clone)]
 pub struct AdminClient {
     addr: String,
-    client: admin_client::AdminClient<Channel>,
+    client: admin_client::AdminClient<InterceptedService<Channel, Prover>>,
     has_tls: bool,
 }
 
 impl AdminClient {
-    /// Connects to a server's peer port, `host:port`, with these credentials if the server speaks TLS.
+    /// Connects to a server's peer port, `host:port`.
     ///
     /// # Errors
     /// [`AdminError::Address`] and [`AdminError::Unreachable`].
-    pub fn connect(addr: &str, tls: Option<Arc<PeerTls>>) -> BoxFuture<'_, Result<AdminClient, AdminError>> {
-        let connector = Connector::new(CALL_TIMEOUT, BTreeMap::new()).preferring(tls);
-        Box::pin(async move { AdminClient::connect_by(&connector, addr).await })
+    pub fn connect(
+        addr: &str,
+        credentials: AdminCredentials,
+    ) -> BoxFuture<'_, Result<AdminClient, AdminError>> {
+        let connector = Connector::new(CALL_TIMEOUT, BTreeMap::new()).preferring(credentials.tls);
+        Box::pin(AdminClient::open(connector, addr, credentials.proof))
+    }
+
+    /// Connects a server to another one, with its own address overrides and TLS credentials.
+    ///
+    /// # Errors
+    /// Those of [`AdminClient::connect`].
+    pub fn connect_from<'a>(
+        config: &NodeConfig,
+        addr: &'a str,
+        proof: Proof,
+    ) -> BoxFuture<'a, Result<AdminClient, AdminError>> {
+        Box::pin(AdminClient::open(config.connector(CALL_TIMEOUT), addr, proof))
     }
 
     pub(crate) async fn connect_by(connector: &Connector, addr: &str) -> Result<AdminClient, AdminError> {
+        AdminClient::open(connector.clone(), addr, Proof::Server).await
+    }
+
+    async fn open(connector: Connector, addr: &str, proof: Proof) -> Result<AdminClient, AdminError> {
         let channel =
             endpoint(addr)?.timeout(CALL_TIMEOUT).connect_with_connector(connector.clone()).await.map_err(
                 |error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) },
             )?;
         Ok(AdminClient {
             addr: addr.to_owned(),
-            client: admin_client::AdminClient::new(channel),
             has_tls: connector.has_tls(),
+            client: admin_client::AdminClient::with_interceptor(channel, Prover { proof, connector }),
         })
     }
 
@@ -141,6 +161,7 @@ impl AdminClient {
                 mode: create.mode.to_string(),
                 durability: create.durability.to_string(),
                 databases: create.databases.into(),
+                is_automatic: create.is_automatic,
             };
             let reply = self.client.create(request).await;
             let rpc::CreateReply { cluster_id, late } =
@@ -654,7 +675,7 @@ mod tests {
     async fn a_silent_server_is_not_taken_for_a_wrong_port() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let mut client = AdminClient::connect(&address, None).await.unwrap();
+        let mut client = AdminClient::connect(&address, AdminCredentials::default()).await.unwrap();
         tokio::time::pause();
         let error = client.describe().await.unwrap_err().to_string();
         assert!(error.contains("Timeout expired") && !error.contains("peer port"), "{error}");

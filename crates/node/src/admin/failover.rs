@@ -3,10 +3,9 @@
 //! Contract: it moves only to members of the same cluster, and repeats only requests that change nothing.
 
 use super::client::{AdminClient, AdminError};
+use crate::control::proof::AdminCredentials;
 use futures::future::BoxFuture;
 use kvorum_cluster::Topology;
-use kvorum_tls::PeerTls;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A connection to one server of a cluster at a time.
 pub struct FailoverClient {
     client: AdminClient,
-    tls: Option<Arc<PeerTls>>,
+    credentials: AdminCredentials,
     cluster_id: Option<String>,
     /// Peer addresses. The first one is in use.
     servers: Vec<String>,
@@ -28,9 +27,9 @@ impl FailoverClient {
     ///
     /// # Errors
     /// Those of [`AdminClient::connect`].
-    pub async fn connect(addr: &str, tls: Option<Arc<PeerTls>>) -> Result<FailoverClient, AdminError> {
-        let client = AdminClient::connect(addr, tls.clone()).await?;
-        Ok(FailoverClient { client, tls, cluster_id: None, servers: vec![addr.to_owned()] })
+    pub async fn connect(addr: &str, credentials: AdminCredentials) -> Result<FailoverClient, AdminError> {
+        let client = AdminClient::connect(addr, credentials.clone()).await?;
+        Ok(FailoverClient { client, credentials, cluster_id: None, servers: vec![addr.to_owned()] })
     }
 
     /// The current connection.
@@ -65,7 +64,7 @@ impl FailoverClient {
     /// Moves to the next server that responds. Returns whether there is one.
     pub async fn switch(&mut self) -> bool {
         for next in 1..self.servers.len() {
-            if let Ok(mut client) = AdminClient::connect(&self.servers[next], self.tls.clone()).await
+            if let Ok(mut client) = AdminClient::connect(&self.servers[next], self.credentials.clone()).await
                 && client.describe().await.is_ok_and(|server| server.cluster_id == self.cluster_id)
             {
                 self.client = client;

@@ -38,6 +38,8 @@ pub struct CreateCluster {
     pub durability: Durability,
     /// Number of databases (1 in a Redis Cluster).
     pub databases: u16,
+    /// A setting asks for the cluster, and no operator, so a lost disk may be the cause.
+    pub is_automatic: bool,
 }
 
 impl CreateCluster {
@@ -61,6 +63,7 @@ impl CreateCluster {
             mode,
             durability,
             databases,
+            is_automatic: false,
         }
     }
 }

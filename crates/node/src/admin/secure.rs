@@ -1,15 +1,34 @@
-//! `kvorum cluster secure`: makes all servers of a running cluster require TLS on their peer ports.
+//! Makes all servers of a running cluster require TLS on their peer ports: by itself once they all have the secret,
+//! or at once with `kvorum cluster secure`.
 //!
 //! Contract: no server requires TLS before each one has reached every other one with it. An interrupted run can be repeated.
 
 use super::CALL_TIMEOUT;
 use super::client::AdminClient;
 use crate::control::{ControlError, Indefinite, Rejection};
+use crate::local::LocalServer;
 use crate::local::config::NodeConfig;
 use crate::local::secured;
 use crate::local::views::Views;
 use kvorum_proto::admin::secure_request::Step;
-use tracing::info;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::{debug, info};
+
+/// Pause between two looks whether all servers have the secret.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Secures the cluster as soon as that is possible. Each server does so, until its own port requires TLS.
+pub(crate) async fn secure_when_ready(local: Arc<LocalServer>, views: Arc<Views>) {
+    let config = local.config();
+    while config.peer_tls.as_ref().is_some_and(|tls| !tls.is_required()) {
+        match secure(config, &views, Step::Unspecified).await {
+            Ok(()) => return,
+            Err(error) => debug!(%error, "the peer ports cannot require TLS yet"),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
 
 /// Takes a step on this server, or both steps on all servers.
 pub(crate) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Result<(), ControlError> {
@@ -26,7 +45,11 @@ pub(crate) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Re
                 server.describe().await?;
             }
         }
+        Step::Require if config.peer_tls.as_ref().is_some_and(|tls| tls.is_required()) => {}
         Step::Require => {
+            // Several servers may ask at the same time, and would write the same temporary file.
+            static MARKING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+            let _alone = MARKING.lock();
             secured::mark(config).map_err(Indefinite::storage)?;
             info!("the peer port now requires TLS");
         }

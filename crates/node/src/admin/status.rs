@@ -1,6 +1,7 @@
 //! The reports of a server about itself and about its cluster.
 
 use crate::control::version::{Build, level_from};
+use crate::local::access::members::{MemberPort, PeerPort};
 use crate::local::set_aside::FormerPlace;
 use crate::shard::databases::Databases;
 use kvorum_cluster::level::base_level;
@@ -46,9 +47,15 @@ pub struct Description {
     /// How its leaders confirm reads: `lease` or `quorum`. Empty for a release that does not report it.
     #[serde(default)]
     pub read_mode: String,
+    /// `None` for a release that does not report it.
+    pub peer_port: Option<PeerPort>,
 }
 
 impl Description {
+    pub(crate) fn member_port(&self) -> MemberPort {
+        MemberPort { addr: self.peer.clone(), port: self.peer_port }
+    }
+
     /// Converts the description into the entry of a new server in a cluster.
     pub(crate) fn new_server(self, id: ServerId) -> Result<NewServer, ParseAddressError> {
         let peer: Address = self.peer.parse()?;
@@ -82,6 +89,7 @@ impl From<rpc::DescribeReply> for Description {
             standalone: reply.standalone,
             restores: reply.restores,
             read_mode: reply.read_mode,
+            peer_port: reply.peer_port.map(PeerPort::from),
             staged_cluster: Some(reply.staged_cluster).filter(|id| !id.is_empty()),
             zone: Some(reply.zone).filter(|zone| !zone.is_empty()),
             build: Build::reported(reply.build),
@@ -128,6 +136,7 @@ impl From<Description> for rpc::DescribeReply {
             standalone: description.standalone,
             restores: description.restores,
             read_mode: description.read_mode,
+            peer_port: description.peer_port.map(Into::into),
             staged_cluster: description.staged_cluster.unwrap_or_default(),
             zone: description.zone.unwrap_or_default(),
             build: Some((&description.build).into()),

@@ -2,6 +2,7 @@
 //! has left this server.
 
 use crate::control::cancellation::Cancellation;
+use crate::control::proof::SERVER_HEADER;
 use crate::control::rpc::{PeerCall, PeerRpc};
 use crate::control::{ControlError, Indefinite};
 use futures::TryFutureExt;
@@ -40,7 +41,8 @@ impl Service<http::Request<Body>> for CancellableChannel {
         self.channel.poll_ready(cx)
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        request.headers_mut().insert(SERVER_HEADER, http::HeaderValue::from_static("1"));
         let cancellation = self.cancellation.clone();
         self.channel.call(request.map(|content| Body::new(CancellableBody { content, cancellation })))
     }

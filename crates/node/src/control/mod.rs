@@ -5,9 +5,11 @@
 //! has several steps, the error describes the step that failed.
 
 pub(crate) mod cancellation;
+mod denial;
 pub(crate) mod endpoint;
 pub(crate) mod grpc;
 mod plan;
+pub(crate) mod proof;
 mod recovery;
 mod rejection;
 pub(crate) mod rpc;
@@ -15,6 +17,7 @@ mod transfer;
 pub(crate) mod version;
 pub(crate) mod wire;
 
+pub use denial::Denial;
 pub use plan::{NoRoom, PlanError, Shortfall};
 pub use recovery::RecoveryRejection;
 pub use rejection::Rejection;
@@ -83,6 +86,8 @@ pub enum Unavailable {
     NoArchiver,
     #[error("the endpoint of this server is not running, or does not support the request")]
     NoEndpoint,
+    #[error(transparent)]
+    Denied(Denial),
     /// The message of another server.
     #[error("{0}")]
     Remote(String),

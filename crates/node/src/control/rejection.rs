@@ -44,6 +44,14 @@ pub enum Rejection {
     NoSecret,
     #[error("{0}; all servers must run with the cluster's secret")]
     TlsUnreachable(String),
+    #[error(transparent)]
+    Denied(super::Denial),
+    #[error(
+        "the peer port of {addr} is open to other machines, so all servers need a cluster secret: create it with \
+         `kvorum secret`, and set cluster-secret-file. If all servers run on one machine, you can set peer-bind and \
+         peer-host to 127.0.0.1 instead"
+    )]
+    NeedsSecret { addr: String },
 
     // Creating a cluster and adding servers. `server` names the subject, such as "server 10.0.0.1:7098".
     #[error("a cluster needs at least one server")]
@@ -66,6 +74,11 @@ pub enum Rejection {
     AddressClaimed { addr: String, cluster: String },
     #[error("{server} has restore-from set; remove the setting to create an empty cluster")]
     AwaitingRestore { server: String },
+    #[error(
+        "{addr} runs with standalone, and would start a second, empty cluster if it lost its disk; restart it with \
+         standalone = false and the same dir and ports before you add servers"
+    )]
+    StandaloneMember { addr: String },
     #[error("server {addr} (ID {id}) has left this cluster; it needs an empty data directory to join again")]
     FormerMember { addr: String, id: ServerId },
     #[error(

@@ -147,6 +147,12 @@ impl IdentityError {
     }
 }
 
+/// The feature level in the directory of a member; `None` for any other directory.
+pub(crate) fn recorded_level(dir: &Path) -> Option<u16> {
+    let identity = Identity::read(&kvorum_raft::disk::StdDisk, &dir.join(FILE)).ok()??;
+    identity.cluster.is_some().then_some(identity.level)
+}
+
 impl Identity {
     /// Reads the identity in `dir`, or creates one for a new server. `wal_dir` holds a copy of it in the file `owner`.
     /// The copy shows that the log belongs to this server, and it replaces a missing identity.

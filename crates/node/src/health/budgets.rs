@@ -10,7 +10,7 @@ use crate::memory::staging;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
 use kvorum_cluster::recount::{NEW_LEVEL, OLD_LEVEL};
-use kvorum_cluster::{Feature, FeatureLevel, IMPORT_MODE, ServerId, ShardId, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -226,7 +226,8 @@ impl Budgets {
                 server.staged.retain(|shard, _| view.topology.moves.running_on(*shard).is_some());
             }
         }
-        let is_importing = view.as_ref().is_some_and(|view| view.topology.setting(IMPORT_MODE) == 1);
+        let is_importing =
+            view.as_ref().is_some_and(|view| kvorum_cluster::is_importing(&view.topology.settings));
         let server = |it: &Announced, there: &Sizes| {
             let mut server = it.server(there, &sizes, level);
             server.borrowed = view.as_ref().map_or(0, |view| it.borrowed(&view.topology, level));

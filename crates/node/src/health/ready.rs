@@ -39,6 +39,9 @@ impl Readiness {
         if local.is_removed() {
             return vec![REMOVED.to_owned()];
         }
+        if let Some(reason) = local.displacement.reason() {
+            return vec![reason.to_owned()];
+        }
         let (Some(me), Some(view)) = (local.identity().server_id, views.current()) else {
             return vec!["the server belongs to no cluster".to_owned()];
         };

@@ -1,6 +1,8 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
+use crate::control::proof::{AdminCredentials, Proof};
 use crate::control::version::Build;
+use crate::local::access::PeerAccess;
 use crate::memory::budget::DataLimit;
 use crate::memory::defrag::Heap;
 use crate::memory::pool::PoolLimits;
@@ -93,6 +95,10 @@ pub struct NodeConfig {
     pub peer_tls: Option<Arc<PeerTls>>,
     /// Address to listen on.
     pub bind: String,
+    /// Whether `bind` was chosen for the peer port, and not for all ports. Default: no.
+    pub has_own_bind: bool,
+    /// Decides who may use the peer port without TLS. The node fills it.
+    pub access: Arc<PeerAccess>,
     /// First client port. Replicas listen on it and the 97 ports above it, peers on `base_port + 98`.
     pub base_port: u16,
     /// The master name for Sentinel clients when the cluster has one shard; see [`kvorum_cluster::MasterNames`].
@@ -150,6 +156,8 @@ impl NodeConfig {
             zone: None,
             peer_tls: None,
             bind: host.to_owned(),
+            has_own_bind: false,
+            access: Arc::default(),
             base_port,
             master_name: "mymaster".to_owned(),
             timing: Timing::default(),
@@ -173,7 +181,13 @@ impl NodeConfig {
 
     /// Connects to other servers within `timeout`.
     pub fn connector(&self, timeout: Duration) -> Connector {
-        Connector::new(timeout, self.peer_addresses.clone()).preferring(self.peer_tls.clone())
+        let connector = Connector::new(timeout, self.peer_addresses.clone());
+        connector.preferring(self.peer_tls.clone()).guarded_by(Arc::clone(&self.access) as _)
+    }
+
+    /// The credentials with which this server calls its own peer port.
+    pub fn credentials(&self) -> AdminCredentials {
+        AdminCredentials { tls: self.peer_tls.clone(), proof: Proof::Server }
     }
 
     /// The peer address at which another server answers now. The topology learns a new one later.

@@ -21,6 +21,9 @@ pub enum StartError {
     /// The Raft host cannot start.
     #[error(transparent)]
     Host(#[from] HostError),
+    /// Nothing protects the peer port.
+    #[error(transparent)]
+    PeerPort(crate::control::Rejection),
     /// The peer port is taken, or the data directory unusable.
     #[error("{what}: {source}")]
     Io {
@@ -38,7 +41,7 @@ impl StartError {
             StartError::Identity(error) => matches!(error, IdentityError::LogGone { .. }),
             StartError::Running(error) => matches!(error, RunningError::Lost { .. }),
             StartError::Wal(error) => error.is_loss(),
-            StartError::Host(_) | StartError::Io { .. } => false,
+            StartError::Host(_) | StartError::PeerPort(_) | StartError::Io { .. } => false,
         }
     }
 }

@@ -1,8 +1,10 @@
 //! The handles that most parts of a server share: its settings, platform and identity, its view of the cluster,
 //! and its tasks. They know nothing of the shards and background jobs that hold them.
 
+pub(crate) mod access;
 pub(crate) mod capacity;
 pub(crate) mod config;
+pub(crate) mod displacement;
 pub(crate) mod error;
 pub(crate) mod lifecycle;
 pub(crate) mod platform;
@@ -53,6 +55,7 @@ pub(crate) struct LocalServer {
     pub(crate) staged_cluster: Mutex<Option<String>>,
     /// Its restored cluster has never had all its replicas.
     pub(crate) awaits_replicas: AtomicBool,
+    pub(crate) displacement: Arc<displacement::Displacement>,
     memory_pool: MemoryPool,
     large_writes: LargeWrites,
     scratch: Arc<ServerScratch>,
@@ -73,6 +76,7 @@ impl LocalServer {
             is_removed: AtomicBool::new(false),
             staged_cluster: Mutex::default(),
             awaits_replicas: AtomicBool::new(false),
+            displacement: Arc::default(),
             copy_ledger,
             defragmenter,
             scratch: ServerScratch::new(memory_pool.clone()),

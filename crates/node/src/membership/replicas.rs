@@ -311,6 +311,7 @@ impl LocalReplicas {
             proposer,
             self.local.environment().clone(),
             self.local.config(),
+            Arc::clone(&self.local.displacement),
         );
         self.lifecycle.spawn(Arc::clone(&self.follower).run(handle.clone()));
         self.shards.insert(handle);

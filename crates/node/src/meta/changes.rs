@@ -6,6 +6,7 @@ use crate::control::wire::to_u16;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
+use crate::local::access::members::{MemberPort, check_ports};
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::meta::serving::Serving;
@@ -15,8 +16,8 @@ use crate::peer::liveness::Peers;
 use crate::shard::registry::Shards;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    CLOCK_OFFSET, CROSS_SLOT, ClusterSetting, CrossSlot, Feature, FeatureLevel, IMPORT_MODE, MetaCommand,
-    ReplicaId, ServerId, ServerState, SettingValue, SettingValues, ShardId, Topology, View, spread,
+    CLOCK_OFFSET, CROSS_SLOT, ClusterSetting, CrossSlot, Feature, FeatureLevel, MetaCommand, ReplicaId,
+    ServerId, ServerState, SettingValue, SettingValues, ShardId, Topology, View, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -346,26 +347,27 @@ impl MetaChanges {
             .servers
             .values()
             .map(|server| report(&self.local, &self.placement.budgets, self.peers.rpc(), topology, server));
-        let builds = futures::future::try_join_all(asking).await?;
-        let (Some((server, oldest, _)), Some((_, newest, _))) = (
-            builds.iter().min_by_key(|(_, build, _)| build.level),
-            builds.iter().max_by_key(|(_, build, _)| build.level),
-        ) else {
-            return Ok(());
-        };
-        if oldest.level <= topology.level && newest.level > topology.level {
-            return Err(Rejection::NotUpgraded {
-                server: *server,
-                build: oldest.clone(),
-                level: newest.level,
-            }
-            .into());
+        let reports = futures::future::try_join_all(asking).await?;
+        let Some(oldest) = reports.iter().min_by_key(|report| report.build.level) else { return Ok(()) };
+        let level = oldest.build.level;
+        let newest = reports.iter().map(|report| report.build.level).fold(level, u16::max);
+        if level <= topology.level && newest > topology.level {
+            let build = oldest.build.clone();
+            return Err(Rejection::NotUpgraded { server: oldest.server, build, level: newest }.into());
         }
-        let (level, servers) = (oldest.level, topology.servers.keys().copied().collect());
-        let recounts =
-            level.supports(Feature::AllocatedSizes) && !topology.level.supports(Feature::AllocatedSizes);
-        if recounts && !request.allow_over_limit {
-            check_recount(topology, &builds.iter().map(|(server, _, recount)| (*server, recount)).collect())?;
+        let servers = topology.servers.keys().copied().collect();
+        let gains = |feature| level.supports(feature) && !topology.level.supports(feature);
+        if gains(Feature::AllocatedSizes) && !request.allow_over_limit {
+            check_recount(
+                topology,
+                &reports.iter().map(|report| (report.server, &report.recount)).collect(),
+            )?;
+        }
+        if gains(Feature::GuardedPeerPorts) {
+            let ports = topology.servers.values().zip(&reports);
+            let ports =
+                ports.map(|(server, report)| MemberPort { addr: server.peer_addr(), port: report.port });
+            check_ports(self.local.config(), &Vec::from_iter(ports)).await?;
         }
         // Older versions cannot read this entry, even if applying it is rejected. To keep rollback possible
         // after a failure, it is checked against the very topology that it will be applied to.
@@ -529,11 +531,8 @@ fn command_for(
             if let Some(level) = level.filter(|level| *level > topology.level) {
                 return Err(Rejection::NeedsUpgrade { level });
             }
-            if [IMPORT_MODE, CLOCK_OFFSET]
-                .iter()
-                .any(|name| settings.get(*name).is_some_and(|value| value.number() != 0))
-                && !topology.moves.queue.is_empty()
-            {
+            let shifts_clock = settings.get(CLOCK_OFFSET).is_some_and(|value| value.number() != 0);
+            if (shifts_clock || kvorum_cluster::is_importing(&settings)) && !topology.moves.queue.is_empty() {
                 return Err(Rejection::MigrationInProgress);
             }
             MetaCommand::Set { settings }

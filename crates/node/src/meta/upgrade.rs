@@ -8,6 +8,7 @@ use crate::control::version::Build;
 use crate::control::{ControlError, Rejection, Unavailable};
 use crate::health::budgets::Budgets;
 use crate::local::LocalServer;
+use crate::local::access::members::PeerPort;
 use crate::local::views::Views;
 use kvorum_cluster::recount::{self, Recount};
 use kvorum_cluster::{BASE_LEVEL, MAX_MEMORY, Server, ServerId, Shard, Topology};
@@ -51,6 +52,14 @@ impl LevelRecorder {
     }
 }
 
+/// What a server says about itself before an upgrade is finished.
+pub(super) struct Report {
+    pub(super) server: ServerId,
+    pub(super) build: Build,
+    pub(super) recount: rpc::Recount,
+    pub(super) port: Option<PeerPort>,
+}
+
 /// Asks a server for the build that it runs now, and for its recount. One that is down may come back with an older program.
 pub(super) async fn report(
     local: &LocalServer,
@@ -58,16 +67,21 @@ pub(super) async fn report(
     peer_rpc: &dyn PeerRpc,
     topology: &Topology,
     server: &Server,
-) -> Result<(ServerId, Build, rpc::Recount), ControlError> {
+) -> Result<Report, ControlError> {
     let id = server.id;
     if local.identity().server_id == Some(id) {
-        return Ok((id, local.config().build.clone(), budgets.recount()));
+        let config = local.config();
+        let port = PeerPort::of(config);
+        return Ok(Report { server: id, build: config.build.clone(), recount: budgets.recount(), port });
     }
     let describe = rpc::DescribeRequest { with_recount: true };
     match peer_rpc.call(id, &server.peer_addr(), describe, DESCRIBE_TIMEOUT).await {
-        Ok(found) if found.cluster_id == topology.cluster_id && found.server_id == id.0 => {
-            Ok((id, Build::reported(found.build), *found.recount.unwrap_or_default()))
-        }
+        Ok(found) if found.cluster_id == topology.cluster_id && found.server_id == id.0 => Ok(Report {
+            server: id,
+            build: Build::reported(found.build),
+            recount: *found.recount.unwrap_or_default(),
+            port: found.peer_port.map(PeerPort::from),
+        }),
         _ => Err(Rejection::VersionUnknown(id).into()),
     }
 }

@@ -4,19 +4,20 @@ use super::audit::log_request;
 use crate::admin::CALL_TIMEOUT;
 use crate::admin::backup::{self, Parts};
 use crate::admin::client::AdminClient;
-use crate::admin::status::ClusterStatus;
+use crate::admin::status::{ClusterStatus, Description};
 use crate::control::rpc::PeerCall;
 use crate::control::version::Build;
 use crate::control::wire::to_u16;
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
+use crate::local::access::members::check_ports;
 use crate::local::set_aside;
 use crate::node::Node;
-use crate::node::status::cluster_status;
+use crate::node::status::{cluster_status, describe_members};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    BASE_LEVEL, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaError, MetaMachine, Mode,
-    ServerId, ShardId,
+    BASE_LEVEL, ClusterOrigin, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaError,
+    MetaMachine, Mode, ServerId, ShardId, Topology,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_server::{Admin, AdminServer};
@@ -64,12 +65,15 @@ impl AdminService {
         if request.servers.is_empty() {
             return Err(Rejection::NoServers.into());
         }
-        let cluster_id = random_hex::<16>(self.node.0.local.environment());
+        let origin = if request.is_automatic { ClusterOrigin::Automatic } else { ClusterOrigin::Deliberate };
+        let local = &self.node.0.local;
+        let cluster_id = origin.cluster_id(&random_hex::<16>(local.environment()), local.wall_ms());
         let connector = self.connector();
         let mut clients = Vec::new();
         let mut servers = Vec::new();
         let mut meta_members = Vec::new();
         let mut seen = Vec::new();
+        let mut ports = Vec::new();
         let own = &self.node.config().build;
         let mut level = own.level;
         for (n, server) in (1..).zip(&request.servers) {
@@ -78,6 +82,7 @@ impl AdminService {
             let name = format!("server {}", server.addr);
             description.build.fits(&name, BASE_LEVEL, own).map_err(Rejection::Version)?;
             level = level.min(description.build.level);
+            ports.push(description.member_port());
             if let Some(other) = description.cluster_id {
                 return Err(Rejection::AlreadyMember { server: name, cluster: other }.into());
             }
@@ -106,6 +111,11 @@ impl AdminService {
         }
         if !seen.contains(&self.node.server().server_hex) {
             return Err(Rejection::CreatorNotListed.into());
+        }
+        // A single server needs no other machine, whatever `bind` says for its clients.
+        let is_single = ports.len() == 1 && !self.node.config().has_own_bind;
+        if level.supports(Feature::GuardedPeerPorts) && !is_single {
+            check_ports(self.node.config(), &ports).await?;
         }
         if !level.supports(Feature::Zones) {
             servers.iter_mut().for_each(|server| server.zone = None);
@@ -160,6 +170,20 @@ impl AdminService {
         Ok(rpc::CreateReply { cluster_id, late })
     }
 
+    /// Checks that the cluster is safe with another server.
+    async fn check_growth(&self, topology: &Topology, new: &Description) -> Result<(), Rejection> {
+        let members = describe_members(&self.node, &self.connector(), topology).await;
+        let servers = Vec::from_iter(members.iter().flatten().chain([new]));
+        if let Some(server) = servers.iter().find(|server| server.standalone) {
+            return Err(Rejection::StandaloneMember { addr: server.peer.clone() });
+        }
+        if !topology.level.supports(Feature::GuardedPeerPorts) {
+            return Ok(());
+        }
+        check_ports(self.node.config(), &Vec::from_iter(servers.into_iter().map(Description::member_port)))
+            .await
+    }
+
     /// Adds a new server to the cluster. Every step can be repeated, because the topology recognises the server by the
     /// identity of its data directory.
     async fn add_server(&self, request: rpc::JoinRequest) -> Result<ServerId, ControlError> {
@@ -183,7 +207,7 @@ impl AdminService {
                 self.node.0.addresses.hint(vec![new.peer]);
                 return Ok(ServerId(new.server_id));
             }
-            None => {}
+            None => self.check_growth(&view.topology, &new).await?,
         }
         let keeps_old_data =
             new.was.as_ref().is_some_and(|was| view.topology.had_fenced_replica(ServerId(was.server_id)));

@@ -2,6 +2,7 @@
 
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
+use kvorum_raft::GrpcCaller;
 use tonic::Request;
 use tracing::info;
 
@@ -10,9 +11,10 @@ pub(super) trait Audited {
     fn summary(&self) -> String;
 }
 
-/// The peer port knows no users, so the address stands for one.
+/// The cluster secret names no user, so the address stands for one.
 pub(super) fn log_request(request: &Request<impl Audited>) {
-    let from = request.remote_addr().map(tracing::field::display);
+    let from =
+        request.extensions().get().map(|caller: &GrpcCaller| tracing::field::display(caller.ends.remote));
     // Log pipelines select audit records by this released name.
     info!(target: "kvorum_node::admin::audit", from, request = request.get_ref().summary(), "administrative request");
 }

@@ -1,6 +1,7 @@
 //! Joins a cluster, after a start or when the cluster adopts this server, and starts the background jobs.
 
 use super::Node;
+use crate::admin::secure::secure_when_ready;
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::identity::Membership;
 use crate::data_dir::layout::META_GROUP;
@@ -148,6 +149,7 @@ impl Node {
         lifecycle.spawn(full_disk.run());
         let levels = LevelRecorder { local: Arc::clone(&inner.local), views: Arc::clone(&inner.views) };
         lifecycle.spawn(levels.run());
+        lifecycle.spawn(secure_when_ready(Arc::clone(&inner.local), Arc::clone(&inner.views)));
         lifecycle.spawn(Arc::clone(&inner.announcements).run(me));
         lifecycle.spawn(Arc::clone(&inner.failovers).run(me));
         lifecycle.spawn(Arc::clone(&inner.addresses).run(me));

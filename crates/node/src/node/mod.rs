@@ -8,6 +8,7 @@ mod api;
 mod audit;
 mod clocks;
 mod drain;
+mod guarded;
 mod join;
 mod open;
 mod restore;

@@ -2,11 +2,13 @@
 
 use super::Node;
 use crate::data_dir::staged::StagedRestore;
+use crate::local::access::{PeerAccess, members};
 use crate::local::config::{NodeConfig, PEER_PORT_OFFSET};
 use crate::local::error::StartError;
 use crate::local::platform::Platform;
 use crate::local::secured;
 use crate::node::admin_service::AdminService;
+use crate::node::guarded::Guarded;
 use crate::node::runtimes::Runtimes;
 use futures::future::BoxFuture;
 use kvorum_cluster::Address;
@@ -39,17 +41,19 @@ impl Node {
         })
     }
 
-    async fn start_on(config: NodeConfig, runtimes: Runtimes) -> Result<Node, StartError> {
+    async fn start_on(mut config: NodeConfig, runtimes: Runtimes) -> Result<Node, StartError> {
         // From here on, dropping a runtime inside itself would panic. On failure the runtimes shut down in the background.
         let started = async {
             let address = Address::new(&config.bind, config.base_port + PEER_PORT_OFFSET).to_string();
-            let listener = tokio::net::TcpListener::bind(&address).await.map_err(|source| {
-                StartError::Io { what: format!("listening for peers on {address}"), source }
-            })?;
+            let failed =
+                |source| StartError::Io { what: format!("listening for peers on {address}"), source };
+            let listener = tokio::net::TcpListener::bind(&address).await.map_err(failed)?;
+            config.access = Arc::new(PeerAccess::listening_on(listener.local_addr().map_err(failed)?));
             StagedRestore::of(&config.dir).install().map_err(|source| StartError::Io {
                 what: "installing the restored data".to_owned(),
                 source,
             })?;
+            members::check_start(&config)?;
             let platform = Platform::real(&config, runtimes.threads())?;
             secured::enforce(&config)?;
             Ok((Node::open(config, platform)?, listener))
@@ -63,6 +67,7 @@ impl Node {
                 if membership.is_none() && node.0.lifecycle.former_place().is_none() {
                     node.config().peer_tls.iter().for_each(|tls| tls.require());
                 }
+                node.config().access.follow(&node.0.local, &node.0.views);
                 node.serve_peers(listener);
                 if let Err(error) = node.resume(membership).await {
                     node.shutdown().await;
@@ -94,6 +99,7 @@ impl Node {
     }
 
     fn serve_peers(&self, listener: tokio::net::TcpListener) {
+        let access = &self.config().access;
         // Peers cancel late requests. After a stall, many cancellations can arrive at once. They must not count as an attack.
         let routes = tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(SILENT_PEER))
@@ -101,16 +107,18 @@ impl Node {
             .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_REQUESTS))
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
-            .add_service(self.0.host.peer_service())
-            .add_service(AdminService::new(self.clone()).into_server());
+            .add_service(Guarded { service: self.0.host.peer_service(), access: Arc::clone(access) })
+            .add_service(Guarded {
+                service: AdminService::new(self.clone()).into_server(),
+                access: Arc::clone(access),
+            });
         let (relays, views) = (Arc::clone(&self.0.relays), Arc::clone(&self.0.views));
-        let incoming = self.0.host.peer_incoming(listener).with_tls(self.config().peer_tls.clone()).on_relay(
-            move |stream, relay| {
-                if let Some(view) = views.current() {
-                    relays.accept(&view.topology, stream, &relay);
-                }
-            },
-        );
+        let incoming = self.0.host.peer_incoming(listener).with_tls(self.config().peer_tls.clone());
+        let incoming = incoming.guarded_by(Arc::clone(access) as _).on_relay(move |stream, relay| {
+            if let Some(view) = views.current() {
+                relays.accept(&view.topology, stream, &relay);
+            }
+        });
         self.0.lifecycle.spawn(async move {
             if let Err(error) = routes.serve_with_incoming(incoming.into_stream()).await {
                 error!(%error, "the peer listener stopped");

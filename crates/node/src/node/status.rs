@@ -4,6 +4,7 @@ use super::Node;
 use crate::admin::{AdminClient, ClusterStatus, Description, ReplicaStatus, ServerStatus, ShardStatus};
 use crate::control::version::upgrade_notice;
 use crate::local::REMOVED;
+use crate::local::access::members::PeerPort;
 use crate::local::set_aside::FormerPlace;
 use crate::shard::databases::Databases;
 use kvorum_cluster::{Address, BASE_LEVEL, Location, ServerId, ServerState, SlotSet, Stage, Topology};
@@ -64,9 +65,32 @@ impl Node {
             standalone: self.config().standalone,
             restores: self.config().restores,
             read_mode: self.config().read_mode.name().to_owned(),
+            peer_port: PeerPort::of(self.config()),
             staged_cluster: self.0.local.staged_cluster.lock().clone(),
         }
     }
+}
+
+/// The description of each server in the topology; `None` for one that does not answer.
+pub(super) async fn describe_members(
+    node: &Node,
+    connector: &Connector,
+    topology: &kvorum_cluster::Topology,
+) -> Vec<Option<Description>> {
+    let me = node.server().server_id;
+    let describing = topology.servers.values().map(|server| {
+        let addr = node.config().address_of(server);
+        async move {
+            if Some(server.id) == me {
+                return Some(node.describe());
+            }
+            let asked = async { AdminClient::connect_by(connector, &addr).await?.describe().await };
+            let found = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
+            // Another cluster uses the same server and replica IDs.
+            found.cluster_id.as_ref().is_none_or(|id| *id == topology.cluster_id).then_some(found)
+        }
+    });
+    futures::future::join_all(describing).await
 }
 
 /// The status of the cluster. Asks every other server for the status of its replicas.
@@ -94,18 +118,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
     if node.is_removed() && me.is_some_and(|me| topology.server(me).is_some()) {
         return Err(Status::failed_precondition(REMOVED));
     }
-    let describing = futures::future::join_all(topology.servers.values().map(|server| {
-        let (addr, connector) = (node.config().address_of(server), &connector);
-        async move {
-            if Some(server.id) == me {
-                return Some(node.describe());
-            }
-            let asked = async { AdminClient::connect_by(connector, &addr).await?.describe().await };
-            let found = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
-            // Another cluster uses the same server and replica IDs.
-            found.cluster_id.as_ref().is_none_or(|id| *id == topology.cluster_id).then_some(found)
-        }
-    }));
+    let describing = describe_members(node, &connector, topology);
     let slots = SlotSet::all();
     let (described, databases) =
         futures::future::join(describing, node.0.moves.databases(topology, &slots)).await;

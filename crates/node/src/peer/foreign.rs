@@ -56,6 +56,9 @@ impl ForeignClusters {
         if own.is_none() && kvorum_bugs::has(kvorum_bugs::Bug::FoundsWithoutListening) {
             return;
         }
+        if let Some(own) = &own {
+            self.local.displacement.record_claim(own, cluster);
+        }
         let was_claimed = self.claimed_by().is_some();
         self.state.lock().contact = Some((cluster.to_owned(), self.local.now()));
         match own {

@@ -49,6 +49,9 @@ impl Shard {
         arrived: Instant,
         out: &mut dyn ReplySink,
     ) -> Result<(), ReadError> {
+        if self.rejects_as_displaced(batch, out) {
+            return Ok(());
+        }
         let Inner { replica, rounds, .. } = &*self.0;
         let mode = if batch.kills_scripts() { FollowerReads::Local } else { self.0.follower_reads };
         let mut index = self.first_index(mode, arrived).await;

@@ -56,7 +56,7 @@ impl Size {
             keys: keys as u64,
             evictable: evictable as u64,
             order,
-            is_importing: keyspace.limits().keeps_expired,
+            is_importing: keyspace.limits().import.is_some(),
             level: machine.level(),
             ended: machine.last_move().map(Ended::of),
         }

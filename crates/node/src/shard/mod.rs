@@ -25,6 +25,7 @@ pub(crate) mod testing;
 
 use crate::control::cancellation::Cancellation;
 use crate::local::config::{DOWN_AFTER, FollowerReads, NodeConfig, ReadMode};
+use crate::local::displacement::Displacement;
 use crate::memory::budget::ShardLimits;
 use crate::memory::pool::MemoryPool;
 use crate::shard::batch::{Batch, ReplySink};
@@ -74,6 +75,7 @@ struct Inner {
     rounds: Arc<ReadIndexRounds>,
     fallback_reads: AtomicU64,
     stale_bound: Duration,
+    displacement: Arc<Displacement>,
     freshness: Mutex<Freshness>,
     /// Whether this replica held its lease when [`Shard::record_lease`] last looked, or has answered a read since.
     led: AtomicBool,
@@ -165,6 +167,7 @@ impl Shard {
         proposer: Arc<Proposer>,
         environment: Environment,
         config: &NodeConfig,
+        displacement: Arc<Displacement>,
     ) -> Shard {
         let (controls, requests) = mpsc::unbounded_channel();
         let rounds = Arc::new(ReadIndexRounds::new(&config.timing));
@@ -186,6 +189,7 @@ impl Shard {
             rounds,
             fallback_reads: AtomicU64::new(0),
             stale_bound: config.stale_bound,
+            displacement,
             freshness: Mutex::default(),
             led: AtomicBool::new(false),
             copies: Arc::new(Semaphore::new(copy::COPIES)),
@@ -380,6 +384,9 @@ impl Shard {
     /// When the batch holds a write.
     pub async fn read(&self, batch: &Batch, out: &mut dyn ReplySink) -> Result<(), ReadError> {
         assert_eq!(batch.writes(), 0, "reads only");
+        if self.rejects_as_displaced(batch, out) {
+            return Ok(());
+        }
         let start = out.mark();
         let replica = &self.0.replica;
         if !replica.is_configured() || !replica.clock.is_set() {
@@ -434,6 +441,7 @@ impl Shard {
         let may_read = batch.writes() == 0
             && !batch.runs_lua()
             && *read_mode == ReadMode::Lease
+            && self.0.displacement.reason().is_none()
             && replica.is_configured()
             && replica.clock.is_set()
             && !group.trails_followers()
@@ -448,6 +456,17 @@ impl Shard {
             out.rewind(start);
         }
         is_answered
+    }
+
+    /// Answers each command with an error if this server is [displaced](Displacement). Returns whether it is.
+    #[inline]
+    fn rejects_as_displaced(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
+        let Some(reason) = self.0.displacement.reason() else { return false };
+        let error = format!("CLUSTERDOWN {reason}");
+        for _ in 0..batch.len() {
+            out.error(error.as_bytes());
+        }
+        true
     }
 
     fn term(&self) -> u64 {
@@ -554,6 +573,9 @@ impl Shard {
         mut batch: Batch,
         mut out: Box<dyn ReplySink>,
     ) -> Result<Box<dyn ReplySink>, SubmitError> {
+        if self.rejects_as_displaced(&batch, &mut *out) {
+            return Ok(out);
+        }
         let (replica, asker) = (&self.0.replica, (out.author(), out.busy_after()));
         if let Some(busy) = replica.scripts.busy(|| asker) {
             return Err(SubmitError::Busy(busy));

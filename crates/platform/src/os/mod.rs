@@ -62,6 +62,14 @@ pub(crate) trait Features {
         None
     }
 
+    fn caller_user(&self, _from: SocketAddr, _to: SocketAddr) -> Option<u32> {
+        Some(crate::process::user())
+    }
+
+    fn listener_user(&self, _addr: SocketAddr) -> Option<u32> {
+        Some(crate::process::user())
+    }
+
     fn since_last_data(&self, _socket: BorrowedFd<'_>) -> Option<Duration> {
         None
     }

@@ -11,7 +11,10 @@ use std::{
     fmt, io,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -26,9 +29,15 @@ use parking_lot::Mutex;
 use tokio::{net::TcpStream, time::Instant};
 use tonic::transport::Uri;
 
+use super::{Ends, PlaintextGuard};
+
 /// Connects to servers by their announced addresses. Clones share the results of look-ups.
 #[derive(Clone)]
-pub struct Connector(Arc<Inner>, Security);
+pub struct Connector {
+    inner: Arc<Inner>,
+    security: Security,
+    guard: Option<Arc<dyn PlaintextGuard>>,
+}
 
 /// Whether connections have TLS.
 #[derive(Clone)]
@@ -48,6 +57,7 @@ struct Inner {
     addresses: BTreeMap<String, String>,
     lookup: Box<Lookup>,
     names: Mutex<HashMap<String, Name>>,
+    has_left_machine: AtomicBool,
 }
 
 type Lookup = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync;
@@ -74,36 +84,61 @@ impl Connector {
         addresses: BTreeMap<String, String>,
         lookup: impl Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync + 'static,
     ) -> Connector {
-        Connector(
-            Arc::new(Inner { timeout, addresses, lookup: Box::new(lookup), names: Mutex::default() }),
-            Security::Plain,
-        )
+        let inner = Inner {
+            timeout,
+            addresses,
+            lookup: Box::new(lookup),
+            names: Mutex::default(),
+            has_left_machine: AtomicBool::new(false),
+        };
+        Connector { inner: Arc::new(inner), security: Security::Plain, guard: None }
     }
 
     /// Tries TLS first, if there are credentials. Until TLS is required, a server that speaks none gets a plain connection.
     #[must_use]
     pub fn preferring(self, tls: Option<Arc<PeerTls>>) -> Connector {
-        Connector(self.0, tls.map_or(Security::Plain, Security::Preferred))
+        Connector { security: tls.map_or(Security::Plain, Security::Preferred), ..self }
     }
 
     /// Connects only with TLS.
     #[must_use]
     pub fn requiring(self, tls: Arc<PeerTls>) -> Connector {
-        Connector(self.0, Security::Always(tls))
+        Connector { security: Security::Always(tls), ..self }
+    }
+
+    /// Uses a connection without TLS only if the guard accepts its other end.
+    #[must_use]
+    pub fn guarded_by(self, guard: Arc<dyn PlaintextGuard>) -> Connector {
+        Connector { guard: Some(guard), ..self }
+    }
+
+    /// Whether it or a clone has ever connected to another machine.
+    pub fn has_left_machine(&self) -> bool {
+        self.inner.has_left_machine.load(Ordering::SeqCst)
     }
 
     /// Whether it has credentials.
     pub fn has_tls(&self) -> bool {
-        !matches!(self.1, Security::Plain)
+        !matches!(self.security, Security::Plain)
     }
 
     /// Connects to the server that announces `addr`.
     ///
     /// # Errors
-    /// The error of the look-up, of the last address tried or of the handshake, or a time-out.
+    /// The error of the look-up, of the last address tried, of the handshake or of the guard, or a time-out.
     pub async fn connect(&self, addr: &str) -> io::Result<Stream> {
+        let stream = self.open(addr).await?;
+        let ends = Ends::of(stream.tcp())?;
+        self.inner.has_left_machine.fetch_or(!ends.is_local(), Ordering::SeqCst);
+        if let Some(guard) = self.guard.as_ref().filter(|_| !stream.is_encrypted()) {
+            guard.check_listener(ends).await?;
+        }
+        Ok(stream)
+    }
+
+    async fn open(&self, addr: &str) -> io::Result<Stream> {
         let tcp = self.dial(addr).await?;
-        let (tls, may_be_plain) = match &self.1 {
+        let (tls, may_be_plain) = match &self.security {
             Security::Plain => return Ok(Stream::plain(tcp)),
             Security::Preferred(tls) => (tls, !tls.is_required()),
             Security::Always(tls) => (tls, false),
@@ -118,8 +153,8 @@ impl Connector {
     }
 
     async fn dial(&self, addr: &str) -> io::Result<TcpStream> {
-        let addr = self.0.addresses.get(addr).map_or(addr, String::as_str);
-        let deadline = Instant::now() + self.0.timeout;
+        let addr = self.inner.addresses.get(addr).map_or(addr, String::as_str);
+        let deadline = Instant::now() + self.inner.timeout;
         let addresses = self.resolve(addr).await?;
         let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{addr} has no address"));
         for (at, address) in addresses.iter().enumerate() {
@@ -146,13 +181,13 @@ impl Connector {
             return Ok(vec![address]);
         }
         let answer = {
-            let mut names = self.0.names.lock();
+            let mut names = self.inner.names.lock();
             let name = names.entry(addr.to_owned()).or_default();
             name.under_way.get_or_insert_with(|| self.look_up(addr)).clone()
         };
         // The look-up gets half of the time, so that the other half is left to connect.
-        let answered = tokio::time::timeout(self.0.timeout / 2, answer.clone()).await;
-        let mut names = self.0.names.lock();
+        let answered = tokio::time::timeout(self.inner.timeout / 2, answer.clone()).await;
+        let mut names = self.inner.names.lock();
         let name = names.entry(addr.to_owned()).or_default();
         if answered.is_ok() && name.under_way.as_ref().is_some_and(|under_way| under_way.ptr_eq(&answer)) {
             name.under_way = None;
@@ -173,14 +208,14 @@ impl Connector {
     }
 
     fn look_up(&self, addr: &str) -> Answer {
-        let looking_up = (self.0.lookup)(addr.to_owned());
+        let looking_up = (self.inner.lookup)(addr.to_owned());
         looking_up.map(|answer| answer.map_err(|error| error.to_string().into())).boxed().shared()
     }
 }
 
 impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connector").field("timeout", &self.0.timeout).finish_non_exhaustive()
+        f.debug_struct("Connector").field("timeout", &self.inner.timeout).finish_non_exhaustive()
     }
 }
 

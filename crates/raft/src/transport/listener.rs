@@ -2,7 +2,7 @@
 //!
 //! Contract: a connection that does not greet within seconds is closed. When too many have not greeted yet, the oldest one makes room, so
 //! that a peer always gets in. gRPC connections beyond their limit are closed at once. Once TLS is required, a connection without
-//! it gets a refusal and nothing else.
+//! it gets a refusal and nothing else. Until then, a [`PlaintextGuard`] decides about its byte streams.
 
 use std::{
     collections::VecDeque,
@@ -20,14 +20,14 @@ use kvorum_tls::{PeerTls, Stream, begins_handshake};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{OnceCell, OwnedSemaphorePermit, Semaphore},
     task::{AbortHandle, JoinSet},
     time::{Instant, timeout},
 };
-use tonic::transport::server::{Connected, TcpConnectInfo};
+use tonic::transport::server::Connected;
 
 use super::{
-    Inbound, framed,
+    Ends, Inbound, PlaintextGuard, framed,
     framed::{GREETING_TIMEOUT, Kind},
     relay,
     tcp::receive,
@@ -62,6 +62,7 @@ pub struct PeerIncoming {
     grpc: Arc<Semaphore>,
     on_relay: Box<dyn Fn(Stream, Relay) + Send>,
     tls: Option<Arc<PeerTls>>,
+    guard: Option<Arc<dyn PlaintextGuard>>,
     /// When the log last reported a refusal.
     warned: Option<Instant>,
 }
@@ -72,7 +73,7 @@ enum Greeted {
         open: Open,
         unknown: bool,
     },
-    Grpc(Stream),
+    Grpc(Stream, Ends),
     Relay(Stream, Relay),
     /// The other side has not proved itself, for this reason.
     Stranger(SocketAddr, String),
@@ -91,6 +92,7 @@ impl PeerIncoming {
             grpc: Arc::new(Semaphore::new(most)),
             on_relay: Box::new(|_, _| ()),
             tls: None,
+            guard: None,
             warned: None,
         }
     }
@@ -99,6 +101,12 @@ impl PeerIncoming {
     #[must_use]
     pub fn with_tls(self, tls: Option<Arc<PeerTls>>) -> PeerIncoming {
         PeerIncoming { tls, ..self }
+    }
+
+    /// Sets what decides about byte streams without TLS. Without it, all are admitted.
+    #[must_use]
+    pub fn guarded_by(self, guard: Arc<dyn PlaintextGuard>) -> PeerIncoming {
+        PeerIncoming { guard: Some(guard), ..self }
     }
 
     /// Sets what takes the connections that carry a client. Without it, they are closed.
@@ -123,8 +131,8 @@ impl PeerIncoming {
                     Ok(Some(Greeted::Stream { connection, open, unknown })) => {
                         self.streams.spawn(receive(connection, open, unknown, self.inbound.clone()));
                     }
-                    Ok(Some(Greeted::Grpc(stream))) => match Arc::clone(&self.grpc).try_acquire_owned() {
-                        Ok(place) => return GrpcStream { stream, _place: place },
+                    Ok(Some(Greeted::Grpc(stream, ends))) => match Arc::clone(&self.grpc).try_acquire_owned() {
+                        Ok(place) => return GrpcStream { stream, ends, _place: place },
                         Err(_) => tracing::debug!(most = self.most, "too many gRPC connections; closing one"),
                     },
                     Ok(Some(Greeted::Relay(stream, relay))) => (self.on_relay)(stream, relay),
@@ -162,16 +170,23 @@ impl PeerIncoming {
         self.oldest_first.push_back(self.greeting.spawn(greet(
             stream,
             self.tls.clone(),
+            self.guard.clone(),
             self.inbound.clone(),
         )));
     }
 }
 
 /// Finds out what kind of connection this is. `None` when it is refused.
-async fn greet(tcp: TcpStream, tls: Option<Arc<PeerTls>>, inbound: Inbound) -> Option<Greeted> {
+async fn greet(
+    tcp: TcpStream,
+    tls: Option<Arc<PeerTls>>,
+    guard: Option<Arc<dyn PlaintextGuard>>,
+    inbound: Inbound,
+) -> Option<Greeted> {
     // Fails if the connection is already gone.
     let _ = tcp.set_nodelay(true);
-    let from = tcp.peer_addr().ok()?;
+    let ends = Ends::of(&tcp).ok()?;
+    let from = ends.remote;
     let mut stream = match tls {
         None => Stream::plain(tcp),
         Some(tls) if timeout(GREETING_TIMEOUT, begins_handshake(&tcp)).await.ok()?.ok()? => {
@@ -181,19 +196,22 @@ async fn greet(tcp: TcpStream, tls: Option<Arc<PeerTls>>, inbound: Inbound) -> O
             }
         }
         Some(tls) if tls.is_required() => {
-            // Only a server understands the reason. Other connections fail at their first bytes.
-            let refusal = Opened { refused: NEEDS_TLS.to_owned(), ..Opened::default() };
-            let _ = framed::accept(Stream::plain(tcp), |_| refusal).await;
-            return Some(Greeted::Stranger(from, NEEDS_TLS.to_owned()));
+            return Some(refuse(Stream::plain(tcp), from, NEEDS_TLS.to_owned()).await);
         }
         Some(tls) => tls.tolerate(tcp),
     };
-    match framed::kind_of(&mut stream).await.ok()? {
-        Kind::Grpc => return Some(Greeted::Grpc(stream)),
-        Kind::Relay => {
-            return relay::accept(&mut stream).await.ok().map(|relay| Greeted::Relay(stream, relay));
-        }
-        Kind::Framed => {}
+    let kind = framed::kind_of(&mut stream).await.ok()?;
+    // Each gRPC request is checked by itself, because it may carry a password.
+    if matches!(kind, Kind::Grpc) {
+        return Some(Greeted::Grpc(stream, ends));
+    }
+    if let Some(guard) = guard.filter(|_| !stream.is_encrypted())
+        && let Err(reason) = guard.check_caller(ends).await
+    {
+        return Some(refuse(stream, from, reason.to_string()).await);
+    }
+    if matches!(kind, Kind::Relay) {
+        return relay::accept(&mut stream).await.ok().map(|relay| Greeted::Relay(stream, relay));
     }
     let unknown = inbound.greeting().is_empty();
     match framed::accept(stream, |open| inbound.evaluate(open)).await {
@@ -205,17 +223,36 @@ async fn greet(tcp: TcpStream, tls: Option<Arc<PeerTls>>, inbound: Inbound) -> O
     }
 }
 
+/// Only a server understands the reason. Other connections fail at their first bytes.
+async fn refuse(stream: Stream, from: SocketAddr, reason: String) -> Greeted {
+    let refusal = Opened { refused: reason.clone(), ..Opened::default() };
+    let _ = framed::accept(stream, |_| refusal).await;
+    Greeted::Stranger(from, reason)
+}
+
+/// The connection of a gRPC request, among the request's extensions.
+#[derive(Clone, Debug)]
+pub struct GrpcCaller {
+    /// Its addresses.
+    pub ends: Ends,
+    /// Whether the caller has authenticated with TLS.
+    pub is_encrypted: bool,
+    /// The operating system's user of the caller, once a request has needed it.
+    pub user: Arc<OnceCell<u32>>,
+}
+
 /// A connection for gRPC. It counts against their limit until it is dropped.
 pub struct GrpcStream {
     stream: Stream,
+    ends: Ends,
     _place: OwnedSemaphorePermit,
 }
 
 impl Connected for GrpcStream {
-    type ConnectInfo = TcpConnectInfo;
+    type ConnectInfo = GrpcCaller;
 
-    fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.tcp().connect_info()
+    fn connect_info(&self) -> GrpcCaller {
+        GrpcCaller { ends: self.ends, is_encrypted: self.stream.is_encrypted(), user: Arc::default() }
     }
 }
 

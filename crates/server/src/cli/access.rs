@@ -8,10 +8,12 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use kvorum_cluster::Address;
 use kvorum_config::Config;
-use kvorum_node::{AdminClient, AdminError, FailoverClient};
+use kvorum_node::{AdminClient, AdminCredentials, AdminError, FailoverClient, Login, Proof};
 use kvorum_resp::client::{Client, ClientError, ClientLimits, ErrorCode};
 use kvorum_tls::{Dialer, PeerTls, Stream};
 use tokio::net::TcpStream;
+
+use super::discovery::ServerAddress;
 
 /// The credentials of an administrator.
 #[derive(Debug, clap::Args)]
@@ -33,10 +35,11 @@ pub(crate) struct AdminArgs {
 
 /// Connects to peer ports.
 #[derive(Clone, Debug)]
-pub(crate) struct Admin(pub(crate) Option<Arc<PeerTls>>);
+pub(crate) struct Admin(pub(crate) AdminCredentials);
 
 impl AdminArgs {
-    pub(crate) fn load(self) -> Result<Admin> {
+    /// `client` has the password for a cluster without a secret.
+    pub(crate) fn load(self, client: &ClientAccess) -> Result<Admin> {
         let value =
             |flag: Option<String>, name: &str| flag.or_else(|| std::env::var(name).ok()).unwrap_or_default();
         let config = Config {
@@ -46,11 +49,29 @@ impl AdminArgs {
             tls_peer_ca_cert_file: value(self.tls_peer_ca_cert_file, "KVORUM_TLS_PEER_CA_CERT_FILE"),
             ..Config::default()
         };
-        Ok(Admin(config.peer_tls()?))
+        let user = client.user.clone().map(String::into_bytes);
+        let login = client.password.clone().map(|password| Login { user, password: password.into_bytes() });
+        let proof = login.map_or(Proof::Anonymous, Proof::Login);
+        Ok(Admin(AdminCredentials { tls: config.peer_tls()?, proof }))
     }
 }
 
 impl Admin {
+    /// For a process that has started the servers, or runs beside them as their user.
+    pub(crate) fn as_owner(tls: Option<Arc<PeerTls>>) -> Admin {
+        Admin(AdminCredentials { tls, proof: Proof::Server })
+    }
+
+    /// Adds the password of a URL in `--server`, which takes precedence as on the other ports.
+    pub(crate) fn for_servers(&self, list: &str) -> Admin {
+        let servers = ServerAddress::parse_list(list, super::local::peer_port).unwrap_or_default();
+        let login = servers.iter().find_map(ServerAddress::login);
+        Admin(AdminCredentials {
+            proof: login.map_or_else(|| self.0.proof.clone(), Proof::Login),
+            ..self.0.clone()
+        })
+    }
+
     pub(crate) async fn connect(&self, peer: &str) -> Result<AdminClient, AdminError> {
         AdminClient::connect(peer, self.0.clone()).await
     }
@@ -65,7 +86,7 @@ impl Admin {
 
 /// The credentials of a client, with the flags of redis-cli.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Credentials for client and HTTP ports")]
+#[command(next_help_heading = "Credentials for client and HTTP ports, and for peer ports without a secret")]
 pub(crate) struct ClientArgs {
     /// ACL username [default: default]
     #[arg(long, global = true, value_name = "NAME")]

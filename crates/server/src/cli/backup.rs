@@ -51,7 +51,8 @@ pub(crate) struct SelectionArgs {
     /// ID of the cluster whose backups are used, or its first characters; required if there are several
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
-    /// Point in the log archive to recover: a time, `latest` or `end-of-logs` [default: the newest backup]
+    /// Point in the log archive to recover: a time, `latest` or `end-of-logs` [default: latest, unless a
+    /// flush follows the newest backup]
     #[arg(long, value_name = "TIME")]
     at: Option<RecoveryTarget>,
     /// Directory for a temporary copy of the backup [default: next to the restored data, or TMPDIR]
@@ -61,7 +62,12 @@ pub(crate) struct SelectionArgs {
 
 impl SelectionArgs {
     pub(crate) fn selector(&self) -> BackupSelector {
-        BackupSelector { cluster: self.cluster.clone(), at: self.at, work_dir: self.work_dir.clone() }
+        BackupSelector {
+            cluster: self.cluster.clone(),
+            at: self.at,
+            prefers_archive: true,
+            work_dir: self.work_dir.clone(),
+        }
     }
 
     /// Selects a backup. Temporary files go to the disk of `data_dir`, because TMPDIR is often small.
@@ -107,7 +113,7 @@ impl OverrideArgs {
 /// Arguments of `kvorum restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup, or its parent to use the latest one: a directory, `s3://…` or `az://…`
+    /// A backup, or its parent to use the latest data, including the log archive: a directory, `s3://…` or `az://…`
     #[arg(long, value_name = "DIR|URL")]
     from: String,
     #[command(flatten)]
@@ -170,13 +176,9 @@ pub(crate) fn backup(args: BackupArgs) -> Result<()> {
     if !store.is_remote() && !std::path::Path::new(&args.to).exists() {
         eprintln!("kvorum: warning: creating {store}; if it should exist already, check that it is mounted");
     }
-    let admin = args.credentials.load()?;
-    let peer = process::runtime()?.block_on(find_peer(
-        &args.server,
-        Scope::Cluster,
-        &admin,
-        &args.client.load()?,
-    ))?;
+    let access = args.client.load()?;
+    let admin = args.credentials.load(&access)?.for_servers(&args.server);
+    let peer = process::runtime()?.block_on(find_peer(&args.server, Scope::Cluster, &admin, &access))?;
     let backup = kvorum_backup::take(&peer, admin.0, &store, Origin::Command)?;
     let (location, held_ms) = (store.location(&backup.folder), backup.held.as_secs_f64() * 1000.0);
     print(&format!("{}Writes were held for {held_ms:.1} ms.\n", backup.manifest.describe(&location)))?;

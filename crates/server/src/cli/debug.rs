@@ -38,8 +38,8 @@ pub(crate) struct BundleArgs {
 }
 
 pub(crate) fn run(Command::Bundle(args): Command) -> Result<()> {
-    let admin = args.credentials.load()?;
     let access = args.client.load()?;
+    let admin = args.credentials.load(&access)?.for_servers(&args.server);
     let bundle = process::runtime()?.block_on(async {
         collect(&admin, &find_peer(&args.server, Scope::Cluster, &admin, &access).await?).await
     })?;

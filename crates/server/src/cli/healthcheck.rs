@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_config::{Config, ProxyConfig, ProxyFlags, Source, TlsMode, reachable};
-use kvorum_node::{AdminClient, Description};
+use kvorum_node::Description;
 use kvorum_tls::{Dialer, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::access::Admin;
 use super::local;
 
 /// Arguments of `kvorum healthcheck`.
@@ -88,7 +89,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 async fn check(config: &Config) -> Result<()> {
-    let server = AdminClient::connect(&config.local_peer(), config.peer_tls()?).await?.describe().await?;
+    let server = Admin::as_owner(config.peer_tls()?).connect(&config.local_peer()).await?.describe().await?;
     for port in ports(&server, config.base_port)? {
         ping(reachable(config.bind), port).await.with_context(|| format!("port {port}"))?;
     }
@@ -167,6 +168,7 @@ mod tests {
         };
         Description {
             read_mode: String::new(),
+            peer_port: None,
             server_hex: String::new(),
             cluster_id: cluster.then(|| "c".to_owned()),
             server_id: 1,

@@ -12,9 +12,8 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use kvorum_cluster::{Address, Server};
 use kvorum_config::{Config, HTTP_PORT_OFFSET, PEER_PORT_OFFSET, Source, TlsMode, reachable};
-use kvorum_node::AdminClient;
 
-use super::access::is_loopback;
+use super::access::{Admin, is_loopback};
 use super::config::USUAL_FILE;
 
 /// Time-out of the question for the servers of the cluster.
@@ -83,7 +82,8 @@ fn of_admin(matches: &ArgMatches, tries_others: bool, flags: &mut Vec<String>) -
         }
         flags.extend(named.map(|(flag, file)| format!("--{flag}={file}")));
     }
-    Ok(())
+    let has_secret = credentials.iter().any(|(_, file)| !file.is_empty());
+    if is_default(matches, "server") && !has_secret { add_password(matches, config, flags) } else { Ok(()) }
 }
 
 fn of_top(matches: &ArgMatches, flags: &mut Vec<String>) -> Result<()> {
@@ -135,13 +135,17 @@ fn of_clients(matches: &ArgMatches, flags: &mut Vec<String>) -> Result<()> {
 }
 
 /// Adds the credentials of a client.
-fn of_client(matches: &ArgMatches, mut config: Config, flags: &mut Vec<String>) -> Result<()> {
+fn of_client(matches: &ArgMatches, config: Config, flags: &mut Vec<String>) -> Result<()> {
     if config.tls == TlsMode::Required && !["tls", "cacert"].iter().any(|flag| is_given(matches, flag)) {
         flags.push(match config.tls_ca_cert_file.as_str() {
             "" => "--tls".to_owned(),
             authority => format!("--cacert={authority}"),
         });
     }
+    add_password(matches, config, flags)
+}
+
+fn add_password(matches: &ArgMatches, mut config: Config, flags: &mut Vec<String>) -> Result<()> {
     let is_in_environment = std::env::var_os("REDISCLI_AUTH").is_some_and(|password| !password.is_empty());
     if !is_in_environment && !["user", "pass"].iter().any(|flag| is_given(matches, flag)) {
         config.read_password()?;
@@ -163,7 +167,7 @@ fn address(config: &Config, port: SocketAddr) -> String {
 fn ports_at_peer_hosts(config: &Config) -> Result<Vec<String>> {
     let runtime = super::process::runtime()?;
     let asking = async {
-        anyhow::Ok(AdminClient::connect(&config.local_peer(), config.peer_tls()?).await?.status().await?)
+        anyhow::Ok(Admin::as_owner(config.peer_tls()?).connect(&config.local_peer()).await?.status().await?)
     };
     let status = runtime.block_on(async { tokio::time::timeout(TIMEOUT, asking).await })??;
     let replicas = status.shards.iter().flat_map(|shard| &shard.replicas);

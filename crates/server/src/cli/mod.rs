@@ -106,6 +106,8 @@ enum Command {
         command: standby::Command,
         #[command(flatten)]
         credentials: access::AdminArgs,
+        #[command(flatten)]
+        client: access::ClientArgs,
     },
     /// Take a consistent backup of a running cluster, including functions, settings and users
     Backup(backup::BackupArgs),
@@ -148,11 +150,12 @@ pub(crate) fn run() -> ExitCode {
         Command::Dev(args) => dev::run(args),
         Command::Server(args) => server::run(*args),
         Command::Proxy(args) => proxy::run(&args),
-        Command::Cluster { command, credentials, client } => credentials
-            .load()
-            .and_then(|admin| show_during(|| cluster::run(command, &admin, &client.load()?))),
-        Command::Standby { command, credentials } => {
-            credentials.load().and_then(|admin| standby::run(command, &admin))
+        Command::Cluster { command, credentials, client } => client.load().and_then(|access| {
+            let admin = credentials.load(&access)?;
+            show_during(|| cluster::run(command, &admin, &access))
+        }),
+        Command::Standby { command, credentials, client } => {
+            client.load().and_then(|access| standby::run(command, &credentials.load(&access)?, &access))
         }
         Command::Backup(args) => show_during(|| backup::backup(args)),
         Command::Restore(args) => show_during(|| backup::restore(&args)),

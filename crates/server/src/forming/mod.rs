@@ -12,8 +12,11 @@ use self::restore::SeedRestore;
 use self::standby::StandbySeed;
 use futures::future::join_all;
 use kvorum_backup::Standby;
+use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_config::{Bootstrap, Config};
-use kvorum_node::{AdminClient, Description, Node, StagedRestore};
+use kvorum_node::{
+    AdminClient, AdminError, Description, Login, Node, PeerPort, Proof, Rejection, StagedRestore,
+};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -93,6 +96,12 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
     let restores_alone = config.standalone && node.config().restores;
     let mut seeds = seeds(&config);
     let bootstrap = if standby.is_some() { Bootstrap::Cluster } else { config.bootstrap };
+    // The missing secret must not show only when the standby is promoted.
+    if standby.is_some() && is_new(&node) && seeds.len() > 1 {
+        let own = node.describe();
+        let is_open = own.peer_port.is_some_and(PeerPort::is_open);
+        anyhow::ensure!(!is_open, Rejection::NeedsSecret { addr: own.peer });
+    }
     let mut standby = standby.filter(|_| is_new(&node)).map(StandbySeed::start).transpose()?;
     let began = Instant::now();
     let mut reported = String::new();
@@ -132,7 +141,7 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
             decide(&answers, &own, bootstrap, began.elapsed())
         };
         let done = match step {
-            Step::Join(seed) => join(&node, seed).await,
+            Step::Join(seed) => join(&node, &config, seed).await,
             Step::Create(own) => match check_names(&answers).await {
                 // All seeds listen meanwhile. The creation fails if a cluster has contacted any of them.
                 Ok(()) if node.may_found_cluster().await => create(&node, &config, own, seeds.clone()).await,
@@ -196,6 +205,13 @@ fn decide<'a>(answers: &[Answer<'a>], own: &str, bootstrap: Bootstrap, waited: D
     if let Some((seed, cluster)) = described().find_map(|(seed, it)| Some((seed, it.claimed_by.as_ref()?))) {
         return Step::Wait(format!("cluster {cluster} has a member at {seed}"));
     }
+    let is_guarded =
+        answers.len() > 1 && described().all(|(_, it)| it.build.level.supports(Feature::GuardedPeerPorts));
+    if let Some((seed, _)) =
+        described().find(|(_, it)| is_guarded && it.peer_port.is_some_and(PeerPort::is_open))
+    {
+        return Step::Wait(Rejection::NeedsSecret { addr: seed.to_owned() }.to_string());
+    }
     let restores = described().any(|(_, it)| it.restores);
     if restores && let Some((seed, _)) = described().find(|(_, it)| !it.restores) {
         return Step::Wait(format!("restore-from is set on some seeds, but not on {seed}"));
@@ -242,9 +258,21 @@ fn is_among(of_seed: &[SocketAddr], announced: &[SocketAddr]) -> bool {
     comparable.peek().is_some() && comparable.all(|address| announced.contains(address))
 }
 
-async fn join(node: &Node, seed: &str) -> Result<(), String> {
-    let (own, mut client) = (node.describe().peer, connect(node, seed).await?);
-    let status = client.status().await.map_err(|error| error.to_string())?;
+/// Joins with the server's own password, because it is no member yet.
+async fn join(node: &Node, config: &Config, seed: &str) -> Result<(), String> {
+    let password = config.requirepass.reveal().to_vec();
+    let proof =
+        if password.is_empty() { Proof::Anonymous } else { Proof::Login(Login { user: None, password }) };
+    let own = node.describe().peer;
+    let mut client =
+        AdminClient::connect_from(node.config(), seed, proof).await.map_err(|error| error.to_string())?;
+    let status = client.status().await.map_err(|error| match error {
+        AdminError::Rejected { .. } => format!(
+            "{error}. A server joins with the secret or its own requirepass; otherwise add it with `kvorum cluster \
+             join --new {own}`"
+        ),
+        error => error.to_string(),
+    })?;
     if let Some(known) = status.servers.iter().find(|server| server.peer == own) {
         return Err(format!(
             "the cluster has server {} at {own}; this server replaces it once it is marked down",
@@ -263,9 +291,7 @@ async fn create(node: &Node, config: &Config, own: &str, servers: Vec<String>) -
 }
 
 async fn connect(node: &Node, peer: &str) -> Result<AdminClient, String> {
-    let config = node.config();
-    let used = config.peer_addresses.get(peer).map_or(peer, String::as_str);
-    AdminClient::connect(used, config.peer_tls.clone()).await.map_err(|error| error.to_string())
+    AdminClient::connect_from(node.config(), peer, Proof::Server).await.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -313,6 +339,17 @@ mod tests {
         assert_eq!(step(&[seed("a", None), claimed], "a"), None);
         assert_eq!(step(&[seed("a", None)], "a"), None);
         assert_eq!(decide(&[seed("a", None)], "a", Bootstrap::Cluster, ONLY_SEED_WAITS), Step::Create("a"));
+    }
+
+    #[test]
+    fn every_seed_names_the_missing_secret() {
+        let mut answers = ["a", "b"].map(|name| seed(name, None));
+        answers[1].1.as_mut().unwrap().peer_port =
+            Some(PeerPort { has_credentials: false, is_loopback: false });
+        for own in ["a", "b"] {
+            let step = decide(&answers, own, Bootstrap::Cluster, Duration::ZERO);
+            assert!(matches!(&step, Step::Wait(why) if why.contains("set cluster-secret-file")), "{step:?}");
+        }
     }
 
     #[test]

@@ -179,6 +179,7 @@ fn restore_latest(
     let selector = BackupSelector {
         cluster: Some(latest.id().to_owned()),
         at: Some(RecoveryTarget::Latest),
+        prefers_archive: true,
         work_dir: Some(work_dir.to_owned()),
     };
     let selected = selector.select(from)?;

@@ -52,13 +52,17 @@ async fn a_bundle_describes_each_server_without_keys_values_or_secrets() -> Resu
     .await?;
     let killed = served % 3 + 1;
     cluster.kill(killed)?;
-    ensure!(admin(&cluster, "debug bundle --to bundle.json")?.contains("Wrote bundle.json"));
-    let refusal = admin(&cluster, "debug bundle --to bundle.json").unwrap_err();
+    ensure!(
+        admin(&cluster, "debug bundle --to bundle.json --pass planted-password")?
+            .contains("Wrote bundle.json")
+    );
+    let refusal = admin(&cluster, "debug bundle --to bundle.json --pass planted-password").unwrap_err();
     ensure!(format!("{refusal:#}").contains("cannot create bundle.json"), "{refusal:#}");
     // As in the image, nothing can be created in the working directory, and there is no temporary one.
     let mut in_image =
         cluster.kvorum(&["debug", "bundle", "--to", "b.json", "--server", &cluster.peer_addr(served)]);
     in_image.current_dir("/dev/fd").env("TMPDIR", "/nonexistent").env("KVORUM_DIR", cluster.dir());
+    in_image.env("KVORUM_REQUIREPASS", "planted-password");
     let elsewhere = cluster.dir().join("b.json");
     ensure!(
         succeed(&mut in_image)?.contains(&format!("Wrote {}", elsewhere.display())) && elsewhere.exists()
@@ -83,7 +87,7 @@ async fn a_bundle_describes_each_server_without_keys_values_or_secrets() -> Resu
         assert!(server[part].to_string().contains(expected), "{expected}: {}", server[part]);
     }
     wait::until("the status names the dead server", async || {
-        ensure!(admin(&cluster, "debug bundle --to -")?.contains("server-down"));
+        ensure!(admin(&cluster, "debug bundle --to - --pass planted-password")?.contains("server-down"));
         Ok(())
     })
     .await

@@ -6,18 +6,17 @@ use kvorum_testkit::{Cluster, Shape, wait};
 
 use crate::support::{admin, call, prepare};
 
-/// Starts server 1 with `standalone`, and lets server 2 join.
+/// Lets server 2 join, and then gives server 1 `standalone`, as in a cluster that grew under 0.4.
 async fn grown_cluster() -> Result<Cluster> {
     let mut cluster = prepare(Shape { spares: 1, ..Shape::standalone(1, "quorum-fsync") })?;
-    cluster.configure(1, &["standalone = true"])?;
-    cluster.spawn(1)?;
-    cluster.ready().await?;
+    cluster.bring_up().await?;
     cluster.spawn(2)?;
     cluster.listens(2).await?;
-    let join = ["cluster", "join", "--server", &cluster.peer_addr(1), "--new", &cluster.peer_addr(2)];
-    let joined = cluster.kvorum(&join).output()?;
-    let warning = String::from_utf8(joined.stderr)?;
-    ensure!(joined.status.success() && warning.contains("server 1 runs with `standalone`"), "{warning}");
+    admin(&cluster, &format!("cluster join --new {}", cluster.peer_addr(2)))?;
+    wait::until("server 2 has the topology", async || cluster.status_of(2).map(drop)).await?;
+    cluster.stop(1).await?;
+    cluster.configure(1, &["standalone = true"])?;
+    cluster.spawn(1)?;
     await_problem(&cluster, 2, "Server 1 still has standalone enabled").await?;
     Ok(cluster)
 }

@@ -66,9 +66,10 @@ impl Server {
 /// Creates a cluster of this server, and waits until it leads.
 pub(crate) async fn create(server: &Server, mode: Mode, shards: u16, databases: u16) {
     let peer = format!("127.0.0.1:{}", server.base_port() + 98);
-    let mut admin = AdminClient::connect(&peer, None).await.unwrap();
+    let mut admin = AdminClient::connect(&peer, server.node.config().credentials()).await.unwrap();
     let create = CreateCluster {
         default_replicas: false,
+        is_automatic: false,
         servers: vec![peer],
         shards,
         replicas: 1,

@@ -3,6 +3,7 @@
 //! The topology stores the users. While it has no `default` user, that one is derived from this server's
 //! `requirepass`.
 
+mod administrators;
 mod author;
 pub(crate) mod blocked;
 pub(crate) mod change;
@@ -164,8 +165,9 @@ impl Users {
         let peer = self.settings.start.peer();
         let remedy = match &node.peer_tls {
             _ if peer.ip().to_canonical().is_loopback() => None,
+            _ if node.access.is_guarded() == Some(true) => None,
             Some(tls) if tls.is_required() => None,
-            Some(_) => Some("run `kvorum cluster secure` when all servers have the secret"),
+            Some(_) => Some("that ends once all servers run with the secret"),
             None => Some("set cluster-secret-file"),
         };
         let peers =

@@ -353,12 +353,14 @@ impl NewCluster {
     ) -> Result<NewCluster, WriteError> {
         let (dir, environment) = (&config.dir, Environment::real());
         let server_hex = random_hex::<20>(&environment);
+        let at_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64);
         let successor = Successor {
-            cluster_id: random_hex::<16>(&environment),
+            cluster_id: kvorum_cluster::ClusterOrigin::Deliberate
+                .cluster_id(&random_hex::<16>(&environment), at_ms),
             id_seed: environment.draw(),
             server: NewServer::at(ServerId(0), config.location()),
             server_hex: server_hex.clone(),
-            at_ms: std::time::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64),
+            at_ms,
         };
         let topology = old.succeeded_by(successor).map_err(|error| match error {
             TopologyError::ServerFull(_, shards) => format!(

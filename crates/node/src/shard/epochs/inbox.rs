@@ -48,8 +48,11 @@ impl Shard {
         batch: Batch,
         watched_on: Vec<(Slot, ShardId)>,
         is_tracking: bool,
-        out: Box<dyn ReplySink>,
+        mut out: Box<dyn ReplySink>,
     ) -> Result<Box<dyn ReplySink>, SubmitError> {
+        if self.rejects_as_displaced(&batch, &mut *out) {
+            return Ok(out);
+        }
         if !self.0.replica.active_level().supports(Feature::CrossSlot) {
             return Err(SubmitError::NeedsUpgrade(Feature::CrossSlot.level()));
         }

@@ -77,6 +77,14 @@ impl Features for Native {
         ports::holder_of(addr)
     }
 
+    fn caller_user(&self, from: SocketAddr, to: SocketAddr) -> Option<u32> {
+        ports::caller_user(from, to)
+    }
+
+    fn listener_user(&self, addr: SocketAddr) -> Option<u32> {
+        ports::listener_user(addr)
+    }
+
     fn since_last_data(&self, socket: BorrowedFd<'_>) -> Option<Duration> {
         // SAFETY: the struct consists of integers, for which zero is valid.
         let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };

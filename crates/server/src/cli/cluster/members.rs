@@ -18,24 +18,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn join(admin: &Admin, args: &JoinArgs) -> Result<()> {
     let JoinArgs { server, new, no_rebalance } = args;
     let id = admin.connect(server).await?.join(new, !no_rebalance).await?;
-    warn_of_standalone(admin, server).await;
     let rebalancing = if *no_rebalance { "" } else { "; rebalancing replicas" };
     print(&format!(
         "{new} joined as server {id}{rebalancing}; see `kvorum cluster status --server {server}`\n"
     ))
-}
-
-/// Warns of members that could create a second cluster. The join has succeeded, so errors are ignored.
-async fn warn_of_standalone(admin: &Admin, peer: &str) {
-    let Ok(mut client) = admin.connect(peer).await else { return };
-    let Ok(status) = client.status().await else { return };
-    for server in status.servers.iter().filter(|server| server.standalone) {
-        eprintln!(
-            "kvorum: warning: server {} runs with `standalone` and would create a second cluster if it lost \
-             its disk during a network partition; set `standalone = false` on it",
-            server.id
-        );
-    }
 }
 
 pub(super) async fn leave(admin: &Admin, args: &LeaveArgs) -> Result<()> {
@@ -140,7 +126,7 @@ pub(super) async fn secure(admin: &Admin, server: &str) -> Result<()> {
 
 pub(super) async fn require_peer_tls(admin: &Admin, server: &str) -> Result<()> {
     // The server would close a plaintext connection before replying.
-    admin.0.as_ref().context("specify the cluster secret with --cluster-secret-file")?.require();
+    admin.0.tls.as_ref().context("specify the cluster secret with --cluster-secret-file")?.require();
     Ok(admin.connect(server).await?.secure().await?)
 }
 

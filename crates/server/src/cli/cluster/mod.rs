@@ -126,6 +126,7 @@ impl Command {
 
 /// Runs a subcommand, which finds a peer address in its `server` argument.
 pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) -> Result<()> {
+    let admin = &command.server_mut().map_or_else(|| admin.clone(), |(server, _)| admin.for_servers(server));
     process::runtime()?.block_on(async {
         if let Some((server, scope)) = command.server_mut() {
             *server = find_peer(server, scope, admin, access).await?;

@@ -250,7 +250,7 @@ async fn watch(
     let admin = &match TlsFolder::of(dir, false) {
         Some(tls) => tls.admin()?,
         // The user may have given the servers a secret.
-        None => Admin(servers[0].effective_config()?.peer_tls()?),
+        None => Admin::as_owner(servers[0].effective_config()?.peer_tls()?),
     };
     let exists = Cell::new(plan.cluster_id.is_some());
     let mut up = false;
@@ -376,7 +376,7 @@ async fn finish_upgrade(admin: &Admin, overview: &Overview) {
 
 /// Makes the servers require TLS of each other, also in a playground that began without it.
 async fn secure(admin: &Admin, overview: &Overview) {
-    let Some(server) = overview.servers.first().filter(|_| admin.0.is_some()) else { return };
+    let Some(server) = overview.servers.first().filter(|_| admin.0.tls.is_some()) else { return };
     if let Err(e) = async { admin.connect(&server.peer).await?.secure().await }.await {
         say(format!("kvorum: the servers may still accept peers without TLS: {e}\n"));
     }

@@ -71,6 +71,6 @@ impl TlsFolder {
     }
 
     pub(super) fn admin(&self) -> Result<Admin> {
-        Ok(Admin(Some(Arc::new(PeerTls::load(PeerFiles::Secret(self.secret()))?))))
+        Ok(Admin::as_owner(Some(Arc::new(PeerTls::load(PeerFiles::Secret(self.secret()))?))))
     }
 }

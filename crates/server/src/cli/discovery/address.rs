@@ -51,6 +51,12 @@ impl ServerAddress {
         list.split(',').map(parse).collect()
     }
 
+    /// The credentials of a URL.
+    pub(crate) fn login(&self) -> Option<kvorum_node::Login> {
+        let user = self.user.clone().map(String::into_bytes);
+        Some(kvorum_node::Login { user, password: self.password.clone()?.into_bytes() })
+    }
+
     fn parse(text: &str, default_port: fn() -> u16) -> Option<ServerAddress> {
         let Some((scheme, rest)) = text.split_once("://") else {
             return host_and_port(text, default_port).map(ServerAddress::from);

@@ -9,7 +9,6 @@ pub(super) mod logging;
 mod reload;
 mod systemd;
 
-use kvorum_node::ReadMode;
 use std::io;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::path::Path;
@@ -132,11 +131,6 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
         read_mode = node.config().read_mode.name(),
         "server started"
     );
-    if node.config().read_mode == ReadMode::Lease && kvorum_platform::machine::freezes_clocks() {
-        tracing::warn!(
-            "read-mode is lease, so reads can be stale after Azure's maintenance has frozen this machine"
-        );
-    }
     let (finish, finished) = oneshot::channel::<()>();
     let control = Control::default();
     let finished = async move {

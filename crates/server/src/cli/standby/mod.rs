@@ -19,9 +19,9 @@ pub(crate) enum Command {
     Promote(promote::Args),
 }
 
-pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
+pub(crate) fn run(command: Command, admin: &Admin, access: &ClientAccess) -> Result<()> {
     process::runtime()?.block_on(async {
-        let find = async |list: &str| find_peer(list, Scope::Cluster, admin, &ClientAccess::default()).await;
+        let find = async |list: &str| find_peer(list, Scope::Cluster, admin, access).await;
         match command {
             Command::Status(args) => status::run(admin, &find(&args.server).await?, args.json).await,
             Command::Promote(args) => promote::run(admin, &find(&args.server).await?, &args).await,
