@@ -37,7 +37,8 @@ USER 10001:10001
 
 # Each setting is a variable KVORUM_<NAME>. In a cluster, set KVORUM_ANNOUNCE_HOST (the server's address for clients) and
 # KVORUM_PEER_HOST (its address for the other servers) for each server.
-ENV KVORUM_DIR=/data KVORUM_BIND=0.0.0.0
+# KVORUM_LAUNCHER turns protected mode off by default, because the clients of a published port look remote.
+ENV KVORUM_DIR=/data KVORUM_BIND=0.0.0.0 KVORUM_LAUNCHER=image
 VOLUME /data
 
 # Clients of shards 0 to 2; other servers and administration; HTTP; clients of Redis Sentinel.

@@ -35,6 +35,7 @@ services:
       # The name of `endpoint-port` that older images understand too.
       KVORUM_LEADER_PORT: "6379"
       # Variables without a value are passed through from .env or the host environment.
+      KVORUM_PUBLISH:
       KVORUM_HTTP_AUTH:
       KVORUM_HTTP_KEY_BROWSER:
       KVORUM_ANNOUNCE_CHECK:

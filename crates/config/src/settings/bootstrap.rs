@@ -26,7 +26,8 @@ impl Config {
         let mode = if self.bootstrap == Bootstrap::Cluster { Mode::Cluster } else { Mode::Standalone };
         let [shards, replicas] =
             [self.bootstrap_shards, self.bootstrap_replicas].map(|set| (set > 0).then_some(set));
-        CreateCluster::new(servers, mode, self.bootstrap_durability.0, shards, replicas)
+        let cluster = CreateCluster::new(servers, mode, self.bootstrap_durability.0, shards, replicas);
+        CreateCluster { is_automatic: true, ..cluster }
     }
 
     /// Returns the name of the setting that cannot work, with the reason.

@@ -7,7 +7,7 @@ use crate::values::EventClasses;
 use crate::values::live::{not_one_of, one_of, out_of_range, parse_number};
 use clap::{Arg, ArgMatches};
 use kvorum_cluster::{ClusterSetting, SETTINGS, SettingValue, SettingValues, Unit};
-use kvorum_keyspace::{ErrorRate, SeriesSettings};
+use kvorum_keyspace::{ErrorRate, ImportScope, InvalidScope, SeriesSettings};
 
 /// The values that a server's own sources give to settings of the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -20,6 +20,11 @@ pub fn parse_cluster_value(setting: &ClusterSetting, text: &[u8]) -> Result<Sett
         Unit::Bytes => i64::try_from(parse_bytes(&words)?).unwrap_or(i64::MAX),
         Unit::Events => words.parse::<EventClasses>()?.0.into(),
         Unit::Word(options) => word_number(options, &words)?.cast_signed() as i64,
+        Unit::ImportMode if words.contains(':') => {
+            let scope: ImportScope = words.parse().map_err(|error: InvalidScope| error.to_string())?;
+            return Ok(SettingValue::Text(scope.to_string()));
+        }
+        Unit::ImportMode => word_number(&["no", "yes"], &words)?.cast_signed() as i64,
         Unit::Count | Unit::ChunkBytes => parse_number(text)?,
         Unit::ErrorRate => {
             let rate = ErrorRate::parse(text).ok_or("argument must be a number between 0 and 1 exclusive")?;
@@ -56,6 +61,7 @@ fn word_number(options: &[&str], word: &str) -> Result<usize, String> {
 pub fn show_cluster_value(setting: &ClusterSetting, value: &SettingValue) -> String {
     let value = match value {
         SettingValue::Number(number) => *number,
+        SettingValue::Text(_) if setting.unit == Unit::ImportMode => 1,
         SettingValue::Text(text) => return text.clone(),
     };
     match setting.unit {
@@ -63,6 +69,7 @@ pub fn show_cluster_value(setting: &ClusterSetting, value: &SettingValue) -> Str
         Unit::Word(options) => {
             options.get(value as usize).map_or_else(|| value.to_string(), |&word| word.to_owned())
         }
+        Unit::ImportMode => if value == 0 { "no" } else { "yes" }.to_owned(),
         Unit::Events => EventClasses::of(value).to_string(),
     }
 }

@@ -136,6 +136,8 @@ macro_rules! settings {
             pub users: Vec<crate::values::UserLine>,
             /// Lines for the log about values that do not count as they are written.
             pub warnings: Vec<String>,
+            /// Whether a source has set `peer-bind`.
+            pub has_own_peer_bind: bool,
         }
 
         impl Default for Config {
@@ -146,6 +148,7 @@ macro_rules! settings {
                     cluster: ClusterValues::default(),
                     users: Vec::new(),
                     warnings: Vec::new(),
+                    has_own_peer_bind: false,
                 }
             }
         }
@@ -270,7 +273,8 @@ settings! {
         node_name: String = String::new();
         /// Default listen address for all ports [default: 127.0.0.1]
         bind: IpAddr = Ipv4Addr::LOCALHOST.into();
-        /// Listen address for other servers and `kvorum cluster` [default: bind]
+        /// Listen address for other servers and `kvorum cluster`. Without a cluster secret, it must be a loopback
+        /// address, and is 127.0.0.1 by default if `peer-host` is one [default: bind]
         peer_bind: OwnBind = OwnBind::default();
         /// First of 98 data ports. The peer port is base-port + 98 [default: 7100]
         base_port: u16 = 7100, 1..=HIGHEST_BASE_PORT;
@@ -307,8 +311,9 @@ settings! {
         sentinel_master_name: String = "mymaster".to_owned();
         /// Data directory. In a TOML file, it is relative to that file [default: the TOML file's directory]
         dir: PathBuf = PathBuf::new();
-        /// How a leader keeps reads linearizable: `lease` needs no round trip, `quorum` needs one per batch
-        /// of reads, and `auto` is `quorum` on Azure virtual machines and `lease` elsewhere [default: auto]
+        /// How a leader keeps reads linearizable: `quorum` needs a round trip per batch of reads, and `auto`
+        /// means the same. `lease` needs none, but can return stale data if a hypervisor pauses a server with
+        /// its clocks [default: auto]
         read_mode: ReadMode = ReadMode::Auto;
         /// Never use transparent huge pages [default: false]
         disable_thp: bool = false;
@@ -324,9 +329,10 @@ settings! {
         /// Time after which an uncommitted write returns `UNKNOWN`, or `CLUSTERDOWN` if it was not proposed.
         /// A leader that cannot replicate to a majority for this long transfers leadership [default: 5000]
         write_timeout_ms: u64 = 5000, 100..=600_000;
-        /// Consistency of follower reads: `fresh` gets a read index from the leader and falls back to stale
-        /// data; `linearizable` returns `MASTERDOWN` instead; `local` skips the round trip [default: fresh]
-        follower_reads: FollowerReads = FollowerReads::Fresh;
+        /// Consistency of follower reads: `linearizable` gets a read index from the leader, or returns
+        /// `MASTERDOWN`; `fresh` falls back to stale data instead; `local` skips the round trip. Redis's
+        /// `replica-serve-stale-data yes` selects `fresh` [default: linearizable]
+        follower_reads: FollowerReads = FollowerReads::Linearizable;
         /// Maximum staleness of a follower read without a read index; beyond it, reads return `MASTERDOWN`
         /// [default: 10000]
         stale_read_limit_ms: u64 = 10_000;
@@ -395,8 +401,9 @@ settings! {
         /// Password of the `default` user, applied like a cluster-wide setting. Prefer the file or the
         /// environment, because other local users can see flags [default: ]
         requirepass: Password = Password::default();
-        /// Refuse remote clients while no password is set [default: false]
-        protected_mode: bool = false;
+        /// Refuse remote clients while no password is set. It is off by default in the image, whose published ports
+        /// look remote, and if clients need certificates [default: true]
+        protected_mode: bool = true;
         /// Require authentication for the console and `/metrics`. `/healthz` and `/readyz` stay open
         /// [default: false]
         http_auth: bool = false;
@@ -484,11 +491,11 @@ settings! {
         /// Which pipelined commands on the endpoint wait for earlier commands on other shards: `signals`
         /// (those that can wake another client), `strict` (all) or `slot` (none) [default: signals]
         endpoint_order: EndpointOrder = EndpointOrder::Signals;
-        /// After a rejected SELECT, the endpoint rejects all data commands of that connection, and not only FLUSHDB,
-        /// until a SELECT succeeds [default: false]
-        endpoint_strict_select: bool = false;
-        /// Disconnects subscribers that may have missed messages. Recommended if they invalidate caches [default: false]
-        pubsub_disconnect_on_gap: bool = false;
+        /// After a rejected SELECT, reject all data commands of that connection, and not only FLUSHDB, until a
+        /// SELECT succeeds. It also applies to data ports in standalone mode [default: true]
+        endpoint_strict_select: bool = true;
+        /// Disconnect subscribers that may have missed messages, so that they notice it [default: true]
+        pubsub_disconnect_on_gap: bool = true;
         /// CLUSTER subcommands that the endpoint answers: `none`, `slots`, or `full` to add NODES and SHARDS.
         /// `auto` means `none` in standalone mode and after a conversion, and otherwise `slots` [default: auto]
         endpoint_topology: EndpointTopology = EndpointTopology::Auto;
@@ -612,6 +619,7 @@ impl Config {
         let budget = self.server_memory.budget();
         NodeConfig {
             bind: self.peer().ip().to_string(),
+            has_own_bind: self.has_own_peer_bind,
             standalone: self.standalone,
             restores: !self.restore_from.is_empty(),
             timing: Timing {
@@ -620,7 +628,7 @@ impl Config {
                 election_max_ms: self.election_timeout_max_ms,
                 ..Timing::default()
             },
-            read_mode: self.read_mode.resolve(kvorum_platform::machine::freezes_clocks()),
+            read_mode: self.read_mode.resolve(),
             write_timeout: Duration::from_millis(self.write_timeout_ms),
             follower_reads: match self.follower_reads {
                 FollowerReads::Fresh => kvorum_node::FollowerReads::Fresh,

@@ -76,7 +76,7 @@ impl Setting {
             Setting::Cluster(setting) => match setting.unit {
                 Unit::Bytes | Unit::ChunkBytes => Form::Bytes,
                 Unit::Count => Form::Number,
-                Unit::Word(_) => Form::Word,
+                Unit::Word(_) | Unit::ImportMode => Form::Word,
                 Unit::Events | Unit::Series(_) | Unit::ErrorRate => Form::Text,
             },
         };

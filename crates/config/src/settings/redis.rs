@@ -100,7 +100,7 @@ const MAJORITY: &str = "a write needs a majority of the replicas";
 const PEERS: &str = "cluster-secret-file enables TLS between servers";
 const ADDRESS: &str = "announced addresses are set in the server configuration";
 const ENCRYPTED_KEY: &str = "encrypted private keys are not supported";
-const STALE: &str = "use stale-read-limit-ms to limit stale reads";
+const STALE: &str = "set follower-reads in the server configuration";
 
 static ROWS: &[RedisSetting] = &[
     fixed("port", |port| port.number.to_string()),
@@ -180,8 +180,8 @@ static ROWS: &[RedisSetting] = &[
     kept("no-appendfsync-on-rewrite", Form::Flag, DURABILITY, |_| no()),
     kept("replica-read-only", Form::Flag, MAJORITY, |_| yes()),
     kept("min-replicas-to-write", COUNT, MAJORITY, |port| (port.replicas / 2).to_string()),
-    kept("replica-serve-stale-data", Form::Flag, STALE, |_| no()),
-    kept("cluster-allow-reads-when-down", Form::Flag, STALE, |_| no()),
+    kept("replica-serve-stale-data", Form::Flag, STALE, serves_stale_data),
+    kept("cluster-allow-reads-when-down", Form::Flag, STALE, serves_stale_data),
     kept("cluster-node-timeout", LARGE, "use election-timeout-max-ms instead", |port| {
         port.settings.start.election_timeout_max_ms.to_string()
     }),
@@ -290,6 +290,14 @@ fn yes() -> String {
 
 fn no() -> String {
     "no".to_owned()
+}
+
+fn serves_stale_data(port: PortProperties<'_>) -> String {
+    if port.settings.start.follower_reads == crate::values::FollowerReads::Linearizable {
+        no()
+    } else {
+        yes()
+    }
 }
 
 fn has_peer_tls(port: PortProperties<'_>) -> String {

@@ -7,6 +7,7 @@ use crate::settings::name::{Setting, unknown};
 use crate::settings::redis::RedisSetting;
 use crate::values::UserLine;
 use crate::values::spelling::flag;
+use kvorum_keyspace::DATABASES;
 
 /// The port of a Redis that has no `port`.
 pub(super) const DEFAULT_PORT: u16 = 6379;
@@ -80,6 +81,10 @@ fn refusal(name: &str, value: &str) -> Option<&'static str> {
         "tls-key-file-pass" if !value.is_empty() => "encrypted private keys are not supported",
         "tls-cluster" | "tls-replication" if flag(value) != Some(false) => {
             "set `cluster-secret-file` instead to enable TLS between servers"
+        }
+        "databases" if value.parse::<u64>().is_ok_and(|count| count > DATABASES.into()) => {
+            "Kvorum has 16 databases, so clients could not select the others; remove this directive, and move their \
+             keys to lower numbers, as with `kvorum import --db 20:4`"
         }
         "min-replicas-to-write" | "min-slaves-to-write" if value != "0" => {
             "a write always needs a majority of the replicas; remove this directive, and form a cluster \
@@ -160,12 +165,15 @@ pub(super) struct Translation {
     /// Whether `cluster-enabled` is on.
     pub(super) is_cluster: bool,
     pub(super) users: Vec<UserLine>,
+    /// The names that Redis was given for its data files.
+    pub(super) data_files: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
 
 pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, ConfigError> {
     let (mut done, mut tls_port, mut ignored) = (Translation::default(), None, Vec::new());
     let mut zone = None;
+    let mut follower_reads = None;
     for mut directive in directives {
         if let Some(setting) = Setting::named(&directive.name) {
             if was_ignored(&directive.name, &directive.value)
@@ -197,6 +205,11 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
             "availability-zone" if value.is_empty() || kvorum_cluster::is_zone(&value) => {
                 zone = Some(directive)
             }
+            "replica-serve-stale-data" | "slave-serve-stale-data" => {
+                let is_stale = flag(&value).ok_or_else(|| directive.refused("expected yes or no"))?;
+                let mode = if is_stale { "fresh" } else { "linearizable" };
+                follower_reads = Some(Directive { value: mode.into(), ..directive });
+            }
             "port" => done.port = Some(directive),
             "tls-port" => tls_port = (value != "0").then_some(directive),
             "cluster-enabled" => {
@@ -207,6 +220,11 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
             }
             _ if ignored.contains(&name) && name != "loadmodule" => {}
             _ => {
+                if ["dbfilename", "appendfilename", "appenddirname"].contains(&name.as_str())
+                    && !value.is_empty()
+                {
+                    done.data_files.push(value.clone());
+                }
                 let warning =
                     consequence(&name, &value).map(|what| directive.remark(format!("ignored: {what}")));
                 done.warnings.extend(warning);
@@ -216,7 +234,8 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
             }
         }
     }
-    // It comes first, so that `zone` overrides it.
+    // These come first, so that Kvorum's own settings override them.
+    done.settings.splice(..0, Setting::named("follower-reads").zip(follower_reads));
     done.settings.splice(..0, Setting::named("zone").zip(zone));
     match (done.port.as_ref().filter(|port| port.value == b"0"), tls_port) {
         (Some(_), Some(tls_port)) => {

@@ -4,8 +4,8 @@ use super::{Directive, Env, Place};
 use crate::settings::name::Setting;
 
 /// Variables that the program reads, and that are no settings.
-const OTHER_VARIABLES: [&str; 7] =
-    ["CONFIG", "LAUNCHER", "BOOT_ID", "BUG", "CLOCK_OFFSET_MS", "FEATURE_LEVEL", "PORTABLE"];
+const OTHER_VARIABLES: [&str; 8] =
+    ["CONFIG", "LAUNCHER", "PUBLISH", "BOOT_ID", "BUG", "CLOCK_OFFSET_MS", "FEATURE_LEVEL", "PORTABLE"];
 
 /// Settings that an empty variable empties, as it did in releases. All other empty variables count as unset, because a compose file makes an
 /// empty variable of one that is not set.

@@ -9,6 +9,7 @@ mod files;
 mod flags;
 mod password_file;
 mod paths;
+mod protection;
 pub(crate) mod proxy;
 mod redis_conf;
 pub(crate) mod rewrite;
@@ -34,6 +35,9 @@ use std::path::{Path, PathBuf};
 
 /// The data directory of a server that stands alone and was given none, in the working directory.
 const STANDALONE_DIR: &str = "kvorum-standalone";
+
+/// The default names of Redis's data files. Where several exist, Redis loads the first.
+const REDIS_DATA: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];
 
 /// Settings that accept any text, so that a stray character causes no error.
 const LITERAL_SETTINGS: [&str; 4] = ["backup-to", "dir", "requirepass", "unixsocket"];
@@ -66,18 +70,20 @@ impl Config {
     /// # Errors
     /// When a source cannot be read, or a value is not valid.
     pub fn load(file: Option<&Path>, env: Env<'_>, flags: Source) -> Result<Config, ConfigError> {
-        let mut config = Config::read(file, env, flags)?;
+        let (mut config, redis_data) = Config::read_sources(file, env, flags)?;
         if config.dir.as_os_str().is_empty() {
             return Err(ConfigError("dir: a data directory is required without a TOML file".to_owned()));
         }
         config.check_bootstrap().map_err(|(name, why)| ConfigError(format!("{name}: {why}")))?;
         config.read_password()?;
-        let has = |name: &str| config.dir.join(name).exists();
-        if !has(paths::IDENTITY) && ["dump.rdb", "appendonlydir", "appendonly.aof"].into_iter().any(has) {
-            config.warnings.push(format!(
-                "{} contains Redis data, which is not loaded; use `kvorum import` to load it",
-                config.dir.display()
-            ));
+        protection::check_published(&config, env)?;
+        let is_first_start = !config.dir.join(paths::IDENTITY).exists();
+        if let Some(path) = redis_data.iter().find(|path| is_first_start && path.exists()) {
+            return Err(ConfigError(format!(
+                "{0} has Redis's data, which a server does not load, so it would start empty. Set dir to another \
+                 directory, start the server, and then load the data with `kvorum import --from {0} --to HOST:PORT`",
+                path.display()
+            )));
         }
         Ok(config)
     }
@@ -88,9 +94,18 @@ impl Config {
     /// # Errors
     /// When a source cannot be read, or a value is not valid.
     pub fn read(file: Option<&Path>, env: Env<'_>, flags: Source) -> Result<Config, ConfigError> {
+        Ok(Config::read_sources(file, env, flags)?.0)
+    }
+
+    /// Also returns the paths at which a Redis with these sources would have its data.
+    fn read_sources(
+        file: Option<&Path>,
+        env: Env<'_>,
+        flags: Source,
+    ) -> Result<(Config, Vec<PathBuf>), ConfigError> {
         let (format, of_file) = file.map(files::read).transpose()?.unzip();
         let all = [of_file.unwrap_or_default(), environment::read(env), flags.0].concat();
-        let Translation { settings, port, is_cluster, users, warnings } =
+        let Translation { settings, port, is_cluster, users, data_files, warnings } =
             directives::translate(files::with_includes(all)?)?;
         let (mut config, mut given) = (Config { users, warnings, ..Config::default() }, BTreeMap::new());
         for (setting, directive) in settings {
@@ -143,9 +158,12 @@ impl Config {
                 None => {}
             }
         }
-        // No other server can call this one at the address that it announces, so the peer port need not be open to other machines.
-        if config.standalone && config.peer_host() == Ipv4Addr::LOCALHOST.to_string() {
-            config.peer_bind.0.get_or_insert(Ipv4Addr::LOCALHOST.into());
+        // Redis's default is the working directory.
+        let redis_dir = if is_like_redis && is_unset("dir") { Path::new(".") } else { &config.dir };
+        let names = REDIS_DATA.into_iter().chain(data_files.iter().map(String::as_str));
+        let redis_data = names.map(|name| redis_dir.join(name)).collect();
+        if is_unset("protected-mode") {
+            config.protected_mode = protection::is_protected_by_default(&config, env);
         }
         // The `bind` of a Redis opens only a port that its password protects.
         if config.standalone && is_like_redis {
@@ -155,8 +173,9 @@ impl Config {
         // CONFIG GET shows the port and the address in use.
         config.http_port.0.get_or_insert(config.base_port + HTTP_PORT_OFFSET);
         config.http_bind.0.get_or_insert(config.bind);
-        config.peer_bind.0.get_or_insert(config.bind);
-        Ok(config)
+        config.has_own_peer_bind = config.peer_bind.0.is_some();
+        config.peer_bind.0 = config.peer_bind.0.or_else(|| Some(protection::default_peer_bind(&config)));
+        Ok((config, redis_data))
     }
 }
 

@@ -152,8 +152,7 @@ impl ProxyConfig {
     /// # Errors
     /// When a value is invalid.
     pub fn client_settings(env: Env<'_>, flags: &ProxyFlags) -> Result<Config, ConfigError> {
-        let mut config =
-            Config { endpoint_port: DEFAULT_PORT, protected_mode: true, threads: 1, ..Config::default() };
+        let mut config = Config { endpoint_port: DEFAULT_PORT, threads: 1, ..Config::default() };
         for (name, ..) in FLAGS.iter() {
             let setting = Setting::named(if name == "port" { "endpoint-port" } else { name });
             if let Some((setting, directive)) = setting.zip(flags.get(name, env)) {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::settings::ROWS;
-use crate::values::{PeerAddresses, ReadMode, TlsMode};
+use crate::values::{PeerAddresses, TlsMode};
 use clap::{Args as _, FromArgMatches as _};
 
 fn no_env(_: &str) -> Option<String> {
@@ -35,10 +35,6 @@ fn an_empty_file_gives_the_documented_defaults() {
     let config = in_file("").unwrap();
     assert_eq!((config.base_port, config.peer_port()), (7100, 7198));
     assert_eq!(config.http(), Some("127.0.0.1:7199".parse().unwrap()));
-    let on_azure =
-        [config.read_mode, ReadMode::Lease, ReadMode::Quorum].map(|mode| mode.resolve(true).name());
-    assert_eq!(on_azure, ["quorum", "lease", "quorum"]);
-    assert_eq!(config.read_mode.resolve(false).name(), "lease");
     let timing = (config.heartbeat_ms, config.election_timeout_min_ms, config.election_timeout_max_ms);
     assert_eq!(timing, (100, 150, 500));
 }
@@ -559,17 +555,6 @@ fn a_tilde_is_the_home_folder_unless_a_folder_of_that_name_has_data() {
 }
 
 #[test]
-fn the_data_of_a_redis_are_not_left_out_silently() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("dump.rdb"), "").unwrap();
-    let config = Config::load(None, &no_env, Source::default().with("dir", dir.path().to_str())).unwrap();
-    assert!(
-        config.warnings[0]
-            .ends_with("contains Redis data, which is not loaded; use `kvorum import` to load it")
-    );
-}
-
-#[test]
 fn leader_port_is_an_alias_of_endpoint_port_in_every_source() {
     let variables = [("KVORUM_LEADER_PORT", "6000"), ("KVORUM_LEADER_PORT_OPTIONAL", "yes")];
     for config in [
@@ -610,11 +595,80 @@ fn availability_zone_is_the_default_for_zone() {
 }
 
 #[test]
-fn the_default_read_mode_follows_the_platform_and_an_explicit_one_wins() {
+fn only_an_explicit_setting_trusts_a_lease() {
     use crate::values::ReadMode::{Lease, Quorum};
     let modes = [Config::default().read_mode, Lease, Quorum];
-    assert_eq!(modes.map(|mode| mode.resolve(false).name()), ["lease", "lease", "quorum"]);
-    assert_eq!(modes.map(|mode| mode.resolve(true).name()), ["quorum", "lease", "quorum"]);
+    assert_eq!(modes.map(|mode| mode.resolve().name()), ["quorum", "lease", "quorum"]);
+}
+
+#[test]
+fn stale_reads_are_served_only_where_they_were_chosen() {
+    use crate::values::FollowerReads::{Fresh, Linearizable};
+    for (text, mode) in [
+        ("", Linearizable),
+        ("replica-serve-stale-data yes", Fresh),
+        ("slave-serve-stale-data yes\nreplica-serve-stale-data no", Linearizable),
+        ("follower-reads linearizable\nreplica-serve-stale-data yes", Linearizable),
+    ] {
+        assert_eq!(in_redis_conf(text, "").unwrap().follower_reads, mode, "{text}");
+    }
+}
+
+#[test]
+fn databases_that_clients_could_not_select_are_rejected() {
+    assert!(in_redis_conf("databases 17", "").unwrap_err().contains("kvorum import --db"));
+    in_redis_conf("databases 16", "").unwrap();
+}
+
+#[test]
+fn a_first_start_beside_the_data_of_redis_fails() {
+    for (line, name) in [("", "dump.rdb"), ("", "appendonlydir"), ("dbfilename shop.rdb", "shop.rdb")] {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(name), "").unwrap();
+        let file = dir.path().join("redis.conf");
+        std::fs::write(&file, format!("dir {}\n{line}", dir.path().display())).unwrap();
+        let load = || Config::load(Some(&file), &no_env, Source::default());
+        let error = load().unwrap_err().to_string();
+        assert!(error.contains("kvorum import --from") && error.contains(name), "{error}");
+        std::fs::write(dir.path().join(paths::IDENTITY), "").unwrap();
+        load().unwrap();
+    }
+}
+
+#[test]
+fn protected_mode_is_off_only_in_the_image_or_behind_client_certificates() {
+    let certificates = "tls = 'required'\ntls-ca-cert-file = 'ca.crt'";
+    for (text, launcher, publish, outcome) in [
+        ("", "", "", Some(true)),
+        (certificates, "", "", Some(false)),
+        ("", "image", "", Some(false)),
+        ("protected-mode = true", "image", "", Some(true)),
+        ("", "compose", "127.0.0.1", Some(false)),
+        ("", "compose", "0.0.0.0", None),
+        ("requirepass = 'x'", "compose", "0.0.0.0", Some(true)),
+    ] {
+        let file = tempfile::NamedTempFile::with_suffix(".toml").unwrap();
+        std::fs::write(&file, text).unwrap();
+        let env = |name: &str| match name {
+            "KVORUM_LAUNCHER" => Some(launcher.to_owned()),
+            "KVORUM_PUBLISH" => Some(publish.to_owned()),
+            _ => None,
+        };
+        let config = Config::load(Some(file.path()), &env, Source::default());
+        assert_eq!(config.ok().map(|config| config.protected_mode), outcome, "{text} {launcher} {publish}");
+    }
+}
+
+#[test]
+fn the_peer_port_of_a_local_cluster_without_a_secret_stays_on_loopback() {
+    for (text, bind) in [
+        ("", "127.0.0.1"),
+        ("cluster-secret-file = 'secret'", "0.0.0.0"),
+        ("announce-host = 'db1'", "0.0.0.0"),
+    ] {
+        let config = in_file(&format!("bind = '0.0.0.0'\n{text}")).unwrap();
+        assert_eq!(config.peer().ip().to_string(), bind, "{text}");
+    }
 }
 
 #[test]

@@ -307,11 +307,11 @@ pub enum LogFormat {
 }
 
 impl ReadMode {
-    /// The mode of a server on a platform that does or does not freeze clocks, which would extend a lease.
-    pub(crate) fn resolve(self, freezes_clocks: bool) -> kvorum_node::ReadMode {
-        match (self, freezes_clocks) {
-            (ReadMode::Quorum, _) | (ReadMode::Auto, true) => kvorum_node::ReadMode::Quorum,
-            (ReadMode::Lease, _) | (ReadMode::Auto, false) => kvorum_node::ReadMode::Lease,
+    /// No server can tell whether its hypervisor may stop its clocks, which would extend a lease.
+    pub(crate) fn resolve(self) -> kvorum_node::ReadMode {
+        match self {
+            ReadMode::Auto | ReadMode::Quorum => kvorum_node::ReadMode::Quorum,
+            ReadMode::Lease => kvorum_node::ReadMode::Lease,
         }
     }
 }

@@ -105,6 +105,7 @@ impl Frontend {
             server.is_restoring.set(node.config().restores);
         }
         server.users.set_admin_needs_password(node.config().peer_tls.is_some());
+        node.config().access.set_administrators(Arc::clone(&server.users) as _);
 
         let _runtime = node.runtime().enter();
         let mut tasks = JoinSet::new();

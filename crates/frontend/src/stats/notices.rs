@@ -46,7 +46,7 @@ impl Notice {
         match self {
             Notice::RejectedSelect => warn!(
                 client,
-                "rejected a SELECT; the client stays in its previous database, and cannot use FLUSHDB"
+                "rejected a SELECT; the client stays in its previous database, so check its database number"
             ),
             Notice::SlowOrdering => warn!(
                 client,

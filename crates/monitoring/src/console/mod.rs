@@ -17,6 +17,7 @@ mod statistics;
 
 use self::exchange::{ConsoleRpcHandler, PeerState};
 use self::page::CachedOverview;
+pub(crate) use self::page::Clients;
 use self::sampling::LocalState;
 use crate::events::journal::Journal;
 use crate::health::launcher;

@@ -31,18 +31,27 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// Figures of a step are shown this long after its end, when all servers have them.
 pub(super) const SETTLE_MS: u64 = 1_000;
 
+/// Whether the text of a problem describes the client that causes it.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Clients {
+    #[default]
+    Hidden,
+    Named,
+}
+
 /// An answer of `/console/overview`. Pages that ask at the same time share it.
 #[derive(Default)]
 pub(super) struct CachedOverview {
     /// When the other servers were asked for it.
     asked: Option<Instant>,
     after_ms: u64,
+    clients: Clients,
     text: Bytes,
 }
 
 impl Console {
     /// The answer of `/console/overview`, as JSON, with figures that are newer than `after_ms`.
-    pub(crate) async fn overview(&self, after_ms: u64) -> Bytes {
+    pub(crate) async fn overview(&self, after_ms: u64, clients: Clients) -> Bytes {
         let text = |overview: &Overview| {
             let text = serde_json::to_string(overview).expect("numbers and texts have a JSON form");
             Bytes::from(text + "\n")
@@ -52,13 +61,13 @@ impl Console {
         };
         let asked = Some(self.ask_others(FRESH).await);
         let mut shown = self.shown.lock();
-        if (shown.asked, shown.after_ms) != (asked, after_ms) {
+        if (shown.asked, shown.after_ms, shown.clients) != (asked, after_ms, clients) {
             let notes = self.journal.notes();
-            let mut overview = self.state(&view, &notes);
+            let mut overview = self.state(&view, &notes, clients);
             overview.events = incidents(&notes);
             overview.rows = self.rows(after_ms, overview.now_ms.saturating_sub(SETTLE_MS));
             overview.well_since_ms = overview.problems.is_empty().then(|| self.well_since(&overview));
-            *shown = CachedOverview { asked, after_ms, text: text(&overview) };
+            *shown = CachedOverview { asked, after_ms, clients, text: text(&overview) };
         }
         shown.text.clone()
     }
@@ -69,9 +78,14 @@ impl Console {
         serde_json::to_string(&past).ok()
     }
 
-    pub(super) fn state(&self, view: &View, notes: &Notes) -> Overview {
+    pub(super) fn state(&self, view: &View, notes: &Notes, clients: Clients) -> Overview {
         let (me, now_ms) = (self.me(), wall_ms());
-        let reports = self.reports();
+        let mut reports = self.reports();
+        for report in reports.values_mut().filter(|_| clients == Clients::Hidden) {
+            for client in report.rejected_select.iter_mut().chain(&mut report.slow_ordering) {
+                "see the log, or `kvorum cluster status`".clone_into(client);
+            }
+        }
         let (mut servers, shards) = overview::join(view, me, now_ms, &reports);
         let skews = self.node.clock_skews_ms();
         for server in &mut servers {
@@ -207,7 +221,7 @@ impl Console {
 
     pub(super) fn current_state(&self) -> Overview {
         match self.node.view().filter(|_| !self.node.is_removed()) {
-            Some(view) => self.state(&view, &self.journal.notes()),
+            Some(view) => self.state(&view, &self.journal.notes(), Clients::Named),
             None => self.alone(),
         }
     }
@@ -215,7 +229,7 @@ impl Console {
     /// Looks for problems while no page is open, so that their beginnings are known.
     pub(super) fn look_for_problems(&self) {
         if let Some(view) = self.node.view() {
-            self.state(&view, &self.journal.notes());
+            self.state(&view, &self.journal.notes(), Clients::Named);
         }
     }
 

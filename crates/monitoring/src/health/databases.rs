@@ -49,15 +49,12 @@ pub(crate) fn clients(topology: &Topology, reports: &BTreeMap<u64, Report>, peer
 
 fn rejected_select(client: &str, enable: Option<Remedy>) -> Found {
     let means = format!(
-        "The client ({client}) may have ignored the error, and now mixes its keys with those of another database. Its \
-         FLUSHDB is rejected."
+        "The client ({client}) may have ignored the error. Its data commands fail until a SELECT succeeds; with \
+         endpoint-strict-select off, they use another database instead."
     );
     let range = "Configure a database from 0 to 15 in the client, and allow its user +select. In cluster mode, a proxy \
                  of version 0.3 has only database 0.";
-    let remedies = vec![
-        enable.unwrap_or_else(|| remedy(range, None)),
-        remedy("endpoint-strict-select rejects all data commands of such clients.", None),
-    ];
+    let remedies = vec![enable.unwrap_or_else(|| remedy(range, None))];
     let title = "A client's SELECT was rejected".to_owned();
     found(ProblemKind::SelectRejected, Level::Advice, title, None, means, remedies)
 }

@@ -31,7 +31,9 @@ pub(crate) fn problems(servers: &[ServerRow]) -> Vec<Found> {
 }
 
 fn conflict(title: String, evidence: &str) -> Found {
-    let means = format!("{evidence} Both clusters may accept writes, and their clients see different data.");
+    let means = format!(
+        "{evidence} Clients of the two clusters see different data. A server stops serving only if its cluster started empty by itself, and is the younger one."
+    );
     let text = "Stop the servers of the unwanted cluster. See \"Two clusters share an address\" in \
                 docs/recover/troubleshooting.md.";
     found(ProblemKind::ForeignCluster, Level::Risk, title, None, means, vec![remedy(text, None)])

@@ -81,7 +81,7 @@ kinds! {
     ConnectionLimit = "connection-limit",
     /// A client is leaking connections.
     ConnectionLeak = "connection-leak",
-    /// An endpoint or proxy rejected a SELECT in the last ten minutes.
+    /// A server or proxy rejected a SELECT in the last ten minutes.
     SelectRejected = "select-rejected",
     /// An endpoint or proxy returned CROSSSLOT in the last ten minutes.
     CrossSlot = "cross-slot",
@@ -119,7 +119,7 @@ kinds! {
     AddressUnrecorded = "address-unrecorded",
     /// A server is configured for a different mode than its cluster has.
     ModeMismatch = "mode-mismatch",
-    /// An import suspends expiration and eviction.
+    /// An import suspends eviction, and the expiration of its keys.
     ImportRunning = "import-running",
     /// `import-mode` is on, but no importer is running.
     ImportOrphaned = "import-orphaned",

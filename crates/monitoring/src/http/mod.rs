@@ -16,6 +16,7 @@ mod login;
 mod proxy;
 mod statistics;
 
+use crate::console::Clients;
 use crate::console::Console;
 use crate::history::Span;
 use crate::{connect, metrics};
@@ -248,6 +249,11 @@ async fn respond(
     if let Some((kind, content)) = page {
         return text(StatusCode::OK, kind, content);
     }
+    if path == "/console/overview" {
+        let may_see_names = login::check(&console.status, headers, from, login::Part::Names).await.is_ok();
+        let clients = if may_see_names { Clients::Named } else { Clients::Hidden };
+        return respond_with_overview(request.uri().query(), console, clients).await;
+    }
     if is_console {
         return respond_with_json(path, request.uri().query(), console, user.as_ref()).await;
     }
@@ -271,6 +277,22 @@ async fn respond(
     }
 }
 
+async fn respond_with_overview(
+    query: Option<&str>,
+    console: &Console,
+    clients: Clients,
+) -> Response<Full<Bytes>> {
+    let after = query.and_then(|query| query.strip_prefix("after="));
+    match after.map_or(Ok(0), str::parse) {
+        Ok(after) => text(StatusCode::OK, JSON, console.overview(after, clients).await),
+        Err(_) => text(
+            StatusCode::BAD_REQUEST,
+            PLAIN,
+            "invalid `after`: expected milliseconds since the Unix epoch\n",
+        ),
+    }
+}
+
 async fn respond_with_json(
     path: &str,
     query: Option<&str>,
@@ -279,18 +301,6 @@ async fn respond_with_json(
 ) -> Response<Full<Bytes>> {
     if statistics::PATHS.contains(&path) {
         return statistics::respond(path, query, console).await;
-    }
-    if path == "/console/overview" {
-        let after = query.and_then(|query| query.strip_prefix("after="));
-        let after = after.map_or(Ok(0), str::parse);
-        return match after {
-            Ok(after) => text(StatusCode::OK, JSON, console.overview(after).await),
-            Err(_) => text(
-                StatusCode::BAD_REQUEST,
-                PLAIN,
-                "invalid `after`: expected milliseconds since the Unix epoch\n",
-            ),
-        };
     }
     let span = match query.and_then(|query| query.strip_prefix("span=")).map(Span::named) {
         Some(None) => {

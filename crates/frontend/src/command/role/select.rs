@@ -1,4 +1,4 @@
-//! The databases that a client may select. A client that has ignored a rejected SELECT must not flush the database
+//! The databases that a client may select. A client that has ignored a rejected SELECT must not use the database
 //! that it is still in.
 
 use super::Role;
@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 
 const WRONG_DATABASE: Error = Error::new(
     "ERR the last SELECT of this connection was rejected, so this command would use another database; select a \
-     database that exists",
+     database that exists, or database 0 to keep using the keys that this client has written there",
 );
 const NOT_IN_CLUSTER: Error = Error::new("ERR SELECT is not allowed in cluster mode");
 const NOT_ENABLED: Error = Error::new(
@@ -75,17 +75,21 @@ impl Session {
         Ok(())
     }
 
-    /// A SELECT has failed.
+    /// A SELECT has failed. One of the current database leaves the client where it wants to be.
     #[cold]
     pub(crate) fn reject_select(&mut self, args: Args<'_>, port: &Port) {
-        if args.get(1).and_then(|db| integer(db).ok()) != Some(self.client.db().into()) {
+        if args.get(1).and_then(|db| integer(db).ok()) == Some(self.client.db().into()) {
+            self.has_rejected_select = false;
+        } else {
             self.guard_database(port);
         }
     }
 
-    /// The client may believe that it is in another database. A data port ignores that, as Redis does.
+    /// The client may believe that it is in another database. A data port ignores that, as Redis does, if
+    /// `endpoint-strict-select` is off, or if its clients have always seen a Redis Cluster.
     pub(in crate::command) fn guard_database(&mut self, port: &Port) {
-        if matches!(self.role, Role::DataPort(_)) {
+        let is_like_redis = || !port.settings.endpoint_strict_select.get() || was_created_as_cluster(port);
+        if matches!(self.role, Role::DataPort(_)) && is_like_redis() {
             return;
         }
         self.has_rejected_select = true;
@@ -104,12 +108,18 @@ impl Session {
     /// Rejects a command that must not run in the wrong database.
     #[inline]
     pub(crate) fn check_database(&self, command: &Command, port: &Port) -> Outcome {
-        let is_strict =
-            || port.settings.endpoint_strict_select.get() && (command.is_read() || command.is_write());
+        // MIGRATE is a write that the server runs itself.
+        let uses_data = || command.is_read() || command.is_write() || command.flags.has(Flags::WRITE);
+        let is_strict = || port.settings.endpoint_strict_select.get() && uses_data();
         if self.has_rejected_select && (command.flags.has(Flags::FLUSHES_DATABASE) || is_strict()) {
             Err(WRONG_DATABASE)
         } else {
             Ok(())
         }
     }
+}
+
+fn was_created_as_cluster(port: &Port) -> bool {
+    let view = port.server.all_ports.endpoint().and_then(|endpoint| endpoint.node()?.view());
+    view.is_some_and(|view| view.topology.mode == Mode::Cluster && !view.topology.is_converted())
 }

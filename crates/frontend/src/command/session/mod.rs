@@ -410,11 +410,11 @@ impl Session {
             }
             return Action::Queue(command);
         }
+        if let Err(error) = self.check_database(command, port) {
+            return Action::Refuse { command: Some(command), error };
+        }
         match command.run {
-            Run::Read(_) | Run::Write(_) => match self.check_database(command, port) {
-                Ok(()) => Action::Run(command),
-                Err(error) => Action::Refuse { command: Some(command), error },
-            },
+            Run::Read(_) | Run::Write(_) => Action::Run(command),
             Run::Server(_) | Run::Container => {
                 let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order()
                     || self.needs_checkpoint(command);

@@ -247,9 +247,10 @@ pub(in crate::connection) fn check_admission(port: &Port, peer: SocketAddr) -> R
     admitted.inspect_err(|_| _ = port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Like [`check_admission`], for the client of a proxy, which is neither local nor trusted.
+/// Like [`check_admission`], for the client of a proxy, which is not trusted. A proxy on this machine applies
+/// `protected-mode` to its clients itself.
 pub(in crate::connection) fn check_proxied(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
-    let admitted = match port.is_protected() {
+    let admitted = match port.is_protected() && !peer.ip().to_canonical().is_loopback() {
         true => Err(deny(port)),
         false => {
             port.admit_by(&Rules::untrusted(&port.settings), peer.ip(), clock::now()).map_err(Refusal::text)
@@ -422,11 +423,14 @@ mod tests {
             tokio::io::AsyncReadExt::read_to_string(&mut client, &mut said).await.unwrap();
             said
         };
+        port.settings.protected_mode.set(false);
         assert_eq!(refusal("192.0.2.1:1").await, "");
         port.settings.protected_mode.set(true);
         assert!(refusal("192.0.2.1:1").await.starts_with("-DENIED Redis is running in protected mode"));
         assert_eq!(refusal("[::ffff:127.0.0.1]:1").await, "");
         assert_eq!(port.stats.protected_refusals.load(Ordering::Relaxed), 1);
+        let proxies = ["127.0.0.1:1", "192.0.2.1:1"].map(|peer| check_proxied(&port, peer.parse().unwrap()));
+        assert_eq!(proxies, [Ok(()), Err(DENIED)]);
         port.settings.requirepass.set("secret".parse().unwrap());
         assert_eq!(refusal("192.0.2.1:1").await, "");
     }

@@ -33,7 +33,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 }
 
-/// Checks that the port would admit the connection even if it were neither local nor trusted.
+/// Checks that the port would admit the connection even if it were not trusted.
 fn admit_link(
     port: &crate::port::Port,
     client: &Client,

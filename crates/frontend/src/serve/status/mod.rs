@@ -58,12 +58,12 @@ impl ServerStatus {
         ServerStatus { server, open_ports }
     }
 
-    /// The last client of this server's endpoint or proxies whose SELECT was rejected in the last ten minutes.
+    /// The last client of this server or its proxies whose SELECT was rejected in the last ten minutes.
     pub fn rejected_select(&self) -> Option<String> {
         self.server.notices.recent(Notice::RejectedSelect)
     }
 
-    /// The distinct clients of this server's endpoint or proxies whose SELECT was rejected since the start, oldest
+    /// The distinct clients of this server or its proxies whose SELECT was rejected since the start, oldest
     /// first. Only the last 32 are kept.
     pub fn rejected_selects(&self) -> Vec<String> {
         self.server.notices.rejected_selects()

@@ -63,7 +63,7 @@ pub(crate) struct Args {
     #[arg(long)]
     proxy: bool,
     /// The value of `read-mode`
-    #[arg(long, default_value = "lease", value_parser = ["lease", "quorum"])]
+    #[arg(long, default_value = "quorum", value_parser = ["lease", "quorum"])]
     read_mode: String,
     /// Cluster sizes, separated by commas: one server has no durability, and three use fsync
     #[arg(long, value_delimiter = ',', default_value = "1,3", value_parser = ["1", "3"])]
