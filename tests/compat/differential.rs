@@ -4,6 +4,7 @@
 //! `KVORUM_COMMANDS` and `KVORUM_CONVERSATIONS` set their numbers for each endpoint. `KVORUM_SEED=n` repeats a run.
 
 use anyhow::{Context, Result, ensure};
+use kvorum_testkit::cluster::LENIENT_SELECT;
 use kvorum_testkit::differential::{self, Pair, Scope};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::redis::oracle::Redis;
@@ -12,9 +13,15 @@ use kvorum_testkit::{Cluster, Proxy, Shape, repetitions};
 
 const COMMANDS: u64 = 20_000;
 
+/// Random commands include a SELECT that fails.
+async fn start(mut shape: Shape) -> Result<Cluster> {
+    shape.settings.push(LENIENT_SELECT.to_owned());
+    Cluster::start(shape).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_commands_are_answered_as_redis_does() -> Result<()> {
-    let cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
+    let cluster = start(Shape::standalone(3, "quorum-memory")).await?;
     let runtime = tokio::runtime::Handle::current();
     compare_commands(COMMANDS, Scope::Standalone, || {
         tokio::task::block_in_place(|| runtime.block_on(cluster.leader(0)))
@@ -93,7 +100,7 @@ fn converse_on(endpoints: &[String], leaders: &[String], default_count: u64) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_conversations_go_as_with_redis() -> Result<()> {
-    let cluster = Cluster::start(Shape::standalone(1, "quorum-memory")).await?;
+    let cluster = start(Shape::standalone(1, "quorum-memory")).await?;
     converse_on(&[cluster.leader(0).await?], &[], 25)
 }
 
@@ -102,8 +109,8 @@ async fn random_conversations_go_through_endpoints_and_the_proxy() -> Result<()>
     let mut shape = super::steady_endpoints();
     // Each thread has its own link, and nothing shows when the invalidations on another link have arrived.
     shape.settings.push("threads = 1".to_owned());
-    let cluster = Cluster::start(shape).await?;
-    let proxy = Proxy::start(&cluster, &[]).await?;
+    let cluster = start(shape).await?;
+    let proxy = Proxy::start(&cluster, &["--endpoint-strict-select=false"]).await?;
     let leader = cluster.leader(0).await?;
     converse_on(&[&cluster.leader_endpoints().await?[..], &[proxy.addr()]].concat(), &[leader], 8)
 }
@@ -112,8 +119,8 @@ async fn random_conversations_go_through_endpoints_and_the_proxy() -> Result<()>
 async fn random_conversations_go_through_an_endpoint_and_the_proxy_across_shards() -> Result<()> {
     let mut shape = Shape { servers: 1, shards: 3, mode: "cluster", ..super::steady_endpoints() };
     shape.settings.push("threads = 1".to_owned());
-    let cluster = Cluster::start(shape).await?;
-    let proxy = Proxy::start(&cluster, &[]).await?;
+    let cluster = start(shape).await?;
+    let proxy = Proxy::start(&cluster, &["--endpoint-strict-select=false"]).await?;
     let mut leaders = Vec::new();
     for shard in 0..3 {
         leaders.push(cluster.leader(shard).await?);

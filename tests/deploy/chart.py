@@ -13,9 +13,10 @@ from pathlib import Path
 from chart_rollouts import rollouts
 from chart_runbooks import recover_and_scale_down, restore_and_disaster_recovery
 from control_plane import control_plane
-from nodes import ZONE, nodes
+from nodes import ZONE, container_of, nodes
 from release import CHART, Release
 from shell import Failed, check, network, refusal, run, wait
+from stranger import walk_container
 
 # Four nodes in one zone, so that an even spread over nodes is not one over zones.
 ZONES = {"a1": "a", "a2": "a", "a3": "a", "a4": "a", "b1": "b", "b2": "b", "c1": "c", "c2": "c"}
@@ -30,6 +31,7 @@ def standalone(release: Release) -> None:
     release.apply()
     count_everywhere(0, 3)
     check("NOAUTH" in refusal(lambda: run("redis-cli", "-e", *release.endpoints()[0], "get", "count")), "no password is needed")
+    walk_container("the chart", container_of(release.pods()[0]), 4)
     zones = sorted(ZONES[pod["spec"]["nodeName"]] for pod in release.pods())
     check(zones == ["a", "b", "c"], zones)
     print("three servers in three zones form a cluster, and each endpoint of the Service accepts writes")

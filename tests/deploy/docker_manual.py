@@ -19,6 +19,7 @@ from pathlib import Path
 import redis
 from docker_clients import KEYS, Clients, ask, check_keys, connect
 from shell import PREFIX, ROOT, Failed, check, refusal, run, wait
+from stranger import walk_container
 
 IMAGE = sys.argv[1]
 HOST = Clients(inside=False)
@@ -134,6 +135,8 @@ def single_server():
         follow("single", {"--name kvorum": f"--name {name}", "kvorum-data": name, " kvorum\n": f" {IMAGE}\n"})
         wait("port 6379", lambda: check(ask(("127.0.0.1", 6379), "MSET a 1 b 2") == "OK", "no write"))
         check(wait("health", lambda: run("docker", "exec", name, "kvorum", "healthcheck")) == "", "needless advice")
+        check(ask(("127.0.0.1", 6379), "CONFIG SET requirepass a-long-password") == "OK", "no password")
+        walk_container("the image", name, 5)
     finally:
         run("docker", "rm", "--force", "--volumes", name)
         run("docker", "volume", "rm", "--force", name)

@@ -63,8 +63,9 @@ async fn random_rules_and_commands_get_the_verdicts_of_redis() -> Result<()> {
         Ok(pairs) => (pairs.parse()?, Random::for_run("acl").1),
         Err(_) => (10_000, 1),
     };
+    let settings = vec![kvorum_testkit::cluster::LENIENT_SELECT.to_owned()];
     let (cluster, redis) = (
-        Cluster::start(Shape::standalone(1, "none")).await?,
+        Cluster::start(Shape { settings, ..Shape::standalone(1, "none") }).await?,
         Redis::reference(&["--enable-debug-command", "local", "--enable-module-command", "local"])?,
     );
     let (differences, denials) =
@@ -232,7 +233,7 @@ async fn a_file_and_a_password_count_at_the_creation_and_when_they_have_changed(
     std::fs::write(&file, "user ann on >pw ~* +@all\n")?;
     cluster.configure(1, &["aclfile = \"users.acl\"", "requirepass = \"first\""])?;
     cluster.spawn_founders().await?;
-    succeed(&mut cluster.create())?;
+    succeed(cluster.create().args(["--pass", "first"]))?;
     let admits = async |cluster: &mut Cluster, credentials: &str| {
         let works = async |cluster: &mut Cluster| {
             for number in [1, 2] {

@@ -431,7 +431,9 @@ async fn a_restored_cluster_has_the_password_of_its_configuration_and_no_import(
         "CONFIG SET requirepass old",
     ];
     old.connect(1, 0).await?.pipeline(&writes.map(words)).await?;
-    assert!(succeed(&mut backup(&old, 1, place.path()))?.contains("An import was in progress"));
+    assert!(
+        succeed(backup(&old, 1, place.path()).args(["--pass", "old"]))?.contains("An import was in progress")
+    );
     for (line, valid, invalid) in [("", "old", "new"), ("requirepass = \"new\"", "new", "old")] {
         let mut new = prepare(Shape::standalone(1, "none"))?;
         succeed(&mut restore(place.path(), &new, &[1], ""))?;
@@ -467,8 +469,8 @@ async fn a_backup_of_format_1_is_restored() -> Result<()> {
     start(&mut restored).await?;
     assert_filled(restored.client(), &written_now).await;
     let hold = restored.connect(1, 0).await?.call(&["CONFIG", "GET", "adaptive-failover-hold"]).await?;
-    assert_eq!(hold.to_string(), r#"["adaptive-failover-hold", "no"]"#);
+    assert_eq!(hold.to_string(), r#"["adaptive-failover-hold", "yes"]"#);
     let cross_slot = restored.connect(1, 0).await?.call(&["CONFIG", "GET", "cross-slot"]).await?;
-    assert_eq!(cross_slot.to_string(), r#"["cross-slot", "no"]"#);
+    assert_eq!(cross_slot.to_string(), r#"["cross-slot", "yes"]"#);
     Ok(())
 }

@@ -123,6 +123,17 @@ async fn standalone_mode_publishes_leader_ports_that_need_the_password() -> Resu
     client.call(&["AUTH", PASSWORD]).await?;
     let read = client.call(&["GET", "count"]).await?;
     ensure!(read.text().as_deref() == Some("3"), "through the proxy: {read}");
+
+    let proxy = compose.compose(&["--file", &example, "ps", "--quiet", "kvorum-proxy"])?;
+    for (container, ports) in [(compose.container("kvorum-1")?.as_str(), "5"), (proxy.trim(), "2")] {
+        eprint!("{}", succeed(python("tests/deploy/stranger.py")?.args(["container", container, ports]))?);
+    }
+    let without_password =
+        ["KVORUM_PUBLISH=0.0.0.0", "-e", "KVORUM_REQUIREPASS=", "-e", "KVORUM_DIR=/backups/empty"];
+    let check =
+        [&["run", "--rm", "--no-deps", "-T", "-e"][..], &without_password, &["kvorum-1", "config", "check"]];
+    let error = compose.compose(&check.concat()).err().context("a public port needs no password")?;
+    ensure!(format!("{error:#}").contains("no password is set"), "{error:#}");
     Ok(())
 }
 

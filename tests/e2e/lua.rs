@@ -77,7 +77,7 @@ async fn scripts_see_the_time_the_subscribers_and_the_server() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_that_only_reads_needs_no_entry_and_runs_on_followers() -> Result<()> {
-    let (mut cluster, mut client) = three(&[]).await?;
+    let (mut cluster, mut client) = three(&["read-mode = \"lease\""]).await?;
     let read = eval("return redis.call('GET', KEYS[1])", &["k"]);
     client.pipeline(&[words("SET k v"), read.clone(), words("WAIT 2 0")]).await?;
     let before: u64 = field(&mut client, "raft_applied_index").await?.parse()?;

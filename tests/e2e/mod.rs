@@ -21,6 +21,7 @@ mod configuration;
 mod console;
 mod console_keys;
 mod crash_loop;
+mod defaults;
 mod defrag;
 mod dev_command;
 #[path = "../compat/differential.rs"]

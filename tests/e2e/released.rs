@@ -331,7 +331,7 @@ fn backups_and_log_archives_are_restored_at_the_newest_level() -> Result<()> {
         ensure!(released.check().context(cluster)? > 0);
         assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
         let selected = Plain::open(("127.0.0.1", released.endpoint_port()?))?.call(&["SELECT", "1"])?;
-        ensure!(matches!(selected, Reply::Error(_)) != cluster.starts_with("standalone"), "{selected:?}");
+        ensure!(!matches!(selected, Reply::Error(_)), "{selected:?}");
     }
     Ok(())
 }

@@ -49,7 +49,7 @@ fn readable_by_others(path: &Path) -> Result<Vec<String>> {
 async fn a_password_comes_from_a_file_and_the_data_are_the_owners() -> Result<()> {
     let mut cluster = prepare(&["requirepass-file = \"secret\""], "\u{feff}two words\r\nmore\n")?;
     cluster.spawn_founders().await?;
-    succeed(&mut cluster.create())?;
+    succeed(cluster.create().args(["--pass", "two words"]))?;
     let saves = async |cluster: &mut Cluster| {
         let mut client = cluster.connect(1, 0).await?;
         ensure!(client.call(&["PING"]).await?.error().is_some_and(|error| error.starts_with("NOAUTH")));
@@ -81,12 +81,14 @@ fn a_password_that_was_meant_is_never_off_without_a_word() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_open_server_says_so_in_its_log_and_its_console() -> Result<()> {
-    let mut cluster = prepare(&[], "")?;
+    let mut cluster = prepare(&["protected-mode = false", "peer-bind = \"0.0.0.0\""], "")?;
     let config = cluster.server_dir(1).join("kvorum.toml");
     std::fs::write(
         &config,
         std::fs::read_to_string(&config)?.replace("bind = \"127.0.0.1\"", "bind = \"0.0.0.0\""),
     )?;
+    // Only a cluster whose upgrade is not finished can have an open peer port.
+    cluster.set_program(1, &binary::at_level(cluster.dir(), 4)?);
     cluster.bring_up().await?;
     let warns = async |cluster: &mut Cluster, expected: [bool; 2]| {
         let shows = async |cluster: &mut Cluster| {
@@ -112,8 +114,6 @@ async fn an_open_server_says_so_in_its_log_and_its_console() -> Result<()> {
     cluster.make_tls_files()?;
     cluster.configure(1, &[tls::SETTINGS[0], "requirepass = \"x\""])?;
     cluster.spawn(1)?;
-    warns(&mut cluster, [false, true]).await?;
-    succeed(&mut cluster.kvorum(&["cluster", "secure", "--server", &cluster.peer_addr(1)]))?;
     warns(&mut cluster, [false, false]).await
 }
 

@@ -87,10 +87,10 @@ async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_co
     for number in cluster.numbers() {
         let said = refusal(&mut secure(&cluster))?;
         ensure!(said.contains("does not use TLS"), "{said}");
+        succeed(status(&cluster, 2).env_remove("KVORUM_CLUSTER_SECRET_FILE"))?;
         cluster.configure(number, &[&tls::SETTINGS[..], &["tls = \"optional\""]].concat())?;
         restart(&mut cluster, number).await?;
     }
-    succeed(status(&cluster, 2).env_remove("KVORUM_CLUSTER_SECRET_FILE"))?;
     succeed(&mut secure(&cluster))?;
 
     let (secret, old) = (cluster.tls_file("secret"), cluster.tls_file("old"));

@@ -60,7 +60,7 @@ const LIMITS: &str = r#"
     MULTI; FLUSHALL => FLUSHALL in a transaction is not allowed
     DISCARD; MULTI; DEL only; SELECT 2 => SELECT of another database in a transaction is not allowed
     EXEC => EXECABORT
-    WATCH only; SELECT 2; MULTI; DEL b; EXEC => EXEC with keys watched in another database is not allowed
+    SELECT 1; WATCH only; SELECT 2; MULTI; DEL b; EXEC => EXEC with keys watched in another database is not allowed
     GET b => "two"
     SELECT 0; MOVE a 1 => stays in one database
     MULTI; SELECT 0; GET a; EXEC => [OK, "zero"]
@@ -306,7 +306,7 @@ async fn open_connections_and_links_learn_that_databases_are_enabled() -> Result
     succeed(&mut cluster.create())?;
     cluster.ready().await?;
     cluster.stop(1).await?;
-    cluster.set_program(1, binary::kvorum());
+    cluster.set_program(1, &binary::at_level(dir.path(), 4)?);
     cluster.spawn(1)?;
     cluster.ready().await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;

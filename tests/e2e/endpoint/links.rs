@@ -146,8 +146,6 @@ async fn links_are_validated_authorized_and_bounded() -> Result<()> {
     let shape = Shape { servers: 1, shards: 1, ..Shape::default() };
     let cluster = start(shape, &["enable-debug-command = \"local\""]).await?;
     let mut setup = cluster.connect(1, 0).await?;
-    call(&mut setup, "CONFIG SET protected-mode yes").await?;
-    assert_has(call(&mut cluster.connect(1, 0).await?, "KVORUM LINK 1").await?, "DENIED");
     for user in
         ["admin on >secret ~* &* +@all", "app on >secret ~app* +@string +eval +publish", "default off"]
     {
@@ -169,9 +167,10 @@ async fn links_are_validated_authorized_and_bounded() -> Result<()> {
 async fn large_values_wait_for_memory() -> Result<()> {
     const BATCHES: usize = 80;
     let shape = Shape { servers: 1, shards: 1, ..Shape::default() };
-    let cluster = start(shape, &["server-memory = \"128mb\""]).await?;
+    let cluster = start(shape, &["server-memory = \"128mb\"", "read-mode = \"lease\""]).await?;
     let mut admin = cluster.connect(1, 0).await?;
     assert_eq!(call(&mut admin, "ACL SETUSER app on >secret ~* +@all").await?, Value::ok());
+    // With a lease, each read has its reply before the next one starts.
     let mut reader = Link::open(&cluster, "app").await?;
     assert_has(reader.run("SETRANGE large 4999999 x").await?, ":5000000");
     for _ in 0..BATCHES / 2 {

@@ -1,7 +1,7 @@
 //! What follows a rejected SELECT or WATCH on the same connection.
 
 use anyhow::Result;
-use kvorum_testkit::cluster::NO_CROSS_SLOT;
+use kvorum_testkit::cluster::{LENIENT_SELECT, NO_CROSS_SLOT};
 use kvorum_testkit::{Connection, Proxy, Shape, wait};
 
 use super::{call, start};
@@ -19,8 +19,8 @@ async fn expect(client: &mut Connection, exchanges: &[(&str, &str)]) -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
-    let cluster = start(Shape { servers: 1, ..Shape::default() }, &[]).await?;
-    let proxy = Proxy::start(&cluster, &[]).await?;
+    let cluster = start(Shape { servers: 1, ..Shape::default() }, &[LENIENT_SELECT]).await?;
+    let proxy = Proxy::start(&cluster, &["--endpoint-strict-select=false"]).await?;
     for mut client in [proxy.connect().await?, cluster.connect_endpoint(1).await?] {
         expect(
             &mut client,
@@ -45,7 +45,7 @@ async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
     })
     .await?;
 
-    let strict = Proxy::start(&cluster, &["--endpoint-strict-select=true"]).await?;
+    let strict = Proxy::start(&cluster, &[]).await?;
     expect(
         &mut strict.connect().await?,
         &[

@@ -252,6 +252,7 @@ async fn clients_of_an_endpoint_still_see_one_redis() -> Result<()> {
 
     for client in &mut clients {
         assert_has(&say(client, "EXEC").await?, "EXECABORT");
+        run(client, "SELECT 0").await?;
         assert_eq!(say(client, "EXISTS kept").await?, "(integer) 1");
     }
 

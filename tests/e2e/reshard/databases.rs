@@ -183,9 +183,13 @@ async fn a_database_is_limited_by_the_memory_of_its_shard() -> Result<()> {
 async fn an_upgraded_cluster_names_rejected_clients_and_enables_databases() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape(3)).await?;
-    cluster.set_client_program(binary::kvorum());
+    let at_level_4 = binary::at_level(dir.path(), 4)?;
     for server in 1..=3 {
-        restart_with_this_version(&mut cluster, server).await?;
+        cluster.stop(server).await?;
+        cluster.set_program(server, &at_level_4);
+        cluster.spawn(server)?;
+        cluster.listens(server).await?;
+        cluster.caught_up().await?;
     }
     let proxy = Proxy::start(&cluster, &[]).await?;
     assert_has(&refusal(&cluster, "enable-databases --yes"), "kvorum cluster upgrade --finish");

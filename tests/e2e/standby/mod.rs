@@ -59,6 +59,10 @@ async fn start_sites(archive: &Path, servers: [u16; 2]) -> Result<[Cluster; 2]> 
 /// Runs `kvorum standby` with these words.
 fn ask(site: &Cluster, line: &str) -> Result<String> {
     let mut command = site.kvorum(&["standby"]);
+    let settings = std::fs::read_to_string(site.server_dir(1).join("kvorum.toml"))?;
+    if let Some(password) = settings.lines().find_map(|line| line.strip_prefix("requirepass = ")) {
+        command.env("KVORUM_REQUIREPASS", password.trim_matches('"'));
+    }
     block_in_place(|| succeed(command.args(line.split(' ')).args(["--server", &site.peer_addr(1)])))
 }
 

@@ -151,7 +151,7 @@ async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retenti
     make_standby(&mut standby, archive.path()).await?;
     catch_up(&primary, &mut standby).await?;
     assert_eq!(say(&primary, "SET a 1; CONFIG SET requirepass new").await?, "OK");
-    operate(&primary, "demote")?;
+    operate(&primary, "demote --pass new")?;
 
     let obstacle = standby.server_dir(1).join("staged-restore");
     std::fs::write(&obstacle, "")?;

@@ -8,7 +8,10 @@ use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Proxy, Shape, Value};
 
 use super::super::{call, standalone, start};
-use super::{HOLD, await_http, expect, expect_closed, home_server, log_in, next};
+use super::{
+    HOLD, KEEPS_SUBSCRIBERS, SERVER_KEEPS_SUBSCRIBERS, await_http, expect, expect_closed, home_server,
+    log_in, next,
+};
 
 const NOTIFY: &str = "notify-keyspace-events = 'Ex'";
 const EXPIRED: &str = "__keyevent@0__:expired";
@@ -80,7 +83,7 @@ impl Publisher {
 
 /// Fails the server that carries the proxy's messages, once in each way.
 async fn check_faults(mut cluster: Cluster, faults: &[fn(&Cluster, u16) -> Fault]) -> Result<()> {
-    let proxy = Proxy::start(&cluster, &[HOLD, "--pubsub-disconnect-on-gap=true"]).await?;
+    let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut admin = proxy.connect().await?;
     for (round, fault) in faults.iter().enumerate() {
         let victim = home_server(&cluster, &mut admin).await?;
@@ -251,8 +254,12 @@ async fn oversized_messages_and_names_disconnect_only_their_subscribers() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reconnecting_feed_restores_its_names_before_it_adds_new_ones() -> Result<()> {
-    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &["maxmemory-clients = '256kb'"]).await?;
-    let proxy = Proxy::start(&cluster, &["--failover-hold-ms=2000"]).await?;
+    let mut cluster = start(
+        Shape::standalone(1, "quorum-fsync"),
+        &["maxmemory-clients = '256kb'", SERVER_KEEPS_SUBSCRIBERS],
+    )
+    .await?;
+    let proxy = Proxy::start(&cluster, &["--failover-hold-ms=2000", KEEPS_SUBSCRIBERS]).await?;
     let mut old = subscribe(proxy.connect().await?, "news").await?;
     let leaving = subscribe(proxy.connect().await?, "news").await?;
     let mut greedy = subscribe(proxy.connect().await?, "other").await?;
@@ -293,10 +300,10 @@ async fn a_user_without_a_valid_password_gets_the_connection_of_its_subscription
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gap_is_counted_and_disconnects_only_on_request() -> Result<()> {
-    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &[]).await?;
-    let lenient = Proxy::start(&cluster, &[HOLD]).await?;
-    let strict = Proxy::start(&cluster, &[HOLD, "--pubsub-disconnect-on-gap=true"]).await?;
+async fn a_gap_is_counted_and_disconnects_by_default() -> Result<()> {
+    let mut cluster = start(Shape::standalone(1, "quorum-fsync"), &[SERVER_KEEPS_SUBSCRIBERS]).await?;
+    let lenient = Proxy::start(&cluster, &[HOLD, KEEPS_SUBSCRIBERS]).await?;
+    let strict = Proxy::start(&cluster, &[HOLD]).await?;
     let mut kept = subscribe(lenient.connect().await?, "news").await?;
     let mut closed = subscribe(strict.connect().await?, "news").await?;
     cluster.inflict(&Fault::Kill(1))?;
@@ -327,7 +334,7 @@ async fn below_level_4_a_moved_subscription_counts_as_a_gap() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let program = binary::at_level(dir.path(), 3)?;
     let mut cluster = Cluster::start_program(&program, Shape::standalone(3, "quorum-fsync")).await?;
-    let proxy = Proxy::start(&cluster, &[HOLD]).await?;
+    let proxy = Proxy::start(&cluster, &[HOLD, KEEPS_SUBSCRIBERS]).await?;
     let mut subscriber = subscribe(proxy.connect().await?, "news").await?;
     let mut client = proxy.connect().await?;
     cluster.kill(home_server(&cluster, &mut client).await?)?;

@@ -23,8 +23,8 @@ const SCRIPT: &str = "NOSUCHCOMMAND => unknown command
     EXEC => timeout
     PING => PONG
     ECHO a b => wrong number
-    SELECT 0 => OK
     SELECT x => not an integer
+    SELECT 0 => OK
     LLEN n => WRONGTYPE
     CONFIG GET timeout => timeout
     CONFIG SET nosuch 1 => ERR

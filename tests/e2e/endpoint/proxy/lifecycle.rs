@@ -62,10 +62,7 @@ async fn it_waits_for_its_cluster_and_refuses_another() -> Result<()> {
     await_http(&Proxy::start(&cluster, &[&wrong]).await?, "/readyz", 503, "shard 0: leader").await?;
 
     let mut direct = cluster.connect(1, 0).await?;
-    expect(&mut direct, "CONFIG SET protected-mode yes => OK").await?;
-    await_http(&Proxy::start(&cluster, &[]).await?, "/readyz", 503, "protected mode").await?;
-
-    expect(&mut direct, "CONFIG SET protected-mode no => OK\nCLIENT PAUSE 30000 WRITE => OK").await?;
+    expect(&mut direct, "CLIENT PAUSE 30000 WRITE => OK").await?;
     early.send_raw(b"PING\r\nINCR n\r\n").await?;
     assert_eq!(next(&mut early).await?, "PONG");
     let address = proxy.addr();

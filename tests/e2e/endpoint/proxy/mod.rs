@@ -20,6 +20,10 @@ use super::call;
 /// Holds commands through any stall of the machine.
 pub(super) const HOLD: &str = "--failover-hold-ms=30000";
 
+/// With these, a proxy and its servers keep the subscribers that may have missed messages.
+const KEEPS_SUBSCRIBERS: &str = "--pubsub-disconnect-on-gap=false";
+const SERVER_KEEPS_SUBSCRIBERS: &str = "pubsub-disconnect-on-gap = false";
+
 /// Runs lines of the form `COMMAND => part of the reply`.
 async fn expect(connection: &mut Connection, script: &str) -> Result<()> {
     for line in script.lines().map(str::trim) {

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Proxy, wait};
 
 use super::super::{call, standalone};
-use super::{HOLD, expect, home_server, next};
+use super::{HOLD, KEEPS_SUBSCRIBERS, SERVER_KEEPS_SUBSCRIBERS, expect, home_server, next};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_server_delivers_no_overtaken_message() -> Result<()> {
@@ -30,8 +30,8 @@ async fn a_resumed_server_delivers_no_overtaken_message() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_and_restored_subscriptions_drop_old_messages() -> Result<()> {
-    let mut cluster = standalone(&[]).await?;
-    let proxy = Proxy::start_with_seeds(&cluster, &[cluster.addr(1, 0)], &[HOLD]).await?;
+    let mut cluster = standalone(&[SERVER_KEEPS_SUBSCRIBERS]).await?;
+    let proxy = Proxy::start_with_seeds(&cluster, &[cluster.addr(1, 0)], &[HOLD, KEEPS_SUBSCRIBERS]).await?;
     let mut subscriber = proxy.connect().await?;
     expect(&mut subscriber, "SUBSCRIBE news => (integer) 1").await?;
     publish_numbered(&cluster, 1, &[5]).await?;

@@ -43,7 +43,13 @@ const USUAL_SENTINEL_PORT: u16 = 26_379;
 const LEADER_PORTS: u16 = 900;
 const LOG_TAIL_LINES: usize = 40;
 
-/// The setting with which endpoints and proxies return `CROSSSLOT`, as after an upgrade.
+/// The settings of servers in [`Network::Namespaces`], whose peers and clients are on other machines.
+pub const REMOTE_SETTINGS: [&str; 2] = [tls::SETTINGS[0], "protected-mode = false"];
+
+/// The setting with which a connection continues after a rejected SELECT, as in Redis.
+pub const LENIENT_SELECT: &str = "endpoint-strict-select = false";
+
+/// The setting with which endpoints and proxies return `CROSSSLOT`.
 pub const NO_CROSS_SLOT: &str = "cross-slot = \"no\"";
 
 /// The cluster to start.
@@ -253,6 +259,11 @@ impl Cluster {
             prepare.args([*flag, value]);
         }
         succeed(&mut prepare)?;
+        let mut settings = cluster.shape.settings.clone();
+        if cluster.shape.network == Network::Namespaces {
+            cluster.make_tls_files()?;
+            settings.extend(REMOTE_SETTINGS.map(str::to_owned));
+        }
         for number in 1..=servers + spares {
             let config = data.join(format!("server-{number}")).join("kvorum.toml");
             let mut text =
@@ -274,7 +285,7 @@ impl Cluster {
             if cluster.shape.unix_sockets {
                 text.push_str(&format!("unixsocket = \"{}\"\n", cluster.unix_socket(number)));
             }
-            for line in &cluster.shape.settings {
+            for line in &settings {
                 text.push_str(line);
                 text.push('\n');
             }

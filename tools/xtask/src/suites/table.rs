@@ -357,6 +357,20 @@ pub(super) const SUITES: &[Suite] = &[
         &[Root],
         &[REPLICATION],
     ),
+    suite(
+        "defaults",
+        Concurrent,
+        Gate,
+        30,
+        &[Root, Python],
+        &[
+            SERVER,
+            CLIENTS,
+            MONITORING,
+            PEERS,
+            "crates/node/ deploy/package/ tests/deploy/ tests/e2e/upgrade.rs",
+        ],
+    ),
     suite("secure", Concurrent, Gate, 10, &[], &[CLIENTS, SERVER, MONITORING]),
     suite(
         "package",
