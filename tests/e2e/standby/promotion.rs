@@ -170,7 +170,8 @@ async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retenti
     })
     .await?;
     standby.spawn_founders().await?;
-    assert!(ask(&standby, "promote")?.contains("Continuing an earlier promotion"));
+    let said = ask(&standby, "promote")?;
+    assert!(said.contains("Continuing an earlier promotion") && said.contains("promoted: cluster"), "{said}");
 
     // The second start shows that the configured users were not merely late.
     for _ in 0..2 {

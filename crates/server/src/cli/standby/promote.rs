@@ -5,11 +5,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_backup::{Claim, Promotion, PromotionOrder, RecoveryTarget, SeedReport, SiteClient, SiteError};
 use kvorum_cluster::Address;
-use kvorum_node::MarkId;
+use kvorum_node::{AdminError, MarkId};
 use tokio::time::{Instant, sleep};
 
 use super::seeds::{self, Seed};
 use crate::cli::access::Admin;
+use crate::cli::cluster::cluster_of;
 use crate::cli::output::print;
 use crate::cli::terminal::sanitized;
 
@@ -178,7 +179,14 @@ async fn await_cluster(admin: &Admin, peers: &[String]) -> Result<()> {
         }
         let mut cluster = None;
         let mut late = None;
+        let mut state = "is ready";
         for (peer, answer) in peers.iter().zip(answers) {
+            if let Some(cluster_id) = locked_cluster(admin, peer, &answer).await {
+                cluster = Some(cluster_id);
+                state =
+                    "has started with the primary's users; use their password for `kvorum cluster status`";
+                continue;
+            }
             match answer {
                 Ok(Seed::Promoted { is_demoted: true, .. }) => {
                     bail!("{peer} was promoted earlier, and is demoted now; promote the other site")
@@ -199,10 +207,16 @@ async fn await_cluster(admin: &Admin, peers: &[String]) -> Result<()> {
         match (late, cluster) {
             (Some(peer), _) => notice.pause(&format!("{peer} to start with its replicas")).await,
             (None, cluster) => {
-                return print(&format!("promoted: cluster {} is ready\n", cluster.unwrap_or_default()));
+                return print(&format!("promoted: cluster {} {state}\n", cluster.unwrap_or_default()));
             }
         }
     }
+}
+
+/// The cluster of a server that has stopped accepting the standby's password, because it now has the primary's users.
+async fn locked_cluster(admin: &Admin, peer: &str, answer: &Result<Seed>) -> Option<String> {
+    let Some(AdminError::Rejected { .. }) = answer.as_ref().err()?.downcast_ref() else { return None };
+    cluster_of(admin, peer).await.ok()?
 }
 
 /// Tells the operator once what takes long.
