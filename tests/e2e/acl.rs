@@ -233,7 +233,7 @@ async fn a_file_and_a_password_count_at_the_creation_and_when_they_have_changed(
     std::fs::write(&file, "user ann on >pw ~* +@all\n")?;
     cluster.configure(1, &["aclfile = \"users.acl\"", "requirepass = \"first\""])?;
     cluster.spawn_founders().await?;
-    succeed(cluster.create().args(["--pass", "first"]))?;
+    succeed(&mut cluster.create())?;
     let admits = async |cluster: &mut Cluster, credentials: &str| {
         let works = async |cluster: &mut Cluster| {
             for number in [1, 2] {

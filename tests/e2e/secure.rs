@@ -49,7 +49,7 @@ fn readable_by_others(path: &Path) -> Result<Vec<String>> {
 async fn a_password_comes_from_a_file_and_the_data_are_the_owners() -> Result<()> {
     let mut cluster = prepare(&["requirepass-file = \"secret\""], "\u{feff}two words\r\nmore\n")?;
     cluster.spawn_founders().await?;
-    succeed(cluster.create().args(["--pass", "two words"]))?;
+    succeed(&mut cluster.create())?;
     let saves = async |cluster: &mut Cluster| {
         let mut client = cluster.connect(1, 0).await?;
         ensure!(client.call(&["PING"]).await?.error().is_some_and(|error| error.starts_with("NOAUTH")));

@@ -62,6 +62,14 @@ impl Admin {
         Admin(AdminCredentials { tls, proof: Proof::Server })
     }
 
+    /// For creating a cluster. Empty servers have no data, so their own user needs no password.
+    pub(crate) fn or_owner(&self) -> Admin {
+        match self.0.proof {
+            Proof::Anonymous => Admin::as_owner(self.0.tls.clone()),
+            Proof::Server | Proof::Login(_) => self.clone(),
+        }
+    }
+
     /// Adds the password of a URL in `--server`, which takes precedence as on the other ports.
     pub(crate) fn for_servers(&self, list: &str) -> Admin {
         let servers = ServerAddress::parse_list(list, super::local::peer_port).unwrap_or_default();

@@ -121,11 +121,11 @@ impl PeerAccess {
         }
         let proof = proof();
         if purpose == Purpose::Replicate || matches!(proof, Proof::Server) {
-            return if is_privileged(caller).await {
-                Ok(())
-            } else {
-                Err(Denial::OtherUser(caller.ends.remote))
-            };
+            if is_privileged(caller).await {
+                return Ok(());
+            }
+            let is_creator = purpose == Purpose::Administer && is_guarded.is_none();
+            return Err(if is_creator { Denial::NoPassword } else { Denial::OtherUser(caller.ends.remote) });
         }
         let Some(administrators) = self.administrators.get().filter(|_| needs_password.is_some()) else {
             // An operator must be able to repair a server that has lost its copy of the users.

@@ -52,6 +52,15 @@ async fn a_password_admits_administrators_and_the_own_user_admits_servers() {
 }
 
 #[tokio::test]
+async fn only_another_user_needs_the_password_to_create_a_cluster() {
+    let empty = access(None, Some(true));
+    for (user, expected) in [(process::user(), Ok(())), (STRANGER, Err(Denial::NoPassword))] {
+        let caller = caller("127.0.0.1:9", user);
+        assert_eq!(empty.check(&caller, Purpose::Administer, || Proof::Server).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn other_machines_need_the_secret_from_level_5() {
     let remote = caller("192.0.2.2:9", process::user());
     for (level, needs_password, purpose, is_admitted) in [

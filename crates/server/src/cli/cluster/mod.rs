@@ -132,7 +132,7 @@ pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) ->
             *server = find_peer(server, scope, admin, access).await?;
         }
         match command {
-            Command::Create(args) => create::run(admin, args).await,
+            Command::Create(args) => create::run(&admin.or_owner(), args).await,
             Command::Status(args) => status::run(admin, &args).await,
             Command::Handover(args) => members::handover(admin, &args).await,
             Command::Join(args) => members::join(admin, &args).await,
