@@ -6,6 +6,7 @@ kube-scheduler (1.34 or later), openssl and redis-cli.
 """
 
 import argparse
+import sys
 import tempfile
 from functools import partial
 from pathlib import Path
@@ -16,7 +17,6 @@ from control_plane import control_plane
 from nodes import ZONE, container_of, nodes
 from release import CHART, Release
 from shell import Failed, check, network, refusal, run, wait
-from stranger import walk_container
 
 # Four nodes in one zone, so that an even spread over nodes is not one over zones.
 ZONES = {"a1": "a", "a2": "a", "a3": "a", "a4": "a", "b1": "b", "b2": "b", "c1": "c", "c2": "c"}
@@ -31,7 +31,8 @@ def standalone(release: Release) -> None:
     release.apply()
     count_everywhere(0, 3)
     check("NOAUTH" in refusal(lambda: run("redis-cli", "-e", *release.endpoints()[0], "get", "count")), "no password is needed")
-    walk_container("the chart", container_of(release.pods()[0]), 4)
+    # The walk changes the user of its whole process, and the nodes are threads of this one.
+    print(run(sys.executable, str(Path(__file__).with_name("stranger.py")), "container", container_of(release.pods()[0]), "4"))
     zones = sorted(ZONES[pod["spec"]["nodeName"]] for pod in release.pods())
     check(zones == ["a", "b", "c"], zones)
     print("three servers in three zones form a cluster, and each endpoint of the Service accepts writes")

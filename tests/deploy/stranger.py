@@ -75,8 +75,16 @@ def listening_ports():
     return sorted(int(row[1][9:], 16) for row in rows if row[3] == "0A" and row[1][:8] in ("00000000", "0100007F"))
 
 
+def connect(port):
+    with as_nobody():
+        connection = socket.socket()
+    connection.settimeout(30)
+    connection.connect(("127.0.0.1", port))
+    return connection
+
+
 def exchange(port, request):
-    with as_nobody(), socket.create_connection(("127.0.0.1", port), 30) as connection:
+    with connect(port) as connection:
         connection.sendall(request)
         try:
             return connection.recv(4096)
@@ -85,9 +93,9 @@ def exchange(port, request):
 
 
 def page(port, path):
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
-    with as_nobody():
-        connection.request("GET", path)
+    connection = http.client.HTTPConnection("127.0.0.1", port)
+    connection.sock = connect(port)
+    connection.request("GET", path)
     response = connection.getresponse()
     check(PRIVATE.encode() not in response.read(), f"{path} on port {port} names a key or a client")
     return response.status

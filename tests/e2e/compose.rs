@@ -191,6 +191,10 @@ async fn the_released_file_works_and_its_volumes_continue() -> Result<()> {
     wait::until("the servers require the secret", async || {
         kvorum(&compose, 1, &["cluster", "secure"]).map(drop)
     })
+    .await?;
+    wait::until("the upgrade finishes", async || {
+        kvorum(&compose, 1, &["cluster", "upgrade", "--finish"]).map(drop)
+    })
     .await
 }
 

@@ -24,8 +24,9 @@ const SHARDS: u16 = 3;
 const BASE_PORT: u16 = 7100;
 /// The file for users.
 const FILE: &str = "deploy/docker/docker-compose.yml";
-/// That file as version 0.1 had it.
-const RELEASED_FILE: &str = "tests/released/docker-compose.yml";
+/// That file as version 0.1 had it, and what makes today's image act as an earlier one.
+const RELEASED_FILES: [&str; 2] =
+    ["tests/released/docker-compose.yml", "tests/released/docker-compose.level.yml"];
 
 /// A cluster in containers.
 #[derive(Debug)]
@@ -61,7 +62,7 @@ impl Compose {
     /// # Errors
     /// Like [`up`](Self::up).
     pub fn released(program: &Path) -> Result<Compose> {
-        let compose = Compose::new(program, 3, vec![RELEASED_FILE], &[])?;
+        let compose = Compose::new(program, 3, RELEASED_FILES.to_vec(), &[])?;
         compose.compose(&["up", "--detach"])?;
         Ok(compose)
     }
