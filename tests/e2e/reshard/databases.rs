@@ -14,7 +14,6 @@ use serde_json::{Value as Json, json};
 
 use super::super::LONG_LEASE;
 use super::super::console_keys::{Api, names};
-use super::super::upgrade::restart_with_this_version;
 use super::{is_shown, leader_ids, operate, redis_cli, refusal, reshard, say};
 
 fn shape(servers: u16) -> Shape {
