@@ -346,8 +346,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: ADAPTIVE_HOLD,
         old_name: None,
-        about: "Endpoints and proxies without an explicit `failover-hold-ms` answer go-redis before its default \
-                timeout, after which it would resend the command",
+        about: "Endpoints and proxies without an explicit `failover-hold-ms` answer go-redis and redis-py before \
+                their default timeout, after which they would resend the command",
         unit: Unit::Word(&["no", "yes"]),
         default: 1,
         range: 0..=1,

@@ -108,8 +108,9 @@ adaptations! {
     }
     NO_PIPELINE_RETRY {
         libraries: "go-redis",
-        behaviour: "At an endpoint or proxy, the first reply to a pipeline has `NORETRY` in front of `CLUSTERDOWN`, \
-                    `TRYAGAIN` or `LOADING`. So has the reply to a command of 1 KiB or more, which may begin one.",
+        behaviour: "At an endpoint or proxy, the first reply to a pipeline has `NORETRY` in front of each error that it \
+                    retries, such as `CLUSTERDOWN` and `READONLY`. So has the reply to a command of 1 KiB or more, \
+                    which may begin one.",
         reason: "After these errors it resends the whole pipeline, although the later writes may have run.",
         setting: None,
         scope: Scope::Named(&["go-redis"]),
@@ -117,11 +118,18 @@ adaptations! {
     SHORTER_HOLD {
         libraries: "go-redis",
         behaviour: "At an endpoint or proxy, a command waits for a leader until 2.5 s after its arrival, or 4 s from \
-                    version 9.24. Blocking commands keep the usual hold, and a healthy leader gets all the time \
+                    version 9.22. Blocking commands keep the usual hold, and a healthy leader gets all the time \
                     it needs.",
-        reason: "By default, it resends a command after 3 s, or 5 s in version 9.24, and both copies would run.",
+        reason: "By default, it resends a command after 3 s, or 5 s from version 9.22, and both copies would run.",
         setting: Some("adaptive-failover-hold"),
         scope: Scope::Named(&["go-redis"]),
+    }
+    SHORTER_PYTHON_HOLD {
+        libraries: "redis-py",
+        behaviour: "From version 8.0, it gets the same hold of 4 s as go-redis.",
+        reason: "By default, these versions resend a command after 5 s, and both copies would run.",
+        setting: Some("adaptive-failover-hold"),
+        scope: Scope::Named(&["redis-py"]),
     }
     NO_ZONE_IN_SHARDS {
         libraries: "go-redis",

@@ -1,20 +1,30 @@
-//! Keeps the automatic retries of go-redis from repeating writes at an endpoint or proxy.
+//! Keeps the automatic retries of go-redis and redis-py from repeating writes at an endpoint or proxy.
 //!
-//! It resends a request after a timeout, and a whole pipeline after certain errors. So it gets its answer before that
-//! timeout (`adaptations::SHORTER_HOLD`), and a pipeline gets another error (`adaptations::NO_PIPELINE_RETRY`).
+//! Both resend a request after a timeout, so they get their answer before it (`adaptations::SHORTER_HOLD`). go-redis
+//! also resends a whole pipeline after certain errors, so it gets another one (`adaptations::NO_PIPELINE_RETRY`).
 
 use super::*;
-use crate::adaptations::{NO_PIPELINE_RETRY, SHORTER_HOLD};
+use crate::adaptations::{NO_PIPELINE_RETRY, SHORTER_HOLD, SHORTER_PYTHON_HOLD};
 use crate::client::Profile;
 use kvorum_endpoint::reply_len;
 
-/// The first version that is known to time out after 5 s. Version 9.14 does after 3 s.
-const PATIENT_VERSION: (u32, u32) = (9, 24);
+/// The first version of go-redis that times out after 5 s. Older ones do after 3 s.
+const PATIENT_VERSION: (u32, u32) = (9, 22);
+/// The first version of redis-py that times out after 5 s. Older ones wait without limit.
+const PYTHON_TIMEOUT_VERSION: (u32, u32) = (8, 0);
 const PATIENT_HOLD: Duration = Duration::from_secs(4);
 const HOLD: Duration = Duration::from_millis(2500);
 
-/// The errors of an endpoint that go-redis retries.
-const RETRIED: [&[u8]; 3] = [b"-CLUSTERDOWN ", b"-TRYAGAIN ", b"-LOADING "];
+/// The errors that go-redis retries.
+const RETRIED: [&[u8]; 7] = [
+    b"-CLUSTERDOWN ",
+    b"-TRYAGAIN ",
+    b"-LOADING ",
+    b"-READONLY ",
+    b"-MASTERDOWN ",
+    b"-NOREPLICAS ",
+    b"-ERR max number of clients reached",
+];
 const NO_RETRY: &[u8] = b"-NORETRY ";
 /// A read of this size may end where a packet does, so more of its pipeline may be on the way.
 const PACKET_BYTES: usize = 1024;
@@ -58,6 +68,10 @@ fn hold_of(profile: &Profile) -> Option<Duration> {
         let mut numbers = std::str::from_utf8(&profile.lib_ver).ok()?.split('.');
         Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
     };
-    let hold = || if version() >= Some(PATIENT_VERSION) { PATIENT_HOLD } else { HOLD };
-    SHORTER_HOLD.applies_to(&profile.lib_name).then(hold)
+    if SHORTER_HOLD.applies_to(&profile.lib_name) {
+        return Some(if version() >= Some(PATIENT_VERSION) { PATIENT_HOLD } else { HOLD });
+    }
+    let times_out =
+        SHORTER_PYTHON_HOLD.applies_to(&profile.lib_name) && version() >= Some(PYTHON_TIMEOUT_VERSION);
+    times_out.then_some(PATIENT_HOLD)
 }
