@@ -69,6 +69,7 @@ const CHANGES: &[(u16, &str)] = &[
         "Peer ports are protected: they need a cluster secret, or else must listen on loopback and ask for the password.",
     ),
     (5, "`cross-slot`, `adaptive-failover-hold` and databases 1 to 15 are enabled, as in a new cluster."),
+    (5, "A server or proxy that was frozen together with its clocks discards the writes that waited for it."),
     (5, "An import suspends expiration only for the keys that it selects."),
     (5, "Random commands such as SRANDMEMBER draw independently in a transaction that writes."),
     (5, "The error of FUNCTION RESTORE and the transactions in MONITOR look as in Redis."),

@@ -1,5 +1,6 @@
 //! The commands that one client sends to one shard together.
 
+use crate::stalls::ClientGeneration;
 use kvorum_cluster::{ShardId, SlotSet};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, Slot, argv};
 use kvorum_resp::Protocol;
@@ -24,6 +25,8 @@ pub struct Caller {
     pub name: Vec<u8>,
     /// Whether it is local to its server. Ignored on a data port.
     pub is_local: bool,
+    /// That of its connection. Its batches are not sent in a later one, and leaders never see it.
+    pub generation: Option<ClientGeneration>,
 }
 
 /// Settings that all commands of a batch share.

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// Connects a router to leaders, and provides its limits. No method may call the router.
 pub trait Transport: Send + Sync + 'static {
-    /// Connects and authenticates. The router applies a timeout.
+    /// Connects and authenticates. The router applies a timeout. Dropping the stream should reset the connection,
+    /// or the kernel could deliver a write long after the router has given up on it.
     fn connect(
         &self,
         shard: ShardId,

@@ -56,6 +56,7 @@ pub use acl::DEFAULT as DEFAULT_USER;
 pub use client::leak::{Activity, LEAST_LEAK, Suspect};
 pub use command::lookup as lookup_command;
 pub use connection::accept::listener::open_listener;
+pub use kvorum_endpoint::{Stall, StallCause};
 pub use kvorum_tls::{CertificateRole, CertificateState, CertificateStatus};
 pub use limits::memory::process::set_untouched_bytes;
 pub use limits::memory::rejections::{OOM_WINDOW, OomCause};

@@ -133,6 +133,8 @@ pub enum Feature {
     ImportScopes,
     /// An upgraded cluster has the databases and the defaults of a new one.
     UpgradedDefaults,
+    /// Links have heartbeats and carry the shard's clock, and the event list has stalls.
+    LinkHeartbeats,
 }
 
 impl Feature {
@@ -198,7 +200,8 @@ impl Feature {
             | Feature::SpelledTransactions
             | Feature::GuardedPeerPorts
             | Feature::ImportScopes
-            | Feature::UpgradedDefaults => 5,
+            | Feature::UpgradedDefaults
+            | Feature::LinkHeartbeats => 5,
         }
     }
 }

@@ -83,6 +83,7 @@ pub(crate) fn render(node: &Node, status: &ServerStatus, health: impl FnOnce(&mu
         sentinel(&port, node.events_told(), &mut out);
     }
     endpoint(status, &mut out);
+    stalls(status, &mut out);
     let proxied = status.endpoint().map_or(0, |port| port.proxied_connections());
     out.gauge("kvorum_proxied_clients", "Clients that proxies report to this server.", &[], proxied as f64);
     node.metrics(&mut out);
@@ -101,6 +102,7 @@ pub(crate) fn render_proxy(proxy: &ProxyStatus) -> String {
     let mut out = Exposition::default();
     let status = proxy.common();
     endpoint(&status, &mut out);
+    stalls(&status, &mut out);
     proxy.metrics(&mut out);
     certificates(&proxy.tls(), &mut out);
     access(&status.snapshot(), &mut out);
@@ -380,6 +382,14 @@ fn endpoint(status: &ServerStatus, out: &mut Exposition) {
     ] {
         let help = "Batches that lost their session or found no leader, by outcome.";
         out.counter("kvorum_endpoint_recoveries_total", help, &[("outcome", outcome)], value(counter));
+    }
+}
+
+fn stalls(status: &ServerStatus, out: &mut Exposition) {
+    for cause in kvorum_frontend::StallCause::ALL {
+        let help = "Connections closed after a pause, freeze or partition of this process, by cause.";
+        let closed = status.stalls().disconnections(cause) as f64;
+        out.counter("kvorum_stall_disconnections_total", help, &[("cause", cause.name())], closed);
     }
 }
 

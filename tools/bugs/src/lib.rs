@@ -149,6 +149,12 @@ pub enum Bug {
     CutIgnoresOutbox,
     /// A cross-slot request keeps its order in a pipeline only on its first slot.
     OrderIgnoresOtherSlots,
+    /// A process keeps its clients and their requests through a long pause.
+    PauseUnnoticed,
+    /// A leader keeps the session of a router whose heartbeats have stopped.
+    SilentLinkStays,
+    /// A new session is used although the shard's clock shows that the process was frozen.
+    FreezeUnnoticed,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -174,7 +180,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 81] = [
+pub const BUGS: [(&str, Bug); 84] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -245,6 +251,9 @@ pub const BUGS: [(&str, Bug); 81] = [
     ("commit-of-old-term", Bug::CommitOfOldTerm),
     ("cut-ignores-outbox", Bug::CutIgnoresOutbox),
     ("order-ignores-other-slots", Bug::OrderIgnoresOtherSlots),
+    ("pause-unnoticed", Bug::PauseUnnoticed),
+    ("silent-link-stays", Bug::SilentLinkStays),
+    ("freeze-unnoticed", Bug::FreezeUnnoticed),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

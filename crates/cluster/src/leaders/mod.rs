@@ -151,6 +151,18 @@ impl View {
         heard <= members / 2
     }
 
+    /// Whether this server hears a majority of all servers, itself included.
+    pub fn hears_majority(&self) -> bool {
+        2 * self.outage.servers.len() < self.topology.servers.len()
+    }
+
+    /// Whether this server hears the leader of at least one shard.
+    pub fn reaches_leader(&self) -> bool {
+        let shards = self.topology.shards.iter().filter(|shard| !self.is_leaderless(shard.id));
+        let mut leaders = shards.filter_map(|shard| self.leader(shard));
+        leaders.any(|leader| !self.outage.servers.contains(&leader.server))
+    }
+
     fn has_gone_silent(&self, server: ServerId) -> bool {
         self.silent.contains(&server) && !self.outage.awaited.contains(&server)
     }

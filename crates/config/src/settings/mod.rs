@@ -488,6 +488,9 @@ settings! {
         /// a majority waits at most `election-timeout-max-ms`. Setting it overrides `adaptive-failover-hold`
         /// [default: 5000]
         failover_hold_ms: FailoverHold = FailoverHold::default(), 0..=600_000;
+        /// After a longer pause, a server or proxy disconnects its clients and discards their requests. It is at
+        /// least `failover-hold-ms` minus a second. 0 disables this, also for a partitioned server [default: 4000]
+        stall_limit_ms: u64 = 4000, 0..=600_000;
         /// Which pipelined commands on the endpoint wait for earlier commands on other shards: `signals`
         /// (those that can wake another client), `strict` (all) or `slot` (none) [default: signals]
         endpoint_order: EndpointOrder = EndpointOrder::Signals;
@@ -693,6 +696,13 @@ impl Settings {
     #[inline]
     pub fn failover_hold(&self) -> Duration {
         Duration::from_millis(self.failover_hold_ms.get().ms())
+    }
+
+    /// The longest pause after which the process keeps its clients. A long hold implies patient clients.
+    pub fn stall_limit(&self) -> Option<Duration> {
+        let limit = Duration::from_millis(self.stall_limit_ms.get());
+        let least = self.failover_hold().saturating_sub(Duration::from_secs(1));
+        Some(limit.max(least)).filter(|_| !limit.is_zero())
     }
 
     /// Commands that run for at least this long enter the slow log.

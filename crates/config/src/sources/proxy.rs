@@ -36,7 +36,7 @@ const OWN: [(&str, &str, &str); 14] = [
 ];
 
 /// Name prefixes of the server settings that apply to the proxy unchanged.
-const SHARED: [&str; 28] = [
+const SHARED: [&str; 29] = [
     "accept-rate",
     "client-output-buffer-limit",
     "client-query-buffer-limit",
@@ -52,6 +52,7 @@ const SHARED: [&str; 28] = [
     "maxmemory-clients",
     "proto-max-bulk-len",
     "pubsub-disconnect-on-gap",
+    "stall-limit-ms",
     "tcp-keepalive",
     "timeout",
     "tls-auth-clients",

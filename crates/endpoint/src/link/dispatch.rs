@@ -86,7 +86,9 @@ impl ShardLink {
             Session::Open(slots) => flight.batch.is_within(slots),
             _ => flight.kind == Kind::Kill && matches!(self.connection, Connection::Up(_)),
         };
-        if flight.batch.options.is_standalone && routes.mode == Mode::Cluster {
+        if self.stalls.is_outdated(flight.batch.options.caller.generation) {
+            self.finish(lane, Outcome::Cancelled);
+        } else if flight.batch.options.is_standalone && routes.mode == Mode::Cluster {
             self.finish(lane, Outcome::Reroute);
         } else if can_send {
             self.counter += 1;

@@ -8,19 +8,23 @@
 
 mod deadlines;
 mod dispatch;
+mod heartbeat;
 mod lanes;
 mod recovery;
 mod unfenced;
 
+pub use heartbeat::is_router_silent;
 pub use lanes::Retry;
 pub(crate) use lanes::{Flight, Interest, Kind};
 
 use crate::replies::Outcome;
 use crate::routes::Routes;
+use crate::stalls::StallGuard;
 use crate::stats::{LinkStats, increment};
 use crate::view::{LeaderView, ShardView};
 use crate::wire::{FrameWriter, Request};
 use bytes::Bytes;
+use heartbeat::Heartbeats;
 use kvorum_cluster::{SessionKey, ShardId, SlotSet};
 use lanes::Lanes;
 use std::collections::BTreeMap;
@@ -45,6 +49,7 @@ const MIN_HOLD: Duration = Duration::from_secs(1);
 pub(crate) struct ShardLink {
     shard: ShardId,
     stats: Arc<LinkStats>,
+    stalls: Arc<StallGuard>,
     /// The last known leader. It is tried until a successor is known.
     leader: Option<LeaderView>,
     term: u64,
@@ -77,6 +82,7 @@ pub(crate) struct ShardLink {
     backoff: Duration,
     ping_at: Option<Instant>,
     quiet_intervals: u32,
+    heartbeats: Heartbeats,
     subscription: Subscription,
     acknowledged: u64,
     has_missed_pushes: bool,
@@ -135,10 +141,16 @@ pub(crate) struct Claim<'a> {
 }
 
 impl ShardLink {
-    pub(crate) fn new(view: &ShardView, subscription: Subscription, stats: Arc<LinkStats>) -> ShardLink {
+    pub(crate) fn new(
+        view: &ShardView,
+        subscription: Subscription,
+        stats: Arc<LinkStats>,
+        stalls: Arc<StallGuard>,
+    ) -> ShardLink {
         ShardLink {
             shard: view.id,
             stats,
+            stalls,
             leader: view.leader.clone(),
             term: view.term,
             has_leader: view.leader.is_some(),
@@ -161,6 +173,7 @@ impl ShardLink {
             backoff: MIN_BACKOFF,
             ping_at: None,
             quiet_intervals: 0,
+            heartbeats: Heartbeats::default(),
             has_missed_pushes: subscription.request.is_some(),
             subscription,
             acknowledged: 0,
@@ -279,6 +292,7 @@ impl ShardLink {
             self.give_up(&Outcome::Unavailable);
         }
         self.check_deadlines(now);
+        self.send_heartbeat(routes, now);
         // An idle session is replaced too: that keeps the routes current, and releases the old one.
         if self.retry_at.is_none() && (is_in_use || !self.is_dormant) {
             self.reconnect();
@@ -292,7 +306,13 @@ impl ShardLink {
         if self.expects_bytes(is_in_use) {
             self.ping_at.get_or_insert(now + PING_INTERVAL);
         }
-        let timers = [self.linger_until, self.retry_at, self.ping_at, self.check_deadlines_at];
+        let timers = [
+            self.linger_until,
+            self.retry_at,
+            self.ping_at,
+            self.heartbeats.next_at,
+            self.check_deadlines_at,
+        ];
         timers.into_iter().chain([self.outage.end(hold), self.migration.end(hold)]).flatten().min()
     }
 

@@ -1,6 +1,6 @@
 //! Handles responses and failures: fence the old session, ask about its writes, and only then resend.
 
-use super::{Connection, Event, Hold, Kind, MIN_BACKOFF, Session, ShardLink};
+use super::{Connection, Event, Heartbeats, Hold, Kind, MIN_BACKOFF, Session, ShardLink};
 use crate::replies::Outcome;
 use crate::stats::increment;
 use crate::wire::{FrameWriter, LinkError, Request, Response, Status, Tag};
@@ -11,6 +11,9 @@ impl ShardLink {
     pub(crate) fn on_response(&mut self, response: Response, now: Instant) -> Result<(), LinkError> {
         match (response, &self.session) {
             (Response::Reply(tag, status), _) => self.on_reply(tag, status, now)?,
+            (Response::OpenedAt(clock), Session::Opening) => {
+                self.stalls.check_shard_clock(self.shard, clock);
+            }
             (Response::Opened(key, slots), Session::Opening) => {
                 self.session = Session::Recovering(key, slots);
                 self.unfenced = Default::default();
@@ -38,6 +41,7 @@ impl ShardLink {
             }
             (Response::Closed(_), _) => {}
             (Response::Pong, _) => self.leader_is_busy = false,
+            (Response::Alive(clock), _) => self.on_alive(clock),
             (Response::Subscribed(number), _) => {
                 self.acknowledged = number;
                 if self.claim().is_some() && std::mem::take(&mut self.has_missed_pushes) {
@@ -89,6 +93,7 @@ impl ShardLink {
         self.connection = Connection::Down;
         self.linger_until = None;
         self.out = FrameWriter::default();
+        self.heartbeats = Heartbeats::default();
         self.end_session();
         self.back_off(now);
         for tag in self.lanes.sent(|flight| flight.is_repeatable()) {

@@ -16,6 +16,7 @@ use crate::link::{Flight, Kind, Retry, Subscription};
 use crate::replies::Outcome;
 use crate::routes::Routes;
 use crate::script_routes::ScriptRoutes;
+use crate::stalls::StallGuard;
 use crate::stats::LinkStats;
 use crate::transport::{PushListener, Transport};
 use crate::view::Views;
@@ -52,10 +53,15 @@ impl std::fmt::Debug for Router {
 
 impl Router {
     /// A router without links.
-    pub fn new(transport: Arc<dyn Transport>, views: Views, stats: Arc<LinkStats>) -> Router {
+    pub fn new(
+        transport: Arc<dyn Transport>,
+        views: Views,
+        stats: Arc<LinkStats>,
+        stalls: Arc<StallGuard>,
+    ) -> Router {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        let shared = Arc::new(Shared::new(transport, views, stats));
+        let shared = Arc::new(Shared::new(transport, views, stats, stalls));
         Router(Arc::new(Owner { id, shared, script_routes: Arc::default() }))
     }
 

@@ -5,6 +5,7 @@ use crate::ShardBatch;
 use crate::link::{ShardLink, Subscription};
 use crate::replies::Outcome;
 use crate::routes::Routes;
+use crate::stalls::StallGuard;
 use crate::stats::LinkStats;
 use crate::transport::{PushListener, Transport};
 use crate::view::{ClusterView, Views};
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 pub(super) struct Shared {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) stats: Arc<LinkStats>,
+    pub(super) stalls: Arc<StallGuard>,
     pub(super) state: Mutex<State>,
     pub(super) subscribed: Notify,
 }
@@ -52,7 +54,12 @@ impl Entry {
 }
 
 impl Shared {
-    pub(super) fn new(transport: Arc<dyn Transport>, views: Views, stats: Arc<LinkStats>) -> Shared {
+    pub(super) fn new(
+        transport: Arc<dyn Transport>,
+        views: Views,
+        stats: Arc<LinkStats>,
+        stalls: Arc<StallGuard>,
+    ) -> Shared {
         let state = State {
             views,
             view: None,
@@ -64,7 +71,7 @@ impl Shared {
             has_unfenced_writes: false,
             is_closed: false,
         };
-        Shared { transport, stats, state: Mutex::new(state), subscribed: Notify::new() }
+        Shared { transport, stats, stalls, state: Mutex::new(state), subscribed: Notify::new() }
     }
 
     /// Locks the state, and applies the latest view.
@@ -135,7 +142,12 @@ impl State {
         Some(self.links.entry(shard).or_insert_with(|| {
             tokio::spawn(task::run(Arc::clone(shared), shard, self.views.clone()));
             Entry {
-                link: ShardLink::new(view, self.subscription.clone(), Arc::clone(&shared.stats)),
+                link: ShardLink::new(
+                    view,
+                    self.subscription.clone(),
+                    Arc::clone(&shared.stats),
+                    Arc::clone(&shared.stalls),
+                ),
                 waker: None,
             }
         }))

@@ -2,6 +2,7 @@
 
 use super::state::{Shared, State};
 use crate::link::{Event, ShardLink};
+use crate::stalls::ClientGeneration;
 use crate::stats::{LinkStats, increment};
 use crate::transport::{ConnectError, PushListener};
 use crate::view::{LeaderView, Views};
@@ -25,6 +26,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs until the shard is removed or the router is dropped.
 pub(super) async fn run(shared: Arc<Shared>, shard: ShardId, mut views: Views) {
     let mut task = Task {
+        generation: shared.stalls.generation(),
         shared,
         shard,
         connection: None,
@@ -46,13 +48,15 @@ pub(super) async fn run(shared: Arc<Shared>, shard: ShardId, mut views: Views) {
     let listener = task.shared.state.lock().listener.clone();
     task.deliver(listener.as_deref());
     if let Io::Up { socket, .. } = &mut task.io {
-        let _ = timeout(CLOSE_TIMEOUT, socket.flush(&mut link.out)).await;
+        let _ = timeout(CLOSE_TIMEOUT, socket.close(&mut link.out)).await;
     }
 }
 
 struct Task {
     shared: Arc<Shared>,
     shard: ShardId,
+    /// That of the frames that the link has encoded.
+    generation: ClientGeneration,
     /// The ID of the connection in `io`.
     connection: Option<u64>,
     io: Io,
@@ -89,6 +93,10 @@ impl Drop for Counted {
 impl Task {
     /// Takes one turn, and schedules the next one behind other tasks if there may be more to do.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ShardLink> {
+        let generation = self.shared.stalls.generation();
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.fail(Input::Failed(LinkError::Stalled));
+        }
         if let Err(error) = self.receive(cx) {
             self.fail(Input::Failed(error));
         }

@@ -12,7 +12,7 @@ mod tests;
 
 pub use frame::{Frame, FrameReader, FrameWriter, PART_BYTES, SizeLimit, metered};
 pub use request::{BatchRequest, Request};
-pub use response::{Response, Status};
+pub use response::{Response, ShardClock, Status};
 pub use socket::{ByteStream, LinkSocket, LinkStream};
 
 /// The version of the protocol: the argument of `KVORUM LINK`.
@@ -39,6 +39,9 @@ pub enum LinkError {
     /// The other side stopped answering or reading.
     #[error("the link timed out")]
     Timeout,
+    /// This process has stalled, so the frames that it has not sent yet may be outdated.
+    #[error("the process has stalled")]
+    Stalled,
     /// The buffers do not fit into the memory for clients.
     #[error("the link's buffers exceed maxmemory-clients")]
     OutOfMemory,

@@ -20,6 +20,7 @@ const SUBSCRIBE: u8 = 7;
 const SHARD_BATCH: u8 = 8;
 const CLUSTER_BATCH: u8 = 9;
 const STANDALONE_BATCH: u8 = 10;
+const HEARTBEAT: u8 = 11;
 const BATCHES: [u8; 4] = [BATCH, SHARD_BATCH, CLUSTER_BATCH, STANDALONE_BATCH];
 
 /// The maximum length of a client's address and name. Longer ones are cut.
@@ -45,6 +46,8 @@ pub enum Request<'a> {
     Abandon(Tag),
     /// Asks for a sign of life.
     Ping,
+    /// A sign of life that the router repeats every second. Leaders below level 5 cannot decode it.
+    Heartbeat,
     /// Replaces or ends the link's subscription to pushes. The acknowledgement repeats the number.
     Subscribe(u64, Option<&'a [u8]>),
 }
@@ -103,6 +106,7 @@ impl<'a> Request<'a> {
                 Request::Cancel(tag) => out.number(CANCEL).tag(*tag),
                 Request::Abandon(tag) => out.number(ABANDON).tag(*tag),
                 Request::Ping => out.number(PING),
+                Request::Heartbeat => out.number(HEARTBEAT),
                 Request::Subscribe(number, request) => {
                     out.number(SUBSCRIBE).number(*number).list(request.iter(), Encoder::bytes)
                 }
@@ -136,6 +140,7 @@ impl<'a> Request<'a> {
             CANCEL => Request::Cancel(fields.tag()?),
             ABANDON => Request::Abandon(fields.tag()?),
             PING => Request::Ping,
+            HEARTBEAT => Request::Heartbeat,
             SUBSCRIBE => Request::Subscribe(fields.number()?, fields.optional(Decoder::bytes)?),
             _ => return Err(LinkError::Invalid("message kind")),
         };

@@ -15,6 +15,8 @@ const BUSY: u8 = 5;
 const PONG: u8 = 6;
 const SUBSCRIBED: u8 = 7;
 const PUSH: u8 = 8;
+const ALIVE: u8 = 9;
+const OPENED_AT: u8 = 10;
 
 const REPLIES: u8 = 0;
 const NOT_RUN: u8 = 1;
@@ -46,6 +48,19 @@ pub enum Response {
     Subscribed(u64),
     /// Data for the subscriber.
     Push(Bytes),
+    /// The answer to a heartbeat, with the shard's clock if this replica leads.
+    Alive(Option<ShardClock>),
+    /// The shard's clock. It precedes each `Opened` on a link with heartbeats.
+    OpenedAt(ShardClock),
+}
+
+/// A leader's reading of its shard's clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ShardClock {
+    /// The leader's Raft term.
+    pub term: u64,
+    /// Milliseconds since the Unix epoch.
+    pub time_ms: u64,
 }
 
 /// What a leader knows about a batch.
@@ -76,6 +91,10 @@ impl Response {
                 Response::Pong => out.number(PONG),
                 Response::Subscribed(number) => out.number(SUBSCRIBED).number(*number),
                 Response::Push(payload) => out.number(PUSH).bytes(payload),
+                Response::Alive(clock) => {
+                    out.number(ALIVE).list(clock.iter(), |out, clock| clock.encode(out))
+                }
+                Response::OpenedAt(clock) => clock.encode(out.number(OPENED_AT)),
             };
         });
     }
@@ -98,9 +117,21 @@ impl Response {
             PONG => Response::Pong,
             SUBSCRIBED => Response::Subscribed(fields.number()?),
             PUSH => Response::Push(frame.bytes.slice_ref(fields.bytes()?)),
+            ALIVE => Response::Alive(fields.optional(ShardClock::decode)?),
+            OPENED_AT => Response::OpenedAt(ShardClock::decode(&mut fields)?),
             _ => return Err(LinkError::Invalid("message kind")),
         };
         fields.finish(response)
+    }
+}
+
+impl ShardClock {
+    fn encode<'a, 'b>(self, out: &'a mut Encoder<'b>) -> &'a mut Encoder<'b> {
+        out.number(self.term).number(self.time_ms)
+    }
+
+    fn decode(fields: &mut Decoder<'_>) -> Result<ShardClock, LinkError> {
+        Ok(ShardClock { term: fields.number()?, time_ms: fields.number()? })
     }
 }
 

@@ -4,7 +4,7 @@ use super::{FrameReader, FrameWriter, PART_BYTES};
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A connection that can carry a link.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -73,5 +73,13 @@ impl LinkSocket {
                 return Ok(());
             }
         }
+    }
+
+    /// Writes the whole queue, and waits until the other side has read it. Dropping a router's socket discards the
+    /// bytes that are still on their way.
+    pub(crate) async fn close(&mut self, queue: &mut FrameWriter) -> io::Result<()> {
+        self.flush(queue).await?;
+        self.stream.shutdown().await?;
+        tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await.map(drop)
     }
 }

@@ -40,6 +40,7 @@ fn requests() -> Vec<Request<'static>> {
         Request::Cancel(TAG),
         Request::Abandon(TAG),
         Request::Ping,
+        Request::Heartbeat,
         Request::Subscribe(3, Some(b"prefix")),
         Request::Subscribe(4, None),
     ]
@@ -73,6 +74,9 @@ fn responses() -> Vec<Response> {
         Response::Opened(KEY, "0-5 9".parse().unwrap()),
         Response::NotOpened(None),
         Response::Closed(7),
+        Response::Alive(None),
+        Response::Alive(Some(ShardClock { term: 3, time_ms: 1 << 41 })),
+        Response::OpenedAt(ShardClock { term: 300, time_ms: 1 }),
         Response::Busy(Some("BUSY".into())),
         Response::Pong,
         Response::Subscribed(3),

@@ -23,12 +23,13 @@ use crate::client::pubsub::feeds::FeedSlot;
 use crate::client::tracking::Tracked;
 use crate::stats::clock;
 use kvorum_config::OutputLimit;
+use kvorum_endpoint::ClientGeneration;
 use kvorum_resp::Protocol;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -74,6 +75,8 @@ pub(crate) struct Client {
     /// The file descriptor of its socket, for comparison with the system's tools.
     pub(crate) fd: i32,
     pub(crate) created: Instant,
+    /// Unset for a client that only stands for another one.
+    generation: OnceLock<ClientGeneration>,
     /// The selected database.
     db: AtomicU16,
     /// Whether replies have the form of RESP3.
@@ -239,6 +242,7 @@ impl Clients {
             has_unannounced: Flag::default(),
             fd,
             created: clock::now(),
+            generation: OnceLock::new(),
             db: AtomicU16::new(0),
             resp3: Flag::default(),
             readonly: Flag::default(),
@@ -463,6 +467,15 @@ impl Client {
     /// Reads the profile without copying it.
     pub(crate) fn with_profile<T>(&self, read: impl FnOnce(&Profile) -> T) -> T {
         read(&self.profile.lock())
+    }
+
+    /// Sets the generation in which the connection was accepted, unless it has one. Returns the one that it has.
+    pub(crate) fn belongs_to(&self, generation: ClientGeneration) -> ClientGeneration {
+        *self.generation.get_or_init(|| generation)
+    }
+
+    pub(crate) fn generation(&self) -> Option<ClientGeneration> {
+        self.generation.get().copied()
     }
 
     /// Ends the connection at once.

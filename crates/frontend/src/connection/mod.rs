@@ -15,6 +15,7 @@
 //! - While an outcome is pending, read-ahead is limited. Each turn handles a limited number of requests, so
 //!   that a long pipeline does not starve other connections.
 //! - Commands received before the client disconnects still run, unless they are held for a leader or paused.
+//! - After a stall of the process, the connection ends at once, and nothing more runs ([`kvorum_endpoint::StallGuard`]).
 //! - When the port closes, the connection ends between transactions, and after its last reply (`drain`).
 //!
 //! Command semantics, routing and the client's settings belong to the keyspace, the `role` and the session.
@@ -209,8 +210,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Serves the client. Returns what takes over its socket, if that stays open.
     async fn serve(&mut self) -> Option<Transfer> {
-        let outcome = self.run().await;
+        let stalls = Arc::clone(&self.shared.port.server.stalls);
+        let generation = self.client.belongs_to(stalls.generation());
+        let outcome = stalls.while_current(generation, pin!(self.run())).await;
         self.tally.flush(&self.shared.port.stats);
+        let Some(outcome) = outcome else {
+            stalls.count_disconnection();
+            return None;
+        };
         let error = match outcome {
             Ok(transfer) => return transfer,
             Err(error) => error,

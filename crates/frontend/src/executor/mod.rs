@@ -77,6 +77,11 @@ pub(crate) trait BatchCaller {
         false
     }
 
+    /// Whether the process has stalled since it accepted the client. A link ends with its session instead.
+    fn is_outdated(&self) -> bool {
+        false
+    }
+
     /// Whether the batch is only a step of a command that has passed the pause of another port, and counts there.
     fn is_auxiliary(&self, _: &CommandRuns) -> bool {
         false
@@ -108,6 +113,9 @@ pub(crate) async fn execute<S: Submission>(
     submission: S,
 ) -> Result<S::Sink, Failure> {
     debug_assert!(batch.len() <= commands.len(), "each command of a batch is counted");
+    if batch.writes() > 0 && caller.is_outdated() {
+        return Err(Failure::NotRun);
+    }
     let port = caller.port();
     let entrance = caller.entrance();
     let is_auxiliary = caller.is_auxiliary(commands);

@@ -13,7 +13,7 @@ use kvorum_endpoint::wire::{
     BatchRequest, Frame, FrameReader, FrameWriter, LinkError, LinkSocket, PART_BYTES, Request, Response,
     Status, Tag,
 };
-use kvorum_endpoint::{LinkStream, Outcome, PING_INTERVAL};
+use kvorum_endpoint::{LinkStream, Outcome, PING_INTERVAL, is_router_silent};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,6 +36,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A session with blocked commands is closed after this many intervals without a byte from its router, which pings
 /// once in each. Unlike a timeout, a count ignores a pause of this process.
 const SILENT_INTERVALS: u32 = 8;
+
+/// The size of a heartbeat, which is no use of a link.
+const HEARTBEAT_BYTES: usize = b"$1\r\n\x0b\r\n".len();
 
 const NO_MEMORY: &str =
     "OOM the request exceeds the leader's client-query-buffer-limit or its memory for clients";
@@ -77,6 +80,8 @@ struct Handler {
     drain_timer: Option<Pin<Box<Sleep>>>,
     silence_timer: Option<Pin<Box<Sleep>>>,
     quiet_intervals: u32,
+    /// Those of them in which the handler was ready to read a heartbeat.
+    unheard_intervals: u32,
 }
 
 struct Finished {
@@ -112,6 +117,7 @@ impl Handler {
             drain_timer: None,
             silence_timer: None,
             quiet_intervals: 0,
+            unheard_intervals: 0,
         }
     }
 
@@ -126,7 +132,7 @@ impl Handler {
         }
         self.collect(cx);
         let has_read = self.receive(cx)?;
-        self.check_silence(cx);
+        self.check_silence(cx)?;
         self.session.poll(cx, &self.link, &mut self.out);
         self.push(cx);
         if self.link.open.is_draining() {
@@ -148,11 +154,20 @@ impl Handler {
         Poll::Pending
     }
 
-    /// Keeps elements from being delivered to a host that is gone. A router that is only slow resubmits its commands.
-    fn check_silence(&mut self, cx: &mut Context<'_>) {
-        while !self.running.is_empty() && expires(&mut self.silence_timer, PING_INTERVAL, cx) {
+    /// Keeps elements from being delivered to a host that is gone, and a frozen router from using its session when it
+    /// wakes. A router that is only slow resubmits its commands.
+    fn check_silence(&mut self, cx: &mut Context<'_>) -> Result<(), LinkError> {
+        let has_heartbeats = self.session.has_heartbeats();
+        while (has_heartbeats || !self.running.is_empty())
+            && expires(&mut self.silence_timer, PING_INTERVAL, cx)
+        {
             self.silence_timer = None;
             self.quiet_intervals = self.quiet_intervals.saturating_add(1);
+            // Heartbeats stay unread while the link is full.
+            self.unheard_intervals += u32::from(has_heartbeats && self.has_room());
+            if is_router_silent(self.unheard_intervals) {
+                return Err(LinkError::Timeout);
+            }
             let blocked = Arc::strong_count(&self.link.waiters) - 1;
             if self.quiet_intervals > SILENT_INTERVALS && blocked > 0 && self.session.is_open() {
                 warn!(
@@ -162,6 +177,7 @@ impl Handler {
                 self.session.close(&mut self.out);
             }
         }
+        Ok(())
     }
 
     fn backlog_bytes(&self) -> usize {
@@ -189,9 +205,12 @@ impl Handler {
             } else if !has_read && let Poll::Ready(bytes) = self.socket.poll_read(cx)? {
                 has_read = true;
                 self.quiet_intervals = 0;
+                self.unheard_intervals = 0;
                 if let Some(client) = &self.link.client {
                     client.record_active(clock::now());
-                    client.record_uses(1);
+                    if bytes > HEARTBEAT_BYTES {
+                        client.record_uses(1);
+                    }
                     client.meters.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                     self.link.port().stats.input_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                 }
@@ -220,6 +239,7 @@ impl Handler {
             Request::Cancel(tag) => link.in_flight.cancel(tag, Cancellation::StopBlocking),
             Request::Abandon(tag) => link.in_flight.cancel(tag, Cancellation::Abandon),
             Request::Ping => self.session.on_ping(link, &mut self.out),
+            Request::Heartbeat => self.session.on_heartbeat(link, &mut self.out),
             Request::Subscribe(number, request) => {
                 self.subscribe(request.filter(|_| self.may_track()))?;
                 Response::Subscribed(number).encode(&mut self.out);

@@ -23,6 +23,7 @@ use in_flight::InFlight;
 use kvorum_endpoint::LinkStream;
 use kvorum_node::{Node, Shard};
 pub(crate) use node::PEER_KEEPALIVE;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 
@@ -89,5 +90,7 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
             read_reply_bytes: AtomicUsize::new(0),
         }
     };
-    handler::run(Arc::new(link), stream).await;
+    // A new link has no session yet, so it cannot have a batch that has waited through a stall.
+    let stalls = &open.port().server.stalls;
+    stalls.while_current(stalls.generation(), pin!(handler::run(Arc::new(link), stream))).await;
 }

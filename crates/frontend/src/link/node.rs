@@ -8,7 +8,7 @@ use crate::port::state::OpenPorts;
 use crate::port::{OpenPort, ServerContext};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum_cluster::{CrossSlot, ServerId, ShardId, View};
+use kvorum_cluster::{CrossSlot, Feature, FeatureLevel, ServerId, ShardId, View};
 use kvorum_endpoint::wire::{BatchRequest, PART_BYTES};
 use kvorum_endpoint::{
     ClusterView, ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Outcome, Router, ShardBatch,
@@ -23,7 +23,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// An idle link has no pings, so TCP has to notice that the other machine is gone.
+/// Below level 5, an idle link has no heartbeats, so TCP has to notice that the other machine is gone.
 pub(crate) const PEER_KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(5))
     .with_interval(Duration::from_secs(1))
@@ -77,9 +77,23 @@ impl NodeLinks {
         NodeLinks(Arc::new(NodeTransport { node: node.clone(), server, views: receiver, find_port, dial }))
     }
 
+    /// Keeps a link to each shard until the future is dropped. Otherwise a server whose clients have needed no link
+    /// yet would have no readings of the shard clocks from before a freeze.
+    pub(crate) async fn read_shard_clocks(self) {
+        let is_needed =
+            |view: &ClusterView| view.servers.len() > 1 && view.level.supports(Feature::LinkHeartbeats);
+        if self.0.views.clone().wait_for(|view| view.as_deref().is_some_and(is_needed)).await.is_ok() {
+            let router = self.router();
+            router.keep_connected();
+            std::future::pending().await
+        }
+    }
+
     /// A new router.
     pub(crate) fn router(&self) -> Router {
-        Router::new(Arc::clone(&self.0) as _, self.0.views.clone(), Arc::clone(&self.0.server.links.stats))
+        let server = &self.0.server;
+        let stats = Arc::clone(&server.links.stats);
+        Router::new(Arc::clone(&self.0) as _, self.0.views.clone(), stats, Arc::clone(&server.stalls))
     }
 }
 
@@ -164,6 +178,7 @@ impl Transport for NodeTransport {
 async fn dial_peer(node: Node, server: ServerId, shard: ShardId) -> io::Result<LinkStream> {
     let stream = node.open_link(server, LinkGreeting { shard, version: LINK_VERSION }).await?;
     SockRef::from(stream.tcp()).set_tcp_keepalive(&PEER_KEEPALIVE)?;
+    stream.tcp().set_zero_linger()?;
     Ok(Box::new(stream))
 }
 

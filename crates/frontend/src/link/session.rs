@@ -6,10 +6,10 @@ use crate::port::links::{LinkQuota, LinkResource};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::SessionKey;
-use kvorum_endpoint::wire::{BatchRequest, FrameWriter, LinkError, Response, Status, Tag};
+use kvorum_endpoint::wire::{BatchRequest, FrameWriter, LinkError, Response, ShardClock, Status, Tag};
 use kvorum_endpoint::{Outcome, Replies};
 use kvorum_keyspace::{Flags, argv};
-use kvorum_node::{BatchVerdict, SessionError, ShardSession};
+use kvorum_node::{BatchVerdict, SessionError, Shard, ShardSession};
 use ring::rand::{SystemRandom, generate};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -31,6 +31,7 @@ pub(super) struct LinkSession {
     lane_quota: Option<LinkQuota>,
     blocking_quota: Option<LinkQuota>,
     unleased_pings: u32,
+    has_heartbeats: bool,
 }
 
 struct Opening {
@@ -104,6 +105,9 @@ impl LinkSession {
         {
             match result {
                 Ok((session, verdicts)) => {
+                    if self.has_heartbeats {
+                        Response::OpenedAt(clock_of(&link.shard)).encode(out);
+                    }
                     for (tag, verdict) in unanswered.into_iter().zip(verdicts) {
                         // An unknown verdict must not overtake a reply that was too large to cache.
                         if !out.is_sending(tag) {
@@ -145,11 +149,26 @@ impl LinkSession {
         .encode(out);
     }
 
+    /// Whether the router has promised to send something every second.
+    pub(super) fn has_heartbeats(&self) -> bool {
+        self.has_heartbeats
+    }
+
+    pub(super) fn on_heartbeat(&mut self, link: &Link, out: &mut FrameWriter) {
+        self.has_heartbeats = true;
+        let leader = Some(&link.shard).filter(|shard| shard.serves_for_sure());
+        Response::Alive(leader.map(clock_of)).encode(out);
+    }
+
     pub(super) fn close(&mut self, out: &mut FrameWriter) {
         if let Some((session, _)) = self.current.take() {
             Response::Closed(session.id()).encode(out);
         }
     }
+}
+
+fn clock_of(leader: &Shard) -> ShardClock {
+    ShardClock { term: leader.term(), time_ms: leader.clock_ms() }
 }
 
 /// Whether a batch begins with a blocking command. One that really blocks is alone in its batch.

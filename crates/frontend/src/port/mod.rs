@@ -202,6 +202,12 @@ impl Port {
         if client.is_subscriber() { limits.pubsub() } else { limits.normal() }
     }
 
+    /// Whether the process has stalled since it accepted the client. That can happen in the middle of a turn.
+    #[inline]
+    pub(crate) fn has_outlasted(&self, client: &Client) -> bool {
+        self.server.stalls.is_outdated(client.generation())
+    }
+
     /// An admitted connection has ended.
     pub(crate) fn leave(&self, client: &Client) {
         if matches!(self.role, PortRole::Data)

@@ -11,7 +11,7 @@
 //!   choice has changed, until each client has got the new answer promptly.
 //! - A server without `tiebreaker-address` neither answers nor is named.
 //! - An address that several servers have is never named, because it may be that of a dead one.
-//! - A server that was paused counts as one that has returned.
+//! - A server that was paused, or has disconnected its clients, counts as one that has returned.
 
 use super::Port;
 use super::presence::PeerRequest;
@@ -158,8 +158,13 @@ pub(crate) async fn run(endpoint: Arc<Port>, node: Node) {
         }
     };
     let asking = async {
+        let mut generation = endpoint.server.stalls.generation();
         loop {
             ask_peers(&endpoint, &node, me).await;
+            let current = endpoint.server.stalls.generation();
+            if std::mem::replace(&mut generation, current) != current || endpoint.server.is_cut_off.is_on() {
+                endpoint.server.tie_breaker.0.lock().candidates.remove(&me);
+            }
             // Only now, so that a server that returns does not name itself first.
             endpoint.server.tie_breaker.0.lock().renew(me, &address);
             sleep(INTERVAL).await;

@@ -273,8 +273,10 @@ impl Account {
         let mut router = self.router.lock();
         if router.is_none() && !self.closed.is_cancelled() {
             let views = self.shared.servers.views.subscribe();
-            let stats = Arc::clone(&self.shared.port.server.links.stats);
-            router.insert(Router::new(Arc::new(UserLinks(Arc::clone(self))), views, stats)).keep_connected();
+            let server = &self.shared.port.server;
+            let stats = Arc::clone(&server.links.stats);
+            let links = Arc::new(UserLinks(Arc::clone(self)));
+            router.insert(Router::new(links, views, stats, Arc::clone(&server.stalls))).keep_connected();
             self.keep_spare();
         }
         router.clone()
@@ -325,9 +327,11 @@ impl Transport for UserLinks {
 
     fn publish(&self, messages: Vec<Message>) {
         for Message { channel, message, sharded } in messages {
-            drop(
-                self.0.publish(Publication { channel, message, sharded, id: None }, MessageOrigin::Committed),
-            );
+            drop(self.0.publish(
+                Publication { channel, message, sharded, id: None },
+                MessageOrigin::Committed,
+                None,
+            ));
         }
     }
 }

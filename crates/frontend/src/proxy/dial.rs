@@ -75,6 +75,8 @@ async fn dial(address: &Address, tls: Option<&ReloadingDialer>) -> io::Result<St
     resolved.shuffle(&mut rand::rng());
     let tcp = TcpStream::connect(&resolved[..]).await?;
     tcp.set_nodelay(true)?;
+    // Otherwise the kernel would keep retransmitting the requests of a connection that the proxy has abandoned.
+    tcp.set_zero_linger()?;
     SockRef::from(&tcp)
         .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3))?;
     match tls {
@@ -177,4 +179,19 @@ impl ServerConnection {
 fn parse_status(reply: &Reply) -> Result<(String, Status), UpstreamError> {
     let status = serde_json::from_slice(reply.element(1).bytes()).map_err(|_| UpstreamError::Unsupported)?;
     Ok((reply.element(0).text(), status))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt;
+
+    #[tokio::test]
+    async fn an_abandoned_connection_is_reset() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = dial(&Address::new("127.0.0.1", listener.local_addr().unwrap().port()), None).await;
+        let (mut accepted, _) = listener.accept().await.unwrap();
+        drop(stream);
+        assert_eq!(accepted.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    }
 }

@@ -44,6 +44,7 @@ use crate::port::Port;
 use crate::serve::ServeError;
 use crate::serve::endpoint::open_listeners;
 use crate::serve::reload::LiveSettings;
+use crate::serve::watchdog::{Watchdog, WatchdogThread};
 use crate::stats::clock;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Feature, FeatureLevel, Mode};
@@ -83,6 +84,7 @@ pub struct Proxy {
     stop: watch::Sender<()>,
     listener: JoinHandle<Generation>,
     tasks: JoinSet<()>,
+    watchdog: WatchdogThread,
 }
 
 impl Proxy {
@@ -106,12 +108,17 @@ impl Proxy {
         };
         let sockets = open_listeners(&blueprint.clients)?;
         let first = Generation::start(&blueprint, None);
+        let server = &first.shared.port.server;
+        if sockets.0.is_none() || blueprint.clients.bind.is_loopback() {
+            server.stalls.ignore_freezes();
+        }
+        let watchdog = Watchdog::of_proxy(server).spawn();
         let mut tasks = JoinSet::new();
-        tasks.spawn(crate::serve::certificates::watch_files(Arc::clone(&first.shared.port.server), None));
+        tasks.spawn(crate::serve::certificates::watch_files(Arc::clone(server), None));
         let (switched, current) = watch::channel(Arc::clone(&first.shared));
         let (stop, stopped) = watch::channel(());
         let listener = tokio::spawn(first.serve(blueprint, sockets, switched, stopped));
-        Ok(Proxy { current, stop, listener, tasks })
+        Ok(Proxy { current, stop, listener, tasks, watchdog })
     }
 
     /// A handle through which monitoring observes the proxy.
@@ -122,7 +129,7 @@ impl Proxy {
     /// Stops accepting connections, and finishes the requests received so far.
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Proxy { current, stop, listener, tasks: _tasks } = self;
+            let Proxy { current, stop, listener, tasks: _tasks, watchdog: _watchdog } = self;
             current.borrow().stopping.cancel();
             drop(stop);
             let Ok(last) = listener.await else { return };

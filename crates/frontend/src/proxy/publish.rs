@@ -9,6 +9,7 @@ use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, UpstreamError};
 use crate::port::upstream::MessageOrigin;
 use crate::route::UNKNOWN;
+use kvorum_endpoint::ClientGeneration;
 use kvorum_keyspace::Error;
 use kvorum_node::{Publication, RESEND_TIME, Reservation};
 use std::collections::VecDeque;
@@ -43,6 +44,8 @@ pub(super) struct Publisher {
 struct Queued {
     message: Publication,
     origin: MessageOrigin,
+    /// That of its client. A committed message has none, because it has taken effect.
+    generation: Option<ClientGeneration>,
     /// `None` once the client has an error.
     receivers: Option<oneshot::Sender<Result<usize, Error>>>,
     /// Whether it was written to a connection.
@@ -55,6 +58,11 @@ struct Queued {
 impl Queued {
     fn bytes(&self) -> usize {
         self.memory.bytes() as usize
+    }
+
+    /// Whether it has taken effect, or may have.
+    fn is_due(&self) -> bool {
+        self.is_sent || self.origin == MessageOrigin::Committed
     }
 
     fn answer(&mut self, outcome: Result<usize, Error>) {
@@ -85,6 +93,7 @@ impl Account {
         self: &Arc<Self>,
         message: Publication,
         origin: MessageOrigin,
+        generation: Option<ClientGeneration>,
     ) -> oneshot::Receiver<Result<usize, Error>> {
         let Publisher { queue, queued_bytes, dropped } = &self.publisher;
         let (receivers, outcome) = oneshot::channel();
@@ -104,7 +113,16 @@ impl Account {
             queue
         });
         let skips = dropped.swap(0, Ordering::Relaxed);
-        _ = queue.send(Queued { message, origin, receivers: Some(receivers), is_sent: false, skips, memory });
+        let generation = generation.filter(|_| origin != MessageOrigin::Committed);
+        _ = queue.send(Queued {
+            message,
+            origin,
+            generation,
+            receivers: Some(receivers),
+            is_sent: false,
+            skips,
+            memory,
+        });
         outcome
     }
 }
@@ -208,6 +226,10 @@ impl PublishTask {
                 self.unconfirmed.push_back(next);
             }
             while !self.unconfirmed.is_empty() {
+                if self.discard_outdated() {
+                    is_numbered = false;
+                    continue;
+                }
                 self.send_pipeline(connection, std::mem::replace(&mut is_numbered, true)).await?;
             }
             if !self.confirmed.is_empty() && asked.elapsed() >= IDLE_TIME {
@@ -311,18 +333,35 @@ impl PublishTask {
             self.failing_since = None;
         }
         let error = Error::from(error);
+        self.retain(|queued| {
+            queued.answer(Err(if queued.is_sent { Error::new(UNKNOWN) } else { error.clone() }));
+            keeps && queued.is_due()
+        });
+    }
+
+    /// Gives up the messages that have waited through a stall of the proxy. Returns whether there were any.
+    fn discard_outdated(&mut self) -> bool {
+        let current = self.account.shared.port.server.stalls.generation();
+        let is_current = |queued: &Queued| queued.generation.is_none_or(|generation| generation == current);
+        if self.unconfirmed.iter().all(is_current) {
+            return false;
+        }
+        self.retain(|queued| is_current(queued));
+        true
+    }
+
+    /// Gives up the unconfirmed messages that `keeps` rejects.
+    fn retain(&mut self, mut keeps: impl FnMut(&mut Queued) -> bool) {
         let later = std::iter::from_fn(|| self.arrivals.try_recv().ok());
         let mut skips = 0;
         for mut queued in std::mem::take(&mut self.unconfirmed).into_iter().chain(later) {
-            queued.answer(Err(if queued.is_sent { Error::new(UNKNOWN) } else { error.clone() }));
-            let is_due = queued.is_sent || queued.origin == MessageOrigin::Committed;
             skips += std::mem::take(&mut queued.skips);
-            if is_due && keeps {
+            if keeps(&mut queued) {
                 queued.skips = std::mem::take(&mut skips);
                 self.unconfirmed.push_back(queued);
                 continue;
             }
-            skips += u64::from(is_due);
+            skips += u64::from(queued.is_due());
             self.account.publisher.queued_bytes.fetch_sub(queued.bytes(), Ordering::Relaxed);
             self.account.shared.counters.messages_lost.fetch_add(1, Ordering::Relaxed);
         }

@@ -218,7 +218,10 @@ impl Upstream for ClusterUpstream {
         message: Publication,
         origin: MessageOrigin,
     ) -> BoxFuture<'static, Result<usize, Error>> {
-        let queued = self.shared.account_of(client).map(|account| account.publish(message, origin));
+        let queued = self
+            .shared
+            .account_of(client)
+            .map(|account| account.publish(message, origin, client.generation()));
         Box::pin(async { queued?.await.unwrap_or(Err(Error::new(UNKNOWN))) })
     }
 

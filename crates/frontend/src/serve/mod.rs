@@ -7,9 +7,11 @@ pub(crate) mod offer;
 pub(crate) mod presence;
 pub(crate) mod reload;
 pub(crate) mod status;
+pub(crate) mod watchdog;
 
 use self::data_ports::{DataPorts, resources};
 use self::reload::LiveSettings;
+use self::watchdog::{Watchdog, WatchdogThread};
 use crate::acl::Catalog;
 use crate::client::auth::login;
 use crate::command;
@@ -83,6 +85,7 @@ pub struct Frontend {
     endpoint_listener: Option<(watch::Sender<()>, JoinHandle<()>)>,
     /// Keep the users, the cluster-wide settings and the certificates current, until they are dropped.
     tasks: JoinSet<()>,
+    watchdog: WatchdogThread,
 }
 
 impl Frontend {
@@ -113,13 +116,16 @@ impl Frontend {
         tasks.spawn(certificates::watch_files(Arc::clone(&server), Some(node.clone())));
         let endpoint = endpoint::open_port(node, &server);
         let open_ports = OpenPorts::default();
-        endpoint::use_links(&endpoint, NodeLinks::start(node, &server, Arc::clone(&open_ports)));
+        let links = NodeLinks::start(node, &server, Arc::clone(&open_ports));
+        tasks.spawn(links.clone().read_shard_clocks());
+        endpoint::use_links(&endpoint, links);
         tasks.spawn(presence::start(node, &server));
         tasks.spawn(tie_breaker::run(Arc::clone(&endpoint.port), node.clone()));
         Frontend {
             node: node.clone(),
             data_ports: DataPorts::new(node, &endpoint, &open_ports),
             endpoint,
+            watchdog: Watchdog::of_server(node, &server).spawn(),
             server,
             open_ports,
             sentinel: None,
@@ -179,6 +185,7 @@ impl Frontend {
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let _tasks = self.tasks;
+            let _watchdog = self.watchdog;
             if let Some(sentinel) = self.sentinel {
                 sentinel.close().await;
             }

@@ -16,6 +16,7 @@ use crate::port::server::tls::{ClientTls, TlsStatus};
 use crate::port::{ClusterConfig, ServerContext};
 use crate::stats::notices::Notices;
 use kvorum_config::{Config, ConfigError, LogLevel, Reloaded, Settings};
+use kvorum_endpoint::StallGuard;
 use kvorum_node::{MemoryPool, Node};
 use kvorum_tls::PeerTls;
 use std::path::PathBuf;
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub struct LiveSettings {
     settings: Arc<Settings>,
+    stalls: Arc<StallGuard>,
     tls: Arc<ClientTls>,
     cluster_config: watch::Sender<ClusterConfig>,
     /// The configuration that was loaded last.
@@ -42,7 +44,7 @@ impl LiveSettings {
         let cluster_config = watch::Sender::new(load_cluster_config(&config, &config.aclfile)?);
         let tls = Arc::new(ClientTls::new(Arc::clone(&settings)));
         tls.reconfigure(&[]).map_err(|why| ConfigError(format!("tls: {why}")))?;
-        Ok(LiveSettings { settings, tls, cluster_config, last: config })
+        Ok(LiveSettings { settings, stalls: Arc::default(), tls, cluster_config, last: config })
     }
 
     /// The log level, with each change.
@@ -89,6 +91,8 @@ impl LiveSettings {
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,
             is_restoring: Flag::default(),
+            stalls: Arc::clone(&self.stalls),
+            is_cut_off: Arc::default(),
             users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),
             tls: Arc::clone(&self.tls),
             cluster_config: self.cluster_config.subscribe(),

@@ -7,6 +7,7 @@ use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::PortState;
 use crate::port::{OpenPort, ServerContext};
+use crate::serve::watchdog::{WATCH_INTERVAL, Watchdog};
 use crate::serve::{endpoint, presence};
 use crate::stats::clock;
 use crate::testing::{Scripted, port_of, server};
@@ -14,13 +15,14 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join};
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
 use kvorum_config::EventClasses;
-use kvorum_endpoint::LinkStream;
+use kvorum_endpoint::{LinkStream, StallGuard};
 use kvorum_node::Node;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::io::DuplexStream;
 
 /// The client ports of a server.
@@ -38,9 +40,10 @@ struct Ports {
 }
 
 impl ClientPorts {
-    /// The ports of a node that has just started.
-    pub fn new(node: &Node) -> ClientPorts {
-        let server = server();
+    /// The ports of a node that has just started. `clock` is the one by which the process notices its pauses.
+    pub fn new(node: &Node, clock: impl Fn() -> Duration + Send + Sync + 'static) -> ClientPorts {
+        let mut server = server();
+        Arc::get_mut(&mut server).expect("it is new").stalls = Arc::new(StallGuard::with_clock(clock));
         // The slow log depends on the machine's clock, so it would make runs differ.
         server.settings.slowlog_log_slower_than.set(-1);
         let context = Arc::clone(&server);
@@ -65,11 +68,12 @@ impl ClientPorts {
     }
 
     /// Opens the endpoint. The other end of a stream from `dial` belongs to [`serve_link`](Self::serve_link).
+    /// Returns its watchdog.
     pub fn open_endpoint(
         &self,
         hold_ms: u64,
         dial: impl Fn(ServerId, ShardId) -> BoxFuture<'static, io::Result<DuplexStream>> + Send + Sync + 'static,
-    ) {
+    ) -> BoxFuture<'static, ()> {
         let Ports { node, server, .. } = &*self.0;
         server.settings.failover_hold_ms.set(hold_ms.into());
         let ports = Arc::downgrade(&self.0);
@@ -78,7 +82,16 @@ impl ClientPorts {
             dial(server, shard).map(|stream| Ok(Box::new(stream?) as LinkStream)).boxed()
         });
         let port = self.0.endpoint.get_or_init(|| endpoint::open_port(node, server));
-        endpoint::use_links(port, NodeLinks::with_dialer(node, server, find_port, dial));
+        let links = NodeLinks::with_dialer(node, server, find_port, dial);
+        endpoint::use_links(port, links.clone());
+        let mut watchdog = Watchdog::of_server(node, server);
+        let watching = async move {
+            loop {
+                watchdog.look();
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        };
+        join(watching, links.read_shard_clocks()).map(drop).boxed()
     }
 
     /// Exchanges subscriptions and notifications with the other servers' endpoints, until the future is dropped.

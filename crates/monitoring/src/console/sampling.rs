@@ -130,6 +130,7 @@ impl Console {
             if let Some(view) = view {
                 watch.look(&self.node, &view, now_ms, &self.journal);
             }
+            watch.look_at_stall(self.status.stalls().last_stall(), now_ms, &self.journal);
             if now_ms / LEAKS_MS != leaks_step {
                 leaks_step = now_ms / LEAKS_MS;
                 let leaks = self.status.all_ports().into_iter().filter(details::has_leak);

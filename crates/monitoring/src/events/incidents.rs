@@ -6,6 +6,7 @@
 
 use super::journal::{Ending, Fact, Note, Notes, Why};
 use super::resharding;
+use kvorum_frontend::StallCause;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -386,6 +387,17 @@ fn others(notes: &Notes) -> Vec<Incident> {
             }
             Fact::Failed { shard, reason } => {
                 (Kind::Replica, format!("The replica of shard {shard} on server {by} stopped: {reason}"))
+            }
+            Fact::Stalled { cause, gap_ms } => {
+                let trouble = match cause {
+                    StallCause::Pause => "a pause",
+                    StallCause::Freeze => "a freeze or clock step",
+                    StallCause::Partition => "a partition",
+                };
+                (
+                    Kind::Server,
+                    format!("Server {by} disconnected its clients after {trouble} of {}", span(*gap_ms)),
+                )
             }
             Fact::Joined { server } => (Kind::Members, format!("Server {server} joined the cluster")),
             Fact::Left { server } => (Kind::Members, format!("Server {server} left the cluster")),

@@ -7,6 +7,7 @@
 //! replaced by a new one.
 
 use super::migrations::MigrationBatch;
+use kvorum_frontend::StallCause;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -57,6 +58,8 @@ pub(crate) enum Fact {
     Paused { shard: u16, gap_ms: u64 },
     /// The server that notes this did not hear another one until now. Without a majority, the meta group cannot say so.
     Missed { server: u64, gap_ms: u64 },
+    /// The server that notes this disconnected its clients. Servers below level 5 cannot read it.
+    Stalled { cause: StallCause, gap_ms: u64 },
     /// The meta group took a server for down, in this version of the topology.
     Down { server: u64, version: u64 },
     /// The meta group heard a server again, in this version of the topology.

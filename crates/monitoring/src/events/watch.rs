@@ -2,8 +2,8 @@
 
 use super::journal::{Ending, Fact, Journal, Why};
 use super::migrations::MigrationWatch;
-use kvorum_cluster::{ReplicaId, ServerId, ShardId, Topology, View};
-use kvorum_frontend::process_start;
+use kvorum_cluster::{Feature, FeatureLevel, ReplicaId, ServerId, ShardId, Topology, View};
+use kvorum_frontend::{Stall, process_start};
 use kvorum_node::{Node, TransferReason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +32,7 @@ pub(crate) struct Watch {
     snapshots: BTreeMap<ShardId, (u64, u64)>,
     /// Since when other servers have been silent, by the wall clock.
     silent: BTreeMap<u64, u64>,
+    stall: Option<Stall>,
 }
 
 /// The last leader of a shard.
@@ -71,6 +72,7 @@ impl Watch {
             failed: BTreeSet::new(),
             snapshots: BTreeMap::new(),
             silent: BTreeMap::new(),
+            stall: None,
         };
         watch.look_at_snapshots(node, None);
         watch
@@ -136,6 +138,16 @@ impl Watch {
             let known =
                 Known { term: leader.term, replica: leader.replica, server, led_at, deposed_at: None };
             self.leaders.insert(shard.id, known);
+        }
+    }
+
+    /// Notes the last stall of this server, if it is new.
+    pub(crate) fn look_at_stall(&mut self, last: Option<Stall>, now_ms: u64, journal: &Journal) {
+        if std::mem::replace(&mut self.stall, last) != last
+            && self.topology.level.supports(Feature::LinkHeartbeats)
+            && let Some(Stall { cause, duration, .. }) = last
+        {
+            journal.note(self.me, now_ms, Fact::Stalled { cause, gap_ms: duration.as_millis() as u64 });
         }
     }
 

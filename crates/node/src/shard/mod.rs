@@ -354,6 +354,11 @@ impl Shard {
         self.0.replica.clock.follow(members.map(|member| ServerId(member.server)));
     }
 
+    /// The time of the log's clock in milliseconds since the Unix epoch. Only a leader's is current.
+    pub fn clock_ms(&self) -> u64 {
+        self.clock().now_ms()
+    }
+
     /// The log's clock.
     pub(crate) fn clock(&self) -> &clock::LogClock {
         &self.0.replica.clock
@@ -469,7 +474,8 @@ impl Shard {
         true
     }
 
-    fn term(&self) -> u64 {
+    /// The current Raft term.
+    pub fn term(&self) -> u64 {
         self.0.group.borrow_status().term
     }
 
@@ -584,13 +590,14 @@ impl Shard {
         let is_tried = batch.runs_lua() && replica.active_level().supports(Feature::ScriptEffects);
         let only_reads = self.attempts_scripts(&batch);
         // On a data port, the connection's next write could succeed while a majority fails to confirm this batch.
-        let may_bypass = self.0.read_mode == ReadMode::Lease || batch.tag().is_some();
+        let may_wait = batch.tag().is_some();
+        let may_bypass = self.0.read_mode == ReadMode::Lease || may_wait;
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
         if (batch.may_be_idle() || only_reads) && may_bypass && self.serves() {
             let (term, lease) = (self.term(), self.0.group.read_lease());
             let mark = out.mark();
             // The batch runs before any wait, so that later ones cannot overtake it.
-            let is_answered = matches!(lease, Ok(()) | Err(NotLeased::Lapsed))
+            let is_answered = (lease.is_ok() || may_wait && matches!(lease, Err(NotLeased::Lapsed)))
                 && !self.0.group.trails_followers()
                 && (batch.may_be_idle() && replica.answer_idle(&batch, &mut *out)
                     || only_reads && replica.attempt(&batch, &mut *out));

@@ -58,6 +58,7 @@ impl Transport for Network {
 /// Shard 0 owns the slots 0 to 99, and shard 1 the others.
 struct Fixture {
     router: Router,
+    stalls: Arc<StallGuard>,
     network: Arc<Network>,
     links: mpsc::UnboundedReceiver<Leader>,
     views: watch::Sender<Option<Arc<ClusterView>>>,
@@ -73,8 +74,10 @@ impl Fixture {
             local_read: Mutex::default(),
         });
         let views = watch::Sender::new(Some(Arc::new(view())));
+        let stalls = Arc::<StallGuard>::default();
         Fixture {
-            router: Router::new(network.clone(), views.subscribe(), Arc::default()),
+            router: Router::new(network.clone(), views.subscribe(), Arc::default(), Arc::clone(&stalls)),
+            stalls,
             network,
             links,
             views,
@@ -139,12 +142,15 @@ impl Leader {
         Leader(LinkSocket::new(stream, FrameReader::new(|| Box::new(SizeLimit(usize::MAX)))))
     }
 
-    /// The next request other than a ping, which it answers; `None` when the link has ended.
+    /// The next request other than a ping or heartbeat, which it answers; `None` when the link has ended.
     async fn receive(&mut self) -> Option<Frame> {
         loop {
             match self.0.reader.next(usize::MAX).unwrap() {
                 Some(frame) if Request::decode(&frame).unwrap() == Request::Ping => {
                     self.send(Response::Pong).await
+                }
+                Some(frame) if Request::decode(&frame).unwrap() == Request::Heartbeat => {
+                    self.send(Response::Alive(None)).await
                 }
                 Some(frame) => return Some(frame),
                 None => _ = poll_fn(|cx| self.0.poll_read(cx)).await.ok()?,

@@ -1,6 +1,7 @@
 //! Single exchanges between a router and its leaders.
 
 use super::*;
+use crate::wire::ShardClock;
 use tokio::time::timeout;
 
 impl Fixture {
@@ -298,6 +299,8 @@ async fn a_removed_shard_returns_only_its_reads() {
 #[tokio::test(start_paused = true)]
 async fn abandoned_batches_still_publish_and_a_dropped_router_releases_its_session() {
     let mut fixture = Fixture::new();
+    // From level 5, an idle link has heartbeats.
+    fixture.change_view(|view| view.level = 4);
     let [unsent, sent] = ["INCR a", "EVAL script 0"].map(|line| send(&fixture.router, line));
     drop(unsent);
     let mut leader = fixture.open("0-99").await;
@@ -430,4 +433,44 @@ fn merged_views_keep_a_leader_that_one_server_does_not_hear() {
     partitioned.shards[0].leader = None;
     assert_eq!(view().merged(&partitioned), view());
     assert_eq!(partitioned.merged(&view()), view());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_opening_that_reveals_a_freeze_ends_the_old_batches_and_the_link() {
+    let mut fixture = Fixture::new();
+    let of_current_client = |fixture: &Fixture| {
+        let caller = Arc::new(Caller { generation: Some(fixture.stalls.generation()), ..Caller::default() });
+        let mut batch = ShardBatch::new(BatchOptions { caller, ..BatchOptions::default() });
+        batch.push(kvorum_keyspace::lookup(b"INCR").unwrap(), 0, &[b"INCR", b"n"], Slot::new(0));
+        fixture.router.send(ShardId(0), batch)
+    };
+    fixture.stalls.beat(Some(HOLD));
+    fixture.stalls.record_shard_clock(ShardId(0), ShardClock { term: 1, time_ms: 0 });
+    let sent = of_current_client(&fixture);
+    let mut old = fixture.open("0-99").await;
+    let tag = old.batch().await;
+    fixture.elect();
+    let mut new = fixture.accept().await;
+    let queued = of_current_client(&fixture);
+    new.expect(Request::Open { previous: Some(key(1)), unanswered: vec![tag] }).await;
+    new.send(Response::OpenedAt(ShardClock { term: 2, time_ms: 30_000 })).await;
+    new.send(Response::Reply(tag, Status::NotRun)).await;
+    new.send(Response::Opened(key(2), "0-99".parse().unwrap())).await;
+    assert_eq!([sent.await.1, queued.await.1], [Outcome::Cancelled, Outcome::Cancelled]);
+    assert!(new.receive().await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_begin_before_the_opening_and_need_level_5() {
+    for (level, first) in
+        [(4, Request::Open { previous: None, unanswered: Vec::new() }), (5, Request::Heartbeat)]
+    {
+        let mut fixture = Fixture::new();
+        fixture.change_view(|view| view.level = level);
+        let _pending = send(&fixture.router, "GET n");
+        let Leader(mut socket) = fixture.accept().await;
+        poll_fn(|cx| socket.poll_read(cx)).await.unwrap();
+        let frame = socket.reader.next(usize::MAX).unwrap().unwrap();
+        assert_eq!(Request::decode(&frame).unwrap(), first);
+    }
 }

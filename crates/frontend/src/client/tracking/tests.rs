@@ -33,7 +33,7 @@ impl Transport for Offline {
 }
 
 fn router() -> Router {
-    Router::new(Arc::new(Offline), watch::channel(None).1, Arc::default())
+    Router::new(Arc::new(Offline), watch::channel(None).1, Arc::default(), Arc::default())
 }
 
 #[derive(Default)]

@@ -171,7 +171,7 @@ impl Status {
             is_converted: topology.is_converted(),
             is_demoted: topology.demotion().is_active(),
             needs_login,
-            is_partitioned: !is_member || 2 * view.outage.servers.len() >= topology.servers.len(),
+            is_partitioned: !is_member || !view.hears_majority(),
             lacks_leader: serving
                 .any(|shard| view.is_leaderless(shard.id) || view.leaders.last(shard.id).is_none()),
             access: user.map(|user| Access {

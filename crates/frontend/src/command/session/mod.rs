@@ -204,7 +204,8 @@ impl Session {
             None => (client.id, client.peer.to_string(), client.name()),
         };
         let user = client.login().name().to_vec();
-        let caller = Caller { id, user, address, name, is_local: client.is_local() };
+        let caller =
+            Caller { id, user, address, name, is_local: client.is_local(), generation: client.generation() };
         BatchOptions { caller: Arc::new(caller), protocol: client.protocol(), ..BatchOptions::default() }
     }
 

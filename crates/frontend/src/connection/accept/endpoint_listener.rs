@@ -4,6 +4,7 @@
 //! Connections outlive their listener. The owner of the endpoint calls [`listener::sweep`] regularly, and
 //! [`listener::drain`] at the end.
 
+use super::intake::Intake;
 use super::listener::{self, ACCEPT_PAUSE, REFUSAL_INTERVAL};
 use super::relay::LeaderRelay;
 use crate::client::Client;
@@ -38,6 +39,7 @@ pub(crate) struct EndpointListener {
     /// `None` in a proxy.
     relay: Option<Arc<LeaderRelay>>,
     relayed: JoinSet<()>,
+    intake: Intake,
     /// Selects the thread of the next connection.
     accepted: usize,
     last_warning: Option<Instant>,
@@ -47,6 +49,7 @@ pub(crate) struct EndpointListener {
 impl EndpointListener {
     pub(crate) fn new(endpoint: Arc<PortState<PortBackend>>) -> EndpointListener {
         EndpointListener {
+            intake: Intake::new(&endpoint.port.server.stalls),
             endpoint,
             relay: None,
             relayed: JoinSet::new(),
@@ -83,6 +86,9 @@ impl EndpointListener {
             let accepted = tokio::select! {
                 _ = stopped.changed() => break,
                 Some(_) = self.relayed.join_next() => Ok(()),
+                () = self.intake.outdated() => {
+                    self.intake.renew(tcp.map(SockRef::from).into_iter().chain(unix.map(SockRef::from)))
+                }
                 Some(accepted) = async { Some(tcp?.accept().await) } => {
                     accepted.map(|(stream, peer)| self.accept_tcp(stream, peer, stopped.clone()))
                 }
@@ -118,7 +124,7 @@ impl EndpointListener {
 
     fn accept_tcp(&mut self, tcp: TcpStream, peer: SocketAddr, stopped: watch::Receiver<()>) {
         if let Some(relay) = self.needed_relay() {
-            self.relayed.spawn(relay.serve_tcp(tcp, peer, stopped));
+            self.relayed.spawn(self.intake.limit(relay.serve_tcp(tcp, peer, stopped)));
             return;
         }
         let Ok(local) = tcp.local_addr() else { return };
@@ -140,7 +146,7 @@ impl EndpointListener {
 
     fn accept_unix(&mut self, stream: UnixStream, stopped: watch::Receiver<()>) {
         if let Some(relay) = self.needed_relay() {
-            self.relayed.spawn(relay.serve_unix(stream, stopped));
+            self.relayed.spawn(self.intake.limit(relay.serve_unix(stream, stopped)));
             return;
         }
         let port = &self.endpoint.port;
@@ -163,6 +169,7 @@ impl EndpointListener {
         client: Arc<Client>,
         open: impl Future<Output = Option<ClientSocket>> + Send + 'static,
     ) {
+        client.belongs_to(self.intake.generation);
         let endpoint = Arc::clone(&self.endpoint);
         // On the heap, so that an idle connection keeps no room for the handshake.
         let open = Box::pin(open);

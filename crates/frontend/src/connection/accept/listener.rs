@@ -3,12 +3,14 @@
 //! Connections are accepted a few at a time, and other tasks run in between. Further connections wait in the kernel's
 //! queue and are not lost.
 
+use super::intake::Intake;
 use crate::client::Client;
 use crate::connection;
 use crate::connection::transport::socket::ClientSocket;
 use crate::limits::admission::{Refusal, Rules};
 use crate::port::BACKLOG;
 use crate::port::backend::Backend;
+use crate::port::role::PortRole;
 use crate::port::server::tls::{NEEDS_TLS, negotiate};
 use crate::port::state::{Handed, PortState};
 use crate::port::{Port, ServerContext};
@@ -106,6 +108,9 @@ pub(crate) async fn accept_until<C>(
     let mut connections = JoinSet::new();
     let mut listener = Some(listener);
     let mut warned = None;
+    let mut intake = Intake::new(&port.server.stalls);
+    // Nothing that waits at the Sentinel port can overwrite data.
+    let serves_data = !matches!(port.role, PortRole::Sentinel);
     let mut sample = tokio::time::interval(SAMPLE_INTERVAL);
     sample.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -114,6 +119,11 @@ pub(crate) async fn accept_until<C>(
             () = port.moves.close_listener.notified() => {
                 listener = None;
                 port.moves.listener_closed.notify_one();
+            }
+            () = intake.outdated(), if serves_data => {
+                if intake.renew(listener.iter().map(SockRef::from)).is_err() {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
             }
             Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
                 Ok(first) => {
@@ -125,7 +135,7 @@ pub(crate) async fn accept_until<C>(
                     for (stream, peer) in std::iter::once(first).chain(others).take(ACCEPT_TURN) {
                         // A client that has already disconnected has no address.
                         let Ok(local) = stream.local_addr() else { continue };
-                        match admit(port, &stream, peer, local) {
+                        match admit(port, &stream, peer, local).inspect(|client| _ = client.belongs_to(intake.generation)) {
                             Ok(client) if port.settings.tls.get() == TlsMode::Off => _ = connections.spawn(serve(Stream::plain(stream), client)),
                             Ok(client) => {
                                 let (port, serve, stopped) = (Arc::clone(port), serve.clone(), stopped.clone());
@@ -151,6 +161,7 @@ pub(crate) async fn accept_until<C>(
             },
             Some(handed) = async { handed.as_mut()?.recv().await } => {
                 if let Some((stream, client)) = admit_handed(port, handed) {
+                    client.belongs_to(intake.generation);
                     if connections.is_empty() {
                         sample.reset_at(next_turn(SAMPLE_INTERVAL));
                     }

@@ -48,6 +48,10 @@ impl<R: Backend> BatchCaller for DataPortCaller<'_, R> {
         self.is_audited
     }
 
+    fn is_outdated(&self) -> bool {
+        self.shared.port.has_outlasted(self.client)
+    }
+
     /// Takes a new view, because the one that routed the command does not know the slot's new owner.
     fn redirection(&self, slot: Slot) -> String {
         let Some(replica) = self.shared.replica() else { return route::NOT_SERVED.to_owned() };

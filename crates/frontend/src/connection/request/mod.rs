@@ -140,6 +140,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.must_prepare_service(command) && !Box::pin(self.prepare_service(command, args)).await {
             return;
         }
+        if self.shared.port.has_outlasted(&self.client) {
+            return self.refuse_request(Some(command), &Error::new(route::CLUSTER_DOWN));
+        }
         let is_exec = command.flags.has(Flags::RUNS_TRANSACTION);
         let watched_on = if is_exec { self.session.watches.owners() } else { Vec::new() };
         if let Some(transaction) = self.serve_command(command, args) {

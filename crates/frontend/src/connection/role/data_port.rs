@@ -32,7 +32,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             // A client that connected shortly after the leadership ended may have been told that this replica leads.
             let led_lately =
                 || self.shared.last_led.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
+            let was_forwarding = role.affinity.is_forwarding();
             role.affinity.record_role(self.shared.record_leader(view, replica.id()), led_lately);
+            if role.affinity.is_forwarding()
+                && !was_forwarding
+                && self.shared.port.server.stalls.drops_client_of_replaced_leader()
+            {
+                self.finishing = true;
+                self.client.kill();
+            }
         }
     }
 

@@ -22,21 +22,35 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         is_early || self.fails_health_check() && command().and_then(proxy_step) == Some(ProxyStep::Ping)
     }
 
+    /// Whether the server is cut off from its cluster, so that the client should try another one. Proxies and the
+    /// command line still learn what they need to find the other ports.
+    #[inline]
+    pub(super) fn turns_away(&self, args: Args<'_>) -> bool {
+        self.shared.port.server.is_cut_off.is_on()
+            && matches!(self.session.role, Role::Endpoint(EndpointRole { via_base_port: false, .. }))
+            && !self.client.is_internal.is_on()
+            && !matches!(args, [b"KVORUM" | b"AUTH", ..] | [b"INFO", b"server"])
+    }
+
+    /// Rejects a request of a client that [`turns_away`](Self::turns_away) applies to, and ends the connection.
+    pub(super) fn turn_away(&mut self) {
+        let port = self.shared.port.settings.start.base_port;
+        self.refuse_and_close(&Error::owned(format!(
+            "CLUSTERDOWN This server reaches neither a majority nor a leader. Connect to another server, or to \
+             this one's data port {port} for diagnosis"
+        )));
+    }
+
     /// Load balancers check the endpoint with PING on a new connection, possibly after AUTH. It must fail
     /// on a server that reaches no leader. One dead shard must not take all endpoints out of service.
     fn fails_health_check(&self) -> bool {
         let client = &self.client;
-        let reaches_leader = |view: &View| {
-            let shards = view.topology.shards.iter().filter(|shard| !view.is_leaderless(shard.id));
-            let mut leaders = shards.filter_map(|shard| view.leader(shard));
-            leaders.any(|leader| !view.outage.servers.contains(&leader.server))
-        };
         client.meters.commands.load(Ordering::Relaxed) <= 1
             && self.pipeline.is_empty()
             && self.shared.node().is_some()
             && matches!(self.session.role, Role::Endpoint(EndpointRole { via_base_port: false, .. }))
             && !client.is_subscriber()
-            && !self.view.as_deref().map_or(self.session.role.checks_slots(), reaches_leader)
+            && !self.view.as_deref().map_or(self.session.role.checks_slots(), View::reaches_leader)
     }
 
     /// Rejects a request and ends the connection, so that no later command runs without its SELECT or MULTI.

@@ -51,13 +51,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn must_prepare_request(&self, args: Args<'_>) -> bool {
         match self.session.role {
             Role::DataPort(_) => false,
-            Role::Endpoint(_) => self.lacks_cluster_for(args),
+            Role::Endpoint(_) => self.turns_away(args) || self.lacks_cluster_for(args),
             Role::Proxy(_) => self.follows_subscriptions(args) || self.is_denied(args),
         }
     }
 
     /// Waits for what the session needs to judge a request. Returns false if it was answered with an error.
     pub(super) async fn prepare_request(&mut self, args: Args<'_>) -> bool {
+        if self.turns_away(args) {
+            self.turn_away();
+            return false;
+        }
         let Some(upstream) = self.upstream() else {
             let joined = self.await_cluster(|this| !this.lacks_cluster_for(args)).await;
             return joined.inspect_err(|error| self.refuse_and_close(error)).is_ok();

@@ -61,6 +61,9 @@ fn admit(
     listener::check_proxied(port, client.peer)?;
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
     let attached = port.clients.enter(client.peer, client.local, client.fd);
+    if let Some(generation) = client.generation() {
+        attached.belongs_to(generation);
+    }
     attached.is_remote.set(true);
     attached.is_internal.set(true);
     attached.is_encrypted.set(client.is_encrypted.is_on());

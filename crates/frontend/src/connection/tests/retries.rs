@@ -1,11 +1,11 @@
-//! Clients that retry by themselves, at an endpoint whose only shard has no leader.
+//! Clients that retry by themselves, at an endpoint whose only shard has no leader, or one that refuses them.
 
 use super::*;
 use crate::limits::allowance::Allowance;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::routers::ThreadRouters;
 use futures::future::BoxFuture;
-use kvorum_cluster::{FEATURE_LEVEL, ShardId, SlotSet};
+use kvorum_cluster::{Address, FEATURE_LEVEL, ServerId, ShardId, SlotSet};
 use kvorum_endpoint::{
     ClusterView, ConnectError, LeaderView, LinkStream, Message, Router, ShardView, Transport,
 };
@@ -16,11 +16,12 @@ const HOLD_MS: u128 = 5000;
 const PUSH: &str = ">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
 const NO_RETRY: &str = "-NORETRY CLUSTERDOWN The cluster is down\r\n";
 
-struct Leaderless;
+/// With the error of the leader, if there is one.
+struct Leaderless(Option<String>);
 
 impl Transport for Leaderless {
     fn connect(&self, _: ShardId, _: &LeaderView) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
-        unreachable!("there is no leader")
+        Box::pin(std::future::ready(Err(ConnectError::Refused(self.0.clone().expect("there is a leader")))))
     }
 
     fn meter(&self) -> Box<dyn BufferMeter> {
@@ -36,6 +37,14 @@ impl Transport for Leaderless {
 
 /// The server, and the owner of its routers.
 async fn endpoint(adaptive_hold: bool) -> (Server, Arc<PortState<PortBackend>>) {
+    endpoint_with(adaptive_hold, None).await
+}
+
+async fn endpoint_with(
+    adaptive_hold: bool,
+    refusal: Option<String>,
+) -> (Server, Arc<PortState<PortBackend>>) {
+    let leader = refusal.as_ref().map(|_| LeaderView { server: ServerId(1), address: Address::new("db", 1) });
     let server = Server::on(Port::endpoint(0, 0, String::new(), port().server), None).await;
     let view = ClusterView {
         cluster_id: String::new(),
@@ -44,13 +53,15 @@ async fn endpoint(adaptive_hold: bool) -> (Server, Arc<PortState<PortBackend>>) 
         level: FEATURE_LEVEL,
         databases: 1,
         has_pinned_databases: false,
-        shards: vec![ShardView { id: ShardId(0), slots: SlotSet::all(), term: 1, leader: None }],
+        shards: vec![ShardView { id: ShardId(0), slots: SlotSet::all(), term: 1, leader }],
         servers: Vec::new(),
         adaptive_hold,
         cross_slot: kvorum_cluster::CrossSlot::No,
     };
     let views = watch::Sender::new(Some(Arc::new(view)));
-    let create = move || Router::new(Arc::new(Leaderless), views.subscribe(), Arc::default());
+    let create = move || {
+        Router::new(Arc::new(Leaderless(refusal.clone())), views.subscribe(), Arc::default(), Arc::default())
+    };
     let context = &server.shared.port.server;
     let routers = Arc::new(PortState::new(Port::endpoint(0, 0, String::new(), Arc::clone(context)), None));
     routers.set_routers(Arc::new(ThreadRouters::new(create)));
@@ -75,17 +86,20 @@ async fn held_ms(client: &mut Client, requests: &str, replies: &str) -> u128 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_go_redis_is_answered_before_its_default_timeout() {
+async fn only_libraries_that_resend_are_answered_before_their_default_timeout() {
     for (library, version, request, hold_ms) in [
         (GO_REDIS, "9.14.1", "INCR n", 2500),
         (GO_REDIS, "9.7.3", "GET n", 2500),
         (GO_REDIS, "unknown", "INCR n", 2500),
-        (GO_REDIS, "9.24.1", "INCR n", 4000),
+        (GO_REDIS, "9.21.0", "INCR n", 2500),
+        (GO_REDIS, "9.22.0", "INCR n", 4000),
         (GO_REDIS, "10.0.0", "INCR n", 4000),
         (GO_REDIS, "9.14.1", "XREADGROUP GROUP g c STREAMS s >", 2500),
         (GO_REDIS, "9.14.1", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", HOLD_MS),
         (GO_REDIS, "9.14.1", "BLPOP queue 30", HOLD_MS),
-        ("redis-py", "9.14.1", "INCR n", HOLD_MS),
+        ("redis-py", "7.4.1", "INCR n", HOLD_MS),
+        ("redis-py(django-redis_v7.0.0)", "8.0.0", "INCR n", 4000),
+        ("jedis", "9.14.1", "INCR n", HOLD_MS),
     ] {
         let (server, _routers) = endpoint(true).await;
         let mut client = client_of(&server, library, version).await;
@@ -131,5 +145,17 @@ async fn only_a_pipeline_of_go_redis_begins_with_an_error_that_is_not_retried() 
             client.send(requests).await;
             client.expect(&replies).await;
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_of_go_redis_begins_with_none_of_the_errors_that_it_retries() {
+    for (code, prefix) in
+        [("READONLY", "NORETRY "), ("MASTERDOWN", "NORETRY "), ("NOREPLICAS", "NORETRY "), ("OOM", "")]
+    {
+        let (server, _routers) = endpoint_with(false, Some(format!("{code} no"))).await;
+        let mut client = client_of(&server, GO_REDIS, "9.22.0").await;
+        client.send("INCR a\r\nINCR b\r\n").await;
+        client.expect(&format!("-{prefix}{code} no\r\n-{code} no\r\n")).await;
     }
 }

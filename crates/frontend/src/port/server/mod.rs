@@ -26,6 +26,7 @@ use crate::stats::info_cache::InfoCache;
 use crate::stats::notices::Notices;
 use crate::stats::standalone_uses::StandaloneUses;
 use kvorum_config::{ClusterValues, Password, Settings};
+use kvorum_endpoint::StallGuard;
 use kvorum_keyspace::{Args, Command, Outcome, Sink};
 use kvorum_resp::Protocol;
 use std::sync::Arc;
@@ -58,6 +59,9 @@ pub(crate) struct ServerContext {
     pub(crate) commit: String,
     /// Whether the server has `restore-from`, and no cluster yet.
     pub(crate) is_restoring: Flag,
+    pub(crate) stalls: Arc<StallGuard>,
+    /// Whether the server has disconnected its clients because of a partition that still lasts.
+    pub(crate) is_cut_off: Arc<Flag>,
     pub(crate) notices: Notices,
     pub(crate) standalone_uses: StandaloneUses,
 }

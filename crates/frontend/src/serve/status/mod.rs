@@ -155,6 +155,11 @@ impl ServerStatus {
         &self.server.links.stats
     }
 
+    /// The stalls after which this process has disconnected its clients.
+    pub fn stalls(&self) -> &kvorum_endpoint::StallGuard {
+        &self.server.stalls
+    }
+
     /// How often subscribers of this process may have missed messages.
     pub fn message_gaps(&self) -> u64 {
         self.server.channels.gaps.count()

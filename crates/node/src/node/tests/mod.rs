@@ -751,7 +751,7 @@ async fn polling_an_empty_queue_writes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_without_effect_is_returned_by_a_leader_that_cannot_renew_its_lease() {
+async fn a_write_without_effect_keeps_its_place_in_the_log_when_the_lease_has_lapsed() {
     let town = Town::new(Durability::QuorumFsync).await;
     town.must_set(0).await;
     sleep(Duration::from_secs(10)).await;
@@ -767,8 +767,8 @@ async fn a_write_without_effect_is_returned_by_a_leader_that_cannot_renew_its_le
     let mut batch = batch("DEL missing");
     batch.comes_next();
     let outcome = shard.submit(batch, Box::new(Text::default())).await;
-    let Err(crate::SubmitError::NotLeader(_, out)) = outcome else { panic!("the batch was not returned") };
-    assert_eq!(out.mark(), 0, "the unconfirmed reply is withdrawn");
+    // If it were returned instead, its client's next write could run first.
+    assert!(matches!(outcome, Err(crate::SubmitError::Unknown)), "{:?}", outcome.err());
 }
 
 #[tokio::test(start_paused = true)]
