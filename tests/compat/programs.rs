@@ -482,6 +482,8 @@ async fn sessions_are_locked_and_saved() -> Result<()> {
     lose_leaders(&mut cluster, async |step| reports(&mut store, step).await).await?;
     let leader = cluster.server_of(&cluster.leader(0).await?);
     cluster.freeze(leader)?;
+    // A shorter pause can end just after the example's timeout, where a late write remains possible.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     reports(&mut store, "pause").await?;
     cluster.thaw(leader)?;
     reports(&mut store, "end of the pause").await?;

@@ -34,6 +34,11 @@ async fn scenarios_of_silent_hosts_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scenarios_of_long_pauses_hold() {
+    assert_hold(&["paused-endpoint", "paused-leader", "paused-proxy"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scenarios_of_outages_hold() {
     assert_hold(&["night-off", "never-sent", "killed-at-creation", "last-one-left"]).await;
 }

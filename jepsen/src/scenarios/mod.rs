@@ -7,6 +7,7 @@ mod forgotten;
 mod loads;
 mod members;
 mod networks;
+mod pauses;
 mod silent_host;
 mod time;
 
@@ -21,6 +22,7 @@ pub(crate) const ALL: &[&[Scenario]] = &[
     members::ALL,
     clients::ALL,
     silent_host::ALL,
+    pauses::ALL,
     loads::ALL,
     answers::ALL,
 ];

@@ -463,3 +463,15 @@ async fn blocked_commands_of_many_proxies_leave_lanes_for_others() -> Result<()>
     assert_has(Link::open(&cluster, "app").await?.batch(&[packed("BLPOP jobs 0")]).await?, "last");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_link_that_has_had_heartbeats_ends_when_it_is_silent() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "none"), &[]).await?;
+    let mut without = Link::open(&cluster, "default").await?;
+    let mut link = Link::open(&cluster, "default").await?;
+    link.write(&[11]).await?;
+    assert_eq!(link.read().await?[..2], [9, 1], "the answer has the shard's clock");
+    assert_has(link.read().await, "the link timed out");
+    assert_has(without.run("INCR n").await?, ":1");
+    Ok(())
+}

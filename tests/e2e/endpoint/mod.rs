@@ -19,6 +19,7 @@ mod planned;
 mod proxy;
 mod rejections;
 mod rounds;
+mod stalls;
 mod state;
 
 use anyhow::{Context, Result, ensure};

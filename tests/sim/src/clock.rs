@@ -17,6 +17,16 @@ pub(crate) struct MachineClock {
     drift_ppm: i64,
     /// Error of the wall clock in milliseconds.
     wrong_ms: Mutex<i64>,
+    absence: Mutex<Absence>,
+}
+
+/// The tasks of a suspended process keep running here, so it learns of its pauses from a clock of its own.
+#[derive(Debug, Default)]
+struct Absence {
+    /// The elapsed time at which the current pause began.
+    since: Option<Duration>,
+    /// The length of all pauses that this clock has not counted.
+    uncounted: Duration,
 }
 
 /// Wall time at the start of every simulation, milliseconds since the epoch.
@@ -24,12 +34,30 @@ const EPOCH_MS: i64 = 1_790_000_000_000;
 
 impl MachineClock {
     pub(crate) fn new(origin: Instant, booted: Duration, drift_ppm: i64) -> MachineClock {
-        MachineClock { origin, booted, drift_ppm, wrong_ms: Mutex::new(0) }
+        MachineClock { origin, booted, drift_ppm, wrong_ms: Mutex::new(0), absence: Mutex::default() }
     }
 
     /// Makes the wall clock jump: from now on it is wrong by this much; 0 makes it right.
     pub(crate) fn set_wrong_ms(&self, by: i64) {
         *self.wrong_ms.lock() = by;
+    }
+
+    /// The monotonic time as the process sees it. It stands still during a pause.
+    pub(crate) fn seen_by_process(&self) -> Duration {
+        let absence = self.absence.lock();
+        absence.since.unwrap_or_else(|| self.elapsed()) - absence.uncounted
+    }
+
+    pub(crate) fn begin_pause(&self) {
+        self.absence.lock().since = Some(self.elapsed());
+    }
+
+    /// The clock jumps over the pause, unless a hypervisor has stopped it too.
+    pub(crate) fn end_pause(&self, was_stopped: bool) {
+        let mut absence = self.absence.lock();
+        if let Some(since) = absence.since.take().filter(|_| was_stopped) {
+            absence.uncounted += self.elapsed() - since;
+        }
     }
 
     fn elapsed(&self) -> Duration {

@@ -135,6 +135,9 @@ struct Variant {
     /// Run clients of the endpoint whose requests use several shards instead, with faults that are aimed at epochs
     #[arg(long, conflicts_with_all = ["long_promises", "lifecycle", "endpoint", "messages"])]
     cross_slot: bool,
+    /// Run clients of the endpoint that time out at a paused server and continue at another one instead
+    #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint", "messages", "cross_slot"])]
+    stalls: bool,
 }
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
@@ -156,6 +159,8 @@ fn main() -> Result<ExitCode> {
                 endpoint::run(seed, trace, variant.databases)
             } else if variant.cross_slot {
                 endpoint::cross_slot::run(seed, trace, variant.moves)
+            } else if variant.stalls {
+                endpoint::stalls::run(seed, trace)
             } else if variant.messages {
                 endpoint::messages::run(seed, trace)
             } else {
@@ -250,6 +255,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     command.args(variant.databases.then_some("--databases"));
     command.args(variant.messages.then_some("--messages"));
     command.args(variant.cross_slot.then_some("--cross-slot"));
+    command.args(variant.stalls.then_some("--stalls"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

@@ -221,7 +221,8 @@ impl Machine {
             Ok(Err(error)) => return Err(error.to_string()),
             Err(error) => return Err(format!("starting: {error}")),
         };
-        let ports = ClientPorts::new(&node);
+        let clock = Arc::clone(&self.clock);
+        let ports = ClientPorts::new(&node, move || clock.seen_by_process());
         let process = Process { node, environment, ports, disk: self.disk.clone(), is_killed };
         if let Some(wires) = &self.wires {
             wires.open_endpoint(self.id, &process, self.settings.hold_ms);

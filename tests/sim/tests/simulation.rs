@@ -108,6 +108,13 @@ fn cross_slot_requests_are_strictly_serializable() {
     assert_passes(&simulator(&check));
 }
 
+/// Every seed has all kinds of pauses. Two seeds combine them with and without earlier writes at the paused server.
+#[test]
+fn a_paused_server_runs_no_abandoned_write() {
+    let seeds = repetitions(by_stage("2", "12"), "200");
+    assert_passes(&simulator(&["check", "--stalls", "--first", &first_seed(), "--seeds", seeds]));
+}
+
 #[test]
 fn stepped_clocks_discard_nothing_silently() {
     assert_passes(&simulator(&["clocks", "--first", &first_seed(), "--seeds", by_stage("4", "20")]));

@@ -52,13 +52,14 @@ impl Wires {
     pub(crate) fn open_endpoint(&self, machine: u64, process: &Process, hold_ms: u64) {
         let Process { node, environment, .. } = process.clone();
         let wires = self.clone();
-        process.ports.open_endpoint(hold_ms, move |server, shard| {
+        let watchdog = process.ports.open_endpoint(hold_ms, move |server, shard| {
             let dial = wires.clone().dial((machine, environment.clone()), machine_of(&node, server), shard);
             environment
                 .spawn(dial)
                 .map(|stream| stream?.ok_or(io::ErrorKind::ConnectionRefused.into()))
                 .boxed()
         });
+        process.environment.spawn(watchdog);
     }
 
     async fn dial(

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use rustix::process::{Pid, Signal};
 use tokio::net::TcpStream;
 
-use super::{Cluster, LOOPBACK, Wires, print_log_tail, remove_test_variables};
+use super::{Cluster, LOOPBACK, ProcessState, Wires, print_log_tail, remove_test_variables, state_of};
 use crate::client::addresses::join;
 use crate::client::connection::Connection;
 use crate::fault::memory::MemoryGroup;
@@ -130,6 +130,23 @@ impl Proxy {
     /// The exit status, if the process has exited.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().ok().flatten()
+    }
+
+    /// Suspends the process (SIGSTOP): it keeps its connections and does nothing.
+    ///
+    /// # Errors
+    /// When it has exited.
+    pub fn freeze(&self) -> Result<()> {
+        rustix::process::kill_process(Pid::from_child(&self.process), Signal::STOP)?;
+        wait::blocking("the proxy is suspended", || state_of(self.pid()) == ProcessState::Stopped)
+    }
+
+    /// Continues a suspended process (SIGCONT).
+    ///
+    /// # Errors
+    /// When it has exited.
+    pub fn thaw(&self) -> Result<()> {
+        Ok(rustix::process::kill_process(Pid::from_child(&self.process), Signal::CONT)?)
     }
 
     /// Sends SIGTERM, and waits until the process exits.

@@ -103,8 +103,8 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "endpoint",
         Concurrent,
-        Gate,
-        100,
+        GateExcept(100, &["a_paused_proxy_", "the_only_server_and_a_proxy"]),
+        130,
         &[Redis, Redis8, Python],
         &[CLIENTS, REPLICATION, DATA, SERVER, PYTHON, "tests/e2e/reshard.rs tests/e2e/standalone.rs"],
     ),
@@ -138,7 +138,13 @@ pub(super) const SUITES: &[Suite] = &[
         Concurrent,
         GateExcept(
             80,
-            &["scenarios_with_much_data", "scenarios_that_need_root", "operator_commands", "across_shards"],
+            &[
+                "scenarios_with_much_data",
+                "scenarios_that_need_root",
+                "scenarios_of_long_pauses",
+                "operator_commands",
+                "across_shards",
+            ],
         ),
         190,
         &[],
