@@ -19,7 +19,6 @@ mod planned;
 mod proxy;
 mod rejections;
 mod rounds;
-mod stalls;
 mod state;
 
 use anyhow::{Context, Result, ensure};
@@ -50,12 +49,12 @@ async fn start(mut shape: Shape, settings: &[&str]) -> Result<Cluster> {
 }
 
 /// Sends a command whose arguments are separated by spaces, and returns its reply.
-async fn call(connection: &mut Connection, command: &str) -> Result<Value> {
+pub(super) async fn call(connection: &mut Connection, command: &str) -> Result<Value> {
     connection.call_within(TIMEOUT, &words(command)).await.with_context(|| command.to_owned())
 }
 
 /// Runs lines of the form `COMMAND; COMMAND => part of the last reply`. Within an argument, `~` stands for a space.
-async fn expect(client: &mut Connection, script: &str) -> Result<()> {
+pub(super) async fn expect(client: &mut Connection, script: &str) -> Result<()> {
     for line in script.trim().lines().map(str::trim) {
         let (commands, expected) = line.split_once(" => ").context("a line needs an expected reply")?;
         let mut reply = Value::Null;
@@ -70,6 +69,6 @@ async fn expect(client: &mut Connection, script: &str) -> Result<()> {
     Ok(())
 }
 
-async fn next(client: &mut Connection) -> Result<String> {
+pub(super) async fn next(client: &mut Connection) -> Result<String> {
     Ok(client.receive_within(TIMEOUT).await?.context("nothing arrived")?.to_string())
 }

@@ -89,10 +89,10 @@ impl Watchdog {
 
 impl PartitionWatch {
     /// Disconnects the clients once, when the waiting commands have had their errors.
-    fn await_repair(&mut self, stalls: &StallGuard, patience: Duration) {
+    fn await_repair(&mut self, stalls: &StallGuard, hold: Duration) {
         let now = stalls.now();
         let lasted = now.saturating_sub(*self.since.get_or_insert(now));
-        if lasted >= patience && !self.is_cut_off.is_on() {
+        if lasted >= hold && !self.is_cut_off.is_on() {
             self.is_cut_off.set(true);
             stalls.raise(StallCause::Partition, lasted);
         }

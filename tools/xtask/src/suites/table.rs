@@ -103,8 +103,8 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "endpoint",
         Concurrent,
-        GateExcept(100, &["a_paused_proxy_", "the_only_server_and_a_proxy"]),
-        130,
+        Gate,
+        100,
         &[Redis, Redis8, Python],
         &[CLIENTS, REPLICATION, DATA, SERVER, PYTHON, "tests/e2e/reshard.rs tests/e2e/standalone.rs"],
     ),
@@ -296,6 +296,14 @@ pub(super) const SUITES: &[Suite] = &[
         70,
         &[Redis, Python, Openssl],
         &[REPLICATION, SERVER, MONITORING, CLIENTS, "tests/transfer/ tests/e2e/transfer.rs"],
+    ),
+    suite(
+        "stalls",
+        Concurrent,
+        GateExcept(20, &["a_paused_proxy_", "the_only_server_"]),
+        40,
+        &[],
+        &[CLIENTS, REPLICATION, "crates/monitoring/src/events/ tests/e2e/endpoint/mod.rs"],
     ),
     suite("partition", Concurrent, GateExcept(30, &["in_namespaces"]), 40, &[], &[REPLICATION]),
     suite(

@@ -12,7 +12,7 @@ use kvorum_testkit::{
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-use super::{call, expect, next};
+use super::endpoint::{call, expect, next};
 
 const PAUSE: Duration = Duration::from_secs(6);
 
@@ -225,9 +225,11 @@ async fn servers_without_a_majority_let_go_of_their_clients_but_a_proxy_does_not
     cluster.kill(1)?;
     sleep(Duration::from_secs(repetitions(0, 60))).await;
     expect(&mut proxied, "GET n => CLUSTERDOWN").await?;
-    cluster.heal()?;
-    let is_served = async || Ok::<_, anyhow::Error>(call(&mut proxied, "GET n").await? == Value::bulk("1"));
+    for server in 1..=3 {
+        cluster.spawn(server)?;
+    }
+    let is_served = async || expect(&mut proxied, "GET n => \"1\"").await;
     wait::until("the proxy's client is served", is_served).await?;
-    let is_open = async || expect(&mut cluster.connect_endpoint(1).await?, "GET n => 1").await;
+    let is_open = async || expect(&mut cluster.connect_endpoint(1).await?, "GET n => \"1\"").await;
     wait::until("the endpoint accepts clients", is_open).await
 }
