@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A closed session is deleted after this many milliseconds of log time.
 pub const SESSION_EXPIRY_MS: u64 = 60_000;
 
+/// A running endpoint asks about the first batch of a closed session within this time.
+const UNUSED_SESSION_MS: u64 = 5_000;
+
 /// Maximum lanes of one session.
 pub const SESSION_LANES: u32 = 1 << 16;
 
@@ -77,9 +80,13 @@ impl Sessions {
         Some(session.lanes.get(lane as usize) == Some(&number))
     }
 
-    /// Whether an endpoint may still ask about a batch that used keys of this shard.
-    pub fn has_unresolved(&self) -> bool {
-        self.by_id.values().any(|session| session.has_slots)
+    /// Whether an endpoint may still ask about a batch that used keys of this shard. Every server holds a session
+    /// without using it, so one in which nothing has run counts only briefly after it was closed.
+    pub fn has_unresolved(&self, now_ms: u64) -> bool {
+        self.by_id.values().any(|session| {
+            let is_recent = session.closed_ms.is_none_or(|closed_ms| now_ms < closed_ms + UNUSED_SESSION_MS);
+            session.has_slots && (is_recent || !session.lanes.is_empty())
+        })
     }
 
     /// Changes whenever this replica closes or deletes a session.
@@ -267,4 +274,20 @@ impl Session {
 /// Takes a number that is higher than every key of the map.
 fn take_next_key<V>(rest: &mut &[u8], map: &BTreeMap<u64, V>) -> Option<u64> {
     take_number(rest).filter(|key| map.keys().next_back() < Some(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_session_without_batches_is_soon_resolved() {
+        let mut sessions = Sessions::default();
+        sessions.open(SessionKey { id: 1, token: 1 }, true);
+        assert!(sessions.has_unresolved(u64::MAX));
+        sessions.close(None, 1_000);
+        assert!(sessions.has_unresolved(5_999) && !sessions.has_unresolved(6_000));
+        sessions.by_id.get_mut(&1).unwrap().lanes.push(7);
+        assert!(sessions.has_unresolved(6_000));
+    }
 }

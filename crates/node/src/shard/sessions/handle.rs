@@ -100,7 +100,8 @@ impl Shard {
 
     /// Whether an endpoint may still ask about a batch that used keys of this shard.
     pub(crate) fn has_unresolved_sessions(&self) -> bool {
-        self.0.replica.with(|machine| machine.sessions().has_unresolved())
+        let now_ms = self.clock_ms();
+        self.0.replica.with(|machine| machine.sessions().has_unresolved(now_ms))
     }
 
     /// The number of sessions that this replica serves, and the bytes of its cached replies.
