@@ -20,7 +20,7 @@ fn present(bare: &mut Bare, numbers: std::ops::Range<u32>, key: &str) -> usize {
 }
 
 fn choose(evictor: &mut Evictor, bare: &Bare, limit: u64, is_settled: bool) -> Choice {
-    evictor.choose(&bare.keyspace, limit, is_settled, bare.now_ms, limit)
+    evictor.choose(&bare.keyspace, limit, 5_000, is_settled, bare.now_ms, limit)
 }
 
 /// Evicts this many bytes. Returns whether there were enough.

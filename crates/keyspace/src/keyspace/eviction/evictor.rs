@@ -18,8 +18,6 @@ use std::{
     sync::atomic::Ordering,
 };
 
-/// Most victims of an entry. Choosing them and removing them take some milliseconds each.
-const MOST_VICTIMS: usize = 5_000;
 /// Victims that the pool gets at a time, and the part of all keys that they are at most.
 const POOL: usize = 64;
 const POOL_PART: usize = 64;
@@ -95,11 +93,12 @@ impl Remaining {
 
 impl Evictor {
     /// Chooses keys that bring the data down to `limit` accounted bytes, together with the earlier choices that are still on their way.
-    /// `is_settled` says that there are none of those.
+    /// `is_settled` says that there are none of those. It chooses at most `most_victims`.
     pub fn choose(
         &mut self,
         keyspace: &Keyspace,
         limit: u64,
+        most_victims: usize,
         is_settled: bool,
         now_ms: u64,
         seed: u64,
@@ -115,7 +114,7 @@ impl Evictor {
         let (mut victims, mut hashes, mut bytes, mut fruitless) = (Vec::new(), Vec::new(), 0, 0);
         let mut remaining = Remaining::default();
         while bytes < excess
-            && hashes.len() < MOST_VICTIMS
+            && hashes.len() < most_victims
             && self.chosen.len() < evictable
             && fruitless < FRUITLESS
         {

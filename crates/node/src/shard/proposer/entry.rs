@@ -1,5 +1,6 @@
 //! Builds an entry from client batches, proposes it, and reports a failed proposal to the clients.
 
+use super::eviction::victims_for;
 use super::submission::Submission;
 use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE};
 use crate::shard::sessions::BatchLog;
@@ -39,7 +40,7 @@ impl Proposer {
         if kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly) {
             self.replica.notify_early(&submissions);
         }
-        let eviction = self.eviction(is_alone, true);
+        let eviction = self.eviction(victims_for(&submissions), is_alone, true);
         let header = self.header_for(&mut submissions);
         let is_in_place = eviction.len_bytes() == 0
             && matches!(&submissions[..], [only] if only.batch.can_become_entry() && !only.is_uploaded());

@@ -3,8 +3,22 @@
 //! They follow the writes of their entry, so a key that one of those writes modifies is not evicted.
 
 use super::Proposer;
+use super::submission::Submission;
 use kvorum_cluster::EntryBuilder;
 use kvorum_keyspace::Choice;
+
+/// The victims of an entry without writes. Clients wait behind it, so a lowered limit is reached in small steps.
+pub(super) const STEP_VICTIMS: usize = 500;
+
+/// The most victims of an entry with these writes: enough to make room for them among the smallest keys. A
+/// small write must not do the work of a lowered limit, or each would take many milliseconds.
+pub(super) fn victims_for(submissions: &[Submission]) -> usize {
+    const LEAST: usize = 128;
+    const MOST: usize = 5_000;
+    const BYTES_PER_VICTIM: usize = 16;
+    let bytes: usize = submissions.iter().map(|submission| submission.batch.size_bytes()).sum();
+    MOST.min(LEAST + bytes / BYTES_PER_VICTIM)
+}
 
 /// The eviction parts of one entry.
 #[derive(Default)]
@@ -31,7 +45,7 @@ impl Eviction {
 impl Proposer {
     /// The parts for the next entry, whose budget depends on them. `is_alone` means that no other entry is
     /// in flight.
-    pub(super) fn eviction(&self, is_alone: bool, with_uses: bool) -> Eviction {
+    pub(super) fn eviction(&self, most_victims: usize, is_alone: bool, with_uses: bool) -> Eviction {
         let (replica, mut eviction) = (&self.replica, Eviction::default());
         let Some(limit) = replica.memory.eviction_limit(self.views.max_memory()) else { return eviction };
         if with_uses && replica.memory.counts_uses() {
@@ -40,7 +54,7 @@ impl Proposer {
         if replica.memory.bytes() > limit {
             let (now_ms, seed) = (replica.clock.now_ms(), self.environment.draw());
             eviction.choice = replica.with(|machine| {
-                self.evictor.lock().choose(machine.keyspace(), limit, is_alone, now_ms, seed)
+                self.evictor.lock().choose(machine.keyspace(), limit, most_victims, is_alone, now_ms, seed)
             });
         }
         replica.memory.set_exhausted(eviction.choice.is_exhausted);

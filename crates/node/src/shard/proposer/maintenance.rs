@@ -2,7 +2,7 @@
 //! updates and checksum comparisons.
 
 use super::entry::{Completion, InFlight};
-use super::eviction::Eviction;
+use super::eviction::{Eviction, STEP_VICTIMS};
 use super::{Proposer, TICK_LIMIT};
 use kvorum_cluster::{Configure, EntryBuilder, Feature, FeatureLevel, Mode, clock_offset};
 use kvorum_keyspace::{argv, command::blocking};
@@ -86,7 +86,7 @@ impl Proposer {
 
     /// An entry that only evicts keys, if any can be evicted. No other entry may be in flight.
     pub(super) fn eviction_entry(&self) -> Option<EntryBuilder> {
-        let eviction = self.eviction(true, false);
+        let eviction = self.eviction(STEP_VICTIMS, true, false);
         if eviction.len_bytes() == 0 {
             return None;
         }

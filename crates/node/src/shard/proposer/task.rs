@@ -1,6 +1,7 @@
 //! The proposer's task. It owns the queues and timers, and performs the actions of the [`Scheduler`].
 
 use super::entry::{self, Completion, InFlight};
+use super::eviction::STEP_VICTIMS;
 use super::lock_queue::LockQueue;
 use super::revocations::Revocations;
 use super::scheduler::{Action, EntryPlan, Event, Scheduler, ShardView, TICK_INTERVAL, TimerChanges};
@@ -261,7 +262,7 @@ impl ProposerTask {
         if may_check {
             self.last_check = now;
         }
-        let eviction = self.proposer.eviction(self.in_flight.is_empty(), may_check);
+        let eviction = self.proposer.eviction(STEP_VICTIMS, self.in_flight.is_empty(), may_check);
         let entry = self.proposer.periodic_tick(&eviction, may_check);
         let is_proposed = entry.is_some();
         if let Some(entry) = entry {

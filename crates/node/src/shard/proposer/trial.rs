@@ -4,6 +4,7 @@
 //! The guard therefore almost always holds, and the batches of a skipped entry can be retried in order.
 
 use super::entry::{InFlight, entry_length};
+use super::eviction::victims_for;
 use super::scheduler::EntryPlan;
 use super::submission::{Submission, Upload};
 use super::upload::{UploadError, Uploader, Uploads};
@@ -57,7 +58,7 @@ impl Proposer {
             return None;
         }
         // Scripts that change nothing get no entry, and the counters would be lost.
-        let eviction = self.eviction(true, false);
+        let eviction = self.eviction(victims_for(&taken), true, false);
         let header = self.header_for(&mut taken);
         let is_leased = self.holds_lease();
         // A long trial and the chunks of a large one count against no client's time-out.
