@@ -87,13 +87,14 @@ async fn value_sizes_shift_in_an_archive_that_a_full_cgroup_replays() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_data_limit_turns_huge_pages_off() -> Result<()> {
+async fn little_data_or_a_small_data_limit_turns_huge_pages_off() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(1, "none")).await?;
     let mut client = cluster.connect(1, 0).await?;
     let status = format!("/proc/{}/status", cluster.pid(1).expect("it runs"));
     let is_on = |status: &str| std::fs::read_to_string(status).map(|text| text.contains("THP_enabled:\t1"));
     let is_supported = is_on("/proc/self/status")?;
-    for (line, expected) in [("SETRANGE k 2000000 x", is_supported), ("CONFIG SET maxmemory 100mb", false)] {
+    let fill = ("SETRANGE k 2000000 x", is_supported);
+    for (line, expected) in [fill, ("FLUSHALL", false), fill, ("CONFIG SET maxmemory 100mb", false)] {
         client.call(&words(line)).await?;
         let follows = async |_: &mut Cluster| {
             ensure!(is_on(&status)? == expected, "after {line}");

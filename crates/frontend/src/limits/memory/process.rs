@@ -55,7 +55,9 @@ fn fits_huge_pages(memory_bytes: u64, page_bytes: u64) -> bool {
     memory_bytes / MIN_HUGE_PAGES >= page_bytes
 }
 
-/// Turns huge pages on as soon as the data is large, and off while its `limit` is small. Must be called regularly.
+/// Turns huge pages on while the data is large, unless its `limit` is small. Must be called regularly.
+///
+/// In an emptied server, the kernel would otherwise fill the gaps between the remaining blocks to make huge pages.
 pub(crate) fn look_at_data(
     is_allowed: bool,
     limit: Option<u64>,
@@ -67,8 +69,7 @@ pub(crate) fn look_at_data(
     let is_wanted = is_allowed
         && has_memory_for_huge_pages()
         && limit.is_none_or(|limit| limit >= HUGE_PAGES_LIMIT_BYTES)
-        && (is_on
-            || bytes() >= HUGE_PAGES_FROM_BYTES && is_ready()
+        && (bytes() >= HUGE_PAGES_FROM_BYTES && (is_on || is_ready())
             || memory::usage().resident_bytes >= HUGE_PAGES_AT_START_FROM_BYTES);
     if is_wanted != is_on && memory::allow_huge_pages(is_wanted).is_ok() {
         *state = Some(is_wanted);
