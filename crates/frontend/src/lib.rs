@@ -61,6 +61,7 @@ pub use kvorum_tls::{CertificateRole, CertificateState, CertificateStatus};
 pub use limits::memory::process::set_untouched_bytes;
 pub use limits::memory::rejections::{OOM_WINDOW, OomCause};
 pub use limits::memory::report::MemoryReport;
+pub use port::long_reads::UnfinishedRead;
 pub use port::redis_version;
 pub use port::server::tls::{CertificateGap, TlsSide, TlsStatus};
 pub use serve::status::port::{ClientSnapshot, PortSnapshot, PortStatus};

@@ -135,6 +135,8 @@ pub enum Feature {
     UpgradedDefaults,
     /// Links have heartbeats and carry the shard's clock, and the event list has stalls.
     LinkHeartbeats,
+    /// Expired keys count towards the COUNT of SCAN.
+    ScanCountsExpired,
 }
 
 impl Feature {
@@ -201,7 +203,8 @@ impl Feature {
             | Feature::GuardedPeerPorts
             | Feature::ImportScopes
             | Feature::UpgradedDefaults
-            | Feature::LinkHeartbeats => 5,
+            | Feature::LinkHeartbeats
+            | Feature::ScanCountsExpired => 5,
         }
     }
 }

@@ -14,6 +14,7 @@ pub mod cross_slot;
 mod error;
 pub mod glob;
 mod import_scope;
+pub mod interruption;
 mod keyspace;
 mod level;
 mod moves;

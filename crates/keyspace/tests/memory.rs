@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 #![allow(unsafe_code, reason = "a counting allocator has to implement GlobalAlloc")]
 
+#[path = "memory/load_peaks.rs"]
+mod load_peaks;
 mod support;
 
 use kvorum_keyspace::{Budget, Error, Keyspace, NullSink, Settings, slot_of};
@@ -136,6 +138,7 @@ fn memory_is_bounded() {
     copies_count_what_they_retain();
     a_key_takes_little_more_than_its_bytes();
     memory_follows_what_was_read();
+    load_peaks::loads_take_little_more_than_their_data();
     values_that_move_are_not_copied();
     what_a_command_refuses_takes_no_memory();
     large_collections_are_shared_and_freed_elsewhere();

@@ -107,7 +107,7 @@ pub use peer::publish::{EndpointEvent, EventSender, MessageId, Propagation};
 pub use peer::relay::ClientAddresses;
 pub use peer::wait::{ReplicaCount, WaitKind};
 pub use recovery::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
-pub use shard::batch::{Batch, ReplySink};
+pub use shard::batch::{Batch, LongRead, ReplySink};
 pub use shard::blocked::{Revoker, Served, Waiter};
 pub use shard::copy::{CopyError, ReplayPoint, ShardCut};
 pub use shard::databases::{DatabaseStatus, Databases};

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec};
+
 use crate::os::{features, native};
 
 /// The system call with which tokio waits for sockets, as INFO names it.
@@ -38,6 +40,26 @@ pub fn listener_user(addr: SocketAddr) -> Option<u32> {
 /// How long ago data last arrived on a TCP connection, accurate to 10 ms. Only Linux reports it.
 pub fn since_last_data(socket: impl AsFd) -> Option<Duration> {
     features().since_last_data(socket.as_fd())
+}
+
+/// How far the other end has closed a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Hangup {
+    /// It sends no more, and may still receive.
+    Sending,
+    /// It receives no more either.
+    Complete,
+}
+
+/// Whether the other end has closed a connection, even if its last bytes are still unread. Does not wait.
+pub fn hangup(socket: impl AsFd) -> Option<Hangup> {
+    let mut polled = [PollFd::new(&socket, PollFlags::IN | native::END_OF_INPUT)];
+    rustix::event::poll(&mut polled, Some(&Timespec::default())).ok()?;
+    let events = polled[0].revents();
+    if events.intersects((PollFlags::ERR | PollFlags::HUP) - native::END_OF_INPUT) {
+        return Some(Hangup::Complete);
+    }
+    events.intersects(native::END_OF_INPUT).then_some(Hangup::Sending)
 }
 
 /// Shuts down both directions of a socket that other tasks may share.

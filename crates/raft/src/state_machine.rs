@@ -94,6 +94,9 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
+    /// The next [`restore`](Self::restore) reads about this many bytes.
+    fn expect_snapshot(&self, _bytes: u64) {}
+
     /// Replaces the state with the content of a snapshot, which is all of `content`. After an error the replica stops, and the machine
     /// must not serve a part of the content. May take long; no entry is applied meanwhile.
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal>;
@@ -299,6 +302,7 @@ pub(crate) fn run(machine: &dyn Machine, record: &Record) -> Result<usize, Apply
 /// read.
 pub(crate) fn restore(file: &SnapshotFile, machine: &dyn Machine) -> Result<(), ApplyError> {
     let mut content = file.content().map_err(io::Error::other)?;
+    machine.expect_snapshot(file.bytes);
     catching(|| machine.restore(&mut content)).map_err(|error| ApplyError::Snapshot(file.path.clone(), error))
 }
 

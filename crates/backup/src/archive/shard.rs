@@ -133,5 +133,5 @@ impl<'a> ShardReplay<'a> {
 
 /// The accounted size of a shard's keys, with those that a migration has staged.
 pub(super) fn memory_bytes(machine: &ShardMachine) -> u64 {
-    machine.keyspace().used_memory() + machine.staged_bytes()
+    machine.keyspace().used_memory() + machine.staged_memory_bytes()
 }

@@ -212,6 +212,8 @@ pub struct ReadTerms<'a> {
     pub now_ms: u64,
     /// Whether some key has expired by this clock, but not by the log's.
     pub in_doubt: bool,
+    /// Whether the caller takes back the reply after [`Refusal::WaitForClock`]. The command then needs no first run without a reply.
+    pub retracts: bool,
     /// Whether it counts as a use of its keys.
     pub touches: bool,
     /// Whether it counts at all, also as a hit or a miss.
@@ -417,6 +419,7 @@ impl ShardMachine {
         ReadTerms {
             now_ms,
             in_doubt,
+            retracts: false,
             touches: true,
             is_counted: true,
             is_stale: false,
@@ -475,7 +478,7 @@ impl ShardMachine {
             key: terms.key,
             ..Context::default()
         };
-        if terms.in_doubt && terms.supervisor.is_none() {
+        if terms.in_doubt && terms.supervisor.is_none() && !terms.retracts {
             let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context).untouching();
             // An error of the command occurs again below.
             let _ = run(&reader, args, &mut Unobserved);
@@ -498,6 +501,8 @@ impl ShardMachine {
             let waits_for = reader.waits_for().filter(|_| command.transaction || !supervisor.has_stopped());
             let refusal = supervisor.halted().map(Refusal::Halted).or(waits_for.map(Refusal::WaitForClock));
             refusal.map_or(Ok(()), Err)?;
+        } else if let Some(clock_ms) = reader.waits_for().filter(|_| terms.retracts) {
+            return Err(Refusal::WaitForClock(clock_ms));
         }
         if let Some(misses) = &misses {
             misses.report(out);
@@ -1020,17 +1025,27 @@ impl ShardMachine {
         &self,
         command: &Command,
         db: u16,
+        call: (Args<'_>, Option<Key<'_>>),
+        work: &mut usize,
+    ) -> bool {
+        self.is_long_at(self.clock_ms, command, db, call, work)
+    }
+
+    /// Like [`is_long`](Self::is_long), for a reader whose clock is ahead of the log's. It may have more expired keys to skip.
+    #[inline]
+    pub fn is_long_at(
+        &self,
+        now_ms: u64,
+        command: &Command,
+        db: u16,
         (args, key): (Args<'_>, Option<Key<'_>>),
         work: &mut usize,
     ) -> bool {
         if db >= self.keyspace.databases() {
             return false;
         }
-        let reader = || {
-            self.keyspace
-                .reader(db, self.clock_ms, self.clock_ms)
-                .within(Context { key, ..Context::default() })
-        };
+        let reader =
+            || self.keyspace.reader(db, now_ms, now_ms).within(Context { key, ..Context::default() });
         let all = work.saturating_add(command.estimate(args, reader));
         *work = if all > work::SHORT { 0 } else { all };
         all > work::SHORT

@@ -131,6 +131,11 @@ impl ShardMachine {
         self.staging.as_deref().map_or(0, Staging::used_memory)
     }
 
+    /// Their memory, with the copies of a large value that is incomplete.
+    pub fn staged_memory_bytes(&self) -> u64 {
+        self.staging.as_deref().map_or(0, |staging| staging.used_memory() + staging.overhead_bytes())
+    }
+
     /// The keyspace, for its redo stream. Nothing else in it may be changed.
     pub fn outlet(&mut self) -> &mut Keyspace {
         &mut self.keyspace

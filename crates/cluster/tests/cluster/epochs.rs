@@ -204,7 +204,7 @@ fn no_limit_or_setting_comes_between_lock_and_finish() {
     shard.apply(|entry| entry.configure(&evicting));
     shard.run("SET b 1");
     shard.run("SET c 1");
-    let victims = Evictor::default().choose(shard.machine.keyspace(), 0, true, 1000, 1).victims;
+    let victims = Evictor::default().choose(shard.machine.keyspace(), 0, usize::MAX, true, 1000, 1).victims;
     let epoch = shard.epoch(1);
     let lock = shard.lock(epoch, 0, "b");
     shard.apply(|entry| entry.eviction(&[], &victims));

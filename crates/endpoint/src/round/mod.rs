@@ -298,6 +298,20 @@ impl<S: Shards> Rounds<S> {
         }
     }
 
+    /// Stops the long reads that are in flight, because the client has left. They reply with an error, and all other
+    /// commands still run. Blocking commands need [`unblock`](Self::unblock) instead.
+    pub fn stop_long_reads(&self) {
+        if self.is_blocking() {
+            return;
+        }
+        for (_, pending) in &self.flights {
+            S::cancel(pending);
+        }
+        if let Some(job) = &self.job {
+            job.flights.for_each(S::cancel);
+        }
+    }
+
     /// Tells the job if the wait of its command is over.
     fn cancel_job(&self) {
         if let (Some(job), Some(Blocked::Cancelled { with_error })) = (&self.job, &self.blocked) {
@@ -350,5 +364,5 @@ impl<S: Shards> Rounds<S> {
 }
 
 fn runs_alone(command: &Command) -> bool {
-    command.flags.has(Flags::BLOCKING) || command.kills_scripts()
+    command.flags.has(Flags::BLOCKING) || command.flags.has(Flags::WALKS_KEYS) || command.kills_scripts()
 }

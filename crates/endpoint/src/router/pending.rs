@@ -43,7 +43,7 @@ impl PendingBatch {
     }
 
     /// Ends the wait of a blocked command. The outcome is [`Outcome::Cancelled`] unless the command was served
-    /// first. A server command gives the reply of a timeout.
+    /// first. A server command gives the reply of a timeout, and a long read an error.
     pub fn cancel(&self) {
         self.set_interest(Interest::Cancelled);
     }

@@ -40,7 +40,7 @@ pub enum Request<'a> {
     },
     /// The router will never ask about this session again.
     Forget(SessionKey),
-    /// Ends the wait of a blocked command.
+    /// Ends the wait of a blocked command, and stops long reads.
     Cancel(Tag),
     /// The client has left: like `Cancel`, and a paused batch does not run.
     Abandon(Tag),

@@ -160,6 +160,8 @@ pub(crate) struct Profile {
 pub(crate) struct Meters {
     /// When the client last sent bytes or took replies, in milliseconds since it connected.
     active_ms: AtomicU64,
+    /// When its last byte was noticed, on the same scale, and at least 1; 0 while it may send more.
+    input_ended_ms: AtomicU64,
     /// Commands on data and published messages so far.
     uses: AtomicU64,
     /// When the last of them came, on the same scale.
@@ -525,6 +527,21 @@ impl Client {
     /// Notes that the client sent bytes or took replies.
     pub(crate) fn record_active(&self, now: Instant) {
         self.meters.active_ms.store(self.age_ms(now), Ordering::Relaxed);
+    }
+
+    /// Notes that the client has closed its sending half. Only the first call counts.
+    pub(crate) fn record_end_of_input(&self, now: Instant) {
+        let ended_ms = self.age_ms(now).max(1);
+        _ = self.meters.input_ended_ms.compare_exchange(0, ended_ms, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    /// When a client whose input has ended counts as gone, unless it takes replies before. A closed socket looks
+    /// like that of a client which still waits for its replies, such as `nc`.
+    pub(crate) fn counts_as_gone_at(&self) -> Option<Instant> {
+        const GRACE_PERIOD: Duration = Duration::from_secs(5);
+        let ended_ms = self.meters.input_ended_ms.load(Ordering::Relaxed);
+        let last_ms = ended_ms.max(self.meters.active_ms.load(Ordering::Relaxed));
+        (ended_ms > 0).then(|| self.created + Duration::from_millis(last_ms) + GRACE_PERIOD)
     }
 
     /// Notes that the bytes which the client sent last had this number of commands on data.

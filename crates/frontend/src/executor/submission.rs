@@ -13,6 +13,7 @@ use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// Reads for an endpoint end early when their replies reach this size. The endpoint sends the rest again.
 const READ_REPLY_BYTES: usize = 1 << 20;
@@ -143,14 +144,16 @@ impl Submission for Coordinated<'_> {
 }
 
 /// Runs a batch in the task of a link. Scripts that run as reads and long reads get their own, or they would delay all its clients.
-pub(crate) struct InLinkTask<'a> {
+pub(crate) struct InLinkTask<'a, C> {
     pub(crate) shard: &'a Shard,
     pub(crate) large_replies: &'a Arc<LargeReplies>,
     pub(crate) allowance: &'a Arc<Allowance>,
+    /// Resolves when the client has left.
+    pub(crate) cancelled: C,
     pub(crate) out: Box<BatchOutcome>,
 }
 
-impl Submission for InLinkTask<'_> {
+impl<C: Future<Output = ()> + Send> Submission for InLinkTask<'_, C> {
     type Sink = Box<BatchOutcome>;
 
     fn shard(&self) -> Option<&Shard> {
@@ -158,7 +161,7 @@ impl Submission for InLinkTask<'_> {
     }
 
     async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
-        let InLinkTask { shard, large_replies, allowance, mut out } = self;
+        let InLinkTask { shard, large_replies, allowance, cancelled, mut out } = self;
         let mut is_postponed = None;
         out.take_at_most(Some(READ_REPLY_BYTES));
         if batch.writes() == 0 {
@@ -176,8 +179,18 @@ impl Submission for InLinkTask<'_> {
         }
         let shard = shard.clone();
         let mut batch = take(batch);
-        let task = tokio::spawn(async move { InOwnTask { shard: &shard, out }.run(&mut batch).await });
-        let out = task.await.unwrap_or(Err(Failure::Unknown))?;
+        // A link that ends drops this future.
+        let cancel_on_drop = out.cancellation.insert(CancellationToken::new()).clone().drop_guard();
+        let mut task = tokio::spawn(async move { InOwnTask { shard: &shard, out }.run(&mut batch).await });
+        let ended = tokio::select! {
+            biased;
+            ended = &mut task => ended,
+            () = cancelled => {
+                drop(cancel_on_drop);
+                task.await
+            }
+        };
+        let out = ended.unwrap_or(Err(Failure::Unknown))?;
         if is_postponed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
             Err(Failure::NotRun)
         } else {

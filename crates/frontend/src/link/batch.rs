@@ -120,6 +120,7 @@ impl<'a> Job<'a> {
                     shard: self.shard,
                     large_replies: &self.link.large_replies,
                     allowance: &origin.port.server.allowance,
+                    cancelled: self.cancelled(Cancellation::StopBlocking),
                     out,
                 };
                 execute(&origin, &mut batch, &commands, BatchTimes::now(), submission).await

@@ -10,6 +10,7 @@ mod held_changes;
 pub(crate) mod last_led;
 pub(crate) mod links;
 mod load;
+pub(crate) mod long_reads;
 pub(crate) mod moves;
 mod notify;
 pub(crate) mod outcome;
@@ -34,6 +35,7 @@ use crate::client::{Client, Clients};
 use crate::limits::admission::{Capacity, ConnectionLimits, Refusal, Rules};
 use crate::limits::throttle::Throttle;
 use crate::port::backend::Backend;
+use crate::port::long_reads::LongReads;
 use crate::port::pause::Pause;
 use crate::port::role::PortRole;
 use crate::port::saves::Saves;
@@ -96,6 +98,7 @@ pub(crate) struct Port {
     /// Limits how many new or long idle connections run at the same time.
     pub(crate) throttle: Throttle,
     pub(crate) slowlog: SlowLog,
+    pub(crate) long_reads: LongReads,
     pub(crate) costs: PortCosts,
     pub(crate) latency: LatencyMonitor,
     pub(crate) saves: Arc<Saves>,
@@ -126,6 +129,7 @@ impl Port {
             pause: Pause::default(),
             throttle: Throttle::default(),
             slowlog: SlowLog::default(),
+            long_reads: LongReads::default(),
             costs: PortCosts::default(),
             latency: LatencyMonitor::default(),
             saves: Arc::default(),

@@ -7,6 +7,7 @@ use crate::client::tracking::ChangeCount;
 use crate::limits::memory::rejections::OomCause;
 use crate::limits::throttle;
 use crate::port::backend::own;
+use crate::port::long_reads::ReadClient;
 use crate::port::{OpenPort, Port};
 use crate::stats::costs::CommandCost;
 use crate::stats::errors::ErrorCounts;
@@ -15,11 +16,12 @@ use crate::stats::standalone_uses::UsedFeatures;
 use crate::stats::{Tally, clock};
 use bytes::Bytes;
 use kvorum_keyspace::{Args, Called, Command, Error, KeyMiss, Outcome, Severity, Sink, Slot, Watched};
-use kvorum_node::{ForwardedReplies, Publication, ReplySink, SinkContents, Waiter};
+use kvorum_node::{ForwardedReplies, LongRead, Publication, ReplySink, SinkContents, Waiter};
 use kvorum_resp::{Protocol, RespSink};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 /// Room for the usual reply to a client that waits for a key.
@@ -81,6 +83,8 @@ pub(crate) struct BatchOutcome {
     waiter: Option<Waiter>,
     /// The batch came over a link, so its endpoint publishes its messages.
     pub(crate) is_for_endpoint: bool,
+    /// Stops the long reads of such a batch.
+    pub(crate) cancellation: Option<CancellationToken>,
     /// See [`Sink::crosses_slots`].
     pub(crate) crosses_slots: bool,
 }
@@ -503,6 +507,10 @@ impl ReplySink for BatchOutcome {
         self.clear_effects();
     }
 
+    fn retract(&mut self, mark: usize) {
+        self.sink.rewind(mark);
+    }
+
     #[inline]
     fn is_full(&self) -> bool {
         self.sink.is_full()
@@ -602,8 +610,15 @@ impl ReplySink for BatchOutcome {
         self.port().map_or(Duration::MAX, |port| port.settings.busy_after())
     }
 
-    fn begins_long_read(&self) {
+    fn begins_long_read(&self, command: &'static Command) -> Option<Arc<dyn LongRead>> {
         throttle::give_way();
+        let port = self.port()?;
+        let client = match &self.cancellation {
+            Some(cancellation) => ReadClient::Link(cancellation.clone()),
+            None if self.is_for_endpoint => ReadClient::Server,
+            None => port.clients.get(self.author).map_or(ReadClient::Server, ReadClient::Connection),
+        };
+        Some(port.long_reads.begin(command, client))
     }
 
     fn waits(&mut self, waiter: Waiter) {

@@ -1,6 +1,6 @@
 //! The conditions under which a command runs.
 
-use crate::{Decoded, Key, KeyMisses, Slot, Supervisor, glob};
+use crate::{Decoded, Key, KeyMisses, Slot, Supervisor, glob, interruption};
 use std::{fmt, rc::Rc};
 
 /// The conditions under which a command runs. Most of them concern only scripts, because nobody has checked the keys and the flags of the commands
@@ -67,17 +67,20 @@ impl<'a> Context<'a> {
     pub(crate) fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
         /// A match of at most this many steps is not interrupted.
         const SHORT_STEPS: usize = 1 << 16;
-        match self.supervisor {
-            Some(supervisor) if pattern.len().saturating_mul(text.len()) > SHORT_STEPS => {
-                let mut steps = 0;
-                let goes_on = || {
-                    steps += pattern.len();
-                    steps < SHORT_STEPS || supervisor.allows(std::mem::take(&mut steps) as u64)
-                };
-                glob::matches_while(pattern, text, false, goes_on)
-            }
-            _ => glob::matches(pattern, text, false),
+        if pattern.len().saturating_mul(text.len()) <= SHORT_STEPS {
+            return glob::matches(pattern, text, false);
         }
+        let mut steps = 0;
+        let goes_on = || {
+            steps += pattern.len();
+            if steps < SHORT_STEPS {
+                return true;
+            }
+            interruption::check();
+            let work = std::mem::take(&mut steps) as u64;
+            self.supervisor.is_none_or(|supervisor| supervisor.allows(work))
+        };
+        glob::matches_while(pattern, text, false, goes_on)
     }
 }
 

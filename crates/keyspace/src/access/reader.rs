@@ -228,17 +228,34 @@ impl<'a> Reader<'a> {
         self.len() == 0
     }
 
-    /// Calls `visit` with the hash, key and record of each key of a slot that has not expired, in hash order from
-    /// hash `from` on, until it returns false.
+    /// Calls `visit` with the hash, key and record of each key of a slot, in hash order from hash `from` on, until it
+    /// returns false. An expired key has no record. A caller that limits its work has to count it nevertheless.
     pub(crate) fn visit_slot(
         &self,
         slot: Slot,
         from: u64,
-        visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
+        visit: &mut impl FnMut(u64, &[u8], Option<Record<'_>>) -> bool,
     ) {
-        self.keyspace.tables(self.db).visit_slot(slot, from, &mut |hash, key, record| {
-            self.see(key, record).is_none_or(|record| visit(hash, key, record))
+        self.keyspace
+            .tables(self.db)
+            .visit_slot(slot, from, &mut |hash, key, record| visit(hash, key, self.see(key, record)));
+    }
+
+    /// Calls `visit` with each key of a slot that matches a pattern and has not expired, in hash order.
+    pub(crate) fn visit_matches(&self, slot: Slot, pattern: &[u8], visit: &mut dyn FnMut(&[u8])) {
+        let is_match = |key: &[u8]| self.context.matches(pattern, key);
+        self.keyspace.tables(self.db).visit_matches(slot, &is_match, &mut |_, key, record| {
+            if self.see(key, record).is_some() {
+                visit(key);
+            }
+            true
         });
+    }
+
+    /// The number of keys that wait for their removal, or for that of a field. It counts at most `limit`.
+    pub(crate) fn expired_keys(&self, limit: usize) -> usize {
+        let deadlines = self.keyspace.databases[usize::from(self.db)].deadlines();
+        deadlines.take_while(|(deadline_ms, _)| *deadline_ms <= self.now_ms).take(limit).count()
     }
 
     /// A random key that has not expired; nearly all keys have the same chance. `None` when there is no such key.
@@ -263,9 +280,9 @@ impl<'a> Reader<'a> {
         let mut first = None;
         let mut from = 0;
         while let (None, Some(slot)) = (&first, self.next_slot(from)) {
-            self.visit_slot(slot, 0, &mut |_, key, _| {
-                first = Some(key.to_vec());
-                false
+            self.visit_slot(slot, 0, &mut |_, key, record| {
+                first = record.map(|_| key.to_vec());
+                first.is_none()
             });
             from = slot.number() + 1;
         }

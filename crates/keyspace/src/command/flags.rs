@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 20;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 62] = [
+const NAMES: [&str; 63] = [
     "write",
     "readonly",
     "denyoom",
@@ -71,6 +71,7 @@ const NAMES: [&str; 62] = [
     "stores_result",
     "was_variadic",
     "flushes_database",
+    "walks_keys",
 ];
 
 impl Flags {
@@ -173,6 +174,8 @@ impl Flags {
     pub const ROUTED: Flags = Flags::of("routed");
     /// Reads or removes the keys of a whole database.
     pub const ALL_KEYS: Flags = Flags::of("all_keys");
+    /// May visit every key. It gets a batch of its own, because a read between writes holds the shard's lock.
+    pub const WALKS_KEYS: Flags = Flags::of("walks_keys");
     /// Its first argument is the SHA-1 of a script.
     pub const NAMES_SCRIPT: Flags = Flags::of("names_script");
     /// An endpoint may call this server command, or its subcommands, on a leader.

@@ -549,6 +549,16 @@ impl Command {
         self.attempt.is_some() && (!self.transaction || transaction::commands(args).all(may_read))
     }
 
+    /// Whether the command affects neither other clients nor the later commands of its own, so that it need not run
+    /// for a client that has left.
+    pub fn only_replies(&self, args: Args<'_>) -> bool {
+        if self.transaction {
+            return self.is_read() && transaction::only_replies(args);
+        }
+        let has = |flag| self.flags.has(flag);
+        self.is_read() && has(Flags::READONLY) && !has(Flags::BLOCKING) && !has(Flags::WATCHES)
+    }
+
     /// Whether the command reads the keyspace and changes nothing.
     pub fn is_read(&self) -> bool {
         matches!(self.run, Run::Read(_))

@@ -263,6 +263,12 @@ pub fn has_replies(args: Args<'_>) -> bool {
     args.iter().skip(2).any(|packed| packed.first() == Some(&ENCODED))
 }
 
+/// See [`Command::only_replies`].
+pub(super) fn only_replies(args: Args<'_>) -> bool {
+    let publishes = args.iter().skip(2).any(|packed| packed.first() == Some(&MESSAGE));
+    !publishes && commands(args).all(|command| command.only_replies(&[]))
+}
+
 /// The rows of the commands on data.
 pub(super) fn commands<'a>(args: Args<'a>) -> impl Iterator<Item = &'static Command> + 'a {
     args.iter().skip(2).filter_map(|packed| match part(packed) {

@@ -5,8 +5,8 @@
 
 use super::{Command, number};
 use crate::{
-    Args, Reader,
-    value::{Content, ValueRef},
+    Args, Feature, FeatureLevel, Reader,
+    value::{Content, Fields, ValueRef},
 };
 
 /// Work that takes a few milliseconds at most. More than this is long.
@@ -79,6 +79,23 @@ impl Work {
             Some(count) if count > SHORT => of_key(reader, args[1], |_| Some(count)),
             count => count.unwrap_or(0),
         });
+
+    /// As many fields as the argument behind the key says, and all expired ones.
+    pub(super) const RANDOM_FIELDS: Work = Work::Other(|reader, args| {
+        let expired =
+            reader.peek(args[1]).and_then(|record| record.value.hash().ok()).map_or(0, Fields::expired);
+        expired.saturating_add(args.get(2).and_then(|count| magnitude(count)).unwrap_or(0))
+    });
+
+    /// The expired keys, which the command may have to skip.
+    pub(super) const EXPIRED_KEYS: Work = Work::Other(|reader, _| reader.expired_keys(SHORT + 1));
+
+    /// As many keys as the option COUNT says. Below the level at which expired ones count there, those too.
+    pub(super) const SCANNED_KEYS: Work = Work::Other(|reader, args| {
+        let counts_expired = reader.keyspace().rules.level.supports(Feature::ScanCountsExpired);
+        let skipped = if counts_expired { 0 } else { reader.expired_keys(SHORT + 1) };
+        skipped + count_option(args).unwrap_or(0).min(reader.len())
+    });
 
     /// As many elements as the option COUNT says, or a few.
     pub(super) const COUNT_OR_FEW: Work = Work::Part(|_, args| count_option(args).or(Some(0)));

@@ -9,6 +9,7 @@ use crate::{
     SLOTS, Slot,
     keyspace::{
         big_keys::BigKeys,
+        deadline_sorter::DeadlineSorter,
         deadlines::{Counts, Deadlines, SlotDeadlines},
         key_sizes::{KeySizes, SizeClass},
         labels::{LabelIndex, labels_of, take_change},
@@ -703,8 +704,9 @@ impl Database {
 #[derive(Debug)]
 pub(crate) struct Loader {
     database: Database,
+    slot: Slot,
     /// Those of the current slot.
-    deadlines: Vec<(u64, Locator)>,
+    deadlines: DeadlineSorter,
 }
 
 impl Loader {
@@ -712,12 +714,13 @@ impl Loader {
         let mut database = Database::new(hash);
         database.tables.flushed = flushed;
         database.tables.tombstones = tombstones.map(Arc::new);
-        Loader { database, deadlines: Vec::new() }
+        Loader { database, slot: Slot::FIRST, deadlines: DeadlineSorter::default() }
     }
 
     /// Begins a slot.
     pub(crate) fn slot(&mut self, slot: Slot, deleted: u64) {
         self.end_slot();
+        self.slot = slot;
         self.database.tables.slot_mut(slot).deleted = deleted;
     }
 
@@ -739,14 +742,12 @@ impl Loader {
         self.database.tables.account(at.slot, Tally::default(), totals);
         self.database.resized(key, 0, totals.nominal);
         if let Some(due) = due {
-            self.deadlines.push((due, at));
+            self.deadlines.push(due, at.hash);
         }
     }
 
     fn end_slot(&mut self) {
-        if let Some(&(_, Locator { slot, .. })) = self.deadlines.first() {
-            self.database.deadlines.load(slot, self.deadlines.drain(..).map(|(due, at)| (due, at.hash)));
-        }
+        self.database.deadlines.load(self.slot, self.deadlines.finish());
     }
 
     /// Returns the database.
@@ -905,6 +906,18 @@ impl Tables {
     ) {
         if let Some(slot) = self.slot(slot) {
             slot.table.visit(&self.hash, from, visit);
+        }
+    }
+
+    /// Like [`visit_slot`](Self::visit_slot), for the keys that `is_wanted` accepts. The others need no hashing and sorting.
+    pub(crate) fn visit_matches(
+        &self,
+        slot: Slot,
+        is_wanted: &impl Fn(&[u8]) -> bool,
+        visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
+    ) {
+        if let Some(slot) = self.slot(slot) {
+            slot.table.visit_matches(&self.hash, is_wanted, visit);
         }
     }
 

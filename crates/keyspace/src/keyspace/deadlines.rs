@@ -140,16 +140,26 @@ impl Deadlines {
         self.is_changing.store(false, Ordering::Relaxed);
         let slots: SmallVec<[_; 16]> =
             slots.filter_map(|slot| self.slot(slot)).inspect(|slot| prefetch(*slot)).collect();
-        for slot in slots {
+        for slot in &slots {
             slot.due.prefetch_root();
+        }
+        // New deadlines are usually the latest.
+        for step in 0..2 {
+            for slot in &slots {
+                slot.due.prefetch_end(step);
+            }
         }
     }
 
     pub(crate) fn insert(&mut self, deadline_ms: u64, at: Locator) {
         *self.is_changing.get_mut() = true;
         let slot = self.slot_mut(at.slot);
-        let first = slot.first(at.slot);
         let hash = at.hash.to_be_bytes();
+        // The first leaf of a large slot is not in the cache.
+        if slot.due.surely_has_key_below(deadline_ms) {
+            return slot.due.edit(At::Key(deadline_ms, &hash), Edit::Put(&hash), |_| ());
+        }
+        let first = slot.first(at.slot);
         // With few TTLs, slots alternate between none and one. A tree would allocate several times for that.
         match first {
             None => slot.due = Pack::of(&[(deadline_ms, &hash)]).into(),
@@ -233,13 +243,13 @@ impl Deadlines {
         *self.slot_mut(slot) = deadlines;
     }
 
-    /// Gives a slot without deadlines these, each with its hash. That is cheaper than adding them one by one, and leaves full nodes.
-    pub(crate) fn load(&mut self, slot: Slot, due: impl Iterator<Item = (u64, u64)>) {
+    /// Gives a slot without deadlines this index of them.
+    pub(crate) fn load(&mut self, slot: Slot, due: Tree<8>) {
+        if due.len() == 0 {
+            return;
+        }
         let own = self.slot_mut(slot);
-        let mut due: Vec<_> = due.map(|(deadline_ms, hash)| (deadline_ms, hash.to_be_bytes())).collect();
-        due.sort_unstable();
-        due.dedup();
-        own.due = due.iter().map(|(deadline_ms, hash)| (*deadline_ms, &hash[..])).collect();
+        own.due = due;
         let first = own.first(slot);
         self.firsts.extend(first);
     }

@@ -8,6 +8,7 @@ mod big_keys;
 pub(crate) mod checksum;
 mod clock;
 pub(crate) mod database;
+mod deadline_sorter;
 mod deadlines;
 pub(crate) mod eviction;
 mod function_name;

@@ -6,6 +6,7 @@
 //!
 //! Left out: who owns a slot, and when that changes.
 
+mod arriving;
 mod deletions;
 pub(crate) mod export;
 pub(crate) mod libraries;

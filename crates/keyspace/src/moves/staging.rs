@@ -4,8 +4,12 @@
 //! time for its own bytes, however large the value that it belongs to. Any bytes give keys or an error.
 
 use super::{
-    COMMAND, DELETIONS, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, SEQUENCE, TOTALS, deletions,
-    export::HAS_DEADLINE, is_redone_after_failure, libraries::IncomingLibraries,
+    COMMAND, DELETIONS, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, SEQUENCE, TOTALS,
+    arriving::{ArrivingValue, Head, ValuePrefix},
+    deletions,
+    export::HAS_DEADLINE,
+    is_redone_after_failure,
+    libraries::IncomingLibraries,
 };
 use crate::{
     Context, CopyHost, EncodingLimits, Error, Feature, FeatureLevel, Key, Keyspace, NullSink, Purpose,
@@ -16,7 +20,7 @@ use crate::{
     lookup,
     pinned::homed_in,
     read_number,
-    snapshot::chunks::{Chunks, read_text},
+    snapshot::chunks::{Chunks, extend_text, read_text},
     value::{Builder, Encoding, NewValue},
 };
 use kvorum_value::defragment_fields;
@@ -39,35 +43,24 @@ pub const LIBRARY_CONFLICT: &str = "the shards have different functions";
 #[derive(Debug)]
 pub struct Staging {
     keyspace: Keyspace,
-    /// The bytes since the last whole record. A snapshot has them instead of the next two fields.
+    /// The bytes since the last whole record, without those that `value` can repeat. A snapshot has all these bytes instead of `carry`
+    /// and `value`.
     unfinished: Vec<Arc<[u8]>>,
+    /// The number of all bytes since the last whole record.
+    record_bytes: u64,
     /// The beginning of a text, with its length.
     carry: Vec<u8>,
-    value: Option<Box<Value>>,
-}
-
-/// A key whose texts are arriving.
-#[derive(Debug)]
-struct Value {
-    head: Head,
-    key: Vec<u8>,
-    /// `None` for a string.
-    builder: Option<Builder>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Head {
-    db: u16,
-    form: Encoding,
-    used: [u8; 4],
-    deadline_ms: Option<u64>,
-    /// Texts that are still missing.
-    texts: u64,
+    value: Option<Box<ArrivingValue>>,
 }
 
 /// A [`Staging`] at one moment.
 #[derive(Clone, Debug)]
-pub struct StagingSnapshot(Snapshot, Vec<Arc<[u8]>>, Option<IncomingLibraries>);
+pub struct StagingSnapshot {
+    keys: Snapshot,
+    prefix: Option<ValuePrefix>,
+    unfinished: Vec<Arc<[u8]>>,
+    libraries: Option<IncomingLibraries>,
+}
 
 /// The shard's own keyspace, and the conditions of the entry with a piece.
 struct Host<'a> {
@@ -95,7 +88,7 @@ impl Staging {
         if live.flushes_staged_keys() {
             keyspace.sequence = live.sequence;
         }
-        Staging { keyspace, unfinished: Vec::new(), carry: Vec::new(), value: None }
+        Staging { keyspace, unfinished: Vec::new(), record_bytes: 0, carry: Vec::new(), value: None }
     }
 
     /// Follows the feature level of the shard, at which [`restore`](Self::restore) reads the staged keys.
@@ -103,9 +96,17 @@ impl Staging {
         self.keyspace.set_level(level);
     }
 
-    /// Accounted bytes.
+    /// Accounted bytes. A value that is arriving counts with the bytes of its stream.
     pub fn used_memory(&self) -> u64 {
-        self.keyspace.used_memory() + self.unfinished.iter().map(|bytes| bytes.len() as u64).sum::<u64>()
+        self.keyspace.used_memory() + self.record_bytes
+    }
+
+    /// What a value that is arriving takes beyond its [accounted bytes](Self::used_memory).
+    pub fn overhead_bytes(&self) -> u64 {
+        let unfinished: usize = self.unfinished.iter().map(|bytes| bytes.len()).sum();
+        // The carry has a copy of these bytes, or a builder that cannot repeat them.
+        let arriving = 2 * unfinished + self.value.as_ref().map_or(0, |value| value.prefix().allocated());
+        (arriving as u64).saturating_sub(self.record_bytes)
     }
 
     /// Follows [`Keyspace::grow`].
@@ -138,7 +139,7 @@ impl Staging {
             live.touch(db as u16);
             live.databases[db].adopt_garbage(&mut self.keyspace.databases[db]);
         }
-        outcome
+        outcome.map(drop)
     }
 
     /// Makes the keys those of `live`, which has none in these slots. It visits no key.
@@ -185,7 +186,13 @@ impl Staging {
     /// The state at this moment; as cheap as a [`Snapshot`].
     pub fn snapshot(&self, live: &Keyspace) -> StagingSnapshot {
         let libraries = live.incoming.clone().filter(|_| live.rules.level.supports(Feature::StagedLibraries));
-        StagingSnapshot(self.keyspace.snapshot(), self.unfinished.clone(), libraries)
+        let prefix = self.value.as_ref().map(|value| value.prefix());
+        StagingSnapshot {
+            keys: self.keyspace.snapshot(),
+            prefix,
+            unfinished: self.unfinished.clone(),
+            libraries,
+        }
     }
 
     /// See [`Keyspace::feed_copies`].
@@ -207,11 +214,10 @@ impl Staging {
         staging.keyspace.set_limits(limits);
         staging.keyspace.captures.never_waits = true;
         let mut nothing = Keyspace::new(settings);
-        for count in 1..=read_number(from)? {
+        for _ in 0..read_number(from)? {
             let bytes = read_text(from)?;
             let host = &mut Host { live: &mut nothing, has_slots: false, context: Context::default() };
-            if !is_check && (staging.read(&bytes, host).is_err() || staging.unfinished.len() as u64 != count)
-            {
+            if !is_check && (bytes.is_empty() || staging.read(&bytes, host) != Ok(0)) {
                 return Err(RestoreError::Malformed("an incomplete record of a move that cannot be"));
             }
         }
@@ -221,8 +227,11 @@ impl Staging {
         Ok(staging)
     }
 
-    fn read(&mut self, piece: &[u8], host: &mut Host<'_>) -> Result<(), String> {
+    /// Returns the number of records that the piece has completed.
+    fn read(&mut self, piece: &[u8], host: &mut Host<'_>) -> Result<usize, String> {
         let (mut rest, mut unfinished) = (piece, piece);
+        let mut records = 0;
+        self.record_bytes += piece.len() as u64;
         while !rest.is_empty() {
             match if self.carry.is_empty() { whole_text(rest)? } else { None } {
                 Some((text, after)) => {
@@ -237,12 +246,16 @@ impl Staging {
                 }
             }
             if self.value.is_none() {
+                records += 1;
+                self.record_bytes = rest.len() as u64;
+            }
+            if self.value.as_ref().is_none_or(|value| value.is_repeatable()) {
                 self.unfinished.clear();
                 unfinished = rest;
             }
         }
         self.unfinished.extend((!unfinished.is_empty()).then(|| unfinished.into()));
-        Ok(())
+        Ok(records)
     }
 
     /// Moves bytes of an incomplete text to the carry. Returns that when the text is complete.
@@ -250,23 +263,32 @@ impl Staging {
         let missing = |carry: &[u8]| -> Result<usize, &'static str> {
             Ok(length(carry)?.map_or(1, |(len, text)| len - text.len()))
         };
-        let (now, later) = rest.split_at(missing(&self.carry)?.min(rest.len()));
-        self.carry.extend_from_slice(now);
+        let missing_bytes = missing(&self.carry)?;
+        let (now, later) = rest.split_at(missing_bytes.min(rest.len()));
+        extend_text(&mut self.carry, now, missing_bytes);
         *rest = later;
         Ok((missing(&self.carry)? == 0).then(|| std::mem::take(&mut self.carry)))
     }
 
     fn text(&mut self, text: &[u8], host: &mut Host<'_>) -> Result<(), String> {
         let Some(mut value) = self.value.take() else { return self.record(text, host) };
-        value.head.texts -= 1;
-        match value.builder.as_mut().map(|builder| builder.push(text)) {
-            Some(false) => return Err(MALFORMED.into()),
-            Some(true) if value.head.texts > 0 => self.value = Some(value),
-            Some(true) => {
-                let mut data = value.builder.and_then(Builder::finish).ok_or(MALFORMED)?;
-                self.put(value.head, &value.key, NewValue::of(&mut data));
-            }
-            None => self.put(value.head, &value.key, NewValue::Bytes(text)),
+        let is_last = value.lacks_one_text();
+        if is_last {
+            // Otherwise a long string or a document would exist three times.
+            self.unfinished.clear();
+        }
+        if value.builder.is_none() {
+            self.put(value.head, value.key(), NewValue::Bytes(text));
+            return Ok(());
+        }
+        if !value.push(text) {
+            return Err(MALFORMED.into());
+        }
+        if is_last {
+            let mut data = value.builder.take().and_then(Builder::finish).ok_or(MALFORMED)?;
+            self.put(value.head, value.key(), NewValue::of(&mut data));
+        } else {
+            self.value = Some(value);
         }
         Ok(())
     }
@@ -312,7 +334,7 @@ impl Staging {
         let (db, sequence) = (db.ok_or(MALFORMED)?, self.keyspace.sequence);
         self.keyspace.touch(db);
         match kind {
-            KEY => self.begin_value(db, rest).ok_or(MALFORMED)?,
+            KEY => self.begin_value(db, head, rest).ok_or(MALFORMED)?,
             COMMAND => self.command(db, rest, host.context).ok_or(MALFORMED)?,
             REMOVAL => {
                 let at = self.keyspace.locate(rest);
@@ -356,15 +378,14 @@ impl Staging {
         incoming.update([&before, &self.keyspace.scripts], &live.scripts, host.has_slots)
     }
 
-    fn begin_value(&mut self, db: u16, head: &[u8]) -> Option<()> {
+    fn begin_value(&mut self, db: u16, record: &[u8], head: &[u8]) -> Option<()> {
         let (&[kind, a, b, c, d], mut rest) = head.split_first_chunk()?;
         let form = Encoding::at_level(kind & !HAS_DEADLINE, self.keyspace.rules.level)?;
         let deadline_ms = if kind & HAS_DEADLINE == 0 { None } else { Some(number(&mut rest).ok()?) };
         let texts =
             number(&mut rest).ok().filter(|texts| *texts == 1 || *texts > 1 && form.is_collection())?;
-        let builder = form.is_collection().then(|| Builder::new(form, &self.keyspace.rules));
         let head = Head { db, form, used: [a, b, c, d], deadline_ms, texts };
-        self.value = Some(Box::new(Value { head, key: rest.to_vec(), builder }));
+        self.value = Some(Box::new(ArrivingValue::new(head, record, rest.len(), &self.keyspace.rules)));
         deadline_ms.is_none_or(|deadline| i64::try_from(deadline).is_ok()).then_some(())
     }
 
@@ -395,19 +416,30 @@ impl Staging {
 impl StagingSnapshot {
     /// See [`Snapshot::stream_from`].
     pub fn stream_from(&mut self, staging: &Staging, host: std::sync::Arc<dyn CopyHost>) {
-        self.0.stream_from(&staging.keyspace, host);
+        self.keys.stream_from(&staging.keyspace, host);
     }
 
     /// Writes the keys, the incomplete record, and the names of the libraries to install.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.0.write(out)?;
+        self.keys.write(out)?;
         let mut out = Chunks::new(out);
-        out.number(self.1.len() as u64);
-        self.1.iter().all(|bytes| out.text(bytes));
-        if let Some(libraries) = &self.2 {
+        let mut pieces = self.unfinished.len() as u64;
+        self.repeat_prefix(&mut |_| pieces += 1)?;
+        out.number(pieces);
+        self.repeat_prefix(&mut |bytes| _ = out.text(bytes))?;
+        self.unfinished.iter().all(|bytes| out.text(bytes));
+        if let Some(libraries) = &self.libraries {
             libraries.write(&mut out);
         }
         out.pass_on(0)
+    }
+
+    fn repeat_prefix(&self, take: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+        let Some(prefix) = &self.prefix else { return Ok(()) };
+        prefix.repeat(&mut |piece| {
+            take(&piece.bytes);
+            Ok(())
+        })
     }
 }
 

@@ -134,6 +134,18 @@ pub fn read_number<R: BufRead>(from: &mut R) -> Result<u64, RestoreError> {
     Err(RestoreError::Malformed("a number that is none"))
 }
 
+/// Appends a part to a byte string that is announced to have `missing` more bytes.
+pub(crate) fn extend_text(text: &mut Vec<u8>, part: &[u8], missing: usize) {
+    /// The length is believed when this part of the string was read. Doubling up to the end would need twice its memory.
+    const BELIEVED_PART: usize = 8;
+    if text.capacity() - text.len() < part.len() {
+        let unproven = ((text.len() + missing) / BELIEVED_PART).saturating_sub(text.len());
+        let growth = if unproven == 0 { missing } else { text.len().min(unproven).max(CHUNK_BYTES) };
+        text.reserve_exact(missing.min(growth).max(part.len()));
+    }
+    text.extend_from_slice(part);
+}
+
 /// Reads a byte string of any length. Memory grows with the bytes that were read, not with the announced length, and ends up as long as the
 /// string.
 pub(crate) fn text<R: BufRead>(from: &mut R, text: &mut Vec<u8>) -> Result<(), RestoreError> {
@@ -144,10 +156,7 @@ pub(crate) fn text<R: BufRead>(from: &mut R, text: &mut Vec<u8>) -> Result<(), R
         let missing = len - text.len();
         let buffer = buffer(from)?;
         let part = &buffer[..buffer.len().min(missing)];
-        if text.capacity() - text.len() < part.len() {
-            text.reserve_exact(missing.min(text.len().max(CHUNK_BYTES)).max(part.len()));
-        }
-        text.extend_from_slice(part);
+        extend_text(text, part, missing);
         let read = part.len();
         from.consume(read);
     }

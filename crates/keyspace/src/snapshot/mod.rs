@@ -25,6 +25,7 @@ use crate::{
         totals::Tally,
         waiters::{Waiters, Waiting},
     },
+    scratch,
     snapshot::chunks::{CHUNK_BYTES, Chunks, byte, read_number, skip_text, text},
     value::{Builder, Data, Encoding, NewValue, Rules},
 };
@@ -340,9 +341,20 @@ fn read_value<R: BufRead>(
     let mut builder = if is_check { Builder::verifier(form, rules) } else { Builder::new(form, rules) };
     let mut is_possible = true;
     let mut last = [Vec::new(), Vec::new()];
-    for n in 0..read_number(from)? {
+    let texts = read_number(from)?;
+    // Replicas that load at the same time take turns with their copies. A document is decoded from all its chunks.
+    if form == Encoding::Json && !is_check {
+        scratch::require((texts as usize).saturating_mul(kvorum_value::MAX_CHUNK_BYTES));
+    }
+    for n in 0..texts {
         text(from, buffer)?;
-        is_possible = is_possible && builder.push(buffer);
+        if buffer.len() > CHUNK_BYTES && !is_check && !form.is_module() {
+            scratch::require(buffer.len());
+            is_possible = is_possible && builder.push(Cow::Owned(std::mem::take(buffer)));
+            scratch::release();
+            continue;
+        }
+        is_possible = is_possible && builder.push(Cow::Borrowed(buffer));
         if is_check {
             std::mem::swap(buffer, &mut last[n as usize % 2]);
             if (n + 1).is_multiple_of(CHECKED_TEXTS) {
@@ -350,7 +362,11 @@ fn read_value<R: BufRead>(
             }
         }
     }
-    Ok(builder.finish().filter(|_| is_possible))
+    let value = builder.finish();
+    if form == Encoding::Json {
+        scratch::release();
+    }
+    Ok(value.filter(|_| is_possible))
 }
 
 /// Reads a change sequence; it must not be higher than the keyspace's own.

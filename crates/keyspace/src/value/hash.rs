@@ -90,6 +90,11 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// Number of fields that have expired, and are not removed yet.
+    pub(crate) fn expired(self) -> usize {
+        if let Kind::Large(hash, at) = self.0 { hash.passed(at) } else { 0 }
+    }
+
     /// Whether there is no field. No stored hash is empty.
     pub fn is_empty(self) -> bool {
         self.len() == 0

@@ -13,7 +13,11 @@ use super::{
     tree::{At, Edit, Tree},
 };
 use kvorum_value::defragment_fields;
+use std::borrow::Cow;
 use std::cell::Cell;
+
+/// Finding the rank of a field takes as long as passing this many fields.
+const LOOKUP_COST: usize = 32;
 
 /// The time at which somebody looks at fields with deadlines.
 #[derive(Clone, Copy, Default, Debug)]
@@ -251,9 +255,17 @@ impl LargeHash {
         at: Moment<'_>,
     ) -> impl Fn(usize) -> Option<(&'a [u8], Field<'a>)> + use<'a> {
         // For each field whose deadline has passed: the number of other fields before it.
-        let mut gaps: Vec<usize> =
-            self.due().iter(0).take(self.passed(at)).map(|(_, name)| self.fields.rank(name)).collect();
-        gaps.sort_unstable();
+        let passed = self.passed(at);
+        let mut gaps: Vec<usize> = Vec::with_capacity(passed);
+        if passed * LOOKUP_COST > self.len() {
+            let ranked = self.fields.iter().enumerate();
+            gaps.extend(
+                ranked.filter(|(_, (_, packed))| !Field::unpack(packed).lives(at)).map(|(rank, _)| rank),
+            );
+        } else {
+            gaps.extend(self.due().iter(0).take(passed).map(|(_, name)| self.fields.rank(name)));
+            gaps.sort_unstable();
+        }
         gaps.iter_mut().enumerate().for_each(|(earlier, rank)| *rank -= earlier);
         move |rank| {
             if let Some(order) = &self.order {
@@ -364,17 +376,24 @@ impl LargeHash {
     }
 
     /// Appends what [`visit`](Self::visit) has shown. Returns false when it does not belong there.
-    pub(crate) fn push(&mut self, name: &[u8], packed: &[u8]) -> bool {
-        let (field, mut again) = (Field::unpack(packed), Element::new());
-        field.pack(&mut again);
+    /// A long value is freed after its first copy, so that it never exists three times.
+    pub(crate) fn push(&mut self, name: &[u8], packed: Cow<'_, [u8]>) -> bool {
+        let field = Field::unpack(&packed);
+        let deadline = Field { value: &[], deadline_ms: field.deadline_ms };
+        let mut head = Element::new();
+        deadline.pack(&mut head);
+        if packed.strip_prefix(&head[..]).is_none_or(|value| value.len() != field.value.len()) {
+            return false;
+        }
         if self.is_ordered() {
-            return *again == *packed && self.append(name, field);
+            return self.append(name, field);
         }
-        let is_added = *again == *packed && self.fields.push(name, packed);
-        if is_added {
-            self.record_deadline(name, field);
+        let is_last = self.fields.rank(name) == self.fields.len();
+        if is_last {
+            self.fields.replace(name, move |to| to.extend_from_slice(&packed), |_| ());
+            self.record_deadline(name, deadline);
         }
-        is_added
+        is_last
     }
 
     /// Adds the last field of a `listpackex` hash. Returns false if it exists, or expires before another one.
@@ -447,7 +466,7 @@ mod tests {
             let mut copy = empty([1; 16]);
             let mut texts = Vec::new();
             hash.visit(&mut |text| texts.push(text.to_vec()));
-            prop_assert!(texts.chunks(2).all(|pair| copy.push(&pair[0], &pair[1])));
+            prop_assert!(texts.chunks(2).all(|pair| copy.push(&pair[0], Cow::from(&pair[1]))));
             prop_assert!(copy.iter().eq(hash.iter()));
             prop_assert_eq!(copy.next_deadline(), hash.next_deadline());
         }

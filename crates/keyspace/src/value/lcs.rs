@@ -50,6 +50,7 @@ impl Lcs {
         let mut ways = Ways::new(if whole { a.len() } else { 0 }, b.len());
         let (mut above, mut row) = (vec![0u32; b.len() + 1], vec![0u32; b.len() + 1]);
         for (i, x) in a.iter().enumerate() {
+            crate::interruption::check();
             for (j, y) in b.iter().enumerate() {
                 row[j + 1] = if x == y {
                     above[j] + 1

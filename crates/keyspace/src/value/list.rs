@@ -236,10 +236,23 @@ fn settle(data: &mut Data) {
     }
 }
 
+/// Makes a small list large before it gets a long element, which would otherwise be copied three times.
+#[inline]
+fn prepare_for(data: &mut Data, element: &[u8]) {
+    if element.len() > SMALL_BYTES
+        && let Data::Flat(run) = data
+    {
+        let mut row = Row::default();
+        flat::texts(run).for_each(|element| row.insert(row.len(), element));
+        *data = Data::Large(Large::List(row));
+    }
+}
+
 /// Inserts elements before an index, each one before the earlier ones if `reversed`.
 pub(crate) fn insert(data: &mut Data, index: usize, elements: &[&[u8]], reversed: bool) {
     for (n, element) in elements.iter().enumerate() {
         let index = if reversed { index } else { index + n };
+        prepare_for(data, element);
         encode(element, |element| match data {
             Data::Large(Large::List(row)) => row.insert(index, element),
             Data::Flat(run) => {
@@ -255,6 +268,7 @@ pub(crate) fn insert(data: &mut Data, index: usize, elements: &[&[u8]], reversed
 /// Appends elements.
 pub(crate) fn append(data: &mut Data, elements: &[&[u8]]) {
     for element in elements {
+        prepare_for(data, element);
         encode(element, |element| match data {
             Data::Large(Large::List(row)) => row.insert(row.len(), element),
             Data::Flat(run) => flat::push(run.growing_by(1), element),

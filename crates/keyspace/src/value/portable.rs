@@ -62,7 +62,7 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<OwnedValue> {
     }
     let mut builder = Builder::new(form, rules);
     while !rest.is_empty() {
-        builder.push(argv::take_text(&mut rest)?).then_some(())?;
+        builder.push(argv::take_text(&mut rest)?.into()).then_some(())?;
     }
     Some(OwnedValue { form, data: builder.finish()?, deadline_ms })
 }

@@ -8,6 +8,7 @@ use super::{
     Data, Encoding, Large, LargeHash, Map, Rules, ValueRef, flat, integer, list, series, set, sorted_set,
     stream,
 };
+use std::borrow::Cow;
 
 impl ValueRef<'_> {
     /// Number of texts.
@@ -77,7 +78,8 @@ impl Builder {
     }
 
     /// Adds the next text. Returns false when no collection of this form has it there.
-    pub(crate) fn push(&mut self, text: &[u8]) -> bool {
+    pub(crate) fn push(&mut self, owned: Cow<'_, [u8]>) -> bool {
+        let text = &*owned;
         if let Some(stream) = &mut self.stream {
             return stream.push(text);
         }
@@ -91,7 +93,7 @@ impl Builder {
             !matches!(self.form, Encoding::List | Encoding::IntegerSet | Encoding::SmallSet | Encoding::Set);
         let first = match self.first.take() {
             None if is_pair => {
-                self.first = Some(text.to_vec());
+                self.first = Some(owned.into_owned());
                 return true;
             }
             first => first.unwrap_or_default(),
@@ -103,7 +105,7 @@ impl Builder {
                 is_new
             }
             (Encoding::Hash | Encoding::SmallExpiringHash, Data::Large(Large::Hash(hash))) => {
-                hash.push(&first, text)
+                hash.push(&first, owned)
             }
             (Encoding::SmallSet, Data::Flat(run)) => {
                 let is_new = flat::texts(run).all(|other| other != text);
@@ -127,13 +129,29 @@ impl Builder {
         }
     }
 
+    /// Whether the texts of [`so_far`](Self::so_far) begin with all that were pushed. The first one of a stream or a series may differ.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        self.first.is_none()
+            && self.module.is_none()
+            && self.stream.as_ref().is_none_or(stream::Builder::has_only_entries)
+    }
+
+    /// The incomplete value. It shares its elements with the builder.
+    pub(crate) fn so_far(&self) -> Data {
+        if let Some(stream) = &self.stream {
+            return Data::Large(Large::Stream(Box::new(stream.so_far().clone())));
+        }
+        let series = self.series.as_ref().and_then(|series| series.so_far());
+        series.map_or_else(|| self.data.clone(), |series| series.clone().into())
+    }
+
     /// Drops the elements of a large collection, for a caller that only checks the texts. It continues with `last`, the last two texts.
     pub(crate) fn forget(&mut self, last: &[Vec<u8>; 2], rules: &Rules) -> bool {
         match (&mut self.stream, self.form) {
             (Some(stream), _) => stream.forget_entries(),
             (None, Encoding::Hash | Encoding::Set | Encoding::SortedSet | Encoding::List) => {
                 *self = Builder::new(self.form, rules);
-                return last.iter().all(|text| self.push(text));
+                return last.iter().all(|text| self.push(Cow::Borrowed(text)));
             }
             (None, _) => self.series.iter_mut().for_each(|series| series.forget_chunks()),
         }

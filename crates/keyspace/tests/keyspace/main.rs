@@ -14,6 +14,7 @@ mod json;
 mod key_sizes;
 mod labels;
 mod level_2;
+mod long_reads;
 mod lua_levels;
 mod module_types;
 mod properties;

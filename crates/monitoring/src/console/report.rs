@@ -6,7 +6,7 @@ use crate::details::{self, Details};
 use crate::health::certificates;
 use crate::health::deployment::DeploymentMismatch;
 use crate::health::machine;
-use crate::health::overview::{PortReport, ReplicaReport, Report};
+use crate::health::overview::{LongReadReport, PortReport, ReplicaReport, Report};
 use crate::history::{History, Span};
 use crate::import;
 use crate::jobs::migrations::FinishedMigration;
@@ -20,6 +20,9 @@ const SLOW: Duration = Duration::from_millis(10);
 /// Slow commands count as a problem for this time.
 const SLOW_SECONDS: u64 = 10;
 
+/// A read that has taken so long is a problem.
+const LONG_READ: Duration = Duration::from_secs(2);
+
 impl Console {
     pub(super) fn report(&self) -> Report {
         let own = self.own.lock();
@@ -32,6 +35,10 @@ impl Console {
             commands_per_second,
             leak: own.leaks.contains(&port.number()),
             slow: port.slow_commands_since(wall_time().as_secs().saturating_sub(SLOW_SECONDS), SLOW),
+            long_read: port.longest_read().filter(|read| read.time >= LONG_READ).map(|read| LongReadReport {
+                command: read.command.to_uppercase(),
+                seconds: read.time.as_secs(),
+            }),
         };
         let rate = |shard| own.rates.get(&shard).copied().unwrap_or(0.0);
         let ports = self
@@ -39,7 +46,8 @@ impl Console {
             .data_ports()
             .into_iter()
             .map(|(ShardId(shard), port)| (shard, of_port(&port, rate(shard))));
-        let replicas = self.node.describe().replicas.into_iter().map(|status| {
+        let description = self.node.describe();
+        let replicas = description.replicas.into_iter().map(|status| {
             let shard = self.node.shard(ShardId(status.shard));
             ReplicaReport {
                 data: shard.as_ref().map(kvorum_node::Shard::occupancy),
@@ -80,6 +88,7 @@ impl Console {
             rejected_selects: self.status.rejected_selects(),
             has_cross_slot_errors: own.has_cross_slot_errors,
             cross_slot: own.cross_slot.clone(),
+            loading: description.loading.into_keys().collect(),
             slow_ordering: self.status.slow_ordering(),
             tiebreaker_address: self
                 .status

@@ -103,6 +103,8 @@ kinds! {
     CommandsFailing = "commands-failing",
     /// Ten commands took at least 10 ms within ten seconds.
     SlowCommands = "slow-commands",
+    /// A read has been running or waiting for its turn for two seconds.
+    LongRead = "long-read",
     /// A TLS certificate has expired, or is not yet valid.
     CertificateExpired = "certificate-expired",
     /// A TLS certificate expires soon.

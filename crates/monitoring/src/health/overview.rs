@@ -54,6 +54,8 @@ pub(crate) struct Report {
     pub(crate) has_cross_slot_errors: bool,
     /// Its part in cross-slot requests.
     pub(crate) cross_slot: super::cross_slot::CrossSlotReport,
+    /// The shards whose replicas are loading a snapshot.
+    pub(crate) loading: Vec<u16>,
     /// A client whose signals cost many round trips lately.
     pub(crate) slow_ordering: Option<String>,
     /// Its `tiebreaker-address`.
@@ -146,6 +148,17 @@ pub(crate) struct PortReport {
     /// Slow commands of the last seconds.
     #[serde(default)]
     pub(crate) slow: u64,
+    /// Its longest read, if that takes seconds.
+    #[serde(default)]
+    pub(crate) long_read: Option<LongReadReport>,
+}
+
+/// A read that is running.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LongReadReport {
+    pub(crate) command: String,
+    pub(crate) seconds: u64,
 }
 
 /// A replica, as its server sees it.
@@ -319,6 +332,9 @@ pub struct ServerRow {
     /// The client port with the most slow commands of the last seconds, and their number.
     #[serde(skip)]
     pub(crate) slow: Option<(String, u64)>,
+    /// The client port with the longest running read, and that read.
+    #[serde(skip)]
+    pub(crate) long_read: Option<(String, LongReadReport)>,
     pub(crate) zone: Option<String>,
     /// The command that starts it again.
     #[serde(skip)]
@@ -475,6 +491,9 @@ pub(crate) fn join(
                 tls_problems: report.map(|report| report.tls_problems.clone()).unwrap_or_default(),
                 exposures: report.map(|report| report.exposures.clone()).unwrap_or_default(),
                 slow: slow.map(|(shard, port)| (port_of(shard, port), port.slow)),
+                long_read: ports()
+                    .filter_map(|(shard, port)| Some((port_of(shard, port), port.long_read.clone()?)))
+                    .max_by_key(|(_, read)| read.seconds),
                 zone: server.zone.clone(),
                 start_command: String::new(),
                 unready: report.map(|report| report.unready.clone()).unwrap_or_default(),
@@ -519,6 +538,9 @@ pub(crate) fn join(
                 }
                 Some(report) => &report.status.role,
                 None if leading == Some(replica.server.0) => "leader",
+                None if reports.get(&replica.server.0).is_some_and(|it| it.loading.contains(&shard.id.0)) => {
+                    "loading"
+                }
                 None => "unreachable",
             };
             let lag =

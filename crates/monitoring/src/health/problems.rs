@@ -116,6 +116,7 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(duplicate_tiebreaker(scene.servers));
     found.extend(super::machine::problems(scene.servers, scene.shards));
     found.extend(servers(scene));
+    found.extend(scene.servers.iter().filter_map(long_read));
     found.extend(scene.servers.iter().filter_map(connections));
     found.extend(super::memory::problems(scene.servers, scene.shards));
     found.extend(settings(scene));
@@ -287,6 +288,18 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
         }
     }
     all
+}
+
+fn long_read(server: &ServerRow) -> Option<Found> {
+    let (port, read) = server.long_read.as_ref()?;
+    let title = format!("A read on server {} takes long", server.id);
+    let means = format!(
+        "{} has had no reply for {} seconds. Other long reads of its shard may wait for it, but writes do not.",
+        read.command, read.seconds
+    );
+    let text = "It stops when its client disconnects. When it has ended, the slow log names that client:";
+    let remedies = vec![remedy(text, Some(redis_cli(port, "SLOWLOG GET 10")))];
+    Some(found(ProblemKind::LongRead, Level::Advice, title, None, means, remedies))
 }
 
 fn connections(server: &ServerRow) -> Option<Found> {

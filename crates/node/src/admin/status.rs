@@ -10,6 +10,7 @@ use kvorum_cluster::{
 };
 use kvorum_proto::admin as rpc;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A server's description of itself.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -49,6 +50,10 @@ pub struct Description {
     pub read_mode: String,
     /// `None` for a release that does not report it.
     pub peer_port: Option<PeerPort>,
+    /// For each shard whose replica is loading a snapshot: how much of it, in percent. After a start, such a
+    /// replica is not among `replicas` yet.
+    #[serde(default)]
+    pub loading: BTreeMap<u16, u8>,
 }
 
 impl Description {
@@ -90,6 +95,11 @@ impl From<rpc::DescribeReply> for Description {
             restores: reply.restores,
             read_mode: reply.read_mode,
             peer_port: reply.peer_port.map(PeerPort::from),
+            loading: reply
+                .loading
+                .into_iter()
+                .map(|(shard, percent)| (shard as u16, percent as u8))
+                .collect(),
             staged_cluster: Some(reply.staged_cluster).filter(|id| !id.is_empty()),
             zone: Some(reply.zone).filter(|zone| !zone.is_empty()),
             build: Build::reported(reply.build),
@@ -137,6 +147,11 @@ impl From<Description> for rpc::DescribeReply {
             restores: description.restores,
             read_mode: description.read_mode,
             peer_port: description.peer_port.map(Into::into),
+            loading: description
+                .loading
+                .into_iter()
+                .map(|(shard, percent)| (shard.into(), percent.into()))
+                .collect(),
             staged_cluster: description.staged_cluster.unwrap_or_default(),
             zone: description.zone.unwrap_or_default(),
             build: Some((&description.build).into()),
@@ -158,7 +173,7 @@ pub struct ReplicaStatus {
     pub server: u64,
     /// `leader`, `follower`, `candidate` or `learner`; `no majority` for a leader that no majority has followed for two
     /// seconds; `distrusted` for a replica that is not opened because its log may have lost its end or data are
-    /// missing; `unreachable` when its server did not answer.
+    /// missing; `loading` while a starting server reads its data; `unreachable` when its server did not answer.
     pub role: String,
     /// Raft term.
     pub term: u64,

@@ -64,6 +64,15 @@ fn caught_up(sizes: &Sizes, at_leader: impl Fn(ShardId) -> Option<u64>) -> Sizes
         .collect()
 }
 
+/// Keeps the open replicas from growing into the memory of those that still load. These count with the size of their
+/// snapshots, as far as the limit has room: that is an estimate, so it must not cause evictions.
+fn reserve_for_loading(sizes: &mut Sizes, snapshots: &[(ShardId, u64)], limit: u64) {
+    for &(id, bytes) in snapshots {
+        let free = limit.saturating_sub(sizes.values().sum());
+        sizes.entry(id).or_insert(bytes.min(free));
+    }
+}
+
 fn from_wire(sizes: impl IntoIterator<Item = (u32, u64)>) -> Sizes {
     sizes.into_iter().filter_map(|(id, bytes)| Some((ShardId(u16::try_from(id).ok()?), bytes))).collect()
 }
@@ -218,7 +227,8 @@ impl Budgets {
             .map(|shard| (shard.level(), shard.handovers().mark(), shard))
             .collect();
         let level = self.level();
-        let (mut own, sizes) = self.here();
+        let (mut own, mut sizes) = self.here();
+        reserve_for_loading(&mut sizes, &self.shards.opening_bytes(), own.limit.at(level));
         let view = self.views.current();
         if let Some(view) = &view {
             // The keys of a migration that has ended are about to be discarded. Nothing is evicted for them.
@@ -275,6 +285,13 @@ mod tests {
             let server = announced.server(&there, &from_wire([(1, 1000 + bytes)]), 3);
             assert_eq!((server.memory, server.all), (limit, 3000));
         }
+    }
+
+    #[test]
+    fn loading_replicas_take_only_free_memory() {
+        let mut sizes = from_wire([(0, 50)]);
+        reserve_for_loading(&mut sizes, &[(ShardId(0), 9), (ShardId(1), 30), (ShardId(2), 30)], 100);
+        assert_eq!(sizes, from_wire([(0, 50), (1, 30), (2, 20)]));
     }
 
     #[test]

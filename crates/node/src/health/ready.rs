@@ -48,6 +48,7 @@ impl Readiness {
         if view.outage.stopping.contains(&me) {
             return vec!["the server is shutting down".to_owned()];
         }
+        let loading = shards.loading();
         let shards = shards.by_id();
         let mut reasons = Vec::new();
         if local.awaits_replicas.load(Ordering::Relaxed) {
@@ -57,6 +58,9 @@ impl Readiness {
         for spec in view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()) {
             let Some(replica) = spec.replicas.iter().find(|replica| replica.server == me) else { continue };
             let why = match shards.get(&spec.id).filter(|shard| shard.replica() == replica.id) {
+                _ if let Some(percent) = loading.get(&spec.id) => {
+                    Some(format!("its replica is loading a snapshot ({percent} %)"))
+                }
                 Some(shard) => shard.unready(replica.stage, &view).or_else(|| {
                     let is_lost = view.is_leaderless(spec.id);
                     is_lost.then(|| "no leader has a quorum".to_owned())
@@ -156,9 +160,6 @@ impl Shard {
         }
         if status.leader.is_none() {
             return Some("no leader is known".to_owned());
-        }
-        if self.is_loading() {
-            return Some("its replica is loading a snapshot".to_owned());
         }
         if !status.recovered || !self.is_configured() {
             return Some("its replica has not applied its log yet".to_owned());

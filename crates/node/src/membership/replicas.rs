@@ -21,6 +21,7 @@ use crate::shard::proposer::Proposer;
 use crate::shard::registry::Shards;
 use crate::shard::sessions::ReplyCaches;
 use crate::shard::state::ShardState;
+use futures::{StreamExt, stream};
 use kvorum_cluster::{Configure, Durability, ReplicaId, ServerId, ShardRecovery, Stage, Topology};
 use kvorum_raft::wal::Wal;
 use kvorum_raft::{GroupId, Host, HostError, SyncMode};
@@ -33,6 +34,10 @@ use tracing::{error, info, warn};
 
 /// Pause after a replica could not be opened.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// A server has one thread for two CPUs, and each load keeps a CPU busy. With more loads than CPUs, none of them is
+/// idle while the last replicas load, and a small replica does not wait for large ones.
+const LOADS_PER_THREAD: usize = 4;
 
 /// The job that opens and closes the replicas on this server.
 pub(crate) struct LocalReplicas {
@@ -71,12 +76,8 @@ impl LocalReplicas {
                     }
                 }
             }
-            for shard in view.iter().flat_map(|view| &view.topology.shards) {
-                let topology = &view.as_ref().expect("its shards are looked at").topology;
-                if let Err(error) = self.settle_replica(topology, shard, me).await {
-                    error!(shard = shard.id.0, %error, "cannot open a replica");
-                    failed = true;
-                }
+            if let Some(view) = &view {
+                failed |= !self.settle_replicas(&view.topology, me).await;
             }
             if let Some(view) = &view
                 && let Err(error) = self.forget_removed(&view.topology).await
@@ -99,17 +100,60 @@ impl LocalReplicas {
         }
     }
 
-    async fn settle_replica(
+    /// Returns whether all replicas are as the topology wants them, or wait for their replacement.
+    async fn settle_replicas(&mut self, topology: &Arc<Topology>, me: ServerId) -> bool {
+        let mut is_settled = true;
+        let mut unopened = Vec::new();
+        for shard in &topology.shards {
+            match self.prepare_replica(topology, shard, me).await {
+                Ok(replica) => unopened.extend(replica.map(|replica| (shard, replica))),
+                Err(error) => {
+                    error!(shard = shard.id.0, %error, "cannot open a replica");
+                    is_settled = false;
+                }
+            }
+        }
+        let opening: Vec<_> =
+            unopened.into_iter().map(|(shard, replica)| self.try_open(topology, shard, replica)).collect();
+        let mut opening =
+            stream::iter(opening).buffer_unordered(LOADS_PER_THREAD * self.local.config().threads.max(1));
+        while let Some(is_opened) = opening.next().await {
+            is_settled &= is_opened;
+        }
+        is_settled
+    }
+
+    /// Returns false if it should be tried again.
+    async fn try_open(&self, topology: &Arc<Topology>, shard: &kvorum_cluster::Shard, me: ReplicaId) -> bool {
+        let opened = self.open_replica(topology, shard, me).await;
+        self.shards.set_opening(shard.id, None);
+        match opened {
+            Ok(()) => true,
+            Err(error @ HostError::Lost { .. }) => {
+                self.replacements.request(shard.id, me, error.to_string());
+                true
+            }
+            Err(error) => {
+                error!(shard = shard.id.0, %error, "cannot open a replica");
+                false
+            }
+        }
+    }
+
+    /// Clears the way for the replica of a shard, and returns its id if it has to be opened.
+    async fn prepare_replica(
         &mut self,
         topology: &Arc<Topology>,
         shard: &kvorum_cluster::Shard,
         me: ServerId,
-    ) -> Result<(), SettleError> {
-        let Some(named) = shard.replica_on(me) else { return self.vacate(topology, shard).await };
+    ) -> Result<Option<ReplicaId>, SettleError> {
+        let Some(named) = shard.replica_on(me) else {
+            return self.vacate(topology, shard).await.map(|()| None);
+        };
         if let Some(open) = self.shards.get(shard.id) {
             // Replica ids only grow, so a topology with a lower id is older.
             if open.replica() >= named.id {
-                return Ok(());
+                return Ok(None);
             }
             self.close_replica(open).await;
         }
@@ -120,13 +164,13 @@ impl LocalReplicas {
         let tenant = self.running.tenant(shard.group);
         match &tenant {
             // The topology is old: it comes from the cache, or the meta group's log is being applied again after a start.
-            Some(tenant) if tenant.replica > named.id => return Ok(()),
+            Some(tenant) if tenant.replica > named.id => return Ok(None),
             // The replica has left, but this topology does not show it yet.
-            Some(tenant) if tenant.replica == named.id && tenant.gone => return Ok(()),
+            Some(tenant) if tenant.replica == named.id && tenant.gone => return Ok(None),
             Some(tenant) if tenant.replica == named.id => {
                 if let Some(doubt) = &tenant.doubt {
                     self.replacements.request(shard.id, named.id, doubt.clone());
-                    return Ok(());
+                    return Ok(None);
                 }
             }
             _ => {
@@ -141,14 +185,7 @@ impl LocalReplicas {
                 self.forgotten.remove(&shard.group);
             }
         }
-        match self.open_replica(topology, shard, named.id).await {
-            Ok(()) => Ok(()),
-            Err(error @ HostError::Lost { .. }) => {
-                self.replacements.request(shard.id, named.id, error.to_string());
-                Ok(())
-            }
-            Err(error) => Err(error.into()),
-        }
+        Ok(Some(named.id))
     }
 
     /// Closes this server's replica of the group that a recovery has retired, and sets its data aside.
@@ -278,6 +315,7 @@ impl LocalReplicas {
             let runtime = self.local.platform().threads.of(GroupId(shard.group));
             replica.enable_defrag(defragmenter, runtime.cloned().unwrap_or_else(Handle::current));
         }
+        self.shards.set_opening(shard.id, Some(Arc::clone(&replica.load_progress)));
         let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
         if self.local.config().snapshots.archive_bytes > 0 {
             // Until the archiver reports its progress.

@@ -7,7 +7,9 @@ use crate::local::REMOVED;
 use crate::local::access::members::PeerPort;
 use crate::local::set_aside::FormerPlace;
 use crate::shard::databases::Databases;
-use kvorum_cluster::{Address, BASE_LEVEL, Location, ServerId, ServerState, SlotSet, Stage, Topology};
+use kvorum_cluster::{
+    Address, BASE_LEVEL, Location, ServerId, ServerState, ShardId, SlotSet, Stage, Topology,
+};
 use kvorum_raft::{Connector, Role};
 use std::time::Duration;
 use tonic::Status;
@@ -66,6 +68,7 @@ impl Node {
             restores: self.config().restores,
             read_mode: self.config().read_mode.name().to_owned(),
             peer_port: PeerPort::of(self.config()),
+            loading: self.0.shards.loading().into_iter().map(|(shard, percent)| (shard.0, percent)).collect(),
             staged_cluster: self.0.local.staged_cluster.lock().clone(),
         }
     }
@@ -128,6 +131,14 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         Some(format!("server {} is waiting to rejoin with a new server ID: {why}", server.id))
     });
     let waiting: Vec<String> = waiting.collect();
+    let loading = described.iter().flatten().flat_map(|server| {
+        server.loading.iter().map(|(shard, percent)| {
+            format!("server {} is loading shard {shard}: {percent} % of its snapshot", server.server_id)
+        })
+    });
+    let is_loading = |server: ServerId, shard: ShardId| {
+        described.iter().flatten().any(|it| it.server_id == server.0 && it.loading.contains_key(&shard.0))
+    };
     let build_of = |server: ServerId| {
         let mut described = described.iter().flatten();
         let now = described.find(|description| description.server_id == server.0);
@@ -160,7 +171,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
                 shard: shard.id.0,
                 replica: replica.id.0,
                 server: replica.server.0,
-                role: "unreachable".to_owned(),
+                role: if is_loading(replica.server, shard.id) { "loading" } else { "unreachable" }.to_owned(),
                 term: 0,
                 last: 0,
                 committed: 0,
@@ -190,7 +201,12 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         durability: topology.durability,
         servers: servers.collect(),
         shards: shards.collect(),
-        to_do: to_do(topology, &databases).into_iter().chain(waiting).chain(rebalancing).collect(),
+        to_do: to_do(topology, &databases)
+            .into_iter()
+            .chain(waiting)
+            .chain(loading)
+            .chain(rebalancing)
+            .collect(),
         databases,
         choices: topology.choices.clone(),
         wanted_replicas: Some(topology.replica_target()),

@@ -18,6 +18,12 @@ const LENGTH_BYTES: usize = 3;
 /// The largest key and value, together, of a SET that counts as fast.
 const FAST_SET_BYTES: usize = 4 << 10;
 
+/// A read that takes long, as the port of its client knows it.
+pub trait LongRead: Send + Sync {
+    /// Whether its client has left. Called every few microseconds.
+    fn is_abandoned(&self) -> bool;
+}
+
 /// Receives the replies of a [`Batch`], one per command and in order.
 pub trait ReplySink: Sink + Any + Send {
     /// The shard no longer owns the slot of this command. The sink answers it with a redirect.
@@ -26,6 +32,10 @@ pub trait ReplySink: Sink + Any + Send {
     fn mark(&self) -> usize;
     /// Removes every reply since `mark`, because the batch has to be served in another way.
     fn rewind(&mut self, mark: usize);
+    /// Removes the reply that begins at `mark`, or its beginning. The effects of earlier commands stay.
+    fn retract(&mut self, mark: usize) {
+        self.rewind(mark);
+    }
     /// An empty sink for a reply of the same form, which comes later.
     fn another(&self) -> Box<dyn ReplySink> {
         Box::new(NullSink)
@@ -47,8 +57,10 @@ pub trait ReplySink: Sink + Any + Send {
     fn busy_after(&self) -> Duration {
         Duration::MAX
     }
-    /// A read is about to keep this thread for long.
-    fn begins_long_read(&self) {}
+    /// A read is about to wait for its turn, and to keep this thread for long. It ends when the result is dropped.
+    fn begins_long_read(&self, _command: &'static Command) -> Option<Arc<dyn LongRead>> {
+        None
+    }
     /// The command waits for a key. Its reply comes through this channel; without the channel, it is lost.
     fn waits(&mut self, _: Waiter) {}
     /// Whether the sink accepts no more replies for now. A batch of reads then ends early, after at least one command,

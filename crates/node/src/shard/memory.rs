@@ -47,11 +47,11 @@ pub(crate) struct Size {
 
 impl Size {
     pub(crate) fn of(machine: &ShardMachine) -> Size {
-        let (keyspace, staged) = (machine.keyspace(), machine.staged_bytes());
+        let keyspace = machine.keyspace();
         let (keys, evictable) = keyspace.evictable();
         let order = keyspace.limits().eviction.order;
         Size {
-            staged,
+            staged: machine.staged_memory_bytes(),
             bytes: keyspace.used_memory(),
             keys: keys as u64,
             evictable: evictable as u64,

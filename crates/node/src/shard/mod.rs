@@ -10,6 +10,7 @@ pub(crate) mod debug;
 pub(crate) mod epochs;
 pub(crate) mod follower_reads;
 pub(crate) mod load;
+pub(crate) mod load_progress;
 pub(crate) mod memory;
 mod moves;
 pub(crate) mod proposer;
@@ -402,12 +403,20 @@ impl Shard {
             return Err(ReadError::NotLeader);
         }
         let mut from = 0;
-        // A script that waits for the clock runs again at the time of its first wait. At a later time it could meet other keys that have just expired.
+        // A read that waits for the clock runs again at the time of its first wait. At a later time it could meet other keys that have just expired.
         let mut fixed_ms: Option<u64> = None;
         loop {
             if let Err(error) = self.confirm_leadership().await {
                 out.rewind(start);
                 return Err(error);
+            }
+            if let Some(clock_ms) = &mut fixed_ms {
+                // The clock of a new term may be behind.
+                *clock_ms = replica.clock.now_ms().min(*clock_ms);
+                // The replica may lose the leadership meanwhile, and then it cannot advance the clock: check again.
+                if tokio::time::timeout(CLOCK_TIMEOUT, replica.clock_reaches(*clock_ms)).await.is_err() {
+                    continue;
+                }
             }
             let now_ms = |machine: &ShardMachine| {
                 fixed_ms.map_or_else(|| replica.clock.now_ms(), |fixed_ms| fixed_ms.max(machine.clock_ms()))
@@ -429,12 +438,9 @@ impl Shard {
                         return Err(ReadError::SlotLocked);
                     }
                 }
-                Err(Waiting { command, awaited: Awaited::Clock(clock_ms) }) => {
+                Err(Waiting { command, awaited: Awaited::Clock(_) }) => {
                     from = command;
-                    fixed_ms = fixed_ms.or_else(|| batch.runs_lua().then(|| replica.clock.now_ms()));
-                    let clock_ms = fixed_ms.unwrap_or(clock_ms);
-                    // The replica may lose the leadership meanwhile, and then it cannot advance the clock: check again.
-                    let _ = tokio::time::timeout(CLOCK_TIMEOUT, replica.clock_reaches(clock_ms)).await;
+                    fixed_ms = fixed_ms.or_else(|| Some(replica.clock.now_ms()));
                 }
             }
         }
@@ -530,6 +536,11 @@ impl Shard {
     /// Whether the replica has dropped its data, and is loading a snapshot.
     pub fn is_loading(&self) -> bool {
         self.0.replica.is_unloaded() && self.status().failed.is_none()
+    }
+
+    /// How much of that snapshot it has loaded.
+    pub(crate) fn loaded_percent(&self) -> u8 {
+        self.0.replica.load_progress.percent()
     }
 
     /// Reads the state under its lock; `None` while a snapshot is loaded. `look` must be short.

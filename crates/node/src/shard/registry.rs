@@ -1,16 +1,20 @@
 //! The open replicas on this server: those of shards, and that of the meta group.
 
 use crate::shard::Shard;
+use crate::shard::load_progress::LoadProgress;
 use kvorum_cluster::{Moves, ServerId, ShardId};
 use kvorum_raft::Group;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The open replicas on this server.
 #[derive(Default)]
 pub(crate) struct Shards {
     open: watch::Sender<BTreeMap<ShardId, Shard>>,
+    /// The replicas that are not open yet, because they load their snapshots and logs.
+    opening: Mutex<BTreeMap<ShardId, Arc<LoadProgress>>>,
     meta: Mutex<Option<Group>>,
 }
 
@@ -63,6 +67,36 @@ impl Shards {
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<ShardId, Shard>> {
         self.open.subscribe()
+    }
+
+    /// Lists a replica as loading, or ends that with `None`.
+    pub(crate) fn set_opening(&self, id: ShardId, progress: Option<Arc<LoadProgress>>) {
+        let mut opening = self.opening.lock();
+        match progress {
+            Some(progress) => opening.insert(id, progress),
+            None => opening.remove(&id),
+        };
+    }
+
+    /// The replicas that have found a snapshot and are not open yet, with its size.
+    pub(crate) fn opening_bytes(&self) -> Vec<(ShardId, u64)> {
+        let opening = self.opening.lock();
+        opening
+            .iter()
+            .map(|(id, progress)| (*id, progress.total_bytes()))
+            .filter(|(_, bytes)| *bytes > 0)
+            .collect()
+    }
+
+    /// The percentage that each loading replica has read, be it of its own snapshot or of its leader's.
+    pub(crate) fn loading(&self) -> BTreeMap<ShardId, u8> {
+        let installing = self.all().into_iter().filter(Shard::is_loading);
+        let mut loading: BTreeMap<_, _> =
+            installing.map(|shard| (shard.id(), shard.loaded_percent())).collect();
+        let opening = self.opening.lock();
+        let with_snapshot = opening.iter().filter(|(_, progress)| progress.total_bytes() > 0);
+        loading.extend(with_snapshot.map(|(id, progress)| (*id, progress.percent())));
+        loading
     }
 
     pub(crate) fn insert(&self, shard: Shard) {

@@ -1,7 +1,9 @@
 //! Helpers for the tests of this crate: commands as batches, and replies as text.
 
-use crate::{Batch, ReplySink, Waiter};
-use kvorum_keyspace::{Sink, Slot, Watched, lookup};
+use crate::{Batch, LongRead, ReplySink, Waiter};
+use kvorum_keyspace::{Command, Sink, Slot, Watched, lookup};
+use std::cell::Cell;
+use std::sync::Arc;
 
 /// A batch of one command, whose words are separated by spaces.
 pub(crate) fn batch(line: &str) -> Batch {
@@ -20,6 +22,7 @@ pub(crate) struct Text(pub(crate) String, pub(crate) SideEffects);
 pub(crate) struct SideEffects {
     pub(crate) watched: Vec<Watched>,
     pub(crate) waiter: Option<Waiter>,
+    pub(crate) long_reads: Cell<usize>,
 }
 
 impl Sink for Text {
@@ -52,6 +55,10 @@ impl ReplySink for Text {
     fn not_served(&mut self, _: Slot) {}
     fn waits(&mut self, waiter: Waiter) {
         self.1.waiter = Some(waiter);
+    }
+    fn begins_long_read(&self, _: &'static Command) -> Option<Arc<dyn LongRead>> {
+        self.1.long_reads.update(|count| count + 1);
+        None
     }
     fn mark(&self) -> usize {
         self.0.len()

@@ -17,6 +17,9 @@ use crate::process::ProcessState;
 
 pub(crate) const MULTIPLEXING_API: &str = "kqueue";
 
+/// The event of `poll` by which a socket reports that the other end sends no more.
+pub(crate) const END_OF_INPUT: rustix::event::PollFlags = rustix::event::PollFlags::HUP;
+
 /// `OPEN_MAX` of `sys/syslimits.h`.
 const OPEN_MAX: u64 = 10_240;
 

@@ -169,6 +169,7 @@ mod tests {
         Description {
             read_mode: String::new(),
             peer_port: None,
+            loading: [].into(),
             server_hex: String::new(),
             cluster_id: cluster.then(|| "c".to_owned()),
             server_id: 1,

@@ -12,5 +12,6 @@ mod founding;
 mod memory_budget;
 mod notifications;
 mod operations;
+mod scale;
 mod security;
 mod support;

@@ -339,7 +339,8 @@ fn work(log: &mut Generator, source: &mut Shard, twin: &mut Shard) {
     }
     if log.chance(8) {
         let limit = used.saturating_sub(300);
-        let choice = Evictor::default().choose(source.machine.keyspace(), limit, true, log.clock_ms, seed);
+        let choice =
+            Evictor::default().choose(source.machine.keyspace(), limit, usize::MAX, true, log.clock_ms, seed);
         parts.eviction(&[], &choice.victims);
     }
     let replies = [source, twin].map(|shard| {

@@ -34,9 +34,14 @@ impl<P: Future + Unpin> Flights<P> {
     /// Ends the waits of the batches in flight, once. The job must cancel its later batches itself.
     pub(in crate::round) fn cancel(&self, cancellation: Cancellation, cancel: impl Fn(&P)) {
         if self.cancellation.set(cancellation).is_ok() {
-            for pending in self.batches.lock().iter().filter_map(Weak::upgrade) {
-                cancel(&pending.lock());
-            }
+            self.for_each(cancel);
+        }
+    }
+
+    pub(in crate::round) fn for_each(&self, visit: impl Fn(&P)) {
+        let batches = self.batches.lock();
+        for pending in batches.iter().filter_map(Weak::upgrade) {
+            visit(&pending.lock());
         }
     }
 

@@ -119,10 +119,22 @@ impl Client {
 
     /// Sends a pipeline, and returns the replies that arrive.
     fn pipeline(&mut self, lines: &[impl AsRef<str>]) -> Vec<String> {
-        for line in lines {
-            self.push(line.as_ref());
+        let mut replies = Vec::new();
+        for line in lines.iter().map(AsRef::as_ref) {
+            // KEYS gets a round of its own.
+            let is_alone = line.starts_with("KEYS ");
+            if is_alone && !self.rounds.is_empty() {
+                replies.extend(self.replies());
+            }
+            self.push(line);
+            if is_alone {
+                replies.extend(self.replies());
+            }
         }
-        self.replies()
+        if !self.rounds.is_empty() {
+            replies.extend(self.replies());
+        }
+        replies
     }
 
     fn replies(&mut self) -> Vec<String> {

@@ -259,6 +259,8 @@ fn clients(facts: &Facts<'_>) -> String {
             ("total_blocking_keys", &facts.keyspace.awaited_keys.0),
             ("total_blocking_keys_on_nokey", &facts.keyspace.awaited_keys.1),
             ("kvorum_connection_limit", &port.most_connections()),
+            ("kvorum_long_reads", &port.long_reads.len()),
+            ("kvorum_longest_read_ms", &port.long_reads.longest().map_or(0, |read| read.time.as_millis())),
         ],
     )
 }

@@ -129,6 +129,7 @@ fn rule(title: &str, name: &str) -> Rule {
     match (title, name) {
         (_, "maxclients" | "pubsub_channels" | "pubsub_patterns" | "pubsubshard_channels") => Rule::Own,
         (_, "kvorum_message_gaps" | "kvorum_connection_limit") => Rule::Own,
+        (_, "kvorum_longest_read_ms") => Rule::Max,
         (_, "pubsub_messages_lost") => Rule::Leader,
         ("Stats", _) if name.contains("active_defrag") => Rule::Leader,
         ("Latencystats", _) | (_, "client_recent_max_input_buffer" | "client_recent_max_output_buffer") => {

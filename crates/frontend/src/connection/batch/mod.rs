@@ -280,7 +280,18 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             (options.destination == Destination::Follower).then(|| self.arrivals.latest().unwrap_or(since));
         let submission = DirectRead { replica: &**replica, on_follower, out: &mut self.out };
         let times = BatchTimes { arrived, started: since };
-        let has_run = execute(&caller, &mut batch, &commands, times, submission).await.is_ok();
+        let has_run = {
+            let mut read = pin!(execute(&caller, &mut batch, &commands, times, submission));
+            let socket = self.wire.socket().descriptor();
+            poll_fn(|cx| {
+                let outcome = read.as_mut().poll(cx);
+                if let Some(socket) = socket.filter(|_| outcome.is_pending()) {
+                    self.shared.port.long_reads.watch(&self.client, socket);
+                }
+                outcome.map(|outcome| outcome.is_ok())
+            })
+            .await
+        };
         self.out.take_at_most(None);
         if !has_run {
             debug_assert_eq!(batch.len(), commands.len(), "a direct read leaves its batch intact");

@@ -52,7 +52,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             action => action,
         };
         match action {
-            Action::Run(command) if self.wire.drops_replies() && only_replies(command) => {}
+            Action::Run(command) if self.wire.drops_replies() && command.only_replies(args) => {}
             Action::Run(command) => self.take_command(command, args).await,
             Action::Serve { command, timing } => match self.publishes_in_batch(command, args) {
                 Some(row) => self.take_command(row, args).await,
@@ -269,7 +269,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !matches!(decision, Decision::Refused(_)) {
             self.note_data_command(command);
         }
-        let kills = command.kills_scripts();
+        // In the log, a kill would find no script, and a walk over all keys would hold up the shard.
+        let avoids_log = command.kills_scripts() || command.flags.has(Flags::WALKS_KEYS);
         let has_no_rights = || {
             self.view.as_ref().is_some_and(|view| !view.topology.level.supports(Feature::AclUsers))
                 && command.runs_lua(args)
@@ -289,10 +290,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Decision::Run(Destination::Forward) if command.flags.has(Flags::BLOCKING) => {
                 Some(route::READ_ONLY.to_owned())
             }
-            Decision::Run(destination) if command.flags.has(Flags::BLOCKING) || kills => {
-                // Nothing behind it runs before its reply is there, so it goes alone. A kill that went through the log would find no script.
+            Decision::Run(destination) if command.flags.has(Flags::BLOCKING) || avoids_log => {
+                // Nothing behind it runs before its reply is there, so it goes alone.
                 self.close_batch().await;
-                if self.pipeline.has_deferred() || kills && self.pipeline.has_dispatched() {
+                if self.pipeline.has_deferred() || avoids_log && self.pipeline.has_dispatched() {
                     return self.defer_command(command, args, options);
                 }
                 self.add_to_batch(command, args, BatchOptions { destination, ..options }).await;
@@ -471,12 +472,4 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn record_reply_bytes(&mut self, bytes: usize) {
         self.reply_bytes = bytes.max((3 * self.reply_bytes + bytes) / 4);
     }
-}
-
-/// Whether a command affects neither other clients nor the later commands of its own.
-fn only_replies(command: &Command) -> bool {
-    let has = |flag| command.flags.has(flag);
-    command.is_read()
-        && has(Flags::READONLY)
-        && ![Flags::BLOCKING, Flags::RUNS_SCRIPT, Flags::WATCHES].into_iter().any(has)
 }

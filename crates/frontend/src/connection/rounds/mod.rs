@@ -172,6 +172,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             options,
             state: RoundState::Open,
             arrived: self.arrived,
+            departure: None,
         });
         self.pipeline.set_round(round);
     }
@@ -229,9 +230,21 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if is_done {
             self.end_round(round);
         } else {
+            if self.has_left(&mut round, cx) {
+                round.commands.stop_long_reads();
+            }
             self.pipeline.set_round(round);
         }
         is_done || has_awaited || replies > 0 || self.out.is_cut()
+    }
+
+    /// Whether the client counts as gone. If it will, the task is woken then.
+    fn has_left(&self, round: &mut Round, cx: &mut Context<'_>) -> bool {
+        if self.wire.drops_replies() {
+            return true;
+        }
+        let Some(at) = self.client.counts_as_gone_at() else { return false };
+        round.departure.insert(Box::pin(tokio::time::sleep_until(at.into()))).as_mut().poll(cx).is_ready()
     }
 
     fn end_round(&mut self, mut round: Box<Round>) {

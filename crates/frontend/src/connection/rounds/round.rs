@@ -8,7 +8,9 @@ use kvorum_keyspace::{Command, Flags};
 use kvorum_resp::RespSink;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::pin::Pin;
 use std::time::Instant;
+use tokio::time::Sleep;
 
 /// Commands that were read together. Once started, it takes no more.
 pub(in crate::connection) struct Round {
@@ -18,6 +20,8 @@ pub(in crate::connection) struct Round {
     pub(in crate::connection) state: RoundState,
     /// When the first command arrived.
     pub(in crate::connection) arrived: Instant,
+    /// Runs while the client may have left.
+    pub(in crate::connection) departure: Option<Pin<Box<Sleep>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -86,6 +86,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.unread = self.decoder.pending_bytes();
         self.refuse_large_request(cx)?;
         self.read_closed = read == 0;
+        if self.read_closed {
+            self.client.record_end_of_input(now);
+        }
         if is_answered {
             self.first_read = Some(read);
         }

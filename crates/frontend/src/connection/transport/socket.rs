@@ -2,6 +2,7 @@
 
 use kvorum_tls::Stream;
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -15,6 +16,9 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
 
     /// How long ago the last bytes arrived; zero if the kernel does not report it.
     fn since_last_bytes(&self) -> Duration;
+
+    /// Its file descriptor, if the kernel knows it.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 }
 
 impl Socket for Stream {
@@ -24,6 +28,10 @@ impl Socket for Stream {
 
     fn since_last_bytes(&self) -> Duration {
         kvorum_platform::net::since_last_data(self.tcp()).unwrap_or_default()
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.tcp().as_fd())
     }
 }
 
@@ -45,6 +53,13 @@ impl Socket for ClientSocket {
         match self {
             ClientSocket::Tcp(stream) => stream.since_last_bytes(),
             ClientSocket::Unix(_) => Duration::ZERO,
+        }
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        match self {
+            ClientSocket::Tcp(stream) => stream.descriptor(),
+            ClientSocket::Unix(stream) => Some(stream.as_fd()),
         }
     }
 }
@@ -94,5 +109,9 @@ impl Socket for tokio::io::DuplexStream {
 
     fn since_last_bytes(&self) -> Duration {
         Duration::ZERO
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
     }
 }

@@ -6,6 +6,7 @@ use crate::client::query::{ClientAction, ClientFilter, ClientQuery};
 use crate::limits::memory::rejections::OomCause;
 use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
+use crate::port::long_reads::UnfinishedRead;
 use crate::port::presence::query_clients;
 use crate::port::state::PortState;
 use crate::port::{IMPORTER_NAME, Port};
@@ -135,6 +136,11 @@ impl PortStatus {
     /// The number of slow log entries since a Unix time in seconds that took at least `threshold`.
     pub fn slow_commands_since(&self, at_s: u64, threshold: Duration) -> u64 {
         self.port.slowlog.count_since(at_s, threshold)
+    }
+
+    /// The oldest of the long reads that run or wait for their turn.
+    pub fn longest_read(&self) -> Option<UnfinishedRead> {
+        self.port.long_reads.longest()
     }
 
     /// Whether `kvorum import` has sent a heartbeat within this time, directly or through a link.

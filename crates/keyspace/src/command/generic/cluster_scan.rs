@@ -6,7 +6,7 @@
 
 use super::scan::{Cursor, ScanOptions, Scanned, scan_keys};
 use crate::command::listing::{Listing, reply_strings};
-use crate::command::{Command, Work, integer, key, read, work::count_option};
+use crate::command::{Command, Work, integer, key, read};
 use crate::slot::hash_tag;
 use crate::value::TYPE_NAMES;
 use crate::{ArgVec, Args, Error, Feature, Outcome, Reader, SLOTS, Sink, Slot, slot_of};
@@ -20,7 +20,7 @@ pub(super) const CLUSTERSCAN: Command = read("clusterscan", -2, clusterscan)
     .keys_by(|args| if args.get(1).is_some_and(|cursor| *cursor != START) { 1..2 } else { 0..0 })
     .categories("keyspace")
     .tips("nondeterministic_output request_policy:special response_policy:special")
-    .work(Work::Other(|reader, args| count_option(args).unwrap_or(0).min(reader.len())))
+    .work(Work::SCANNED_KEYS)
     .usage("cursor:string [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]")
     .about("cluster", "9.1.0", "Scans the keys of all shards with a cursor");
 

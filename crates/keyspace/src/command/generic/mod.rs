@@ -11,9 +11,7 @@ use super::expiry::Origin;
 use super::{
     Command, Run, Work,
     expiry::{Conditions, Expiry},
-    key, keys, number, read, unknown,
-    work::count_option,
-    write,
+    key, keys, number, read, unknown, write,
 };
 use crate::command::{Across, Merge};
 use crate::{Args, Outcome, Reader, Record, Sink, Writer};
@@ -152,19 +150,20 @@ pub(super) static COMMANDS: &[Command] =
             .usage("key type")
             .about("server", "8.0.0", "Converts a list of backup chunks to a JSON or probabilistic value"),
         read("keys", 2, scan::keys)
-            .flags("all_keys")
+            .flags("all_keys walks_keys")
             .categories("dangerous keyspace")
             .tips("request_policy:all_shards nondeterministic_output_order")
             .work(Work::LONG)
             .usage("pattern")
             .about("generic", "1.0.0", "Lists the keys that match a pattern"),
         read("randomkey", 1, scan::randomkey)
-            .flags("all_keys")
+            .flags("all_keys walks_keys")
+            .work(Work::EXPIRED_KEYS)
             .tips("request_policy:all_shards response_policy:special nondeterministic_output")
             .about("generic", "1.0.0", "Picks a random key"),
         read("scan", -2, scan::scan)
             .flags("all_keys")
-            .tips("nondeterministic_output request_policy:special response_policy:special").work(Work::Other(|reader, args| count_option(args).unwrap_or(0).min(reader.len())))
+            .tips("nondeterministic_output request_policy:special response_policy:special").work(Work::SCANNED_KEYS)
             .usage("cursor [MATCH pattern] [COUNT count] [TYPE type]")
             .about("generic", "2.8.0", "Scans the keys with a cursor"),
         cluster_scan::CLUSTERSCAN,

@@ -23,15 +23,9 @@ pub(in crate::command) fn keys_in(
         let mut from = 0;
         while let Some(slot) = reader.next_slot(from) {
             from = slot.number() + 1;
-            if !wants(slot) {
-                continue;
+            if wants(slot) {
+                reader.visit_matches(slot, pattern, &mut |key| found.push(key));
             }
-            reader.visit_slot(slot, 0, &mut |_, key, _| {
-                if reader.context().matches(pattern, key) {
-                    found.push(key);
-                }
-                true
-            });
         }
         None::<u64>
     };
@@ -117,6 +111,7 @@ pub(super) fn scan_keys(
     found: &mut Listing<'_>,
 ) -> u64 {
     let next_slot = |from| reader.next_slot(from).filter(|slot| slot.number() < end_slot);
+    let counts_expired = reader.keyspace().rules.level.supports(Feature::ScanCountsExpired);
     let mut examined = 0usize;
     let mut next = None;
     let mut from = cursor;
@@ -125,6 +120,9 @@ pub(super) fn scan_keys(
         // Keys with the same prefix are returned together, because the cursor cannot point between them.
         let mut last_prefix = None;
         reader.visit_slot(slot, first, &mut |hash, key, record| {
+            if record.is_none() && !counts_expired {
+                return true;
+            }
             let prefix = hash >> (u64::BITS - bits);
             if examined >= options.count && last_prefix != Some(prefix) {
                 next = Some(Cursor { slot: slot.number(), hash });
@@ -132,7 +130,7 @@ pub(super) fn scan_keys(
             }
             last_prefix = Some(prefix);
             examined += 1;
-            if options.accepts(key, record) {
+            if record.is_some_and(|record| options.accepts(key, record)) {
                 found.push(key);
             }
             true

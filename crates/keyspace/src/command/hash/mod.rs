@@ -92,7 +92,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("hash", "2.6.0", "Increments a hash field by a float"),
     read("hrandfield", -2, hrandfield)
         .keys(&[key(1, "RO access")])
-        .tips("nondeterministic_output").work(Work::COUNT_BEHIND_KEY)
+        .tips("nondeterministic_output").work(Work::RANDOM_FIELDS)
         .usage("key [count [WITHVALUES]]")
         .about("hash", "6.2.0", "Returns random hash fields"),
     read("hscan", -3, hscan)

@@ -9,7 +9,7 @@ mod seal;
 mod slots;
 mod waits;
 
-use super::{Command, Flags, Run, Work, key, read, series, stream, work::count_option, write};
+use super::{Command, Flags, Run, Work, key, read, series, stream, write};
 use crate::{ArgVec, Args, Error, Feature, Outcome, Reader, Sink};
 pub use scripts::{for_each_sha, lacks_script, script_sha};
 pub(super) use slots::SlotFilter;
@@ -38,15 +38,14 @@ pub static DBSIZE: RoutedCommand =
 pub static KEYS: RoutedCommand =
     routed("keys-slots", &["keys"], read("keys", 4, slots::keys).work(Work::LONG));
 /// SCAN up to the first slot that the parameter lacks. The next cursor then points to that slot.
-pub static SCAN: RoutedCommand = routed(
-    "scan-slots",
-    &["scan"],
-    read("scan", -4, slots::scan)
-        .work(Work::Other(|reader, args| count_option(args).unwrap_or(0).min(reader.len()))),
-);
+pub static SCAN: RoutedCommand =
+    routed("scan-slots", &["scan"], read("scan", -4, slots::scan).work(Work::SCANNED_KEYS));
 /// Replies with a random key, the number of keys, and a random number for choosing among the shards.
-pub static RANDOMKEY: RoutedCommand =
-    routed("randomkey-weighted", &["randomkey"], read("randomkey", 3, slots::randomkey));
+pub static RANDOMKEY: RoutedCommand = routed(
+    "randomkey-weighted",
+    &["randomkey"],
+    read("randomkey", 3, slots::randomkey).work(Work::EXPIRED_KEYS),
+);
 /// FLUSHDB for the slots of the parameter.
 pub static FLUSHDB: RoutedCommand =
     routed("flushdb-slots", &["flushdb"], write("flushdb", -3, slots::flushdb).flags("audited"));

@@ -153,7 +153,8 @@ pub fn find_cross_slot_rules(
                 return false;
             };
             keys = left;
-            let rules = record.value.series().into_iter().flat_map(|series| rules_of(reader, key, series));
+            let series = record.and_then(|record| record.value.series().ok());
+            let rules = series.into_iter().flat_map(|series| rules_of(reader, key, series));
             for rule in rules.filter(|rule| slot_of(&rule.destination) != slot) {
                 found(key, &rule.destination);
             }

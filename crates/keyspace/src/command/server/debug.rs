@@ -180,6 +180,7 @@ impl Signature {
                 self.mix(&u32::from(db).to_be_bytes());
             }
             reader.visit_slot(slot, 0, &mut |_, key, record| {
+                let Some(record) = record else { return true };
                 let mut one = Signature::default();
                 one.mix(key);
                 one.record(&record, &reader.keyspace().rules);

@@ -117,11 +117,14 @@ impl Chunks {
         std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
     }
 
-    /// Prefetches the last chunk, unless finding it would itself miss the cache.
+    /// Prefetches the pointer to the last chunk.
+    pub(super) fn prefetch_list(&self) {
+        prefetch_index(&self.chunks[..], self.chunks.len().saturating_sub(1));
+    }
+
+    /// Prefetches the last chunk, which is copied when it grows.
     pub(super) fn prefetch_last(&self) {
-        if self.chunks.spilled() {
-            prefetch_index(&self.chunks[..], self.chunks.len().saturating_sub(1));
-        } else if let Some(last) = self.chunks.last() {
+        if let Some(last) = self.chunks.last() {
             for at in (0..last.len()).step_by(CACHE_LINE) {
                 prefetch_index(&last[..], at);
             }

@@ -235,7 +235,17 @@ impl Table {
         from: u64,
         visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
     ) -> bool {
-        self.root.visit(keys, 0, 0, from, visit)
+        self.root.visit(0, 0, from, &mut |segment| segment.visit(keys, from, &|_| true, visit))
+    }
+
+    /// Like [`visit`](Self::visit), for all keys that `is_wanted` accepts.
+    pub(crate) fn visit_matches(
+        &self,
+        keys: &Hash,
+        is_wanted: &impl Fn(&[u8]) -> bool,
+        visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
+    ) {
+        self.root.visit(0, 0, 0, &mut |segment| segment.visit(keys, 0, is_wanted, visit));
     }
 
     fn segment(&self, hash: u64) -> Option<&Segment> {
@@ -316,39 +326,23 @@ impl Node {
         }
     }
 
-    /// `prefix` is the lowest hash that this node can hold; all its keys share their first `used` bits.
-    fn visit(
-        &self,
-        keys: &Hash,
-        prefix: u64,
-        used: u32,
-        from: u64,
-        visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
-    ) -> bool {
+    /// Visits the segments that may have hashes from `from` on. `prefix` is the lowest hash that this node can hold; all its keys share their
+    /// first `used` bits.
+    fn visit(&self, prefix: u64, used: u32, from: u64, visit: &mut dyn FnMut(&Segment) -> bool) -> bool {
         let last = prefix | u64::MAX.checked_shr(used).unwrap_or(0);
         if last < from {
             return true;
         }
         match self {
             Node::Empty => true,
-            Node::Leaf(segment) => {
-                segment.fetch();
-                let mut order: Vec<(u64, usize)> = (0..segment.len())
-                    .map(|cell| (keys.of(segment.key(cell)), cell))
-                    .filter(|(hash, _)| *hash >= from)
-                    .collect();
-                order.sort_unstable_by(|a, b| {
-                    a.0.cmp(&b.0).then_with(|| segment.key(a.1).cmp(segment.key(b.1)))
-                });
-                order.iter().all(|&(hash, cell)| visit(hash, segment.key(cell), segment.record(cell)))
-            }
+            Node::Leaf(segment) => visit(segment),
             Node::Branch(branch) => {
                 let mut entry = 0;
                 while entry < branch.directory.len() {
                     let child = &branch.children[usize::from(branch.directory[entry])];
                     let below =
                         prefix | (entry as u64).checked_shl(u64::BITS - used - branch.bits).unwrap_or(0);
-                    if !child.node.visit(keys, below, used + child.depth, from, visit) {
+                    if !child.node.visit(below, used + child.depth, from, visit) {
                         return false;
                     }
                     entry += 1 << (branch.bits - child.depth);

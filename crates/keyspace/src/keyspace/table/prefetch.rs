@@ -3,13 +3,16 @@
 //! Each step of a look-up waits for memory that the step before has named. Here a step is taken for all keys before the next one, and only asks
 //! for that memory, so the waits overlap.
 
-use super::{Table, segment::Segment};
+use super::{Node, Table, segment::Segment};
 use crate::value::{Big, Content, Large, prefetch, series::Series};
 use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
 /// The processor itself prefetches the rest of a longer value.
 const VALUE_BYTES: usize = 256;
+
+/// Among more records, the hash byte of a new key often matches that of another one.
+const AMBIGUOUS_RECORDS: usize = 64;
 
 type Group<T> = SmallVec<[T; 16]>;
 
@@ -22,6 +25,18 @@ impl Table {
         mut see: impl FnMut(usize, &'a Big),
     ) {
         let tables: Group<_> = tables.inspect(|(_, table, _)| prefetch(*table)).collect();
+        for (_, table, _) in &tables {
+            if let Node::Branch(branch) = &table.root {
+                prefetch(&**branch);
+            }
+        }
+        for (_, table, _) in &tables {
+            if let Node::Branch(branch) = &table.root {
+                prefetch_index(&branch.directory, 0);
+                prefetch_index(&branch.children, 0);
+                prefetch_index(&branch.children, branch.children.len() - 1);
+            }
+        }
         let mut segments: Group<(usize, &Segment, u64)> = Group::new();
         for &(n, table, hash) in &tables {
             if let Some(segment) = table.segment(hash) {
@@ -31,16 +46,21 @@ impl Table {
         }
         segments.iter().for_each(|(_, segment, _)| segment.prefetch_tags());
         let mut cells: Group<(usize, &Segment, usize)> = Group::new();
+        let mut growing: Group<&Segment> = Group::new();
         for &(n, segment, hash) in &segments {
             // Probably the right one: the first cell whose hash byte matches.
-            if let Some(cell) = segment.candidates(hash).next() {
+            let cell = segment.candidates(hash).next();
+            if let Some(cell) = cell {
                 prefetch(segment.used(cell));
                 cells.push((n, segment, cell));
-            } else if may_insert {
+            }
+            if may_insert && (cell.is_none() || segment.len() > AMBIGUOUS_RECORDS) {
                 segment.prefetch_end();
+                growing.push(segment);
             }
         }
         cells.iter().for_each(|(_, segment, cell)| segment.prefetch_record(*cell));
+        growing.iter().for_each(|segment| segment.prefetch_last_chunk());
         cells.retain(|(_, segment, cell)| segment.prefetch_outside(*cell));
         if cells.is_empty() {
             return;

@@ -15,7 +15,7 @@ use super::{
     chunks::{self, Chunks, Place},
 };
 use crate::value::{Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef, prefetch};
-use crate::{Feature, FeatureLevel};
+use crate::{Feature, FeatureLevel, interruption};
 use kvorum_value::allocation::{block, fit, reserve};
 use kvorum_value::{DefragStep, Defragment};
 use prefetch_index::prefetch_index;
@@ -405,6 +405,25 @@ impl Segment {
         self.rewrite(cell, old_size, &parts);
     }
 
+    /// Calls `visit` with the wanted keys from hash `from` on, in hash order, until it returns false. Returns false when `visit` did.
+    pub(super) fn visit(
+        &self,
+        keys: &Hash,
+        from: u64,
+        is_wanted: &impl Fn(&[u8]) -> bool,
+        visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
+    ) -> bool {
+        interruption::check();
+        self.fetch();
+        let mut order: Vec<(u64, usize)> = (0..self.len())
+            .filter(|cell| is_wanted(self.key(*cell)))
+            .map(|cell| (keys.of(self.key(cell)), cell))
+            .filter(|(hash, _)| *hash >= from)
+            .collect();
+        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| self.key(a.1).cmp(self.key(b.1))));
+        order.iter().all(|&(hash, cell)| visit(hash, self.key(cell), self.record(cell)))
+    }
+
     /// Prefetches all records.
     pub(super) fn fetch(&self) {
         self.chunks.fetch();
@@ -424,10 +443,15 @@ impl Segment {
         prefetch_index(&self.cells, self.len() / 2);
     }
 
-    /// Prefetches the memory that an insertion changes.
+    /// Prefetches the lists that an insertion changes.
     pub(super) fn prefetch_end(&self) {
         prefetch_index(&self.cells, 0);
         prefetch_index(&self.cells, self.len());
+        self.chunks.prefetch_list();
+    }
+
+    /// The step after [`prefetch_end`](Self::prefetch_end).
+    pub(super) fn prefetch_last_chunk(&self) {
         self.chunks.prefetch_last();
     }
 

@@ -124,6 +124,7 @@ pub(super) fn len(chunk: &[u8]) -> usize {
 pub(super) fn decode(chunk: &[u8]) -> impl Iterator<Item = Sample> {
     #[cfg(test)]
     super::tests::DECODED_CHUNKS.with(|count| count.set(count.get() + 1));
+    crate::interruption::check();
     let mut decoder = Decoder { chunk, at: 8 * HEAD_BYTES, before: Before::default() };
     (0..len(chunk).min(SAMPLES)).map(move |_| decoder.sample())
 }

@@ -93,6 +93,10 @@ impl Builder {
         is_in_order.then(|| series.samples.push_chunk(encoder))
     }
 
+    pub(crate) fn so_far(&self) -> Option<&Series> {
+        self.series.as_ref()
+    }
+
     /// Drops the chunks, for a caller that only checks the texts.
     pub(crate) fn forget_chunks(&mut self) {
         self.series.iter_mut().for_each(|series| series.samples.trim(MAX_TIME));

@@ -136,6 +136,7 @@ impl<'a> Block<'a> {
 
     /// All entries, deleted ones included.
     pub(super) fn iter(self) -> impl Iterator<Item = Entry<'a>> {
+        crate::interruption::check();
         let head = self.head();
         let mut at = head.map(|head| head.end);
         std::iter::from_fn(move || {

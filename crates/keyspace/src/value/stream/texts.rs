@@ -187,6 +187,15 @@ impl Builder {
         }
     }
 
+    /// Whether no text of a group or a producer was pushed.
+    pub(in crate::value) fn has_only_entries(&self) -> bool {
+        self.group.is_none() && self.stream.idempotency.is_none()
+    }
+
+    pub(in crate::value) fn so_far(&self) -> &Stream {
+        &self.stream
+    }
+
     /// Drops the entries so far. Later texts are checked as before.
     pub(in crate::value) fn forget_entries(&mut self) {
         self.stream.entries.blocks = Blocks::default();

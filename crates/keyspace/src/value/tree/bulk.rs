@@ -66,20 +66,27 @@ impl<const W: usize> Tree<W> {
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
         kvorum_value::sharing::count_unshared(kvorum_value::sharing::WHOLE_VALUE);
         let mut loader = Loader::default();
-        let mut nodes = Vec::from_iter(self.root.take());
-        while let Some(node) = nodes.pop() {
-            match node {
-                Node::Branch(children) => {
-                    nodes.extend(Arc::unwrap_or_clone(children).into_iter().rev().map(|child| child.node))
-                }
-                Node::Leaf(pack) => {
-                    for (key, element) in pack.iter(0..pack.len()).filter(|(_, element)| keep(element)) {
-                        loader.push(key, element);
-                    }
-                }
+        for pack in std::mem::take(self).into_leaves() {
+            for (key, element) in pack.iter(0..pack.len()).filter(|(_, element)| keep(element)) {
+                loader.push(key, element);
             }
         }
         *self = loader.finish();
+    }
+
+    /// Takes the tree apart, from its first leaf to its last.
+    pub(crate) fn into_leaves(self) -> impl Iterator<Item = Pack<W>> {
+        let mut nodes = Vec::from_iter(self.root);
+        std::iter::from_fn(move || {
+            loop {
+                match nodes.pop()? {
+                    Node::Branch(children) => {
+                        nodes.extend(Arc::unwrap_or_clone(children).into_iter().rev().map(|child| child.node))
+                    }
+                    Node::Leaf(pack) => return Some(pack),
+                }
+            }
+        })
     }
 
     /// Removes the elements with these ranks, which exist and ascend. `see` gets each of them.

@@ -16,6 +16,7 @@ mod bulk;
 mod pack;
 mod prefetch;
 
+use crate::interruption;
 pub(crate) use bulk::Loader;
 use kvorum_value::allocation::{block, fit, reserve};
 use kvorum_value::{DefragStep, Defragment};
@@ -142,6 +143,11 @@ impl<const W: usize> Tree<W> {
         }
     }
 
+    /// Whether the root alone shows that some element has a lower key.
+    pub(crate) fn surely_has_key_below(&self, key: u64) -> bool {
+        matches!(&self.root, Some(Node::Branch(children)) if children.get(1).is_some_and(|second| second.key < key))
+    }
+
     /// Number of elements below (key, bytes).
     pub(crate) fn rank(&self, key: u64, bytes: &[u8]) -> usize {
         let mut before = 0;
@@ -156,6 +162,7 @@ impl<const W: usize> Tree<W> {
         let mut next = rank;
         let leaves = std::iter::from_fn(move || {
             let (pack, index) = self.leaf(At::Index(next), |_| ()).filter(|_| next < self.len)?;
+            interruption::check();
             next += pack.len() - index;
             Some(pack.iter(index..pack.len()))
         });
@@ -168,6 +175,7 @@ impl<const W: usize> Tree<W> {
         let leaves = std::iter::from_fn(move || {
             let last = end.checked_sub(1)?;
             let (pack, index) = self.leaf(At::Index(last), |_| ())?;
+            interruption::check();
             end = last - index;
             Some(pack.iter(0..index + 1).rev())
         });

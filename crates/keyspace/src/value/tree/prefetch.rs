@@ -2,7 +2,7 @@
 //!
 //! The look-ups go down level by level together. Each level is requested for all of them before the next step, so the waits overlap.
 
-use super::{Node, Spread, Tree, child_by_key, guess};
+use super::{Child, Node, Spread, Tree, child_by_key, guess};
 use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
@@ -51,6 +51,17 @@ impl<const W: usize> Tree<W> {
             Some(Node::Leaf(pack)) => pack.fetch_all(),
             Some(Node::Branch(children)) => crate::value::prefetch(&**children),
             None => {}
+        }
+    }
+
+    /// Prefetches the way to the end of a tree with branches. Step 0 asks for the last child of the root, and step 1 for its leaf.
+    pub(crate) fn prefetch_end(&self, step: usize) {
+        let Some(Node::Branch(children)) = &self.root else { return };
+        match children.last() {
+            Some(Child { node: Node::Leaf(pack), len, .. }) if step > 0 => pack.fetch_slots(*len),
+            _ => [1, children.len().saturating_sub(2), children.len() - 1]
+                .into_iter()
+                .for_each(|place| prefetch_index(&children[..], place)),
         }
     }
 }

@@ -47,9 +47,11 @@ async fn the_old_data_is_gone_while_a_snapshot_loads() {
     let probe = Probe(|| {
         assert_eq!(shard.with_keyspace(Keyspace::used_memory), 0);
         assert_eq!(shard.count_in_slot(0, slot_of(b"key:0")), None);
-        assert!(town.node(server).unready().concat().contains("loading a snapshot"));
+        assert!(town.node(server).unready().concat().contains("loading a snapshot (50 %)"));
+        assert_eq!(town.node(server).describe().loading, [(SHARD.0, 50)].into());
         was_probed = true;
     });
+    shard.replica_state().expect_snapshot(2 * dump.len() as u64);
     shard.replica_state().restore(&mut dump.as_slice().chain(probe)).unwrap();
     assert!(was_probed && !shard.is_loading());
     assert_eq!(read(&shard).await.unwrap(), "value:0");
@@ -107,7 +109,7 @@ async fn a_script_that_a_load_stops_gets_no_oom_error() {
             }
             machine.clock_ms()
         };
-        let script = batch("EVAL_RO repeat\nuntil(false) 0");
+        let script = batch("EVAL repeat\nuntil(false) 0");
         assert!(state.read_at_once(&script, (0, ReadSite::Current), now_ms, &mut out).is_ok());
     });
     assert!(out.0.starts_with("CLUSTERDOWN"), "{}", out.0);

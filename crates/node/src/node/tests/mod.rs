@@ -15,6 +15,7 @@ mod recovery;
 mod redundancy;
 mod rejoin;
 mod room;
+mod scale;
 mod servers;
 mod sessions;
 mod shards;

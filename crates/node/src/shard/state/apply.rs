@@ -114,6 +114,10 @@ impl Machine for ShardState {
         self.copies.snapshot_must_hurry()
     }
 
+    fn expect_snapshot(&self, bytes: u64) {
+        self.load_progress.begin(bytes);
+    }
+
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
         self.install(content)
     }

@@ -6,10 +6,11 @@
 use super::ShardState;
 use super::apply::After;
 use kvorum_cluster::{Loading, ShardMachine};
-use kvorum_keyspace::Purpose;
+use kvorum_keyspace::{Purpose, scratch::Demand};
 use kvorum_raft::Fatal;
 use std::io;
 use std::sync::atomic::Ordering;
+use tracing::info;
 
 impl ShardState {
     pub(super) fn install(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
@@ -26,7 +27,9 @@ impl ShardState {
         self.blocked_clients.lose_all();
         // The load may take long or fail, and clients must not trust their caches meanwhile.
         self.notify_of_loss();
+        let scratch = self.scratch_scope(Demand::Required);
         let restored = loading.finish(Purpose::Load).map_err(|error| self.refuse(error))?;
+        drop(scratch);
         let after = After::of(&restored);
         if let Some((listener, index)) = self.change_listener.get().zip(restored.applied()) {
             listener.skipped_to(index);
@@ -78,7 +81,7 @@ impl ShardState {
     }
 }
 
-/// Makes room for what it reads. The old data may have left its free blocks between the blocks of other shards.
+/// Counts what it reads, and makes room for it. The old data may have left its free blocks between the blocks of other shards.
 struct WithRoom<'a> {
     content: &'a mut dyn io::Read,
     replica: &'a ShardState,
@@ -86,6 +89,11 @@ struct WithRoom<'a> {
 
 impl io::Read for WithRoom<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.content.read(buffer).inspect(|bytes| self.replica.make_room(*bytes as u64))
+        let bytes = self.content.read(buffer)?;
+        if let Some(percent) = self.replica.load_progress.advance(bytes as u64) {
+            info!(shard = self.replica.id.0.0, percent, "loading a snapshot");
+        }
+        self.replica.make_room(bytes as u64);
+        Ok(bytes)
     }
 }

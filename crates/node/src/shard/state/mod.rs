@@ -3,6 +3,7 @@
 
 mod apply;
 mod install;
+mod long_read;
 mod observers;
 mod read;
 mod trial;
@@ -25,6 +26,7 @@ use crate::shard::batch::Batch;
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
 use crate::shard::epochs::LocalEpochs;
+use crate::shard::load_progress::LoadProgress;
 use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
@@ -117,6 +119,7 @@ pub(crate) struct ShardState {
     pub(crate) leads: Notify,
     configured: AtomicBool,
     is_unloaded: AtomicBool,
+    pub(crate) load_progress: Arc<LoadProgress>,
     defragmenter: OnceLock<Arc<Defragmenter>>,
     /// The commands that wait for a key.
     pub(crate) blocked_clients: BlockedClients,
@@ -179,6 +182,7 @@ impl ShardState {
             leads: Notify::new(),
             configured: AtomicBool::new(false),
             is_unloaded: AtomicBool::new(false),
+            load_progress: Arc::default(),
             defragmenter: OnceLock::new(),
             blocked_clients: BlockedClients::default(),
             sessions: LocalSessions::new(local.memory_pool(), reply_caches),

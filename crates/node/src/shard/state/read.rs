@@ -1,8 +1,8 @@
-//! Runs reads on a shard's state. Short reads share the lock. Long reads and long scripts run on a copy of the state, so that
-//! no write waits for them until that copy retains too much memory.
+//! Runs reads on a shard's state. Short reads share the lock, and [long ones](super::long_read) run on a copy.
 
 use super::ShardState;
-use crate::memory::copies::{CopyKind, FrozenState};
+use super::long_read::Requester;
+use crate::memory::copies::CopyKind;
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::scripts::{Place, ReadSite, Terms, concerns_running, kills};
 use crate::shard::stopwatch::Stopwatch;
@@ -14,7 +14,6 @@ use kvorum_keyspace::{Args, Flags, Halt, Keys, argv, slot_of};
 use kvorum_raft::block_in_place;
 use parking_lot::RwLockReadGuard;
 use std::ops::Range;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// Longer than any read holds the lock, and most commands in the log.
@@ -47,22 +46,14 @@ impl ShardState {
                     from = n;
                 }
                 Err(Pause::Long(n)) => {
-                    let _turn = self.long_read.lock().await;
-                    self.read_frozen(batch, (n, site), &now_ms, out)?;
+                    Box::pin(self.read_long(batch, (n, site), &now_ms, out)).await?;
                     if out.is_full() {
                         return Ok(());
                     }
                     from = n + 1;
                 }
                 Err(Pause::LongScript(n)) => {
-                    let _turn = self.long_scripts.acquire().await;
-                    match self.read_long_script(
-                        self.with(|machine| self.copies.freeze(machine, CopyKind::Script)),
-                        batch,
-                        (n, site),
-                        &now_ms,
-                        out,
-                    ) {
+                    match Box::pin(self.await_long_script(batch, (n, site), &now_ms, out)).await {
                         Err(Pause::Waits(waiting)) => return Err(waiting),
                         Err(_) => self.refuse_write(&batch.item(n), out),
                         Ok(()) if out.is_full() => return Ok(()),
@@ -163,29 +154,6 @@ impl ShardState {
         is_idle
     }
 
-    /// Runs a read that may take seconds on a copy of the state, so that no write and no other client waits for it.
-    fn read_frozen(
-        &self,
-        batch: &Batch,
-        (n, site): (usize, ReadSite),
-        now_ms: impl Fn(&ShardMachine) -> u64,
-        out: &mut dyn ReplySink,
-    ) -> Result<(), Waiting> {
-        let frozen = self.with(|machine| self.copies.freeze(machine, CopyKind::Read));
-        let terms = terms_at(&frozen.machine, now_ms(&frozen.machine), site);
-        let mut watch = Stopwatch::start(out);
-        out.begins_long_read();
-        let outcome = block_in_place(|| {
-            let _scratch = self.scratch_scope(Demand::Optional);
-            let outcome = read_one(&frozen.machine, batch, n, terms, out);
-            drop(frozen);
-            outcome
-        });
-        answered(outcome, n, out)?;
-        watch.ran(batch, n, true, out);
-        Ok(())
-    }
-
     /// Runs a command with scripts that only read. After some milliseconds it begins again on a copy of the state: then no write and no other
     /// client waits for it, and a client can kill it.
     fn read_script(
@@ -204,31 +172,18 @@ impl ShardState {
                 outcome => return outcome,
             }
         }
+        // Only a task that has waited once notices when its client leaves.
+        if item.command.only_replies(&argv) {
+            return Err(Pause::LongScript(n));
+        }
         let _turn = self.long_scripts.try_acquire().map_err(|_| Pause::LongScript(n))?;
         let frozen = self.copies.freeze(&machine, CopyKind::Script);
         drop(machine);
-        self.read_long_script(frozen, batch, (n, site), now_ms, out)
+        let requester = Requester::of(&item, out);
+        self.read_long_script(frozen, &requester, batch, (n, site), now_ms, out)
     }
 
-    fn read_long_script(
-        &self,
-        frozen: FrozenState,
-        batch: &Batch,
-        command: (usize, ReadSite),
-        now_ms: impl Fn(&ShardMachine) -> u64,
-        out: &mut dyn ReplySink,
-    ) -> Result<(), Pause> {
-        out.begins_long_read();
-        block_in_place(move || {
-            let _scratch = self.scratch_scope(Demand::Optional);
-            let place = Place::Copy(Rc::new(|| true), frozen.lease.clone());
-            let outcome = self.run_script(&frozen.machine, place, batch, command, now_ms, out);
-            drop(frozen);
-            outcome
-        })
-    }
-
-    fn run_script(
+    pub(super) fn run_script(
         &self,
         machine: &ShardMachine,
         place: Place,
@@ -326,7 +281,7 @@ impl From<Waiting> for Pause {
 }
 
 #[inline]
-fn terms_at(machine: &ShardMachine, now_ms: u64, site: ReadSite) -> ReadTerms<'static> {
+pub(super) fn terms_at(machine: &ShardMachine, now_ms: u64, site: ReadSite) -> ReadTerms<'static> {
     ReadTerms { is_stale: site == ReadSite::Stale, ..machine.terms(now_ms) }
 }
 
@@ -359,7 +314,7 @@ fn read_slice(
         }
         let (item, key) = (batch.item(n), keys.get(at).copied().flatten());
         let argv = item.argv().expect("a batch holds what it packed itself");
-        if machine.is_long(item.command, item.db, (&argv, key), work) {
+        if machine.is_long_at(terms.now_ms, item.command, item.db, (&argv, key), work) {
             return Err(Pause::Long(n));
         }
         answered(read_item(machine, batch, (&item, &argv), ReadTerms { key, ..terms }, out), n, out)?;
@@ -371,7 +326,7 @@ fn read_slice(
     Ok(())
 }
 
-fn read_one(
+pub(super) fn read_one(
     machine: &ShardMachine,
     batch: &Batch,
     n: usize,
@@ -415,7 +370,11 @@ fn read_item(
 }
 
 /// Answers a read that was refused, unless it has to wait.
-fn answered(outcome: Result<(), Refusal>, n: usize, out: &mut dyn ReplySink) -> Result<(), Waiting> {
+pub(super) fn answered(
+    outcome: Result<(), Refusal>,
+    n: usize,
+    out: &mut dyn ReplySink,
+) -> Result<(), Waiting> {
     match outcome {
         Ok(()) => {}
         Err(Refusal::WaitForClock(clock_ms)) => {

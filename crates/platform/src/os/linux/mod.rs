@@ -29,6 +29,9 @@ use crate::process::ProcessState;
 
 pub(crate) const MULTIPLEXING_API: &str = "epoll";
 
+/// The event of `poll` by which a socket reports that the other end sends no more.
+pub(crate) const END_OF_INPUT: rustix::event::PollFlags = rustix::event::PollFlags::RDHUP;
+
 const BTRFS_MAGIC: u32 = 0x9123_683e;
 
 /// Positions in the result of [`stat`].

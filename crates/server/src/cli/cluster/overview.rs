@@ -211,7 +211,7 @@ fn shard_row(shard: ShardStatus, servers: &[ServerRow]) -> ShardRow {
     let committed = leader.map(|r| r.committed);
     let leader = leader.map(|r| r.replica);
     let replicas = shard.replicas.iter().map(|replica| {
-        let answers = replica.role != "unreachable" && replica.role != "distrusted";
+        let answers = !matches!(replica.role.as_str(), "unreachable" | "distrusted" | "loading");
         let role = match replica.role.as_str() {
             "distrusted" => "distrusted",
             _ if replica.failed.is_some() => "failed",
