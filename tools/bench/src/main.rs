@@ -127,6 +127,8 @@ enum Bench {
     Growth(scenario::growth::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
     Restart(footprint::restart::Args),
+    /// Loading, listing, restarting, backing up and resharding 2 and 20 million keys, beside Valkey (`KVORUM_VALKEY`)
+    Scale(footprint::scale::Args),
     /// CPU time of a cluster without requests
     Idle(footprint::idle::Args),
     /// A thousand connections at once, and ten thousand a second
@@ -209,6 +211,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),
         Task::Bench(Bench::Restart(args)) => block_on(footprint::restart::run(&args)),
+        Task::Bench(Bench::Scale(args)) => block_on(footprint::scale::run(&args)),
         Task::Bench(Bench::Idle(args)) => block_on(footprint::idle::run(&args)),
         Task::Bench(Bench::Burst(args)) => block_on(scenario::connections::run_burst(&args)),
         Task::Bench(Bench::Leak(args)) => block_on(scenario::connections::run_leak(&args)),

@@ -5,3 +5,4 @@ pub(crate) mod elements;
 pub(crate) mod idle;
 pub(crate) mod memory;
 pub(crate) mod restart;
+pub(crate) mod scale;

@@ -184,9 +184,20 @@ impl Subject {
 
     /// Sends a request with one key for each number in `0..count`.
     pub(crate) async fn fill(&self, template: Template, prefix: &str, count: u32) -> Result<()> {
+        self.fill_in_pipelines(template, prefix, count, LOADING_DEPTH).await
+    }
+
+    /// Like [`fill`](Self::fill), with this many requests in each pipeline.
+    pub(crate) async fn fill_in_pipelines(
+        &self,
+        template: Template,
+        prefix: &str,
+        count: u32,
+        depth: usize,
+    ) -> Result<()> {
         let plan = Plan {
             template,
-            depth: LOADING_DEPTH,
+            depth,
             targets: self.targets(prefix, count, 6).await?,
             threads: 1,
             pace: Pace::Once,
