@@ -46,8 +46,8 @@ pub struct Staging {
     /// The bytes since the last whole record, without those that `value` can repeat. A snapshot has all these bytes instead of `carry`
     /// and `value`.
     unfinished: Vec<Arc<[u8]>>,
-    /// The number of all bytes since the last whole record.
-    record_bytes: u64,
+    /// The lengths of the pieces in which all bytes since the last whole record have arrived.
+    piece_lens: Vec<usize>,
     /// The beginning of a text, with its length.
     carry: Vec<u8>,
     value: Option<Box<ArrivingValue>>,
@@ -59,6 +59,7 @@ pub struct StagingSnapshot {
     keys: Snapshot,
     prefix: Option<ValuePrefix>,
     unfinished: Vec<Arc<[u8]>>,
+    piece_lens: Vec<usize>,
     libraries: Option<IncomingLibraries>,
 }
 
@@ -88,7 +89,7 @@ impl Staging {
         if live.flushes_staged_keys() {
             keyspace.sequence = live.sequence;
         }
-        Staging { keyspace, unfinished: Vec::new(), record_bytes: 0, carry: Vec::new(), value: None }
+        Staging { keyspace, unfinished: Vec::new(), piece_lens: Vec::new(), carry: Vec::new(), value: None }
     }
 
     /// Follows the feature level of the shard, at which [`restore`](Self::restore) reads the staged keys.
@@ -98,7 +99,11 @@ impl Staging {
 
     /// Accounted bytes. A value that is arriving counts with the bytes of its stream.
     pub fn used_memory(&self) -> u64 {
-        self.keyspace.used_memory() + self.record_bytes
+        self.keyspace.used_memory() + self.record_bytes()
+    }
+
+    fn record_bytes(&self) -> u64 {
+        self.piece_lens.iter().sum::<usize>() as u64
     }
 
     /// What a value that is arriving takes beyond its [accounted bytes](Self::used_memory).
@@ -106,7 +111,7 @@ impl Staging {
         let unfinished: usize = self.unfinished.iter().map(|bytes| bytes.len()).sum();
         // The carry has a copy of these bytes, or a builder that cannot repeat them.
         let arriving = 2 * unfinished + self.value.as_ref().map_or(0, |value| value.prefix().allocated());
-        (arriving as u64).saturating_sub(self.record_bytes)
+        (arriving as u64).saturating_sub(self.record_bytes())
     }
 
     /// Follows [`Keyspace::grow`].
@@ -191,6 +196,7 @@ impl Staging {
             keys: self.keyspace.snapshot(),
             prefix,
             unfinished: self.unfinished.clone(),
+            piece_lens: self.piece_lens.clone(),
             libraries,
         }
     }
@@ -231,7 +237,7 @@ impl Staging {
     fn read(&mut self, piece: &[u8], host: &mut Host<'_>) -> Result<usize, String> {
         let (mut rest, mut unfinished) = (piece, piece);
         let mut records = 0;
-        self.record_bytes += piece.len() as u64;
+        let mut piece_len = piece.len();
         while !rest.is_empty() {
             match if self.carry.is_empty() { whole_text(rest)? } else { None } {
                 Some((text, after)) => {
@@ -247,7 +253,8 @@ impl Staging {
             }
             if self.value.is_none() {
                 records += 1;
-                self.record_bytes = rest.len() as u64;
+                self.piece_lens.clear();
+                piece_len = rest.len();
             }
             if self.value.as_ref().is_none_or(|value| value.is_repeatable()) {
                 self.unfinished.clear();
@@ -255,6 +262,9 @@ impl Staging {
             }
         }
         self.unfinished.extend((!unfinished.is_empty()).then(|| unfinished.into()));
+        if piece_len > 0 {
+            self.piece_lens.push(piece_len);
+        }
         Ok(records)
     }
 
@@ -423,23 +433,39 @@ impl StagingSnapshot {
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.keys.write(out)?;
         let mut out = Chunks::new(out);
-        let mut pieces = self.unfinished.len() as u64;
-        self.repeat_prefix(&mut |_| pieces += 1)?;
+        let mut pieces = 0;
+        self.repeat_pieces(&mut |_| pieces += 1)?;
         out.number(pieces);
-        self.repeat_prefix(&mut |bytes| _ = out.text(bytes))?;
-        self.unfinished.iter().all(|bytes| out.text(bytes));
+        self.repeat_pieces(&mut |bytes| _ = out.text(bytes))?;
         if let Some(libraries) = &self.libraries {
             libraries.write(&mut out);
         }
         out.pass_on(0)
     }
 
-    fn repeat_prefix(&self, take: &mut dyn FnMut(&[u8])) -> io::Result<()> {
-        let Some(prefix) = &self.prefix else { return Ok(()) };
-        prefix.repeat(&mut |piece| {
-            take(&piece.bytes);
-            Ok(())
-        })
+    /// Passes the bytes of the incomplete record to `take`, in the pieces in which they have arrived.
+    fn repeat_pieces(&self, take: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+        let mut lens = self.piece_lens.iter().copied().peekable();
+        let mut pending = Vec::new();
+        let mut add = |bytes: &[u8]| {
+            pending.extend_from_slice(bytes);
+            while let Some(len) = lens.next_if(|len| *len <= pending.len()) {
+                take(&pending[..len]);
+                pending.drain(..len);
+            }
+        };
+        if let Some(prefix) = &self.prefix {
+            prefix.repeat(&mut |piece| {
+                add(&piece.bytes);
+                Ok(())
+            })?;
+        }
+        self.unfinished.iter().for_each(|bytes| add(bytes));
+        // A source of another release may have spelled a text differently.
+        if !pending.is_empty() {
+            take(&pending);
+        }
+        Ok(())
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn loads_take_little_more_than_their_data() {
     let mut bare = Bare::new();
     bare.line(&format!("JSON.SET k . \"{huge}\""));
     // Its chunks are joined in a buffer that doubles.
-    excesses.extend(check(&mut bare, "a document", HUGE_BYTES.next_power_of_two(), false));
+    excesses.extend(check(&mut bare, "a document", HUGE_BYTES * 3 / 2, false));
     let mut bare = Bare::new();
     bare.line(&format!("SET k {huge}"));
     excesses.extend(check(&mut bare, "a string", HUGE_BYTES / 8, true));
