@@ -44,7 +44,8 @@ pub use settings::{
 };
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::epochs::{
-    CommittedBatch, Delivery, EpochCut, EpochId, EpochPart, Epochs, Grant, Lock, LockFate,
+    CommittedBatch, Delivery, Effects, EpochCut, EpochId, EpochPart, Epochs, Grant, Lock, LockFate, Staged,
+    StagedPiece,
 };
 pub use shard::moves::{MoveState, Phase, Step};
 pub use shard::sessions::{

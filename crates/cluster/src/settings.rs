@@ -369,10 +369,10 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: CROSS_SLOT_SCRIPT_LIMIT,
         old_name: None,
-        about: "Time after which a script that uses several shards is rolled back. Other cross-slot requests wait \
+        about: "Time after which a request that uses several shards is rolled back. Other cross-slot requests wait \
                 meanwhile",
         unit: Unit::Count,
-        default: 2500,
+        default: 30_000,
         range: 1..=600_000,
         in_shards: false,
         level: Feature::CrossSlot.level(),

@@ -137,6 +137,10 @@ pub enum Feature {
     LinkHeartbeats,
     /// Expired keys count towards the COUNT of SCAN.
     ScanCountsExpired,
+    /// Cross-slot requests stage large effects, have one time, and run commands over all keys or at their largest value.
+    LongRequests,
+    /// A write wakes only a few of the clients that are blocked on keys in several slots.
+    FewWakeups,
 }
 
 impl Feature {
@@ -204,7 +208,9 @@ impl Feature {
             | Feature::ImportScopes
             | Feature::UpgradedDefaults
             | Feature::LinkHeartbeats
-            | Feature::ScanCountsExpired => 5,
+            | Feature::ScanCountsExpired
+            | Feature::LongRequests
+            | Feature::FewWakeups => 5,
         }
     }
 }

@@ -261,6 +261,16 @@ fn cross_slot(shard: &str, stats: &CrossSlotStats, out: &mut dyn Metrics) {
             stats.aborted_epochs as f64,
         ),
         (
+            "kvorum_cross_slot_long_epochs_total",
+            "Epochs of one request that was too large or too slow to share one.",
+            stats.long_epochs as f64,
+        ),
+        (
+            "kvorum_cross_slot_rounds_total",
+            "Round trips in which epochs locked slots and ran commands.",
+            stats.rounds as f64,
+        ),
+        (
             "kvorum_cross_slot_busy_seconds_total",
             "Time that the coordinator ran epochs.",
             stats.busy.as_secs_f64(),
@@ -332,6 +342,8 @@ fn commands(shard: &str, stats: &PortSnapshot, out: &mut dyn Metrics) {
     let labels = [("shard", shard)];
     let help = "Commands that returned UNKNOWN and may or may not have been executed.";
     out.counter("kvorum_unknown_outcomes_total", help, &labels, stats.unknown_outcomes as f64);
+    let help = "Requests that failed only because their keys are on several shards.";
+    out.counter("kvorum_cross_slot_refusals_total", help, &labels, stats.cross_slot_refusals as f64);
     let help = "Number of times a client had to wait for a leader.";
     out.counter("kvorum_failover_holds_total", help, &labels, stats.holds as f64);
     for &(command, count) in &stats.cross_slot_errors {

@@ -101,6 +101,17 @@ pub trait DebugConsole {
     fn finish(&self, lines: Vec<Vec<u8>>);
 }
 
+/// How much of a command's reply can affect a script.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplyUse {
+    /// All of it.
+    Value,
+    /// Only whether it is an error: `redis.call` is a statement of its own.
+    Error,
+    /// Nothing: `redis.pcall` is a statement of its own.
+    None,
+}
+
 /// The database behind a script. Without a [watchdog](Host::watchdog), equal answers give equal calls and an equal end.
 pub trait Host {
     /// Runs a command. `arguments` has at least the name of the command.
@@ -108,6 +119,9 @@ pub trait Host {
     /// The host checks that scripts may call it, its number of arguments, its keys, and the flags of the script. Errors are replies. The
     /// reply may contain types of RESP3 under both protocols; the script gets them as the protocol demands.
     fn call(&mut self, arguments: &[&[u8]], protocol: Protocol) -> Answer;
+
+    /// Tells what the script will do with the reply of its next [`call`](Self::call).
+    fn announce_call(&mut self, _: ReplyUse) {}
 
     /// Whether the client that runs the script may run a command; `None` if there is no such command.
     fn may_call(&mut self, arguments: &[&[u8]]) -> Option<bool>;

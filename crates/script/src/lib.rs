@@ -67,7 +67,7 @@ mod version;
 
 pub use functions::{FunctionInfo, Library};
 pub use header::Flags;
-pub use host::{Answer, DebugConsole, Demand, Host, Level, Protocol, Reply, Watchdog};
+pub use host::{Answer, DebugConsole, Demand, Host, Level, Protocol, Reply, ReplyUse, Watchdog};
 pub use machine::debugger::quote;
 pub use script::{Budget, CompileError, End, Outcome, Script};
 pub use version::RedisVersion;

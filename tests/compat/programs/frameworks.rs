@@ -54,10 +54,6 @@ frameworks! {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn across_shards_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queue() -> Result<()> {
     let (_cluster, proxy) = start().await?;
-    // The default would measure this machine's speed. A test of the `node` crate checks it in simulated time.
-    let raised =
-        proxy.connect().await?.call(&["CONFIG", "SET", "cross-slot-script-limit-ms", "60000"]).await?;
-    assert_eq!(raised, Value::ok());
     let file = "bullmq_backlog.py";
     let mut program = Program::start(file, command(&binary::python()?, file, &proxy, 0))?;
     // Each wait ends as long as jobs keep running.
@@ -72,6 +68,46 @@ async fn across_shards_bullmq_moves_a_thousand_due_jobs_and_obliterates_its_queu
     }
     program.ends().await?;
     assert_eq!(proxy.connect().await?.call(&["KEYS", "*"]).await?, Value::Array(Vec::new()));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn across_shards_a_killed_workers_job_and_one_of_50_mb_run() -> Result<()> {
+    /// Longer than the second after which the programs recover a job. Celery counts in whole seconds.
+    const DEAD_TIME: Duration = Duration::from_millis(2100);
+    for file in ["with_celery.py", "with_dramatiq.py", "with_rq.py"] {
+        let (cluster, proxy) = start().await?;
+        let (python, ran, log) =
+            (binary::python()?, cluster.dir().join("ran"), cluster.dir().join("workers.log"));
+        let hold = ran.with_extension("held");
+        File::create(&ran)?;
+        File::create(&hold)?;
+        let program = || {
+            let mut command = command(&python, file, &proxy, 0);
+            command.env("RAN", &ran).env("RECOVERS", "1");
+            command
+        };
+        let first = Workers::start(program().arg("worker"), log.clone())?;
+        let mut jobs =
+            Jobs { producer: Program::start(file, program())?, ran: ran.clone(), sent: Vec::new() };
+        jobs.send("held".to_owned()).await?;
+        jobs.wait_for_backlog(0).await.context(file)?;
+        drop(first);
+        fs::remove_file(hold)?;
+        File::create(&ran)?;
+        tokio::time::sleep(DEAD_TIME).await;
+
+        let _second = Workers::start(program().arg("worker"), log.clone())?;
+        let finished = async {
+            jobs.wait_for_backlog(0).await?;
+            jobs.send("large".to_owned()).await?;
+            jobs.wait_for_backlog(0).await?;
+            jobs.producer.ends().await
+        };
+        let outcome = finished.await;
+        let log = fs::read_to_string(log)?;
+        outcome.with_context(|| format!("{file}: {log:.9999}"))?;
+    }
     Ok(())
 }
 

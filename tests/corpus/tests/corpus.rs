@@ -82,8 +82,9 @@ impl Coverage {
             Part::Epoch(part) => match *part {
                 EpochPart::Lock { extends: 0, .. } => "lock",
                 EpochPart::Lock { .. } => "extended-lock",
-                EpochPart::Finish(delivery) if delivery.effects.is_empty() => "abort",
+                EpochPart::Finish(delivery) if !delivery.has_effects() => "abort",
                 EpochPart::Finish(_) => "finish",
+                EpochPart::Stage(_) => "stage",
                 EpochPart::Commit { .. } => "commit",
                 EpochPart::Forget { .. } => "forget-delivery",
             },

@@ -147,6 +147,14 @@ pub enum Bug {
     CommitOfOldTerm,
     /// A backup accepts a cut at which a shard lacks committed effects.
     CutIgnoresOutbox,
+    /// A long request commits before its shards have acknowledged their last pieces.
+    CommitPrecedesLastPiece,
+    /// Reads pass the lock of a long request that has staged all its effects.
+    LastPieceLeavesLockOpen,
+    /// A repeated piece is staged again.
+    PieceStagedTwice,
+    /// A request completes although some of its calls were only predicted.
+    PredictionsUnverified,
     /// A cross-slot request keeps its order in a pipeline only on its first slot.
     OrderIgnoresOtherSlots,
     /// A process keeps its clients and their requests through a long pause.
@@ -180,7 +188,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 84] = [
+pub const BUGS: [(&str, Bug); 88] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -250,6 +258,10 @@ pub const BUGS: [(&str, Bug); 84] = [
     ("memory-error-tears-request", Bug::MemoryErrorTearsRequest),
     ("commit-of-old-term", Bug::CommitOfOldTerm),
     ("cut-ignores-outbox", Bug::CutIgnoresOutbox),
+    ("commit-precedes-last-piece", Bug::CommitPrecedesLastPiece),
+    ("last-piece-leaves-lock-open", Bug::LastPieceLeavesLockOpen),
+    ("piece-staged-twice", Bug::PieceStagedTwice),
+    ("predictions-unverified", Bug::PredictionsUnverified),
     ("order-ignores-other-slots", Bug::OrderIgnoresOtherSlots),
     ("pause-unnoticed", Bug::PauseUnnoticed),
     ("silent-link-stays", Bug::SilentLinkStays),

@@ -29,11 +29,11 @@ pub(super) fn steps_in<'a>(
     entry.parts().filter_map(move |part| {
         let Ok(Part::Epoch(part)) = part else { return None };
         match *part {
-            EpochPart::Finish(it) if !it.effects.is_empty() && locked == Some((it.epoch, it.lock)) => {
+            EpochPart::Finish(it) if it.has_effects() && locked == Some((it.epoch, it.lock)) => {
                 Some(EpochStep { epoch: it.epoch, shard, index, receivers: None })
             }
             EpochPart::Commit { epoch, deliveries, .. } if after.has_committed(epoch) => {
-                let others = deliveries.iter().filter(|it| it.shard != shard && !it.effects.is_empty());
+                let others = deliveries.iter().filter(|it| it.shard != shard && it.has_effects());
                 Some(EpochStep { epoch, shard, index, receivers: Some(others.map(|it| it.shard).collect()) })
             }
             _ => None,

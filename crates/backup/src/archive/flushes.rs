@@ -2,7 +2,7 @@
 //!
 //! The entries are not applied. A flush in a transaction that WATCH aborted is therefore found too.
 
-use kvorum_cluster::{Entry, Part};
+use kvorum_cluster::{Entry, EpochPart, Part};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, ClockOffset, argv, lookup, records};
 use serde::{Deserialize, Serialize};
@@ -66,8 +66,9 @@ impl FlushScanner {
     pub(super) fn scan(&mut self, group: u64, index: u64, data: &[u8]) {
         let Ok(entry) = Entry::decode(data) else { return };
         // A search is much faster than decoding every command. A chunk is alone in its entry.
-        let is_chunk = matches!(entry.parts().next(), Some(Ok(Part::Chunk { .. })));
-        if !is_chunk && !mentions_flush(data) {
+        // The end of an epoch comes first in its entry, and has only a flag for a flush.
+        let may_hide_name = matches!(entry.parts().next(), Some(Ok(Part::Chunk { .. } | Part::Epoch(_))));
+        if !may_hide_name && !mentions_flush(data) {
             return;
         }
         let mut scopes = Vec::new();
@@ -119,6 +120,14 @@ fn scan_part(part: &Part<'_>, scopes: &mut Vec<FlushScope>) {
             for record in records(effects).flatten() {
                 scan_command(record.db, &record.argv, scopes);
             }
+        }
+        Part::Epoch(part) => {
+            let flushes = match &**part {
+                EpochPart::Finish(delivery) => delivery.flushes,
+                EpochPart::Commit { deliveries, .. } => deliveries.iter().any(|delivery| delivery.flushes),
+                _ => false,
+            };
+            scopes.extend(flushes.then_some(FlushScope::Database(0)));
         }
         _ => {}
     }

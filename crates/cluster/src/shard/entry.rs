@@ -515,7 +515,7 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
             *rest = after;
             take_sized(rest).map(if kind == EVICT { Part::Evict } else { Part::Uses })
         }
-        _ if EpochPart::has_kind(kind) && level.supports(Feature::CrossSlot) => {
+        _ if EpochPart::feature_of(kind).is_some_and(|feature| level.supports(feature)) => {
             EpochPart::take(rest).map(|part| Part::Epoch(Box::new(part)))
         }
         _ if level.supports(Feature::Sessions) => SessionPart::take(rest, level).map(Part::Session),

@@ -342,6 +342,7 @@ impl ShardMachine {
         // Usually there is nothing, because the caller has taken it.
         drop(self.take_garbage());
         self.jointly_changed.clear();
+        self.epochs.lost_effects = None;
         let result = self.enter(index, term).and_then(|()| self.apply_parts(index, entry, witness));
         self.settle(index, term, result)
     }
@@ -371,7 +372,7 @@ impl ShardMachine {
             last_move: None,
             staging: None,
             sessions: Sessions::default(),
-            epochs: Epochs::default(),
+            epochs: self.epochs.frozen(),
             jointly_changed: Vec::new(),
             uses: Arc::clone(&self.uses),
             stopped: self.stopped,
@@ -448,8 +449,17 @@ impl ShardMachine {
         let heeds_lock = !terms.is_stale;
         #[cfg(feature = "bugs")]
         let heeds_lock = heeds_lock && !kvorum_bugs::has(kvorum_bugs::Bug::ReadsIgnoreLocks);
-        if heeds_lock {
-            self.check_lock(db, command, args)?;
+        if heeds_lock && let Err(refusal) = self.check_lock(db, command, args) {
+            let would_wait = |locked_ms, now_ms| {
+                let context = Context { runner: terms.runner, ..Context::default() };
+                let reader = self.keyspace.reader(db, locked_ms, now_ms).within(context).uncounted();
+                // An error of the command occurs again below.
+                let _ = run(&reader, args, &mut Unobserved);
+                reader.waits_for().is_some()
+            };
+            if command.is_write() || command.runs_lua(args) || !self.may_read_past_lock(now_ms, would_wait) {
+                return Err(refusal);
+            }
         }
         if db >= self.keyspace.databases() {
             out.error(b"ERR DB index is out of range");
@@ -761,6 +771,7 @@ impl ShardMachine {
                         self.keyspace.set_author(0);
                         self.keyspace.expire_due(self.clock_ms, usize::try_from(limit).unwrap_or(usize::MAX));
                         self.keyspace.wake_claims(self.clock_ms);
+                        self.keyspace.wake_next(self.clock_ms);
                         self.serve_waiters(header.seed, witness);
                     }
                     Part::Evict(victims) => {

@@ -33,6 +33,9 @@ const FORMAT_WITH_SESSIONS: u8 = 3;
 /// Format 3, whose sessions may be empty, with a lock or an outbox behind them.
 const FORMAT_WITH_EPOCHS: u8 = 4;
 
+/// Format 4 with the extended encoding of the lock and the outbox, and with the staged effects behind them.
+const FORMAT_WITH_LONG_EPOCHS: u8 = 5;
+
 /// The format of the snapshots of a level. Format 2 has the history of terms, and the tombstones of each database.
 fn format_of(level: u16) -> u8 {
     if level.supports(Feature::TermHistory) { 2 } else { 1 }
@@ -224,6 +227,7 @@ impl ShardSnapshot {
         let mut head = Vec::new();
         head.extend_from_slice(MAGIC);
         let format = match (self.sessions.is_empty(), self.epochs.is_empty()) {
+            _ if self.epochs.is_extended() => FORMAT_WITH_LONG_EPOCHS,
             (_, false) => FORMAT_WITH_EPOCHS,
             (false, true) => FORMAT_WITH_SESSIONS,
             (true, true) => format_of(self.level),
@@ -248,8 +252,12 @@ impl ShardSnapshot {
         if format >= FORMAT_WITH_SESSIONS {
             argv::put_text(&mut head, &self.sessions.encode());
         }
-        if format == FORMAT_WITH_EPOCHS {
+        if format >= FORMAT_WITH_EPOCHS {
             argv::put_text(&mut head, &self.epochs.encode());
+        }
+        if let Some(staged) = self.epochs.staged() {
+            out.write_all(&std::mem::take(&mut head))?;
+            staged.write_bytes(out)?;
         }
         let Some(configuration) = &self.configuration else {
             argv::put_varint(&mut head, 0);
@@ -296,7 +304,7 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     if [m0, m1, m2] != *MAGIC {
         return Err(RestoreError::malformed("invalid magic number"));
     }
-    if !(1..=FORMAT_WITH_EPOCHS).contains(&format) {
+    if !(1..=FORMAT_WITH_LONG_EPOCHS).contains(&format) {
         return Err(RestoreError::UnknownFormat(u32::from(format)));
     }
     let level = u16::from_le_bytes(array(from)?);
@@ -305,7 +313,8 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         return Err(RestoreError::malformed("invalid feature level"));
     }
     let has_sessions = format == FORMAT_WITH_SESSIONS && level.supports(Feature::Sessions);
-    let has_epochs = format == FORMAT_WITH_EPOCHS && level.supports(Feature::CrossSlot);
+    let is_extended = format == FORMAT_WITH_LONG_EPOCHS && level.supports(Feature::LongRequests);
+    let has_epochs = is_extended || format == FORMAT_WITH_EPOCHS && level.supports(Feature::CrossSlot);
     if format != format_of(level) && !has_sessions && !has_epochs {
         return Err(RestoreError::malformed("the format does not match the feature level"));
     }
@@ -334,8 +343,11 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         }
     }
     if has_epochs {
-        machine.epochs = Epochs::decode(&read_text(from)?)
+        machine.epochs = Epochs::decode(&read_text(from)?, is_extended)
             .ok_or_else(|| RestoreError::malformed("invalid lock or outbox"))?;
+    }
+    if let Some(staged) = machine.epochs.staged_mut() {
+        staged.set_bytes(read_bytes(from, staged.arrived_bytes())?);
     }
     let blank = (machine.term, machine.clock_ms, index) == (0, 0, 0) && machine.notes.is_empty();
     if !has_applied && !blank {

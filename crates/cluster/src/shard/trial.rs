@@ -17,7 +17,7 @@ use kvorum_keyspace::{
 use std::rc::Rc;
 
 /// More records than this many bytes take long, whatever their commands are.
-const LONG_BYTES: usize = 256 << 10;
+pub(super) const LONG_BYTES: usize = 256 << 10;
 
 /// Removed values of so many records are left to the caller. More are freed at once, because a script may build and remove one in a loop.
 const GARBAGE_RECORDS: usize = 4;

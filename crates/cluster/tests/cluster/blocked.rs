@@ -131,3 +131,34 @@ fn a_wait_for_a_key_ends_at_once_if_its_command_would_fail() {
     }
     assert_eq!(shard.run(&["DEL list"]), [":1"]);
 }
+
+#[test]
+fn a_write_wakes_a_few_waits_for_a_key_and_each_tick_the_next() {
+    let mut shard = Standalone::new();
+    shard.run(&["await-key k BLPOP k 0"; 10]);
+    let waiting = |shard: &Standalone| shard.machine.keyspace().waiters();
+    shard.run(&["RPUSH k job"]);
+    assert_eq!(waiting(&shard), 9);
+    assert_eq!(shard.machine.keyspace().next_wakeup(shard.clock_ms), Some(shard.clock_ms + 20));
+    shard.reload();
+    shard.tick(20);
+    assert_eq!(waiting(&shard), 8);
+    shard.run(&["RPUSH k 2 3 4 5"]);
+    assert_eq!(waiting(&shard), 6);
+    shard.run(&["DEL k"]);
+    shard.tick(20);
+    assert_eq!((waiting(&shard), shard.machine.keyspace().next_wakeup(shard.clock_ms)), (6, None));
+}
+
+#[test]
+fn an_entry_wakes_one_wait_of_each_group_and_every_plain_read() {
+    for (level, left) in [(5, 4), (4, 0)] {
+        let mut shard = Standalone::at_level(level);
+        shard.run(&["XGROUP CREATE s g $ MKSTREAM", "XGROUP CREATE s h $"]);
+        shard.run(&["await-key s XREADGROUP GROUP g c BLOCK 0 STREAMS s >"; 3]);
+        shard.run(&["await-key s XREADGROUP GROUP h c BLOCK 0 STREAMS s >"; 3]);
+        shard.run(&["await-key s XREAD BLOCK 0 STREAMS s 0"; 3]);
+        shard.run(&["XADD s 1 f v"]);
+        assert_eq!(shard.machine.keyspace().waiters(), left);
+    }
+}

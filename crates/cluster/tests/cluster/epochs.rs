@@ -2,9 +2,9 @@
 
 use crate::support::{Rendered, growing, halting, pack};
 use kvorum_cluster::{
-    BatchTag, CommittedBatch, Configure, Delivery, Entry, EntryBuilder, EpochId, EpochPart, FEATURE_LEVEL,
-    Header, LockFate, MAX_MEMORY_POLICY, Part, Phase, ReadTerms, Refusal, SessionKey, SessionPart, ShardId,
-    ShardMachine, SlotSet, Step, Unobserved,
+    BatchTag, CommittedBatch, Configure, Delivery, Effects, Entry, EntryBuilder, EpochId, EpochPart,
+    FEATURE_LEVEL, Header, LockFate, MAX_MEMORY_POLICY, Part, Phase, ReadTerms, Refusal, SessionKey,
+    SessionPart, ShardId, ShardMachine, SlotSet, StagedPiece, Step, Unobserved,
 };
 use kvorum_keyspace::{Budget, Evictor, Halt, lookup, slot_of};
 
@@ -25,7 +25,7 @@ fn slots(keys: &str) -> SlotSet {
 
 fn delivery(shard: ShardId, epoch: EpochId, lock: u64, commands: &[&str]) -> Delivery<'static> {
     let effects: Vec<u8> = commands.iter().flat_map(|command| [vec![0; 9], pack(command)].concat()).collect();
-    Delivery { shard, epoch, lock, effects: effects.into() }
+    Delivery { effects: Effects::of_records(effects), ..Delivery::abort(shard, epoch, lock) }
 }
 
 impl Shard {
@@ -72,7 +72,13 @@ impl Shard {
     fn read_on(&self, terms: ReadTerms<'_>, line: &str) -> Result<String, Refusal> {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut out = Rendered::default();
-        self.machine.read_on(terms, 0, lookup(args[0]).unwrap(), &args, &mut out).map(|()| out.0.join(" "))
+        let command = lookup(args[0]).unwrap();
+        let outcome = self.machine.read_on(terms, 0, command, &args, &mut out);
+        // A long read runs on a frozen copy.
+        if terms.supervisor.is_none() {
+            assert_eq!(self.machine.frozen().read_on(terms, 0, command, &args, &mut Unobserved), outcome);
+        }
+        outcome.map(|()| out.0.join(" "))
     }
 
     fn read(&self, line: &str) -> Result<String, Refusal> {
@@ -81,7 +87,15 @@ impl Shard {
 
     /// Returns the index of the entry.
     fn lock(&mut self, epoch: EpochId, extends: u64, keys: &str) -> u64 {
-        self.apply(|entry| entry.epoch(&EpochPart::Lock { epoch, extends, slots: slots(keys) }));
+        self.log(&EpochPart::Lock { epoch, extends, slots: slots(keys), is_open: false })
+    }
+
+    fn open_lock(&mut self, epoch: EpochId, keys: &str) -> u64 {
+        self.log(&EpochPart::Lock { epoch, extends: 0, slots: slots(keys), is_open: true })
+    }
+
+    fn log(&mut self, part: &EpochPart<'_>) -> u64 {
+        self.apply(|entry| entry.epoch(part));
         self.next_index() - 1
     }
 
@@ -144,7 +158,7 @@ fn the_effects_of_a_script_are_joint_if_they_use_several_slots() {
         [(&["INCR b", "INCR c"][..], 2), (&["MSET b 1 c 1"], 2), (&["INCR b", "DEL b"], 0)]
     {
         let (index, effects) = (shard.next_index(), delivery(OWN, shard.epoch(1), 1, commands).effects);
-        shard.apply(|entry| entry.guard(index, 0).effects(&effects));
+        shard.apply(|entry| entry.guard(index, 0).effects(effects.records()));
         assert_eq!(shard.machine.jointly_changed(), &[slot_of(b"b"), slot_of(b"c")][..joint], "{commands:?}");
     }
 }
@@ -305,12 +319,12 @@ fn recovery_keeps_the_lock_and_a_backup_drops_it() {
 }
 
 #[test]
-fn the_parts_need_level_4_and_are_decoded_strictly() {
+fn the_parts_need_their_level_and_are_decoded_strictly() {
     let shard = Shard::new();
     let epoch = shard.epoch(1);
     let tag = BatchTag { session: 1, lane: 2, number: 3, is_resp3: true };
     let parts = [
-        EpochPart::Lock { epoch, extends: 4, slots: "0-9 77".parse().unwrap() },
+        EpochPart::Lock { epoch, extends: 4, slots: "0-9 77".parse().unwrap(), is_open: false },
         EpochPart::Finish(delivery(OWN, epoch, 4, &["INCR b"])),
         EpochPart::Commit {
             epoch,
@@ -319,7 +333,18 @@ fn the_parts_need_level_4_and_are_decoded_strictly() {
         },
         EpochPart::Forget { shard: OTHER, epoch },
     ];
-    for part in parts {
+    let staged = Delivery { effects: Effects::Staged(9), flushes: true, ..Delivery::abort(OTHER, epoch, 4) };
+    let extended = [
+        EpochPart::Lock { epoch, extends: 0, slots: slots("b"), is_open: true },
+        EpochPart::Stage(StagedPiece { epoch, lock: 4, offset: 2, total: 9, growth: 300, bytes: b"piece" }),
+        EpochPart::Finish(Delivery { time_ms: 1234, ..delivery(OWN, epoch, 4, &["INCR b"]) }),
+        EpochPart::Commit {
+            epoch,
+            batches: vec![CommittedBatch { tag, user: 5, record: b"" }],
+            deliveries: vec![staged, Delivery::abort(OWN, epoch, 0)],
+        },
+    ];
+    for (level, part) in parts.map(|part| (4, part)).into_iter().chain(extended.map(|part| (5, part))) {
         let encode = |header| EntryBuilder::new(header).epoch(&part).clone().finish();
         let (entry, start) = (encode(shard.header), EntryBuilder::new(shard.header).len_bytes());
         let decodes = |bytes: &[u8]| Entry::decode(bytes).unwrap().parts().all(|part| part.is_ok());
@@ -328,6 +353,80 @@ fn the_parts_need_level_4_and_are_decoded_strictly() {
             Some(Ok(Part::Epoch(Box::new(part.clone()))))
         );
         assert!((start + 1..entry.len()).all(|cut| !decodes(&entry[..cut])));
-        assert!(!decodes(&encode(Header { feature_level: 3, ..shard.header })));
+        assert!(decodes(&encode(Header { feature_level: level, ..shard.header })));
+        assert!(!decodes(&encode(Header { feature_level: level - 1, ..shard.header })));
+    }
+}
+
+/// The effects of a long request in pieces of 16 bytes, and the `Finish` that names them.
+fn staged<'a>(delivery: &'a Delivery<'_>) -> (Vec<EpochPart<'a>>, EpochPart<'static>) {
+    let &Delivery { shard, epoch, lock, .. } = delivery;
+    let total = delivery.effects.records().len() as u64;
+    let piece =
+        |(offset, bytes)| EpochPart::Stage(StagedPiece { epoch, lock, offset, total, growth: 0, bytes });
+    let pieces = (0..).step_by(16).zip(delivery.effects.records().chunks(16)).map(piece).collect();
+    let finish = Delivery { effects: Effects::Staged(total), ..Delivery::abort(shard, epoch, lock) };
+    (pieces, EpochPart::Finish(finish))
+}
+
+#[test]
+fn reads_pass_an_open_lock_until_its_last_piece() {
+    let mut shard = Shard::new();
+    shard.run("SET b 1");
+    let epoch = shard.epoch(1);
+    let lock = shard.open_lock(epoch, "b c");
+    let delivery = delivery(OWN, epoch, lock, &["INCRBY b 10", "APPEND c once"]);
+    let (pieces, finish) = staged(&delivery);
+    assert_eq!(pieces.len(), 3);
+    for piece in [0, 0, 2, 1, 0, 1] {
+        shard.log(&pieces[piece]);
+        assert_eq!((shard.read("GET b").unwrap(), shard.run("INCR b")), ("$1".into(), "-SlotLocked".into()));
+    }
+    shard.log(&pieces[2]);
+    assert_eq!(shard.read("GET b"), Err(Refusal::SlotLocked));
+    shard.log(&finish);
+    assert_eq!([shard.read("GET b").unwrap(), shard.read("GET c").unwrap()], ["$11", "$once"]);
+    assert!(shard.machine.epochs().is_empty() && shard.machine.epochs().lost_effects().is_none());
+}
+
+#[test]
+fn incomplete_or_aborted_pieces_change_nothing() {
+    for is_aborted in [false, true] {
+        let mut shard = Shard::new();
+        let epoch = shard.epoch(1);
+        let lock = shard.open_lock(epoch, "b");
+        let delivery = delivery(OWN, epoch, lock, &["SET b 1", "SET b 2"]);
+        let (pieces, finish) = staged(&delivery);
+        for piece in &pieces[..pieces.len() - usize::from(!is_aborted)] {
+            shard.log(piece);
+        }
+        shard.log(&if is_aborted { EpochPart::Finish(Delivery::abort(OWN, epoch, lock)) } else { finish });
+        assert_eq!(shard.machine.epochs().lost_effects().is_none(), is_aborted);
+        assert!(shard.machine.epochs().is_empty() && shard.machine.keyspace().is_empty());
+    }
+}
+
+#[test]
+fn a_read_waits_for_a_key_that_expires_under_an_open_lock() {
+    let mut shard = Shard::new();
+    shard.run("SET b 1 PX 50");
+    shard.run("SET {b}kept 1");
+    shard.open_lock(shard.epoch(1), "b");
+    assert_eq!(shard.read("GET b").unwrap(), "$1");
+    shard.header.clock_ms += 100;
+    assert_eq!(shard.read("GET b"), Err(Refusal::SlotLocked));
+    assert_eq!(shard.read("GET {b}kept").unwrap(), "$1");
+}
+
+#[test]
+fn effects_run_at_the_time_of_their_epoch_unless_their_lock_is_later() {
+    for (time_ms, deadline) in [(1007, ":1107"), (990, ":1100")] {
+        let mut shard = Shard::new();
+        let epoch = shard.epoch(1);
+        let lock = shard.lock(epoch, 0, "b");
+        shard
+            .log(&EpochPart::Finish(Delivery { time_ms, ..delivery(OWN, epoch, lock, &["SET b 1 PX 100"]) }));
+        assert_eq!(shard.read("PEXPIRETIME b").unwrap(), deadline);
+        assert_eq!(shard.machine.clock_ms(), time_ms.max(1000));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A client that still waits this long after its deadline has a longer timeout, and gets the full hold time.
-const LAPSE: Duration = Duration::from_secs(1);
+pub(super) const LAPSE: Duration = Duration::from_secs(1);
 /// The least time between two checks, each of which visits all batches.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 

@@ -1,5 +1,6 @@
 //! Queues, sends, cancels and completes batches.
 
+use super::deadlines::LAPSE;
 use super::{Connection, Event, Flight, Hold, Interest, Kind, Session, ShardLink};
 use crate::replies::Outcome;
 use crate::routes::Routes;
@@ -11,6 +12,8 @@ use tokio::time::Instant;
 
 /// A batch that leaders return more often than this fails after the hold time, even though sessions open.
 const RETURNS: u32 = 8;
+/// How long a leader keeps a batch that waits for a cross-slot request.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
 const TOO_MANY: &str = "ERR too many commands are waiting for this shard";
 
 impl ShardLink {
@@ -40,7 +43,12 @@ impl ShardLink {
     /// A cancelled command is still sent, because it may not have to block.
     pub(crate) fn cancel(&mut self, (lane, ticket): (u32, u64), interest: Interest) {
         let Some(flight) = self.lanes.get_mut(lane) else { return };
-        if flight.ticket != ticket || flight.interest == interest {
+        let stays = match interest {
+            Interest::Cancelled => flight.interest == Interest::Withdrawn,
+            Interest::Withdrawn => flight.kind != Kind::Write || flight.batch.is_blocking(),
+            Interest::Waiting | Interest::Abandoned => false,
+        };
+        if flight.ticket != ticket || flight.interest == interest || stays {
             return;
         }
         flight.interest = interest;
@@ -58,7 +66,9 @@ impl ShardLink {
         match interest {
             Interest::Waiting => {}
             Interest::Cancelled => Request::Cancel(Tag { lane, number }).encode(&mut self.out),
-            Interest::Abandoned => Request::Abandon(Tag { lane, number }).encode(&mut self.out),
+            Interest::Withdrawn | Interest::Abandoned => {
+                Request::Abandon(Tag { lane, number }).encode(&mut self.out)
+            }
         }
     }
 
@@ -109,6 +119,24 @@ impl ShardLink {
             return false;
         }
         true
+    }
+
+    /// The leader of an open session has returned a batch, usually because it has waited for a cross-slot request.
+    pub(super) fn on_returned(&mut self, lane: u32, now: Instant) {
+        let Some(flight) = self.lanes.get_mut(lane) else { return };
+        let is_late =
+            flight.batch.options.deadline.is_some_and(|at| at <= now + LEADER_WAIT && now < at + LAPSE);
+        if flight.interest == Interest::Withdrawn || is_late && !flight.batch.is_blocking() {
+            return self.finish(lane, Outcome::Unavailable);
+        }
+        // A batch that the leader keeps for long needs no pause, during which it could miss its turn.
+        let is_paced = flight.returned.is_some_and(|(since, times)| now - since >= LEADER_WAIT / 2 * times);
+        self.requeue(lane, now);
+        if is_paced {
+            self.needs_dispatch = true;
+        } else {
+            self.back_off(now);
+        }
     }
 
     /// Queues a sent batch again. It must be repeatable, or known not to have run.

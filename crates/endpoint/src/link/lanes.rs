@@ -43,6 +43,8 @@ pub(crate) enum Kind {
 pub(crate) enum Interest {
     Waiting,
     Cancelled,
+    /// It reads the outcome, but has probably timed out. Its writes must not wait for a cross-slot request.
+    Withdrawn,
     Abandoned,
 }
 

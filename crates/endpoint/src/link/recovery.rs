@@ -1,6 +1,6 @@
 //! Handles responses and failures: fence the old session, ask about its writes, and only then resend.
 
-use super::{Connection, Event, Heartbeats, Hold, Kind, MIN_BACKOFF, Session, ShardLink};
+use super::{Connection, Event, Heartbeats, Hold, Interest, Kind, MIN_BACKOFF, Session, ShardLink};
 use crate::replies::Outcome;
 use crate::stats::increment;
 use crate::wire::{FrameWriter, LinkError, Request, Response, Status, Tag};
@@ -63,6 +63,9 @@ impl ShardLink {
             return Ok(());
         };
         match status {
+            Status::Done(Outcome::Cancelled) if flight.interest == Interest::Withdrawn => {
+                self.finish(lane, Outcome::Unavailable)
+            }
             Status::Done(outcome) => {
                 if let Outcome::Replies(replies) = &outcome {
                     if !(1..=flight.batch.len().max(1)).contains(&replies.count) {
@@ -75,12 +78,8 @@ impl ShardLink {
                 self.backoff = MIN_BACKOFF;
                 self.finish(lane, outcome);
             }
-            Status::NotRun => {
-                self.requeue(lane, now);
-                if is_open {
-                    self.back_off(now);
-                }
-            }
+            Status::NotRun if is_open => self.on_returned(lane, now),
+            Status::NotRun => self.requeue(lane, now),
             Status::InDoubt if flight.kind != Kind::Write => self.finish(lane, Outcome::Unknown),
             Status::InDoubt if is_open => self.end_session(),
             Status::InDoubt => {}

@@ -63,6 +63,9 @@ pub fn check_queued(routes: &Routes, command: &Command, db: u16, args: Args<'_>)
     if routes.mode != Mode::Cluster {
         return Ok(());
     }
+    if db == 0 && routes.cross_slot != CrossSlot::No && cross_slot::needs_coordinator(command, args) {
+        return Ok(());
+    }
     if crosses_slots(command, db, args, true) {
         return if routes.cross_slot == CrossSlot::No {
             Err(CROSS_SLOT)
@@ -97,7 +100,7 @@ pub(super) fn check_cluster_mode(
         return Err(Error::new("ERR DEBUG is not allowed on the endpoint in cluster mode; use a data port"));
     }
     let refusal = command.refusal_in_cluster(args, db, routes.databases);
-    refusal.map_or(Ok(()), |error| Err(rejection(routes, command, db, error)))
+    refusal.map_or(Ok(()), Err)
 }
 
 /// Whether a command in a transaction would have a partial result on one of several shards. Other shards find

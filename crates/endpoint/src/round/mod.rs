@@ -92,6 +92,8 @@ pub trait Shards: Clone + Send + Sync + 'static {
     fn send(&self, shard: ShardId, batch: ShardBatch) -> Self::Pending;
     /// See [`PendingBatch::cancel`].
     fn cancel(pending: &Self::Pending);
+    /// See [`PendingBatch::withdraw`].
+    fn withdraw(pending: &Self::Pending);
     /// See [`PendingBatch::is_held`].
     fn is_held(&self, pending: &Self::Pending) -> bool;
     /// See [`Router::meter`].
@@ -109,6 +111,10 @@ impl Shards for Router {
 
     fn send(&self, shard: ShardId, batch: ShardBatch) -> PendingBatch {
         Router::send(self, shard, batch)
+    }
+
+    fn withdraw(pending: &PendingBatch) {
+        pending.withdraw();
     }
 
     fn cancel(pending: &PendingBatch) {
@@ -309,6 +315,13 @@ impl<S: Shards> Rounds<S> {
         }
         if let Some(job) = &self.job {
             job.flights.for_each(S::cancel);
+        }
+    }
+
+    /// Fails the writes that wait for a cross-slot request, because the client has probably sent them again.
+    pub fn withdraw_waiting(&self) {
+        for (_, pending) in &self.flights {
+            S::withdraw(pending);
         }
     }
 

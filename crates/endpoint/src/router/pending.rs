@@ -48,6 +48,11 @@ impl PendingBatch {
         self.set_interest(Interest::Cancelled);
     }
 
+    /// Makes a batch with writes end with [`Outcome::Unavailable`] if it waits at its leader.
+    pub fn withdraw(&self) {
+        self.set_interest(Interest::Withdrawn);
+    }
+
     /// Whether the batch is unsent because its shard has no reachable leader.
     pub fn is_held(&self) -> bool {
         let Some(Waiting { router, shard, place: Some((_, ticket)), .. }) = &self.waiting else {

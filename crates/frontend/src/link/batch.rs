@@ -1,6 +1,5 @@
 //! Runs one batch of a link, from its validation to its status.
 
-use super::in_flight::Cancellation;
 use super::origin::{Origin, usual_bytes};
 use super::validate::{Checked, Rejection, Validator};
 use super::{Link, call, cross_slot};
@@ -11,6 +10,7 @@ use crate::command;
 use crate::executor::submission::{Coordinated, InLinkTask};
 use crate::executor::{BatchCaller, BatchTimes, CommandRuns, execute};
 use crate::port::backend::{Failure, own};
+use crate::port::in_flight::Cancellation;
 use crate::port::outcome::BatchOutcome;
 use crate::stats::Tally;
 use kvorum_cluster::Mode;
@@ -109,6 +109,10 @@ impl<'a> Job<'a> {
             let is_read = batch.writes() == 0 && !self.scope.is_cluster();
             let reply_bytes = if is_read { self.link.read_reply_bytes.load(Ordering::Relaxed) } else { 0 };
             let mut out = self.sink_for(&origin, reply_bytes.saturating_mul(batch.len()));
+            if batch.writes() > 0 {
+                out.abandonment =
+                    Some(self.link.in_flight.abandonment(self.request.tag, self.request.session));
+            }
             let ended = if let Scope::Cluster { watched_on } = self.scope {
                 out.reads_other_shards();
                 let submission =

@@ -1,11 +1,11 @@
 //! Runs one server command for the client of an endpoint, as if it were connected to the leader's data port.
 
 use super::batch::{Job, Stop};
-use super::in_flight::Cancellation;
 use super::validate::{BAD_DATABASE, request_limit, unpack};
 use crate::command::session::{Action, Session};
 use crate::command::{DeferredReply, Next, Reply, lookup};
 use crate::executor::{BatchCaller, BatchTimes, CommandRuns};
+use crate::port::in_flight::Cancellation;
 use crate::stats::clock;
 use kvorum_endpoint::Outcome;
 use kvorum_keyspace::{Command, Error, Flags, Sink};

@@ -1,10 +1,10 @@
 //! The task of one link: reads requests, starts their batches, and writes the responses as they become ready.
 
-use super::in_flight::Cancellation;
 use super::session::LinkSession;
 use super::validate::request_limit;
 use super::{Link, batch};
 use crate::limits::allowance::Charge;
+use crate::port::in_flight::Cancellation;
 use crate::stats::clock;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, FuturesUnordered};

@@ -223,7 +223,11 @@ impl Validator<'_> {
                 })));
             }
         }
-        if let Some(error) = self.slots.and_then(|_| command.refusal_in_cluster(args, db, self.databases)) {
+        let is_coordinated = self.scope.is_cluster() && cross_slot::needs_coordinator(command, args);
+        if self.slots.is_some()
+            && !is_coordinated
+            && let Some(error) = command.refusal_in_cluster(args, db, self.databases)
+        {
             return Err(rejected(error));
         }
         check_offset(command, args, bulk_limit).map_err(rejected)

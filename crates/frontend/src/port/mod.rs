@@ -7,6 +7,7 @@ pub(crate) mod backend;
 pub(crate) mod client_memory;
 pub(crate) mod events;
 mod held_changes;
+pub(crate) mod in_flight;
 pub(crate) mod last_led;
 pub(crate) mod links;
 mod load;

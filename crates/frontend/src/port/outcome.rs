@@ -7,6 +7,7 @@ use crate::client::tracking::ChangeCount;
 use crate::limits::memory::rejections::OomCause;
 use crate::limits::throttle;
 use crate::port::backend::own;
+use crate::port::in_flight::Abandonment;
 use crate::port::long_reads::ReadClient;
 use crate::port::{OpenPort, Port};
 use crate::stats::costs::CommandCost;
@@ -85,6 +86,8 @@ pub(crate) struct BatchOutcome {
     pub(crate) is_for_endpoint: bool,
     /// Stops the long reads of such a batch.
     pub(crate) cancellation: Option<CancellationToken>,
+    /// Set if such a batch writes.
+    pub(crate) abandonment: Option<Abandonment>,
     /// See [`Sink::crosses_slots`].
     pub(crate) crosses_slots: bool,
 }
@@ -516,6 +519,14 @@ impl ReplySink for BatchOutcome {
         self.sink.is_full()
     }
 
+    fn is_cut(&self) -> bool {
+        self.sink.is_cut()
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.abandonment.as_ref().is_some_and(Abandonment::has_happened)
+    }
+
     fn contents(&self) -> Option<SinkContents<'_>> {
         let BatchOutcome { sink, watched, publications, .. } = self;
         let is_complete = !sink.is_cut() && !sink.has_unserved();
@@ -539,6 +550,7 @@ impl ReplySink for BatchOutcome {
             author,
             user: self.user.clone(),
             is_for_endpoint: self.is_for_endpoint,
+            abandonment: self.abandonment.clone(),
             crosses_slots: self.crosses_slots,
             wants_misses: self.wants_misses,
             changes_before: self.changes_before,

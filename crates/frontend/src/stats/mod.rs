@@ -86,6 +86,8 @@ pub(crate) struct PortStats {
     pub(crate) error_replies: AtomicU64,
     /// Commands answered `-UNKNOWN`.
     pub(crate) unknown_outcomes: AtomicU64,
+    /// Requests that have failed only because their keys are on several shards.
+    pub(crate) cross_slot_refusals: AtomicU64,
     /// Clients disconnected because their requests exceeded `client-query-buffer-limit`.
     pub(crate) query_limit_disconnections: AtomicU64,
     /// Clients disconnected because they left too many bytes of replies unread.
@@ -168,6 +170,7 @@ impl PortStats {
             writes: AtomicU64::new(0),
             error_replies: AtomicU64::new(0),
             unknown_outcomes: AtomicU64::new(0),
+            cross_slot_refusals: AtomicU64::new(0),
             query_limit_disconnections: AtomicU64::new(0),
             output_limit_disconnections: AtomicU64::new(0),
             evicted_clients: AtomicU64::new(0),
@@ -210,6 +213,7 @@ impl PortStats {
             &self.writes,
             &self.error_replies,
             &self.unknown_outcomes,
+            &self.cross_slot_refusals,
             &self.query_limit_disconnections,
             &self.output_limit_disconnections,
             &self.evicted_clients,

@@ -11,7 +11,7 @@ use tracing::warn;
 const SHOWN_FOR: Duration = Duration::from_secs(600);
 
 /// A longer description of a client is cut.
-const MAX_BYTES: usize = 256;
+const MAX_BYTES: usize = 512;
 
 /// The most clients with a rejected SELECT that are remembered.
 const MAX_SELECTING: usize = 32;
@@ -23,6 +23,8 @@ pub(crate) enum Notice {
     RejectedSelect,
     /// Its signals cost many round trips, which `endpoint-order slot` would save.
     SlowOrdering,
+    /// Its request has failed only because its keys are on several shards.
+    RefusedAcrossSlots,
 }
 
 impl Notice {
@@ -31,13 +33,14 @@ impl Notice {
         match self {
             Notice::RejectedSelect => b"REJECTED-SELECT",
             Notice::SlowOrdering => b"SLOW-ORDERING",
+            Notice::RefusedAcrossSlots => b"REFUSED-ACROSS-SLOTS",
         }
     }
 
     /// Only one notice in this time is recorded, because the cause usually recurs with every request.
     fn interval(self) -> Duration {
         match self {
-            Notice::RejectedSelect => Duration::from_secs(10),
+            Notice::RejectedSelect | Notice::RefusedAcrossSlots => Duration::from_secs(10),
             Notice::SlowOrdering => Duration::from_secs(60),
         }
     }
@@ -53,6 +56,9 @@ impl Notice {
                 "a client's pipelined pushes and ZADDs keep waiting for other shards; set `endpoint-order slot` \
                  on its endpoint or proxy, unless it relies on their order across slots"
             ),
+            Notice::RefusedAcrossSlots => {
+                warn!(client, "refused a request across slots; the error names the remedy")
+            }
         }
     }
 }
@@ -60,7 +66,7 @@ impl Notice {
 /// The time and the client of the last notice of each kind.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    last: [Mutex<Option<(Instant, String)>>; 2],
+    last: [Mutex<Option<(Instant, String)>>; 3],
     /// The distinct clients whose SELECT was rejected, oldest first. They never expire, because a connection selects
     /// only once.
     selecting: Mutex<VecDeque<String>>,

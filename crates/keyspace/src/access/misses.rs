@@ -5,10 +5,6 @@
 use crate::Sink;
 use std::cell::{Cell, RefCell};
 
-/// Maximum memory for the misses of one command. A script can look up any number of keys; further misses
-/// are not reported.
-const MAX_BYTES: usize = 32 << 20;
-
 /// A read that did not find its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyMiss {
@@ -28,6 +24,10 @@ pub struct KeyMisses {
 }
 
 impl KeyMisses {
+    /// Maximum memory for the misses of one command. A script can look up any number of keys; further misses
+    /// are not reported.
+    pub(crate) const MAX_BYTES: usize = 32 << 20;
+
     /// An empty collection, if the sink wants misses.
     #[inline]
     pub fn wanted_by(sink: &dyn Sink) -> Option<KeyMisses> {
@@ -36,7 +36,7 @@ impl KeyMisses {
 
     pub(crate) fn record(&self, db: u16, key: &[u8], effects: usize) {
         let bytes = self.bytes.get() + size_of::<KeyMiss>() + key.len();
-        if bytes <= MAX_BYTES {
+        if bytes <= KeyMisses::MAX_BYTES {
             self.bytes.set(bytes);
             self.misses.borrow_mut().push(KeyMiss { db, key: key.to_vec(), effects });
         }
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn the_misses_of_one_command_are_bounded() {
         let misses = KeyMisses::default();
-        let key = vec![0; MAX_BYTES / 4];
+        let key = vec![0; KeyMisses::MAX_BYTES / 4];
         for _ in 0..5 {
             misses.record(0, &key, 0);
         }

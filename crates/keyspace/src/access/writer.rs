@@ -41,7 +41,7 @@ pub struct Writer<'a> {
     counted: Option<u64>,
     /// The accounted memory before the first write of a transaction or a script.
     start_bytes: Option<u64>,
-    has_done_less: bool,
+    rewritten: Option<Vec<Vec<u8>>>,
 }
 
 impl Keyspace {
@@ -68,7 +68,7 @@ impl<'a> Writer<'a> {
             wait: None,
             counted: None,
             start_bytes: None,
-            has_done_less: false,
+            rewritten: None,
         }
     }
 
@@ -222,15 +222,16 @@ impl<'a> Writer<'a> {
 
     /// The target of a slot migration has no memory budget, and needs these arguments to make the same change.
     pub(crate) fn redo_as(&mut self, args: impl FnOnce() -> Vec<Vec<u8>>) {
-        self.has_done_less = true;
+        let args = args();
         if let (Some(redo), None) = (&mut self.keyspace.redo, &self.keyspace.journal) {
-            redo.rewritten = Some(args());
+            redo.rewritten = Some(args.clone());
         }
+        self.rewritten = Some(args);
     }
 
-    /// Whether the memory budget has made the command do less than its arguments ask for.
-    pub(crate) fn has_done_less(&self) -> bool {
-        self.has_done_less
+    /// Takes those arguments, if the memory budget has made the command do less than its own ask for.
+    pub(crate) fn take_rewritten(&mut self) -> Option<Vec<Vec<u8>>> {
+        self.rewritten.take()
     }
 
     /// In a trial: marks the state that [`roll_back`](Self::roll_back) returns to.

@@ -1,12 +1,8 @@
 //! How a command runs when its keys are in several slots, and which commands cannot.
 
 use super::{Command, Flags, routed, transaction};
+use crate::cross_slot::refusals::unsupported;
 use crate::{Args, DATABASES, Error, Outcome, Slot, slot_of};
-
-/// The error for everything that does not run across slots.
-pub const UNSUPPORTED: Error = Error::new(
-    "ERR This command is not supported across slots; use a pinned database, or give all keys the same hash tag",
-);
 
 /// How a command with keys in several slots becomes commands with one key each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +23,10 @@ pub enum Across {
     SetMove,
     /// It runs on copies of the values, and the changed ones are stored.
     Values,
+    /// The same, and only the members of its smallest input can be in its result.
+    Intersection,
+    /// The same for the members of its first input.
+    Difference,
     /// Its keys must have one slot.
     Never,
 }
@@ -66,11 +66,20 @@ impl Spread {
     }
 }
 
-/// The error for a command that cluster mode rejects with `error`. A client that may cross slots gets
-/// [`UNSUPPORTED`] if the reason is the command's slots, because that names the remedy.
+/// The error for a command that cluster mode rejects with `error`. If the reason is the command's slots, a client
+/// that may cross slots gets one that names the remedy.
 pub fn rejection(command: &Command, error: Error, crosses_slots: bool) -> Error {
-    let needs_slots = command.flags.has(Flags::SORTS) || error == routed::SPANS_SHARDS;
-    if crosses_slots && needs_slots { UNSUPPORTED } else { error }
+    if crosses_slots && error == routed::SPANS_SHARDS { unsupported(command) } else { error }
+}
+
+/// Whether a command finds keys that it does not name, and only the coordinator can run it on all their shards.
+pub fn needs_coordinator(command: &Command, args: Args<'_>) -> bool {
+    if command.flags.has(Flags::SORTS) {
+        let is_spread =
+            || super::generic::reads_patterns(args) && Spread::of(command, args) == Spread::Several;
+        return command.refusal_in_cluster(args, 0, DATABASES).is_some() || is_spread();
+    }
+    command.flags.has(Flags::ALL_KEYS) && !command.flushes_all_databases()
 }
 
 /// Checks that a command, or each command of a transaction, can be part of a cross-slot request. `args` must fit its arity.
@@ -87,10 +96,10 @@ pub fn check(command: &Command, args: Args<'_>) -> Outcome {
         });
         return outcome;
     }
-    let is_spread = || Spread::of(command, args) == Spread::Several;
-    if let Some(error) = command.refusal_in_cluster(args, 0, DATABASES) {
-        return Err(rejection(command, error, true));
+    if needs_coordinator(command, args) {
+        return Ok(());
     }
+    command.refusal_in_cluster(args, 0, DATABASES).map_or(Ok(()), Err)?;
     let changes_scripts =
         command.is_scripting() && command.is_write() && !command.flags.has(Flags::RUNS_SCRIPT);
     // DEBUG OBJECT and its relatives read keys that they do not declare.
@@ -99,7 +108,6 @@ pub fn check(command: &Command, args: Args<'_>) -> Outcome {
         || command.routes_without_keys()
         || changes_scripts
         || hides_keys
-        || command.across == Across::Never && is_spread()
-        || command.flags.has(Flags::SORTS) && super::generic::reads_patterns(args) && is_spread();
-    if is_unsupported { Err(UNSUPPORTED) } else { Ok(()) }
+        || command.across == Across::Never && Spread::of(command, args) == Spread::Several;
+    if is_unsupported { Err(unsupported(command)) } else { Ok(()) }
 }

@@ -66,20 +66,20 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("source destination member")
         .about("set", "1.0.0", "Moves a member to another set"),
     read("sinter", -2, sinter)
-        .across(Across::Values)
+        .across(Across::Intersection)
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set intersection"),
     read("sintercard", -3, sintercard)
         .flags("movablekeys")
-        .across(Across::Values)
+        .across(Across::Intersection)
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [LIMIT limit]")
         .about("set", "7.0.0", "Counts the members of a set intersection"),
     write("sinterstore", -3, sinterstore)
         .flags("denyoom stores_result")
-        .across(Across::Values)
+        .across(Across::Intersection)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set intersection"),
@@ -96,14 +96,14 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set union"),
     read("sdiff", -2, sdiff)
-        .across(Across::Values)
+        .across(Across::Difference)
         .keys(&[keys(1, -1, 1, "RO access")])
         .tips("nondeterministic_output_order")
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set difference"),
     write("sdiffstore", -3, sdiffstore)
         .flags("denyoom stores_result")
-        .across(Across::Values)
+        .across(Across::Difference)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
         .about("set", "1.0.0", "Stores a set difference"),

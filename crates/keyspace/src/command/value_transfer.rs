@@ -12,6 +12,9 @@ pub(crate) const STORE: &[u8] = b"value-store";
 /// `value-remove key events`
 pub(crate) const REMOVE: &[u8] = b"value-remove";
 
+/// A value takes up to this many times the bytes of its portable form.
+pub(crate) const EXPANSION: usize = 4;
+
 /// About the fewest bytes of an element in a value.
 const ELEMENT_BYTES: usize = 8;
 
@@ -53,8 +56,6 @@ pub(crate) fn join_events<'a>(events: impl Iterator<Item = &'a str>) -> Vec<u8> 
 }
 
 fn store(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    /// A value takes up to this many times the bytes of its portable form.
-    const EXPANSION: usize = 4;
     writer.keyspace().hold(EXPANSION * args[3].len())?;
     let value = portable::import(args[3], writer.rules()).ok_or(Error::SYNTAX)?;
     writer.admit_result(args[1], value.data.content().size_at(writer.rules().level))?;

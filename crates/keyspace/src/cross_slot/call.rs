@@ -1,41 +1,56 @@
 //! What the coordinator and the participants exchange. Only a call's seed and command are logged.
 
-use super::recording::{self, is_memory_error};
+use super::Stop;
+use super::memory::Held;
+use super::recording::{self, Items, is_memory_error};
+use crate::command::routed;
 use crate::{Error, KeyMiss, Sink, Slot, argv};
+use bytes::Bytes;
 use std::ops::BitOr;
 
-/// Most bytes of one call, and of the calls of one request that have changed something.
-pub(super) const MAX_LOGGED_BYTES: usize = 6 << 20;
-/// Most bytes of one reply, and of the values or the calls of one command.
-pub(super) const MAX_DATA_BYTES: usize = 16 << 20;
-/// An overlay runs no further call once its answers exceed this. The last one may add 16 MiB.
-pub const MAX_EPOCH_REPLY_BYTES: usize = 48 << 20;
+/// About the memory of a call beside its command, in all its forms.
+pub const CALL_BYTES: usize = 192;
+/// The same for an answer beside its reply.
+pub const ANSWER_BYTES: usize = 128;
 
-pub(super) const WRITES_TOO_LARGE: Error = Error::new(
-    "ERR The request has changed nothing: a cross-slot request may write at most 6 MiB; use a pinned database or a hash tag",
-);
-pub(super) const DATA_TOO_LARGE: Error = Error::new(
-    "ERR The request has changed nothing: a command across slots may read at most 16 MiB; use a pinned database or a hash tag",
-);
-pub(super) const REPLIES_TOO_LARGE: Error = Error::new(
-    "ERR The request has changed nothing: a cross-slot request may read at most 48 MiB from one shard; use a pinned database or a hash tag",
-);
 pub(super) const MALFORMED: Error =
     Error::new("ERR The request has changed nothing: a message between two shards was malformed");
 
-/// A command on one slot of database 0.
+/// A command or a query on database 0 of one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
     /// The position of its [`Request`](super::Request) in the epoch.
     pub request: u32,
     /// The slot of its keys; slot 0 if it has none.
     pub slot: Slot,
+    /// The same, unless it covers all keys from `slot` up to this one.
+    pub last_slot: Slot,
     /// The seed of its random numbers.
     pub seed: u64,
     /// Bits that say how to run it and how to shape its reply. Only this module knows them.
     pub options: u8,
     /// The [packed](crate::argv::pack) command.
-    pub packed: Vec<u8>,
+    pub packed: Bytes,
+}
+
+impl Call {
+    /// The options of a call that repeats an effect on another replica.
+    pub const REPLAY_OPTIONS: u8 = Options::MAY_GROW.0 | Options::UNCOUNTED.0;
+
+    /// The slots that it needs.
+    pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
+        (self.slot.number()..=self.last_slot.number()).filter_map(Slot::new)
+    }
+
+    /// Whether it removes all keys of its slots.
+    pub fn is_flush(&self) -> bool {
+        argv::argument(&self.packed, 0) == Some(routed::FLUSHDB.name())
+    }
+
+    /// Its memory.
+    pub fn bytes(&self) -> usize {
+        CALL_BYTES + self.packed.len()
+    }
 }
 
 /// The result of a [`Call`].
@@ -44,7 +59,26 @@ pub struct Answer {
     /// Whether it has changed something, so that the log must repeat it.
     pub has_changed: bool,
     /// The reply, in a form that only this module knows.
-    pub reply: Vec<u8>,
+    pub reply: Bytes,
+    /// The packed command that the log must repeat instead, because the call has done less than it was asked to.
+    pub rewritten: Option<Bytes>,
+}
+
+impl Answer {
+    /// The answer to a call that has not run.
+    pub(super) fn of_fault(fault: Fault) -> Answer {
+        Answer { has_changed: false, reply: Reply::encode(Err(fault), &[]), rewritten: None }
+    }
+
+    /// Its memory.
+    pub fn bytes(&self) -> usize {
+        ANSWER_BYTES + self.reply.len()
+    }
+
+    /// Whether its request fails as a whole.
+    pub(super) fn ends_request(&self) -> bool {
+        self.reply.last() == Some(&REQUEST_FAILED)
+    }
 }
 
 /// The bits of [`Call::options`].
@@ -94,19 +128,24 @@ impl BitOr for Options {
 pub(super) enum Fault {
     /// The command replies with this error, and the request goes on.
     Command(Error),
-    /// The request fails as a whole.
-    Request(Error),
-    /// The replies of the epoch have reached their limit.
-    EpochFull,
-    /// The request has to run in a later epoch.
-    Interrupted,
+    /// The request ends without any effect.
+    Stop(Stop),
 }
 
 impl Fault {
+    /// The request fails as a whole.
+    pub(super) fn fatal(error: Error) -> Fault {
+        Fault::Stop(Stop::Failed(error))
+    }
+
+    pub(super) fn malformed() -> Fault {
+        Fault::fatal(MALFORMED)
+    }
+
     /// The fault of a command that may be half done.
     pub(super) fn escalate(self) -> Fault {
         match self {
-            Fault::Command(error) => Fault::Request(error),
+            Fault::Command(error) => Fault::fatal(error),
             other => other,
         }
     }
@@ -116,7 +155,7 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
         // Such errors depend on the budget, which the log does not repeat.
         if is_memory_error(error.text()) || error == Error::REPLY_TOO_LARGE {
-            Fault::Request(error)
+            Fault::fatal(error)
         } else {
             Fault::Command(error)
         }
@@ -132,52 +171,56 @@ const EPOCH_FULL: u8 = 3;
 const WITH_MISSES: u8 = 4;
 
 /// The reply of a call: a recording, or the command's error.
-pub(super) struct Reply(Result<Vec<u8>, Error>);
+pub(super) struct Reply {
+    result: Result<Bytes, Error>,
+    _held: Held,
+}
 
 impl Reply {
     /// The form that [`Answer::reply`] has.
-    pub(super) fn encode(result: Result<Vec<u8>, Fault>, misses: &[KeyMiss]) -> Vec<u8> {
+    pub(super) fn encode(result: Result<Vec<u8>, Fault>, misses: &[KeyMiss]) -> Bytes {
         let (mut bytes, status) = match result {
             Ok(recording) => (recording, DONE),
             Err(Fault::Command(error)) => (error.text().to_vec(), COMMAND_FAILED),
-            Err(Fault::Request(error)) => (error.text().to_vec(), REQUEST_FAILED),
-            Err(Fault::EpochFull | Fault::Interrupted) => (Vec::new(), EPOCH_FULL),
+            Err(Fault::Stop(Stop::Failed(error))) => (error.text().to_vec(), REQUEST_FAILED),
+            Err(Fault::Stop(_)) => (Vec::new(), EPOCH_FULL),
         };
         bytes.push(status);
-        if misses.is_empty() {
-            return bytes;
+        if misses.is_empty() || status == REQUEST_FAILED {
+            return bytes.into();
         }
         let mut wrapped = Vec::new();
         argv::pack(&mut wrapped, misses.iter().map(|miss| miss.key.as_slice()));
         wrapped.append(&mut bytes);
         wrapped.push(WITH_MISSES);
-        wrapped
+        wrapped.into()
     }
 
     /// The inverse of [`encode`](Self::encode).
-    pub(super) fn decode(mut bytes: Vec<u8>, mut missed: impl FnMut(&[u8])) -> Result<Reply, Fault> {
-        if bytes.pop_if(|status| *status == WITH_MISSES).is_some() {
-            let mut rest = bytes.as_slice();
-            for key in argv::unpack(&mut rest).map_err(|_| Fault::Request(MALFORMED))? {
+    pub(super) fn decode(bytes: &Bytes, held: Held, mut missed: impl FnMut(&[u8])) -> Result<Reply, Fault> {
+        let mut rest = &bytes[..];
+        if let Some(wrapped) = rest.strip_suffix(&[WITH_MISSES]) {
+            rest = wrapped;
+            for key in argv::unpack(&mut rest).map_err(|_| Fault::malformed())? {
                 missed(key);
             }
-            bytes = rest.to_vec();
         }
-        match bytes.pop() {
-            Some(DONE) => Ok(Reply(Ok(bytes))),
-            Some(COMMAND_FAILED) => Ok(Reply(Err(Error::owned(bytes)))),
+        let result = match rest.split_last() {
+            Some((&DONE, recording)) => Ok(bytes.slice_ref(recording)),
+            Some((&COMMAND_FAILED, text)) => Err(Error::owned(text)),
             #[cfg(feature = "bugs")]
-            Some(REQUEST_FAILED) if kvorum_bugs::has(kvorum_bugs::Bug::MemoryErrorTearsRequest) => {
-                Ok(Reply(Err(Error::owned(bytes))))
+            Some((&REQUEST_FAILED, text)) if kvorum_bugs::has(kvorum_bugs::Bug::MemoryErrorTearsRequest) => {
+                Err(Error::owned(text))
             }
-            Some(REQUEST_FAILED) => Err(Fault::Request(Error::owned(bytes))),
-            Some(EPOCH_FULL) => Err(Fault::EpochFull),
-            _ => Err(Fault::Request(MALFORMED)),
-        }
+            Some((&REQUEST_FAILED, text)) => return Err(Fault::fatal(Error::owned(text))),
+            Some((&EPOCH_FULL, _)) => return Err(Fault::Stop(Stop::Outgrown)),
+            _ => return Err(Fault::malformed()),
+        };
+        Ok(Reply { result, _held: held })
     }
 
     pub(super) fn recording(&self) -> Result<&[u8], Fault> {
-        self.0.as_deref().map_err(|error| Fault::Command(error.clone()))
+        self.result.as_deref().map_err(|error| Fault::Command(error.clone()))
     }
 
     pub(super) fn replay(&self, out: &mut dyn Sink) -> Result<(), Fault> {
@@ -187,8 +230,12 @@ impl Reply {
     /// The first item of the recording, and the rest.
     pub(super) fn split_first(&self) -> Result<(recording::Item<'_>, &[u8]), Fault> {
         let mut rest = self.recording()?;
-        let item = recording::take(&mut rest).ok_or(Fault::Request(MALFORMED))?;
+        let item = recording::take(&mut rest).ok_or_else(Fault::malformed)?;
         Ok((item, rest))
+    }
+
+    pub(super) fn items(&self) -> Result<Items<'_>, Fault> {
+        Ok(Items(self.recording()?))
     }
 
     pub(super) fn first(&self) -> Result<recording::Item<'_>, Fault> {
@@ -198,5 +245,5 @@ impl Reply {
 
 /// Sends a recording to a sink.
 pub(super) fn replay(recorded: &[u8], out: &mut dyn Sink) -> Result<(), Fault> {
-    recording::replay(recorded, out).ok_or(Fault::Request(MALFORMED))
+    recording::replay(recorded, out).ok_or_else(Fault::malformed)
 }

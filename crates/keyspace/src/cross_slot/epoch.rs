@@ -3,40 +3,40 @@
 //! Most commands need no reply of an earlier one. Their calls are collected, also across requests, and sent in one
 //! round. The other commands wait for that round, and then run alone.
 
-use super::call::{Call, Fault, Options, REPLIES_TOO_LARGE, Reply};
-use super::caller::{Caller, ROUND_BYTES, check_sizes, size_of_call};
-use super::command::{self, Plan};
-use super::queries::CHECK_WATCH;
+use super::call::{Call, Fault, Options};
+use super::caller::{Caller, Unread};
+use super::mirror::KEYS_PER_ROUND;
+use super::overlay::queries::CHECK_WATCH;
 use super::recording::Item;
-use super::{Overlay, Participants, Progress, Request, check, script};
+use super::strategies::{self, Plan};
+use super::{Overlay, Participants, Progress, Request, Stop, Terms, check, script};
+use crate::command::remote::ReplyUse;
 use crate::command::transaction::{self, Part};
 use crate::{ArgVec, Args, Called, Command, Error, Flags, Sink, Watched, slot_of};
 use std::mem;
 
-/// Runs requests in order. `home` is an overlay without slots of the coordinator's shard, at `now_ms`.
+/// A round is sent when so many parts of transactions wait for it, even if they have no calls.
+const ROUND_STEPS: usize = 4096;
+
+/// Runs requests in order. `home` is an overlay without slots of the coordinator's shard.
 pub fn run(
     requests: &mut [Request<'_>],
     home: &Overlay,
-    (now_ms, seed): (u64, u64),
+    terms: &Terms,
     participants: &mut dyn Participants,
 ) -> Progress {
     let mut epoch = Epoch {
-        caller: Caller::new(&home.keyspace, (now_ms, seed), participants),
+        caller: Caller::new(&home.workspace.keyspace, terms, participants),
         requests,
         completed: 0,
         calls: Vec::new(),
-        call_bytes: 0,
         steps: Vec::new(),
     };
-    let reason = match epoch.run_all() {
-        Err(Fault::Command(error) | Fault::Request(error)) => Some(error),
-        // A request fails for the epoch's limit only if it has that to itself.
-        Err(Fault::EpochFull) if epoch.completed == 0 => Some(REPLIES_TOO_LARGE),
-        Ok(()) | Err(Fault::EpochFull | Fault::Interrupted) => None,
-    };
-    let completed = epoch.completed;
-    let failure = reason.map(|reason| transaction::refused(requests[completed].command, reason.text()));
-    Progress { completed, failure: failure.map(Error::owned) }
+    let stop = epoch.run_all().err().map(|fault| match fault {
+        Fault::Command(error) => Stop::Failed(error),
+        Fault::Stop(stop) => stop,
+    });
+    Progress { completed: epoch.completed, stop }
 }
 
 struct Epoch<'e, 'r> {
@@ -46,7 +46,6 @@ struct Epoch<'e, 'r> {
     completed: usize,
     /// The next round.
     calls: Vec<Call>,
-    call_bytes: usize,
     /// What is written to the sinks after that round.
     steps: Vec<Step<'r>>,
 }
@@ -78,7 +77,12 @@ impl<'r> Epoch<'_, 'r> {
             } else if let Err(error) = check(command, args) {
                 request.out.error(error.text());
             } else {
-                self.command(command, args.into(), was_resp3)?;
+                self.command(command, args.into(), was_resp3, &[])?;
+            }
+            // Such a request may have predicted even the answers to its planned calls.
+            if self.caller.terms.is_long {
+                self.flush()?;
+                self.caller.settle()?;
             }
             self.steps.push(Step::End { was_resp3 });
         }
@@ -87,24 +91,23 @@ impl<'r> Epoch<'_, 'r> {
 
     fn transaction(&mut self, index: usize) -> Result<(), Fault> {
         let request = &mut self.requests[index];
-        let (watched, parts) = match unpack(request.command, request.args) {
-            Ok(unpacked) => unpacked,
-            Err(error) => {
-                request.out.error(error.text());
-                return Ok(());
-            }
-        };
-        let runs = !request.has_void_watch && (watched.is_empty() || self.is_unchanged(&watched)?);
+        let args = request.args;
+        if let Err(error) = check_transaction(request.command, args) {
+            request.out.error(error.text());
+            return Ok(());
+        }
+        let runs = !request.has_void_watch && self.is_unchanged(args[1])?;
         let out = &mut *self.requests[index].out;
         if !runs {
             out.null_array();
             return Ok(());
         }
+        let parts = &args[2..];
         out.array(parts.len());
         let mut is_resp3 = out.is_resp3();
-        for part in parts {
-            match part {
-                Part::Data(command, _, args) => self.command(command, args, is_resp3)?,
+        for (position, packed) in parts.iter().enumerate() {
+            match transaction::part(packed).map_err(|_| Fault::malformed())? {
+                Part::Data(command, _, args) => self.command(command, args, is_resp3, &parts[position..])?,
                 Part::Encoded(reply) => self.steps.push(Step::Encoded(reply)),
                 Part::Hello(reply, to_resp3) => {
                     is_resp3 = to_resp3;
@@ -112,41 +115,71 @@ impl<'r> Epoch<'_, 'r> {
                 }
                 Part::Message(args, is_sharded) => self.steps.push(Step::Message(args, is_sharded)),
             }
+            if self.steps.len() >= ROUND_STEPS {
+                self.flush()?;
+            }
         }
         Ok(())
     }
 
-    /// Checks the watched keys, in the same round as the earlier requests.
-    fn is_unchanged(&mut self, watched: &[Watched]) -> Result<bool, Fault> {
-        let mut packed = Vec::new();
-        for key in watched {
-            packed.clear();
-            key.pack(&mut packed);
-            let call = self.caller.call(slot_of(&key.key), Options::UNCOUNTED, &[CHECK_WATCH, &packed]);
-            self.calls.push(call);
-        }
-        let mut is_unchanged = watched.iter().all(|key| key.db == 0);
-        for reply in self.flush()? {
-            is_unchanged &= reply.first()? == Item::Int(1);
+    /// Checks the packed watched keys. The first of them share the round of the earlier requests.
+    fn is_unchanged(&mut self, mut watched: &[u8]) -> Result<bool, Fault> {
+        let mut is_unchanged = true;
+        while !watched.is_empty() {
+            let mut count = 0;
+            while !watched.is_empty() && (count == 0 || !self.caller.has_full_round()) {
+                let before = watched;
+                let key = Watched::unpack(&mut watched).map_err(|_| Fault::malformed())?;
+                is_unchanged &= key.db == 0;
+                let query = [CHECK_WATCH, &before[..before.len() - watched.len()]];
+                self.calls.push(self.caller.call(slot_of(&key.key), Options::UNCOUNTED, &query));
+                count += 1;
+            }
+            let mut unread = self.flush()?;
+            for _ in 0..count {
+                is_unchanged &= unread.next(&self.caller.misses)?.first()? == Item::Int(1);
+            }
         }
         Ok(is_unchanged)
     }
 
-    fn command(&mut self, command: &'static Command, args: ArgVec<'r>, is_resp3: bool) -> Result<(), Fault> {
-        let first = self.calls.len();
+    /// `rest` are the packed parts of its transaction, from this command on.
+    fn command(
+        &mut self,
+        command: &'static Command,
+        args: ArgVec<'r>,
+        is_resp3: bool,
+        rest: Args<'_>,
+    ) -> Result<(), Fault> {
         let options = Options::RESP3.when(is_resp3);
-        let plan = command::plan(&mut self.caller, command, &args, options, &mut self.calls);
-        let Some(plan) = plan.filter(|_| check_sizes(&self.calls[first..]).is_ok()) else {
-            self.calls.truncate(first);
+        let Some(plan) = strategies::plan(&mut self.caller, command, &args, options, &mut self.calls) else {
             self.flush()?;
+            self.expect_keys(command, &args, rest);
             return self.run_alone(command, &args);
         };
-        self.call_bytes += self.calls[first..].iter().map(size_of_call).sum::<usize>();
         self.steps.push(Step::Command(command, args, plan));
-        if self.call_bytes >= ROUND_BYTES {
+        if self.caller.has_full_round() {
             self.flush()?;
         }
         Ok(())
+    }
+
+    /// If the mirror lacks a key of a command that runs alone, tells it the keys that the request declares next.
+    fn expect_keys(&mut self, command: &Command, args: Args<'_>, rest: Args<'_>) {
+        let Some(mirror) = &mut self.caller.mirror else { return };
+        let mut lacks_key = false;
+        command.for_each_key(args, &mut |key| lacks_key |= !mirror.knows(key));
+        if !lacks_key {
+            return;
+        }
+        mirror.expect(|out| {
+            command.for_each_key(args, &mut |key| out.bulk(key));
+            for packed in rest.iter().skip(1).take(KEYS_PER_ROUND / 2) {
+                if let Ok(Part::Data(command, _, args)) = transaction::part(packed) {
+                    command.for_each_key(&args, &mut |key| out.bulk(key));
+                }
+            }
+        });
     }
 
     fn run_alone(&mut self, command: &'static Command, args: Args<'_>) -> Result<(), Fault> {
@@ -157,24 +190,18 @@ impl<'r> Epoch<'_, 'r> {
                 let supervisor = self.caller.supervisor(row);
                 script::run(&mut self.caller, &supervisor, command, args, out)
             }
-            false => command::run(&mut self.caller, command, args, Options::NONE, out),
+            false => strategies::run(&mut self.caller, command, args, Options::NONE, ReplyUse::Value, out),
         })
     }
 
-    /// Sends the round, and writes the replies. Returns those that belong to no step.
-    fn flush(&mut self) -> Result<Vec<Reply>, Fault> {
-        self.call_bytes = 0;
-        let mut answers = self.caller.send(mem::take(&mut self.calls))?;
-        let mut replies = Vec::new();
+    /// Sends the round, and writes the replies. Returns the answers that belong to no step.
+    fn flush(&mut self) -> Result<Unread, Fault> {
+        let mut unread = self.caller.send(mem::take(&mut self.calls))?;
         for step in self.steps.drain(..) {
             let request = &mut self.requests[self.completed];
             match step {
                 Step::Command(command, args, plan) => {
-                    for answer in answers.by_ref().take(plan.calls()) {
-                        replies.push(self.caller.accept(answer)?);
-                    }
-                    reply(request, command, &args, |out| plan.reply(&replies, out))?;
-                    replies.clear();
+                    reply(request, command, &args, |out| plan.reply(&mut unread, &self.caller.misses, out))?;
                 }
                 Step::Encoded(reply) => request.out.encoded(reply),
                 Step::Hello(reply, is_resp3) => {
@@ -187,36 +214,32 @@ impl<'r> Epoch<'_, 'r> {
                 }
                 Step::End { was_resp3 } => {
                     request.out.set_resp3(was_resp3);
-                    self.caller.end(request.out);
+                    self.caller.end(self.completed, request.out);
                     self.completed += 1;
                 }
             }
         }
-        answers.map(|answer| self.caller.accept(answer)).collect()
+        Ok(unread)
     }
 }
 
-/// The watched keys and the parts of a transaction, or its whole reply if it cannot run.
-fn unpack<'a>(row: &Command, args: Args<'a>) -> Result<(Vec<Watched>, Vec<Part<'a>>), Error> {
-    let mut watched = Vec::new();
-    let mut packed = args[1];
-    while !packed.is_empty() {
-        watched.push(Watched::unpack(&mut packed).map_err(|_| Error::SYNTAX)?);
+/// Returns the whole reply of a transaction that cannot run.
+fn check_transaction(row: &Command, args: Args<'_>) -> Result<(), Error> {
+    let mut watched = args[1];
+    while !watched.is_empty() {
+        Watched::unpack(&mut watched).map_err(|_| Error::SYNTAX)?;
     }
-    let mut parts = Vec::with_capacity(args.len() - 2);
     for packed in &args[2..] {
-        let part = transaction::part(packed).map_err(|_| Error::SYNTAX)?;
-        match &part {
+        match transaction::part(packed).map_err(|_| Error::SYNTAX)? {
             Part::Data(command, 0, args) => {
-                check(command, args)
+                check(command, &args)
                     .map_err(|error| Error::owned(transaction::refused(row, error.text())))?;
             }
             Part::Data(..) => return Err(Error::SYNTAX),
             _ => {}
         }
-        parts.push(part);
     }
-    Ok((watched, parts))
+    Ok(())
 }
 
 /// Writes the reply or the error of one command, and reports a command of a transaction.

@@ -2,6 +2,8 @@
 //!
 //! Each item is a tag, followed by a number, a text or nothing. Recordings are not persisted.
 
+use super::call::{Fault, Options};
+use super::memory::{Account, Held};
 use crate::{Error, KeyMiss, Sink, argv};
 
 const SIMPLE: u8 = 0;
@@ -24,26 +26,49 @@ const VERBATIM: u8 = 16;
 const BIG_NUMBER: u8 = 17;
 
 /// Records one reply.
-#[derive(Default)]
 pub(super) struct Recorder {
     pub(super) bytes: Vec<u8>,
-    pub(super) max_bytes: usize,
-    pub(super) is_resp3: bool,
-    pub(super) is_script: bool,
-    /// The reply has exceeded `max_bytes`, and the recording is incomplete.
-    pub(super) is_cut: bool,
-    /// An `OOM` error inside the reply.
-    pub(super) memory_error: Option<Error>,
+    held: Held,
+    is_resp3: bool,
+    is_script: bool,
+    /// An `OOM` error inside the reply, or of the recording itself.
+    memory_error: Option<Error>,
     pub(super) misses: Vec<KeyMiss>,
 }
 
 impl Recorder {
+    pub(super) fn new(memory: &Account) -> Recorder {
+        Recorder {
+            bytes: Vec::new(),
+            held: memory.empty(),
+            is_resp3: false,
+            is_script: false,
+            memory_error: None,
+            misses: Vec::new(),
+        }
+    }
+
+    /// An empty recorder for the reply to a call with these options.
+    pub(super) fn for_options(options: Options, memory: &Account) -> Recorder {
+        let is_resp3 = options.has(Options::RESP3);
+        Recorder { is_resp3, is_script: options.has(Options::SCRIPT), ..Recorder::new(memory) }
+    }
+
+    /// Fails if the recording depends on the memory of this server.
+    pub(super) fn check(&self) -> Result<(), Fault> {
+        self.memory_error.clone().map_or(Ok(()), |error| Err(Fault::fatal(error)))
+    }
+
     fn tag(&mut self, tag: u8, more_bytes: usize) -> bool {
-        self.is_cut |= self.bytes.len().saturating_add(more_bytes) >= self.max_bytes;
-        if !self.is_cut {
+        /// The tag, the longest number, and the status that follows a reply.
+        const SPARE_BYTES: usize = 16;
+        if self.memory_error.is_none() {
+            self.memory_error = self.held.reserve_in(&mut self.bytes, more_bytes + SPARE_BYTES).err();
+        }
+        if self.memory_error.is_none() {
             self.bytes.push(tag);
         }
-        !self.is_cut
+        self.memory_error.is_none()
     }
 
     fn number(&mut self, tag: u8, number: u64) {
@@ -53,10 +78,7 @@ impl Recorder {
     }
 
     fn text(&mut self, tag: u8, text: &[u8]) {
-        /// The longest length and the status that follows a reply. A long text would otherwise double the buffer.
-        const SPARE_BYTES: usize = 16;
         if self.tag(tag, text.len()) {
-            self.bytes.reserve(text.len() + SPARE_BYTES);
             argv::put_text(&mut self.bytes, text);
         }
     }
@@ -179,6 +201,47 @@ pub(super) enum Item<'a> {
     BigNumber(&'a [u8]),
 }
 
+/// Reads a recording whose form is known.
+pub(super) struct Items<'a>(pub(super) &'a [u8]);
+
+impl<'a> Items<'a> {
+    pub(super) fn number(&mut self) -> Result<u64, Fault> {
+        match self.next() {
+            Some(Item::Int(number)) => Ok(number.cast_unsigned()),
+            _ => Err(Fault::malformed()),
+        }
+    }
+
+    pub(super) fn count(&mut self) -> Result<usize, Fault> {
+        usize::try_from(self.number()?).map_err(|_| Fault::malformed())
+    }
+
+    pub(super) fn text_or_null(&mut self) -> Result<Option<&'a [u8]>, Fault> {
+        match self.next() {
+            Some(Item::Bulk(text)) => Ok(Some(text)),
+            Some(Item::Null) => Ok(None),
+            _ => Err(Fault::malformed()),
+        }
+    }
+
+    pub(super) fn text(&mut self) -> Result<&'a [u8], Fault> {
+        self.text_or_null()?.ok_or_else(Fault::malformed)
+    }
+
+    /// Skips items up to the next bulk string.
+    pub(super) fn next_text(&mut self) -> Option<&'a [u8]> {
+        loop {
+            if let Item::Bulk(text) = self.next()? {
+                return Some(text);
+            }
+        }
+    }
+
+    pub(super) fn next(&mut self) -> Option<Item<'a>> {
+        take(&mut self.0)
+    }
+}
+
 /// Takes an item off the front; `None` if there is no valid one.
 pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let number = |rest: &mut &[u8]| argv::take_varint(rest).ok();
@@ -244,7 +307,7 @@ mod tests {
     use super::*;
 
     fn recorder() -> Recorder {
-        Recorder { max_bytes: usize::MAX, ..Recorder::default() }
+        Recorder::new(&Account::default())
     }
 
     #[test]

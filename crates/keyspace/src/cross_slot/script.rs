@@ -2,15 +2,12 @@
 
 use super::call::{Fault, Options};
 use super::caller::Caller;
-use super::{check, command};
-use crate::command::remote::{self, Remote};
+use super::refusals::TOO_SLOW;
+use super::{Stop, check, strategies};
+use crate::command::remote::{self, Remote, ReplyUse};
 use crate::keyspace::scripts::Sha;
 use crate::{Args, Command, Context, Error, Flags, Halt, Outcome, Sink, Slot, SplitMix64, Supervisor};
 use std::rc::Rc;
-
-const TOO_SLOW: Error = Error::new(
-    "ERR The script was stopped and has changed nothing: it ran across slots for longer than cross-slot-script-limit-ms allows; use a pinned database or a hash tag",
-);
 
 pub(super) fn run(
     caller: &mut Caller<'_>,
@@ -21,7 +18,9 @@ pub(super) fn run(
 ) -> Result<(), Fault> {
     let context = Context { supervisor: Some(supervisor), ..Context::default() };
     let random = SplitMix64::new(caller.random.draw());
-    let home = caller.home.reader(0, caller.now_ms, caller.now_ms).within(context).in_entry(random);
+    let now_ms = caller.terms.now_ms;
+    caller.scan_count = 0;
+    let home = caller.home.reader(0, now_ms, now_ms).within(context).in_entry(random);
     let mut script = Script {
         caller,
         supervisor,
@@ -31,11 +30,11 @@ pub(super) fn run(
         is_stopped: false,
     };
     let outcome = remote::run(&home, &mut script, command, args, out);
-    match (script.fault, outcome) {
-        (Some(fault), _) => Err(fault),
-        (None, Err(error)) if script.is_stopped => Err(Fault::Request(error)),
+    script.fault.map_or(Ok(()), Err)?;
+    match outcome {
+        Err(error) if script.is_stopped => Err(Fault::fatal(error)),
         // A script may raise any error itself, even `OOM`, and keeps its writes then.
-        (None, outcome) => outcome.map_err(Fault::Command),
+        outcome => caller.settle().and(outcome.map_err(Fault::Command)),
     }
 }
 
@@ -70,14 +69,21 @@ impl Remote for Script<'_, '_> {
         self.may_write
     }
 
-    fn call(&mut self, command: &Command, args: Args<'_>, allows_oom: bool, reply: &mut dyn Sink) -> Outcome {
+    fn call(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        allows_oom: bool,
+        reply_use: ReplyUse,
+        reply: &mut dyn Sink,
+    ) -> Outcome {
         check(command, args)?;
         // As in Redis, the first write decides whether a script runs when memory is full.
         let options = Options::MAY_GROW.when(allows_oom || self.began_shrinking == Some(true));
         if command.is_write() {
             self.began_shrinking.get_or_insert(!command.flags.has(Flags::DENYOOM));
         }
-        let result = command::run(self.caller, command, args, options, reply);
+        let result = strategies::run(self.caller, command, args, options, reply_use, reply);
         self.outcome(result)
     }
 
@@ -86,15 +92,16 @@ impl Remote for Script<'_, '_> {
             return Ok(());
         }
         let call = self.caller.call(Slot::FIRST, Options::NONE, record);
-        let result = self.caller.exchange(vec![call]).map(drop);
+        let result = self.caller.exchange_all([call]).map(drop);
         self.outcome(result)
     }
 
     fn stopped(&mut self, halt: Option<Halt>) {
         self.is_stopped = true;
         let fault = match halt {
-            Some(Halt::Time) => Some(Fault::Request(TOO_SLOW)),
-            Some(halt) if halt.runs_again() => Some(Fault::Interrupted),
+            Some(Halt::Time) if self.caller.terms.is_long => Some(Fault::fatal(TOO_SLOW)),
+            Some(Halt::Time) => Some(Fault::Stop(Stop::Outgrown)),
+            Some(halt) if halt.runs_again() => Some(Fault::Stop(Stop::Interrupted)),
             _ => None,
         };
         self.fault = self.fault.take().or(fault);

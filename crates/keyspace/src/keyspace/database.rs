@@ -95,6 +95,10 @@ struct SlotTable {
     deleted: u64,
 }
 
+/// The keys of one slot at one moment. The default has none.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct SharedSlot(SlotTable);
+
 /// Removed data that take long to free. They are never read, only held to be dropped.
 #[derive(Debug)]
 #[expect(dead_code, reason = "held only to be dropped")]
@@ -239,10 +243,18 @@ impl Database {
         *self.tables.slot_mut(slot) = shared.clone();
     }
 
-    /// Replaces an amount of accounted memory that belongs to no key here.
-    pub(crate) fn recharge(&mut self, old_bytes: u64, new_bytes: u64) {
-        let tally = |bytes| Tally { nominal: bytes, allocated: bytes, ..Tally::default() };
-        self.tables.totals.change(tally(old_bytes), tally(new_bytes));
+    /// Replaces a slot of a database that has [shared slots](Self::share_slot).
+    pub(crate) fn replace_slot(&mut self, slot: Slot, SharedSlot(shared): SharedSlot) {
+        if self.tables.slot(slot).is_some() || shared.totals.keys > 0 {
+            self.account(slot, self.tables.totals_of(slot), shared.totals);
+            *self.tables.slot_mut(slot) = shared;
+        }
+    }
+
+    /// Sets the allocated size of such a database, whichever keys it has. Its nominal size loses its meaning.
+    pub(crate) fn assume_bytes(&mut self, bytes: u64) {
+        self.tables.totals.allocated = bytes;
+        self.tables.totals.nominal = u64::MAX / 2;
     }
 
     pub(crate) fn tables(&self) -> &Tables {
@@ -798,6 +810,10 @@ impl Tables {
 
     pub(crate) fn count_in_slot(&self, slot: Slot) -> usize {
         self.slot(slot).map_or(0, |slot| slot.totals.keys)
+    }
+
+    pub(crate) fn shared_slot(&self, slot: Slot) -> SharedSlot {
+        SharedSlot(self.slot(slot).cloned().unwrap_or_default())
     }
 
     pub(crate) fn totals_of(&self, slot: Slot) -> Tally {

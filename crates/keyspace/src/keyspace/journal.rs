@@ -509,6 +509,13 @@ pub struct Recorded<'a> {
     pub argv: ArgVec<'a>,
 }
 
+/// Appends the record of a packed command in database 0.
+pub fn put_record(out: &mut Vec<u8>, seed: u64, packed: &[u8]) {
+    argv::put_varint(out, 0);
+    out.extend(seed.to_le_bytes());
+    out.extend_from_slice(packed);
+}
+
 /// The records in these bytes. An error is the last item.
 pub fn records(mut bytes: &[u8]) -> impl Iterator<Item = Result<Recorded<'_>, Malformed>> {
     fn take<'a>(bytes: &mut &'a [u8]) -> Result<Recorded<'a>, Malformed> {

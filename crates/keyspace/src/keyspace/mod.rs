@@ -580,7 +580,7 @@ impl Keyspace {
     }
 
     /// Their allocated bytes.
-    pub(crate) fn garbage_bytes(&self) -> u64 {
+    pub fn garbage_bytes(&self) -> u64 {
         self.touched().iter().map(Database::garbage_bytes).sum()
     }
 

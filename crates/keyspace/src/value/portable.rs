@@ -45,7 +45,8 @@ pub(crate) fn import(bytes: &[u8], rules: &Rules) -> Option<OwnedValue> {
     Some(value)
 }
 
-fn encode(form: Encoding, value: ValueRef<'_>, deadline_ms: Option<u64>) -> Vec<u8> {
+/// The portable form of a value that has wall times.
+pub(crate) fn encode(form: Encoding, value: ValueRef<'_>, deadline_ms: Option<u64>) -> Vec<u8> {
     let mut bytes = vec![form as u8];
     argv::put_varint(&mut bytes, deadline_ms.map_or(0, |deadline| deadline + 1));
     value.visit(&mut |text| argv::put_text(&mut bytes, text));

@@ -376,7 +376,7 @@ pub(crate) fn part<'a>(
     put_all(super::collect_within(len, entries), len > rules.limits.sorted_set_entries, rules)
 }
 
-fn put_all<'a>(
+pub(crate) fn put_all<'a>(
     entries: impl IntoIterator<Item = Entry<'a>>,
     is_large: bool,
     rules: &Rules,

@@ -17,7 +17,8 @@ impl ClockOffset {
     }
 
     /// The stored time of a wall time.
-    pub(crate) fn to_shard(self, wall_ms: u64) -> u64 {
+    #[must_use]
+    pub fn to_shard(self, wall_ms: u64) -> u64 {
         wall_ms.saturating_add(self.0).min(i64::MAX.cast_unsigned()).max(wall_ms)
     }
 

@@ -82,7 +82,12 @@ impl Console {
         let (me, now_ms) = (self.me(), wall_ms());
         let mut reports = self.reports();
         for report in reports.values_mut().filter(|_| clients == Clients::Hidden) {
-            for client in report.rejected_select.iter_mut().chain(&mut report.slow_ordering) {
+            for client in report
+                .rejected_select
+                .iter_mut()
+                .chain(&mut report.slow_ordering)
+                .chain(&mut report.refused_across_slots)
+            {
                 "see the log, or `kvorum cluster status`".clone_into(client);
             }
         }

@@ -89,6 +89,7 @@ impl Console {
             has_cross_slot_errors: own.has_cross_slot_errors,
             cross_slot: own.cross_slot.clone(),
             loading: description.loading.into_keys().collect(),
+            refused_across_slots: self.status.refused_across_slots(),
             slow_ordering: self.status.slow_ordering(),
             tiebreaker_address: self
                 .status

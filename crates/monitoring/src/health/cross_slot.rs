@@ -81,6 +81,7 @@ impl CoordinatorWatch {
 
 /// The problems that the servers' reports show.
 pub(crate) fn problems(reports: &BTreeMap<u64, Report>, shards: &[ShardRow]) -> Vec<Found> {
+    let refused = reports.values().find_map(|report| report.refused_across_slots.as_deref()).map(refused);
     let reports = || reports.values().map(|report| &report.cross_slot);
     let is_leaderless =
         |id: u16| shards.iter().any(|shard| shard.id == id && shard.leaderless_since_ms.is_some());
@@ -91,7 +92,12 @@ pub(crate) fn problems(reports: &BTreeMap<u64, Report>, shards: &[ShardRow]) -> 
         }
     }
     let busy = reports().find_map(|report| report.busy_with.as_deref()).map(coordinator_busy);
-    locked.iter().map(|(coordinator, shards)| slots_locked(*coordinator, shards)).chain(busy).collect()
+    locked
+        .iter()
+        .map(|(coordinator, shards)| slots_locked(*coordinator, shards))
+        .chain(busy)
+        .chain(refused)
+        .collect()
 }
 
 /// Tells the operator that the coordinator is among the shards without a leader.
@@ -110,6 +116,17 @@ pub(crate) fn explain_outage(problems: &mut [Problem], topology: &Topology, shar
             problem.means, shard.id
         );
     }
+}
+
+fn refused(client: &str) -> Found {
+    let title = "A request across slots was refused".to_owned();
+    let means = format!(
+        "The request of a client ({client}) has changed nothing, because its keys are on several shards. Some \
+         libraries hide such errors from the application."
+    );
+    let text =
+        "Follow the advice in the error. A pinned database has none of the limits of requests across slots.";
+    found(ProblemKind::RefusedAcrossSlots, Level::Advice, title, None, means, vec![remedy(text, None)])
 }
 
 fn slots_locked(coordinator: u16, shards: &BTreeSet<u64>) -> Found {

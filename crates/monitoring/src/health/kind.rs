@@ -89,6 +89,8 @@ kinds! {
     CoordinatorBusy = "coordinator-busy",
     /// Slots stay locked, because the coordinator's shard has no leader.
     SlotsLocked = "slots-locked",
+    /// A request failed only because its keys are on several shards, in the last ten minutes.
+    RefusedAcrossSlots = "refused-across-slots",
     /// A client's signals cost many round trips in the last ten minutes.
     SlowOrdering = "slow-ordering",
     /// Several servers have the same `tiebreaker-address`.

@@ -56,6 +56,8 @@ pub(crate) struct Report {
     pub(crate) cross_slot: super::cross_slot::CrossSlotReport,
     /// The shards whose replicas are loading a snapshot.
     pub(crate) loading: Vec<u16>,
+    /// A client whose request was refused across slots lately, with its error.
+    pub(crate) refused_across_slots: Option<String>,
     /// A client whose signals cost many round trips lately.
     pub(crate) slow_ordering: Option<String>,
     /// Its `tiebreaker-address`.

@@ -3,21 +3,36 @@
 //! That thread and the coordinator's task take turns. So a simulation stays deterministic if its task blocks meanwhile.
 
 use crate::shard::Shard;
-use crate::shard::batch::ReplySink;
-use kvorum_keyspace::cross_slot::{self, Answer, Call, Interrupted, Participants, Progress, Request};
-use kvorum_keyspace::{ArgVec, Command, Supervisor, argv};
+use crate::shard::batch::{Batch, ReplySink};
+use kvorum_cluster::{EpochId, Topology};
+use kvorum_keyspace::cross_slot::{
+    self, Account, Answers, Call, Participants, Progress, Request, Stop, Terms,
+};
+use kvorum_keyspace::{ArgVec, Command, Slot, Supervisor, argv};
 use kvorum_raft::Environment;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tracing::error;
+
+/// The requests of an epoch, and how they run.
+pub(super) struct Execution {
+    pub(super) epoch: EpochId,
+    pub(super) tasks: Vec<Task>,
+    pub(super) topology: Arc<Topology>,
+    pub(super) is_long: bool,
+    pub(super) script_limit: Duration,
+    pub(super) memory: Account,
+}
 
 /// One command of a batch.
 pub(super) struct Task {
-    pub(super) command: &'static Command,
-    pub(super) packed: Vec<u8>,
+    pub(super) batch: Arc<Batch>,
+    pub(super) index: usize,
     pub(super) has_void_watch: bool,
-    pub(super) touches: bool,
+    pub(super) predictable_calls: usize,
     /// Takes its reply.
     pub(super) draft: Box<dyn ReplySink>,
 }
@@ -30,8 +45,12 @@ pub(super) enum Turn {
     Panicked,
 }
 
-/// The answers to a round, and whether the epoch is full.
-type Resumption = (Result<Vec<Answer>, Interrupted>, bool);
+/// The end of a round.
+pub(super) struct Resumption {
+    pub(super) answers: Answers,
+    /// See [`Participants::is_full`].
+    pub(super) is_full: bool,
+}
 
 /// The task's end. Dropping it interrupts the thread.
 pub(super) struct Executor {
@@ -48,18 +67,14 @@ struct Remote {
     resumptions: mpsc::Receiver<Resumption>,
     is_full: bool,
     shard: Shard,
-    term: u64,
-    script_limit: Duration,
+    /// Without its tasks.
+    execution: Execution,
 }
 
 impl Executor {
-    /// Starts the tasks on the coordinator of `term`.
-    pub(super) fn start(
-        environment: &Environment,
-        (shard, term): (&Shard, u64),
-        script_limit: Duration,
-        tasks: Vec<Task>,
-    ) -> Executor {
+    /// Starts the tasks on the coordinator's replica.
+    pub(super) fn start(environment: &Environment, shard: Shard, mut execution: Execution) -> Executor {
+        let tasks = std::mem::take(&mut execution.tasks);
         let ((turn, turns), (resumption, resumptions)) = (mpsc::channel(), mpsc::channel());
         let has_turn = Arc::new(Notify::new());
         let remote = Remote {
@@ -67,9 +82,8 @@ impl Executor {
             has_turn: Arc::clone(&has_turn),
             resumptions,
             is_full: false,
-            shard: shard.clone(),
-            term,
-            script_limit,
+            shard,
+            execution,
         };
         let seed = environment.draw();
         let is_simulated = environment.is_simulated();
@@ -94,34 +108,45 @@ impl Executor {
         self.turns.recv().unwrap_or(Turn::Panicked)
     }
 
-    pub(super) fn resume(&self, answers: Result<Vec<Answer>, Interrupted>, is_full: bool) {
-        let _ = self.resumptions.send((answers, is_full));
+    pub(super) fn resume(&self, resumption: Resumption) {
+        let _ = self.resumptions.send(resumption);
     }
 }
 
 impl Remote {
     fn execute(mut self, mut tasks: Vec<Task>, seed: u64) {
-        let progress = {
-            let (home, now_ms) = self.shard.home_overlay();
-            let _scratch = self.shard.epoch_scratch();
-            let mut unpacked: Vec<(ArgVec<'_>, _)> = Vec::with_capacity(tasks.len());
-            for Task { command, packed, has_void_watch, touches, draft } in &mut tasks {
-                let args = argv::unpack(&mut &packed[..]).expect("a batch holds what it packed itself");
-                unpacked.push((args, (*command, *has_void_watch, *touches, &mut **draft)));
-            }
-            let mut requests: Vec<Request<'_>> = Vec::with_capacity(unpacked.len());
-            for (args, (command, has_void_watch, touches, out)) in &mut unpacked {
-                requests.push(Request {
-                    command,
-                    args,
-                    has_void_watch: *has_void_watch,
-                    touches: *touches,
-                    out: &mut **out,
-                });
-            }
-            cross_slot::run(&mut requests, &home, (now_ms, seed), &mut self)
+        let argument_count =
+            |task: &Task| argv::take_varint(&mut { task.batch.item(task.index).packed }).unwrap_or(0);
+        let arguments = tasks.iter().map(argument_count).sum::<u64>() as usize;
+        let progress = match self.execution.memory.hold(arguments * size_of::<&[u8]>()) {
+            Ok(_arguments) => self.run_requests(&mut tasks, seed),
+            Err(error) => Progress { completed: 0, stop: Some(Stop::Failed(error)) },
         };
         self.end_turn(Turn::Done(tasks, progress));
+    }
+
+    fn run_requests(&mut self, tasks: &mut [Task], seed: u64) -> Progress {
+        let (home, now_ms) = self.shard.home_overlay();
+        let _scratch = self.shard.epoch_scratch();
+        let batches: Vec<(Arc<Batch>, usize)> =
+            tasks.iter().map(|task| (Arc::clone(&task.batch), task.index)).collect();
+        let unpacked = batches.iter().map(|(batch, index)| batch.item(*index).argv());
+        let unpacked: Vec<ArgVec<'_>> =
+            unpacked.map(|args| args.expect("a batch holds what it packed itself")).collect();
+        let mut requests = Vec::with_capacity(tasks.len());
+        for (task, args) in tasks.iter_mut().zip(&unpacked) {
+            requests.push(Request {
+                command: task.batch.command(task.index),
+                args,
+                has_void_watch: task.has_void_watch,
+                touches: task.batch.touches(),
+                predictable_calls: task.predictable_calls,
+                out: &mut *task.draft,
+            });
+        }
+        let Execution { topology, is_long, memory, .. } = &self.execution;
+        let terms = Terms { now_ms, seed, level: topology.level, is_long: *is_long, memory: memory.clone() };
+        cross_slot::run(&mut requests, &home, &terms, self)
     }
 
     fn end_turn(&self, turn: Turn) {
@@ -133,15 +158,18 @@ impl Remote {
 impl Drop for Remote {
     fn drop(&mut self) {
         if std::thread::panicking() {
+            error!("a cross-slot request has panicked; please report this bug");
             self.end_turn(Turn::Panicked);
         }
     }
 }
 
 impl Participants for Remote {
-    fn run(&mut self, calls: Vec<Call>) -> Result<Vec<Answer>, Interrupted> {
+    fn run(&mut self, calls: Vec<Call>) -> Answers {
         self.end_turn(Turn::Calls(calls));
-        let (answers, is_full) = self.resumptions.recv().map_err(|_| Interrupted)?;
+        let Ok(Resumption { answers, is_full }) = self.resumptions.recv() else {
+            return Answers { list: Vec::new(), held: self.execution.memory.empty() };
+        };
         self.is_full = is_full;
         answers
     }
@@ -151,6 +179,13 @@ impl Participants for Remote {
     }
 
     fn supervise(&mut self, command: &Command) -> Rc<Supervisor> {
-        self.shard.supervise_in_epoch(command, self.script_limit, self.term)
+        self.shard.supervise_in_epoch(command, self.execution.script_limit, self.execution.epoch.term)
+    }
+
+    fn slot_ranges(&self) -> Vec<RangeInclusive<Slot>> {
+        let shards = &self.execution.topology.shards;
+        let mut ranges: Vec<_> = shards.iter().flat_map(|shard| shard.slots.ranges()).collect();
+        ranges.sort_unstable_by_key(|range| *range.start());
+        ranges
     }
 }

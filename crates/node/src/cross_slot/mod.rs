@@ -1,17 +1,15 @@
 //! Runs requests whose keys are on several shards. `docs/internals/cross-slot.md` describes the protocol, and
 //! [`kvorum_cluster::EpochPart`] its safety.
 //!
-//! The leader of slot 0's shard is the [`coordinator`]. It runs one [`epoch`] at a time: the [`executor`] turns the
-//! requests into calls, and the [`ledger`] records the locks and the effects. A replica whose lock gets old asks
-//! the coordinator about it ([`orphans`]).
+//! The leader of slot 0's shard is the [`coordinator`], a state machine whose actions a [`task`] carries out. The
+//! [`executor`] turns its requests into calls. A replica whose lock gets old asks the coordinator about it
+//! ([`orphans`]).
 
 mod coordinator;
-mod delivery;
-mod epoch;
 mod executor;
-mod ledger;
 mod orphans;
 mod protocol;
+mod task;
 
 use crate::local::LocalServer;
 use crate::local::views::Views;
@@ -61,7 +59,7 @@ impl CrossSlotService {
     /// Returns `None` if the replica has its task already.
     fn start(self: &Arc<Self>, shard: &Shard) -> Option<ReplicaTask> {
         let inbox = shard.take_inbox()?;
-        let coordinator = coordinator::Coordinator::new(Arc::clone(self), shard.clone());
+        let coordinator = task::CoordinatorTask::new(Arc::clone(self), shard.clone());
         let orphans = orphans::watch(Arc::clone(self), shard.clone());
         let _there = shard.runtime().enter();
         Some(ReplicaTask(self.local.environment().spawn(async {

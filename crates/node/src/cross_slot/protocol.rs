@@ -3,13 +3,20 @@
 use super::CrossSlotService;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::shard::Shard;
-use crate::shard::epochs::TryError;
+use crate::shard::epochs::{Trial, TryError};
 use bytes::Bytes;
-use kvorum_cluster::{Delivery, EpochPart, Feature, FeatureLevel, LockFate, ShardId};
+use kvorum_cluster::{Delivery, EpochId, EpochPart, FeatureLevel, LockFate, ShardId, SlotSet};
 use kvorum_keyspace::Slot;
 use kvorum_keyspace::cross_slot::{Answer, Call};
 use kvorum_proto::admin as rpc;
 use std::time::Duration;
+
+/// How often a caller without a timeout checks that the leader is still there.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(50);
+/// The highest value of `cross-slot-script-limit-ms`.
+const LONGEST_CALL: Duration = Duration::from_secs(600);
+/// A coordinator of version 0.4 takes answers of this size in one reply.
+const OLD_ANSWER_BYTES: u64 = 16 << 20;
 
 /// A request with this part, and nothing else.
 pub(super) fn request(part: &EpochPart<'_>) -> rpc::EpochRequest {
@@ -22,24 +29,35 @@ pub(super) fn encode(part: &EpochPart<'_>) -> Bytes {
     bytes.into()
 }
 
-pub(super) fn encode_call(Call { request, slot, seed, options, packed }: Call) -> rpc::EpochCall {
+pub(super) fn encode_call(call: &Call) -> rpc::EpochCall {
     rpc::EpochCall {
-        request,
-        slot: slot.number().into(),
-        seed,
-        options: options.into(),
-        packed: packed.into(),
+        request: call.request,
+        slot: call.slot.number().into(),
+        more_slots: (call.last_slot.number() - call.slot.number()).into(),
+        seed: call.seed,
+        options: call.options.into(),
+        packed: call.packed.clone(),
     }
 }
 
 fn decode_call(call: rpc::EpochCall) -> Option<Call> {
+    let slot = |number: u32| Slot::new(number.try_into().ok()?);
     Some(Call {
         request: call.request,
-        slot: Slot::new(call.slot.try_into().ok()?)?,
+        slot: slot(call.slot)?,
+        last_slot: slot(call.slot.checked_add(call.more_slots)?)?,
         seed: call.seed,
         options: call.options.try_into().ok()?,
-        packed: call.packed.into(),
+        packed: call.packed,
     })
+}
+
+fn encode_answer(Answer { has_changed, reply, rewritten }: Answer) -> rpc::EpochAnswer {
+    rpc::EpochAnswer { has_changed, reply, rewritten: rewritten.unwrap_or_default() }
+}
+
+pub(super) fn decode_answer(rpc::EpochAnswer { has_changed, reply, rewritten }: rpc::EpochAnswer) -> Answer {
+    Answer { has_changed, reply, rewritten: Some(rewritten).filter(|packed| !packed.is_empty()) }
 }
 
 impl CrossSlotService {
@@ -63,6 +81,37 @@ impl CrossSlotService {
         self.peers.rpc().call(server.id, &server.peer_addr(), request, timeout).await
     }
 
+    /// Like [`call_leader`](Self::call_leader), for as long as that leader is alive and keeps its term.
+    pub(super) async fn call_living_leader(
+        &self,
+        shard: ShardId,
+        request: rpc::EpochRequest,
+    ) -> Result<rpc::EpochReply, ControlError> {
+        let living_term = || {
+            if let Some(own) = self.shards.get(shard).filter(Shard::serves) {
+                return Some(own.status().term);
+            }
+            let view = self.views.current()?;
+            let leader = view.leaders.leader(shard)?;
+            let (_, replica) = view.topology.replica(leader.replica)?;
+            self.peers.is_present(replica.server).then_some(leader.term)
+        };
+        let lost = async {
+            let term = living_term();
+            loop {
+                tokio::time::sleep(LIVENESS_INTERVAL).await;
+                if term.is_none() || living_term() != term {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = self.call_leader(shard, request, LONGEST_CALL) => reply,
+            () = lost => Err(Indefinite::TimedOut.into()),
+        }
+    }
+
     /// Answers another server.
     pub(crate) async fn answer(&self, request: rpc::EpochRequest) -> Result<rpc::EpochReply, ControlError> {
         if self.local.cluster_id().as_deref() != Some(&*request.cluster_id) {
@@ -79,41 +128,23 @@ pub(super) async fn answer_on(
     shard: &Shard,
     request: rpc::EpochRequest,
 ) -> Result<rpc::EpochReply, ControlError> {
+    let part = request.part.clone();
+    let mut rest = &part[..];
+    let feature = rest.first().copied().and_then(EpochPart::feature_of);
+    let level = request.terms.map_or(0, |terms| terms.level);
     // An entry of a lower level with such a part would stop the replicas.
-    if !shard.active_level().supports(Feature::CrossSlot) {
+    if feature.is_some_and(|feature| !shard.active_level().supports(feature))
+        || level > shard.active_level().into()
+    {
         return Err(Unavailable::NoShardLeader(shard.id()).into());
     }
-    let rpc::EpochRequest { part, calls, position, is_question, .. } = request;
-    let mut rest = &part[..];
-    let verdict = |ok| rpc::EpochReply { ok, ..rpc::EpochReply::default() };
+    let is_question = request.is_question;
     match EpochPart::take(&mut rest).filter(|_| rest.is_empty()) {
-        Some(EpochPart::Lock { epoch, extends, slots }) => {
-            let is_locked = extends > 0 && slots.is_empty();
-            let lock = if is_locked {
-                Ok(extends)
-            } else {
-                shard.lock_slots(part.clone(), (epoch, extends, slots)).await
-            };
-            let tried = lock.and_then(|lock| match calls.is_empty() {
-                true => Ok((lock, Vec::new())),
-                false => Ok((
-                    lock,
-                    shard.try_calls((epoch, lock), position, calls.into_iter().map_while(decode_call))?,
-                )),
-            });
-            let encode =
-                |Answer { has_changed, reply }| rpc::EpochAnswer { has_changed, reply: reply.into() };
-            Ok(match tried {
-                Ok((lock, answers)) => rpc::EpochReply {
-                    lock,
-                    answers: answers.into_iter().map(encode).collect(),
-                    ..verdict(true)
-                },
-                Err(TryError::NotReady) => verdict(false),
-                Err(TryError::Foreign(slots)) => {
-                    rpc::EpochReply { foreign_slots: slots.to_string(), ..verdict(false) }
-                }
-            })
+        Some(EpochPart::Lock { epoch, extends, slots, .. }) => {
+            reply_to(lock_and_try(shard, request, (epoch, extends, slots)).await)
+        }
+        Some(EpochPart::Stage(piece)) => {
+            reply_to(shard.stage(part.clone(), &piece).await.map(|()| verdict(true)))
         }
         Some(EpochPart::Finish(abort)) if is_question => {
             Ok(verdict(fate_of(shard, &abort) == LockFate::Abort))
@@ -124,6 +155,55 @@ pub(super) async fn answer_on(
         }
         _ => Err(Rejection::malformed("invalid epoch part").into()),
     }
+}
+
+fn verdict(ok: bool) -> rpc::EpochReply {
+    rpc::EpochReply { ok, ..rpc::EpochReply::default() }
+}
+
+fn reply_to(outcome: Result<rpc::EpochReply, TryError>) -> Result<rpc::EpochReply, ControlError> {
+    match outcome {
+        Ok(reply) => Ok(reply),
+        Err(TryError::NotReady) => Ok(verdict(false)),
+        Err(TryError::Foreign(slots)) => {
+            Ok(rpc::EpochReply { foreign_slots: slots.to_string(), ..verdict(false) })
+        }
+        Err(TryError::Refused { lock, error }) => Ok(rpc::EpochReply {
+            lock,
+            refusal: String::from_utf8_lossy(error.text()).into(),
+            ..verdict(true)
+        }),
+        Err(TryError::NotLogged) => Err(Indefinite::ProposalLost.into()),
+    }
+}
+
+/// Answers a request whose part is the `Lock` with these fields.
+async fn lock_and_try(
+    shard: &Shard,
+    request: rpc::EpochRequest,
+    (epoch, extends, slots): (EpochId, u64, SlotSet),
+) -> Result<rpc::EpochReply, TryError> {
+    let is_locked = extends > 0 && slots.is_empty();
+    let lock =
+        if is_locked { extends } else { shard.lock_slots(request.part, (epoch, extends, slots)).await? };
+    let locked_ms = if extends == 0 { shard.locked_ms((epoch, lock))? } else { 0 };
+    let reply = rpc::EpochReply { lock, locked_ms, ..verdict(true) };
+    let terms =
+        request.terms.unwrap_or(rpc::EpochTerms { answer_bytes: OLD_ANSWER_BYTES, ..Default::default() });
+    if request.calls.is_empty() && terms.announced_bytes == 0 {
+        return Ok(reply);
+    }
+    let trial = Trial {
+        lock: (epoch, lock),
+        position: request.position,
+        terms,
+        may_rewrite: request.terms.is_some(),
+        is_remote: !request.cluster_id.is_empty(),
+    };
+    let (round, growth_bytes) =
+        shard.try_calls(&trial, request.calls.into_iter().map_while(decode_call).collect())?;
+    let answers = round.list.into_iter().map(encode_answer).collect();
+    Ok(rpc::EpochReply { answers, next_bytes: round.next_bytes as u64, growth_bytes, ..reply })
 }
 
 /// The order of the three looks matters: an epoch is in the outbox before it stops being undecided.

@@ -19,7 +19,7 @@ pub enum MemoryUse {
     Clients,
     /// The keys that CLIENT TRACKING remembers.
     Tracking,
-    /// Running and compiled scripts.
+    /// Running and compiled scripts, and the buffers of cross-slot requests.
     Scripts,
     /// Backlogs of slot migrations.
     Migration,

@@ -69,6 +69,14 @@ pub trait ReplySink: Sink + Any + Send {
     fn is_full(&self) -> bool {
         false
     }
+    /// Whether a part of a reply is missing, because the client's buffers may not take it.
+    fn is_cut(&self) -> bool {
+        false
+    }
+    /// Whether the client has given up. Its batch is then returned instead of waiting for a cross-slot request.
+    fn is_abandoned(&self) -> bool {
+        false
+    }
     /// Commands that run for at least this long are reported to [`slow`](ReplySink::slow). `None` turns the reports off.
     fn slow_after(&self) -> Option<Duration> {
         None

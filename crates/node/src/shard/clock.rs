@@ -268,6 +268,11 @@ impl LogClock {
         (state.majority.most < i64::MAX).then(|| state.ahead_ms() + state.offset_ms)
     }
 
+    /// How far the shard's clock is meant to be ahead of the wall clocks.
+    pub(crate) fn offset_ms(&self) -> u64 {
+        self.state.lock().offset_ms
+    }
+
     /// How far the clock would jump with a higher offset; `None` while the majority's time is unknown.
     pub(crate) fn jump_ms(&self, offset_ms: u64) -> Option<u64> {
         self.now_us();

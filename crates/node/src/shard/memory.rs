@@ -36,6 +36,7 @@ pub struct Occupancy {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
     staged: u64,
+    expected: u64,
     bytes: u64,
     keys: u64,
     evictable: u64,
@@ -52,6 +53,7 @@ impl Size {
         let order = keyspace.limits().eviction.order;
         Size {
             staged: machine.staged_memory_bytes(),
+            expected: machine.epochs().staged().map_or(0, kvorum_cluster::Staged::growth_bytes),
             bytes: keyspace.used_memory(),
             keys: keys as u64,
             evictable: evictable as u64,
@@ -68,6 +70,8 @@ impl Size {
 pub(crate) struct Memory {
     /// Bytes of the keys that are arriving. See [`crate::memory::staging`].
     staged: AtomicU64,
+    /// Bytes that the staged effects of a cross-slot request will add.
+    expected: AtomicU64,
     bytes: AtomicU64,
     keys: AtomicU64,
     evictable: AtomicU64,
@@ -126,6 +130,7 @@ impl Memory {
             self.staged.store(size.staged, Relaxed);
             self.bytes.store(size.bytes, Release);
         });
+        self.expected.store(size.expected, Relaxed);
         self.keys.store(size.keys, Relaxed);
         self.evictable.store(size.evictable, Relaxed);
         self.is_importing.store(size.is_importing, Relaxed);
@@ -155,6 +160,11 @@ impl Memory {
         self.staged.load(Relaxed)
     }
 
+    /// The data, and what a cross-slot request is about to add to them.
+    pub(crate) fn committed_bytes(&self) -> u64 {
+        self.bytes() + self.expected.load(Relaxed)
+    }
+
     /// Raises the limits by the staged keys while entries that activate them are in flight.
     pub(crate) fn expect_activations(&self, count: u64) -> Counted {
         Counted::new(&self.activations, count)
@@ -175,7 +185,7 @@ impl Memory {
         }
         // Each replica holds it twice: as a command, and as data.
         let needed = if is_modest { bytes } else { 2 * bytes };
-        self.bytes() + other_bytes + needed <= self.left(&self.ceiling)
+        self.committed_bytes() + other_bytes + needed <= self.left(&self.ceiling)
     }
 
     /// Whether a large write has to wait until the growth of earlier ones is evicted.
@@ -241,7 +251,11 @@ impl Memory {
 
     /// The budget of the next entry.
     pub(crate) fn budget(&self, max_memory: u64) -> Budget {
-        let budget = Budget { max_memory, ceiling: self.left(&self.ceiling), room: self.left(&self.room) };
+        let left = |limit| match self.left(limit) {
+            u64::MAX => u64::MAX,
+            bytes => bytes.saturating_sub(self.expected.load(Relaxed)),
+        };
+        let budget = Budget { max_memory, ceiling: left(&self.ceiling), room: left(&self.room) };
         let lag = self.lag.load(Relaxed);
         // Writes wait while eviction is behind, so the data cannot creep upwards with these limits.
         let lagging = |limit: u64| limit.max(self.bytes()).saturating_add(lag + self.uploading.load(Relaxed));
@@ -292,6 +306,7 @@ mod tests {
     };
     const CACHE: Size = Size {
         staged: 0,
+        expected: 0,
         bytes: 1500,
         keys: 1,
         evictable: 1,
@@ -347,6 +362,7 @@ mod tests {
         memory.allow(ShardLimits { ceiling: 1000, room: 1000, cache: 800, ..ShardLimits::UNLIMITED });
         let size = Size {
             staged: 50,
+            expected: 0,
             bytes: 800,
             keys: 1,
             evictable: 1,

@@ -43,8 +43,10 @@ impl Shards {
     /// count for a replica of the source that has yet to apply their release.
     pub(crate) fn sizes(&self, moves: Option<&Moves>) -> BTreeMap<ShardId, u64> {
         let open = self.open.borrow();
-        let mut sizes: BTreeMap<_, _> =
-            open.iter().map(|(id, shard)| (*id, (shard.handovers().ended(), shard.used_bytes()))).collect();
+        let mut sizes: BTreeMap<_, _> = open
+            .iter()
+            .map(|(id, shard)| (*id, (shard.handovers().ended(), shard.0.replica.memory.committed_bytes())))
+            .collect();
         let recent = moves.into_iter().flat_map(|moves| {
             let ended = moves.ended.iter().map(|it| (it.id, &it.transfer));
             ended.chain(moves.queue.iter().map(|it| (it.id, &it.transfer)))

@@ -1,5 +1,6 @@
 //! The library `redis`: commands, replies and the log.
 
+use crate::ReplyUse;
 use sha1::{Digest, Sha1};
 
 use crate::host::{Answer, Level, Protocol, Reply};
@@ -80,19 +81,24 @@ impl Machine<'_, '_> {
 // Commands
 
 fn call(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
-    match run_command(machine, arguments)? {
+    match run_command(machine, arguments, ReplyUse::Error)? {
         Ok(reply) => machine.give(arguments, reply),
         Err(error) => Err(machine.throw(error)),
     }
 }
 
 fn pcall(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
-    let (Ok(reply) | Err(reply)) = run_command(machine, arguments)?;
+    let (Ok(reply) | Err(reply)) = run_command(machine, arguments, ReplyUse::None)?;
     machine.give(arguments, reply)
 }
 
-/// Runs a command. An error reply is a table.
-fn run_command(machine: &mut Machine, arguments: Values) -> Result<Result<Value, Value>, Fault> {
+/// Runs a command. An error reply is a table. `if_dropped` is what is left of its reply if the caller takes no result.
+fn run_command(
+    machine: &mut Machine,
+    arguments: Values,
+    if_dropped: ReplyUse,
+) -> Result<Result<Value, Value>, Fault> {
+    machine.host.announce_call(if machine.drops_results { if_dropped } else { ReplyUse::Value });
     if arguments.count == 0 {
         return Ok(Err(machine.usage_error("Please specify at least one argument for this redis lib call")));
     }

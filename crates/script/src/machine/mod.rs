@@ -110,6 +110,8 @@ pub(crate) struct Machine<'s, 'h> {
     top: usize,
     depth: usize,
     running: Running,
+    /// Whether the caller of the running library function takes none of its results.
+    pub(crate) drops_results: bool,
     /// The value of the error that is being thrown.
     pub(crate) error: Value,
     threads: Slots<coroutine::Thread<'s>>,
@@ -153,6 +155,7 @@ impl<'s, 'h> Machine<'s, 'h> {
             top: 0,
             depth: 0,
             running: Running::Lua,
+            drops_results: false,
             error: Value::Nil,
             threads: Slots::new(),
             thread: None,
@@ -273,6 +276,7 @@ impl<'s, 'h> Machine<'s, 'h> {
         let id = match self.stack[at] {
             Value::Native(native) => {
                 let function = self.heap.image.native(native);
+                self.drops_results = wanted == Count::exactly(0);
                 return self.call_native(at, count, is_entry, function).map(Some);
             }
             Value::Function(id) => id,

@@ -1,6 +1,7 @@
 """What the programs of `frameworks.rs` share. Each is a producer of jobs, or with the argument `worker` runs them.
 
 The variable REDIS_URL is their only setting, apart from two jobs at a time. `with_sidekiq.rb` follows the same protocol.
+With the variable RECOVERS, a starting worker takes over the jobs of those that have been dead for a second.
 """
 
 import os
@@ -11,10 +12,13 @@ from waiting import wait
 
 URL = os.environ["REDIS_URL"]
 IS_WORKER = sys.argv[1:] == ["worker"]
+RECOVERS = "RECOVERS" in os.environ
+LARGE_BYTES = 50_000_000
 
 
 def run(name):
     """The job. It appends its name to the file RAN, and then lasts while the file `RAN.name` exists."""
+    name = name.partition(" ")[0]
     with open(os.environ["RAN"], "a", encoding="ascii") as ran:
         ran.write(f"{name}\n")
     while os.path.exists(f"{os.environ['RAN']}.{name}"):
@@ -28,6 +32,8 @@ def produce(send, unfinished):
     """
     sent = []
     for line in sys.stdin:
-        sent.append(send(line.strip()))
-        print(f"sent {line.strip()}", flush=True)
+        name = line.strip()
+        # Random, because RQ compresses its jobs.
+        sent.append(send(f"{name} {os.urandom(LARGE_BYTES // 2).hex()}" if name == "large" else name))
+        print(f"sent {name}", flush=True)
     wait("the framework's record of all jobs", lambda: unfinished(sent) == 0)

@@ -4,6 +4,8 @@ import job
 from celery import Celery
 
 app = Celery(broker=job.URL, backend=job.URL)
+if job.RECOVERS:
+    app.conf.update(task_acks_late=True, broker_transport_options={"visibility_timeout": 1})
 task = app.task(job.run)
 
 if job.IS_WORKER:

@@ -7,7 +7,8 @@ import dramatiq
 import job
 from dramatiq.brokers.redis import RedisBroker
 
-broker = RedisBroker(url=job.URL)
+recovery = {"heartbeat_timeout": 1000, "maintenance_chance": 1_000_000} if job.RECOVERS else {}
+broker = RedisBroker(url=job.URL, **recovery)
 actor = dramatiq.actor(job.run, broker=broker)
 
 if job.IS_WORKER:

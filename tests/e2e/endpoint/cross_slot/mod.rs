@@ -25,7 +25,9 @@ const TRANSACTIONS: &str = r#"
     WATCH g; SET g 1; DEL g; MULTI; INCR a; EXEC => (nil)
     MGET a b c d => ["3", "3", "2", "2"]
     EXISTS a b g a => (integer) 3
-    MULTI; SET a 0; SET b 0; DBSIZE => pinned database
+    MULTI; SET a 0; SET b 0; DBSIZE; KEYS b; EXEC => [OK, OK, (integer) 4, ["b"]]
+    MULTI; FLUSHDB; SET g 1; RANDOMKEY; EXEC => [OK, OK, "g"]
+    MULTI; SET a 0; FLUSHALL => FLUSHALL
     EXEC => EXECABORT"#;
 
 const COMMANDS: &str = r#"
@@ -37,7 +39,7 @@ const COMMANDS: &str = r#"
     LMOVE a g LEFT LEFT; LMOVE a d LEFT LEFT => "y"
     MULTI; LRANGE g 0 -1; LRANGE d 0 -1; EXISTS a; EXEC => [["x"], ["y"], (integer) 0]
     DEL a b c d g; SADD a 1 2; SADD b 2 3; SINTERSTORE c a b; SMEMBERS c => "2"
-    SORT c BY w* => pinned database
+    SET w2 text; SORT c BY w* ALPHA GET w* => ["text"]
     TS.CREATERULE a b AGGREGATION sum 1 => pinned database"#;
 
 const SCRIPTS: &str = r#"
@@ -46,8 +48,8 @@ const SCRIPTS: &str = r#"
     EVAL redis.call('incr',KEYS[1])return(redis.call('incr',ARGV[1])) 1 a c => (integer) 3
     EVAL return(redis.call('mget','a','d')) 1 a => ["3", (nil)]
     EVAL_RO return(redis.call('get','c')) 1 a => "3"
-    EVAL return(redis.call('sort','d','by','w*')) 1 d => pinned database
-    EVAL return(redis.call('dbsize')) 1 d => pinned database
+    EVAL redis.call('sadd','d','c')return(redis.call('sort','d','alpha','get','*')) 1 d => ["3"]
+    EVAL redis.call('del','d')return(redis.call('dbsize')) 1 d => (integer) 2
     MULTI; INCR a; EVAL return(redis.call('get','c')) 1 a; EXEC => [(integer) 4, "3"]
     FUNCTION LOAD REPLACE #!lua~name=lib\nredis.register_function('f',function(k)return(redis.call('mget',k[1],k[2]))end) => lib
     FCALL f 2 a c => ["4", "3"]"#;
@@ -92,6 +94,7 @@ async fn database_0_is_one_redis() -> Result<()> {
         }
         scripts_reach_the_coordinator(client).await.context(via)?;
         pipelines_keep_their_order(client).await.context(via)?;
+        a_large_job_is_consumed(client).await.context(via)?;
         caches_are_invalidated(&addr, admin).await.context(via)?;
     }
     let data_port = &mut Connection::open(&cluster.leader(0).await?).await?;
@@ -105,6 +108,12 @@ async fn database_0_is_one_redis() -> Result<()> {
     expect(admin, r#"MSET a 1 b 2 g 3; DEL b d; MGET a b g => ["1", (nil), "3"]"#).await?;
     switch(&cluster, &proxy, "no", "CROSSSLOT").await?;
     expect(admin, "EVAL return(redis.call('get','b')) 1 a => non local key\nEXISTS a g => (integer) 2").await
+}
+
+async fn a_large_job_is_consumed(client: &mut Connection) -> Result<()> {
+    let steps = "FLUSHALL; EVAL return(redis.call('rpush','a',string.rep('x',9e6))) 1 a; RPOPLPUSH a c; \
+        RENAME c b; MULTI; LREM b 0 none; LPOP b; DEL c; EXEC; DBSIZE => (integer) 0";
+    expect(client, steps).await
 }
 
 async fn scripts_reach_the_coordinator(client: &mut Connection) -> Result<()> {
@@ -131,6 +140,11 @@ async fn pipelines_keep_their_order(client: &mut Connection) -> Result<()> {
             (script.to_owned(), format!("(integer) {}", 100 + n)),
             ("MGET a b c".to_owned(), format!("[\"{n}\", (nil), \"{}\"]", 100 + n)),
             ("INCR c".to_owned(), format!("(integer) {}", 101 + n)),
+            ("SET g 1".to_owned(), "OK".to_owned()),
+            ("MULTI".to_owned(), "OK".to_owned()),
+            ("DBSIZE".to_owned(), "QUEUED".to_owned()),
+            ("EXEC".to_owned(), "[(integer) 3]".to_owned()),
+            ("DEL g".to_owned(), "(integer) 1".to_owned()),
         ] {
             pipeline.push(words(&line));
             expected.push(reply);

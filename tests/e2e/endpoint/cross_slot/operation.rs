@@ -32,6 +32,12 @@ async fn requests_are_counted_and_the_probe_is_not() -> Result<()> {
     ensure!(console["errors"]["CROSSSLOT"].is_null(), "{console}");
     ensure!(![proxy.log(), cluster.log(1)].concat().contains("CROSSSLOT"));
 
+    let refused = "CLIENT SETNAME charts; TS.CREATERULE a b AGGREGATION sum 1 => not supported across slots";
+    expect(&mut proxy.connect().await?, refused).await?;
+    ensure!(proxy.log().contains("name=charts") && proxy.log().contains("ts.createrule"), "{}", proxy.log());
+    let names = |status: serde_json::Value| status["problems"].to_string().contains("refused-across-slots");
+    wait::until("the status names the refusal", async || cluster.status().is_ok_and(names)).await?;
+
     switch(&cluster, &proxy, "no", "CROSSSLOT").await?;
     ensure!(cluster.numbers().any(|number| cluster.log(number).contains("restart the clients")));
     ensure!(proxy.log().contains("cross-slot yes"));

@@ -202,7 +202,7 @@ pub(super) const SUITES: &[Suite] = &[
                 "frameworks::sharded_dramatiq",
                 "frameworks::sharded_rq",
                 "frameworks::sharded_sidekiq",
-                "frameworks::across_shards_bullmq",
+                "frameworks::across_shards_",
                 "the_cache_of_rails",
             ],
         ),

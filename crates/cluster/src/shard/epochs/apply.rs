@@ -1,8 +1,11 @@
 //! Applies the epoch parts of an entry.
 
-use super::{CommittedBatch, Delivery, EpochId, EpochPart, Epochs, Grant, Lock};
+use super::{
+    CommittedBatch, Delivery, Effects, EpochId, EpochPart, Epochs, Grant, Lock, Staged, StagedPiece,
+};
+use crate::shard::trial::LONG_BYTES;
 use crate::{ApplyObserver, EntryError, Mode, ShardMachine, SlotSet};
-use kvorum_keyspace::{Args, Budget, Slot, lookup, records, slot_of};
+use kvorum_keyspace::{Args, Budget, Context, Slot, lookup, records, slot_of};
 
 impl ShardMachine {
     /// The lock and the outbox.
@@ -25,6 +28,18 @@ impl ShardMachine {
         &self.jointly_changed
     }
 
+    /// Whether a read that meets the lock may return the current values. `would_wait` tries it at two clocks, and
+    /// says whether it meets a key that has expired between them: the request may still renew that key.
+    pub(in crate::shard) fn may_read_past_lock(
+        &self,
+        now_ms: u64,
+        would_wait: impl FnOnce(u64, u64) -> bool,
+    ) -> bool {
+        let Some(locked_ms) = self.epochs.open_since_ms() else { return false };
+        let now_ms = now_ms.max(self.clock_ms);
+        !(self.next_deadline().is_some_and(|deadline| deadline <= now_ms) && would_wait(locked_ms, now_ms))
+    }
+
     pub(in crate::shard) fn set_epochs(&mut self, epochs: Epochs) {
         self.keyspace.unlock_slots();
         if let Some(lock) = &epochs.lock {
@@ -41,7 +56,10 @@ impl ShardMachine {
     ) -> Result<(), EntryError> {
         match part {
             _ if self.configuration.as_ref().is_none_or(|is| is.mode != Mode::Cluster) => {}
-            EpochPart::Lock { epoch, extends, slots } => self.lock(index, epoch, extends, &slots),
+            EpochPart::Lock { epoch, extends, slots, is_open } => {
+                self.lock(index, epoch, extends, &slots, is_open)
+            }
+            EpochPart::Stage(piece) => self.stage_effects(&piece),
             EpochPart::Finish(delivery) => self.finish(&delivery, seed, observer)?,
             EpochPart::Commit { epoch, batches, deliveries } => {
                 if self.commit(epoch, &batches, observer) {
@@ -62,7 +80,7 @@ impl ShardMachine {
         Ok(())
     }
 
-    fn lock(&mut self, index: u64, epoch: EpochId, extends: u64, slots: &SlotSet) {
+    fn lock(&mut self, index: u64, epoch: EpochId, extends: u64, slots: &SlotSet, is_long: bool) {
         let is_due = match &self.epochs.lock {
             None => extends == 0,
             Some(lock) => (lock.epoch, lock.id) == (epoch, extends),
@@ -70,7 +88,13 @@ impl ShardMachine {
         if !is_due || !slots.iter().all(|slot| self.owns(slot)) {
             return;
         }
-        let lock = self.epochs.lock.get_or_insert(Lock { epoch, id: index, grants: Vec::new() });
+        let lock = self.epochs.lock.get_or_insert(Lock {
+            epoch,
+            id: index,
+            grants: Vec::new(),
+            is_long,
+            staged: None,
+        });
         let slots = slots.without(&lock.slots());
         self.keyspace.lock_slots(slots.iter());
         let clock_ms = self.clock_ms;
@@ -81,6 +105,16 @@ impl ShardMachine {
         };
         if !slots.is_empty() {
             lock.grants.push(Grant { clock_ms, slots });
+        }
+    }
+
+    fn stage_effects(&mut self, piece: &StagedPiece<'_>) {
+        let is_named = |lock: &&mut Lock| (lock.epoch, lock.id) == (piece.epoch, piece.lock);
+        let Some(lock) = self.epochs.lock.as_mut().filter(is_named).filter(|lock| lock.is_open()) else {
+            return;
+        };
+        if lock.staged.is_some() || piece.offset == 0 {
+            lock.staged.get_or_insert_with(|| Staged::announced_by(piece)).add(piece);
         }
     }
 
@@ -132,18 +166,61 @@ impl ShardMachine {
         #[cfg(feature = "bugs")]
         let id = if kvorum_bugs::has(kvorum_bugs::Bug::FinishMatchesOnlyEpoch) { 0 } else { id };
         let is_named = |lock: &mut Lock| lock.epoch == delivery.epoch && [0, lock.id].contains(&id);
-        let Some(lock) = self.epochs.lock.take_if(is_named) else { return Ok(()) };
+        let Some(mut lock) = self.epochs.lock.take_if(is_named) else { return Ok(()) };
         self.keyspace.unlock_slots();
+        if delivery.time_ms > 0 {
+            // A key that the epoch has seen expire must not come back.
+            self.clock_ms = self.clock_ms.max(self.keyspace.clock_offset().to_shard(delivery.time_ms));
+        }
+        let staged = lock.staged.take().filter(Staged::is_complete);
+        let joined;
+        let effects = match (&delivery.effects, staged) {
+            (Effects::Staged(len), Some(staged)) if staged.total_bytes() == *len => {
+                joined = staged.into_bytes();
+                &joined[..]
+            }
+            (Effects::Staged(_), _) => {
+                self.epochs.lost_effects = Some(delivery.epoch);
+                &[]
+            }
+            (effects, _) => effects.records(),
+        };
         // The epoch is committed, so no limit may change its effects.
-        let (clock_ms, budget) = (self.clock_ms, self.keyspace.budget());
+        let budget = self.keyspace.budget();
         self.keyspace.set_budget(Budget::NONE);
         self.keyspace.set_author(0);
+        let aside = Context { runner: observer.runner(), ..Context::default() };
+        aside.run(effects.len() > LONG_BYTES, || {
+            self.redo_effects(&lock, delivery.time_ms, effects, observer)
+        })?;
+        if delivery.flushes {
+            self.jointly_changed.extend(lock.slots().iter());
+        }
+        self.keyspace.set_budget(budget);
+        self.serve_waiters(seed, observer);
+        Ok(())
+    }
+
+    /// Repeats each record at the time of its slot.
+    fn redo_effects(
+        &mut self,
+        lock: &Lock,
+        time_ms: u64,
+        effects: &[u8],
+        observer: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        /// Replaced values are left to the caller up to this size. The overlay has freed them at once.
+        const GARBAGE_BYTES: u64 = 4 << 20;
+        let clock_ms = self.clock_ms;
+        let offset = self.keyspace.clock_offset();
         let mut work = 0;
-        for record in records(&delivery.effects) {
+        for record in records(effects) {
             let record = record.map_err(|_| EntryError::NoEffects)?;
             if let Some(slot) = first_slot(&record.argv) {
                 // Only a recovery takes a slot from a lock.
-                let Some(locked_ms) = lock.clock_of(slot).filter(|_| self.owns(slot)) else { continue };
+                let Some(locked_ms) = lock.time_of(slot, time_ms, offset).filter(|_| self.owns(slot)) else {
+                    continue;
+                };
                 #[cfg(feature = "bugs")]
                 let locked_ms = if kvorum_bugs::has(kvorum_bugs::Bug::FinishUsesCurrentClock) {
                     clock_ms
@@ -152,11 +229,12 @@ impl ShardMachine {
                 };
                 self.clock_ms = locked_ms;
             }
+            if self.keyspace.garbage_bytes() > GARBAGE_BYTES {
+                observer.runner()(&mut || drop(self.take_garbage()));
+            }
             self.redo_record(record, None, &mut work, observer)?;
             self.clock_ms = clock_ms;
         }
-        self.keyspace.set_budget(budget);
-        self.serve_waiters(seed, observer);
         Ok(())
     }
 }

@@ -7,8 +7,10 @@
 mod apply;
 mod cut;
 mod part;
+mod staged;
 mod state;
 
 pub use cut::EpochCut;
-pub use part::{CommittedBatch, Delivery, EpochId, EpochPart};
+pub use part::{CommittedBatch, Delivery, Effects, EpochId, EpochPart, StagedPiece};
+pub use staged::Staged;
 pub use state::{Epochs, Grant, Lock, LockFate};

@@ -15,10 +15,8 @@ use kvorum_keyspace::command::routed::{self, RoutedCommand};
 use kvorum_keyspace::{ArgVec, Args, Flags, Slot, slot_of};
 use std::sync::Arc;
 
-/// Each key takes a lane and two log entries.
-const MAX_KEYS: usize = 1024;
-const TOO_LARGE: &str = "ERR A blocking command across slots may wait for at most 1024 keys, with 1 MiB of \
-                         arguments in all; use a hash tag or a pinned database";
+const TOO_LARGE: &str = "ERR A blocking command across slots may have at most 1 MiB of arguments, counting its \
+                         options once for each key; use a hash tag or a pinned database";
 
 /// How the waiter of one key has ended.
 enum Wakeup {
@@ -77,7 +75,7 @@ impl<S: Shards> Job<S> {
         let mut bytes = 0;
         for (key, form) in routed::single_key_forms(self.command().command, args) {
             bytes += form.iter().map(|arg| size_of::<&[u8]>() + arg.len()).sum::<usize>();
-            if forms.len() == MAX_KEYS || bytes > MAX_BATCH_BYTES {
+            if bytes > MAX_BATCH_BYTES {
                 return Err(Reply::error(TOO_LARGE));
             }
             forms.push((key, form));

@@ -26,7 +26,9 @@ impl<P: Future + Unpin> Flights<P> {
     pub(super) fn track(&self, pending: P) -> impl Future<Output = P::Output> + use<P> {
         let pending = Arc::new(Mutex::new(pending));
         let mut flights = self.batches.lock();
-        flights.retain(|flight| flight.strong_count() > 0);
+        if flights.len() == flights.capacity() {
+            flights.retain(|flight| flight.strong_count() > 0);
+        }
         flights.push(Arc::downgrade(&pending));
         poll_fn(move |cx| pending.lock().poll_unpin(cx))
     }

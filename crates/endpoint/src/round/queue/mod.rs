@@ -84,9 +84,9 @@ struct Part {
 }
 
 impl Part {
-    /// Whether it is a script that declares several slots, or is not trusted to stay in one.
-    fn is_cross_slot_script(&self) -> bool {
-        self.runs_script && self.span.is_some()
+    /// Whether it is a script that declares several slots, or is not trusted to stay in one, or finds its keys itself.
+    fn may_use_any_slot(&self) -> bool {
+        self.span.as_ref().is_some_and(|span| self.runs_script || span.finds_keys)
     }
 }
 

@@ -3,7 +3,7 @@
 //! - O1: a part never passes an earlier one with which it shares a slot.
 //! - O2: a signal is sent only if every earlier part without a reply is in its own batch.
 //! - O3: no part is sent while an earlier one is in flight from a previous round, or waits for a job.
-//! - O4: a script that may cross slots is a signal, and only parts of its own batch follow it.
+//! - O4: a script that may cross slots, or a request that finds its keys, is a signal, and only parts of its own batch follow it.
 //! - O5: only repeatable reads follow a split read on its slots, until it is validated.
 //! - O6: any other script may use all slots of its shard, so it keeps its order with the parts that can reach them.
 
@@ -129,14 +129,13 @@ impl Queue {
                 target = order.shortcut(self, index).unwrap_or(target);
                 must_wait |= postponed.contains_any(self.slots(index))
                     || order.holds(self, index, target)
-                    || part.is_cross_slot_script() && !before_request.are_in_batch_of(target);
+                    || part.may_use_any_slot() && !before_request.are_in_batch_of(target);
             }
             let is_signal = is_strict || self.options.order == Order::Signals && part.is_signal;
             let position = drafts.iter().position(|draft| draft.target == target);
             must_wait |= position.is_some_and(|position| drafts[position].is_closed);
             if must_wait || is_signal && !before_request.are_in_batch_of(target) {
-                if part.is_cross_slot_script() || cross_slot.as_ref().is_some_and(|it| it.script_in.is_some())
-                {
+                if part.may_use_any_slot() || cross_slot.as_ref().is_some_and(|it| it.script_in.is_some()) {
                     break;
                 }
                 postpones_signal |= !must_wait && !is_strict;
@@ -201,7 +200,7 @@ impl Queue {
         let slot = if draft.target.is_coordinator { Some(KEYLESS_SLOT) } else { command.slot };
         draft.batch.push_packed(command.command, command.db, command.packed, slot);
         draft.batch.options.checks_scripts |= part.checks_script;
-        if part.needs_all_slots {
+        if part.covers_all_keys() && !draft.target.is_coordinator {
             draft.batch.options.slots = Some(Box::new(SlotSet::all()));
         }
         // Its script exists nowhere, so it would fail the check of any batch that it shares.
@@ -254,7 +253,7 @@ impl CrossSlotOrder {
         // The others need preparations that depend on their target.
         let may_join = part.span.is_some()
             && !part.runs_script
-            && !part.needs_all_slots
+            && !part.covers_all_keys()
             && !queue.options.batch.tracking;
         self.coordinator.filter(|_| may_join && self.coordinated.contains_any(queue.slots(index)))
     }
@@ -263,8 +262,9 @@ impl CrossSlotOrder {
     fn holds(&self, queue: &Queue, index: usize, target: Target) -> bool {
         let part = &queue.parts[index];
         let elsewhere = if target.is_coordinator { &self.direct } else { &self.coordinated };
-        let may_use_unvalidated =
-            || part.runs_script || part.needs_all_slots || self.unvalidated.contains_any(queue.slots(index));
+        let may_use_unvalidated = || {
+            part.runs_script || part.covers_all_keys() || self.unvalidated.contains_any(queue.slots(index))
+        };
         let slots = queue.slots(index);
         #[cfg(feature = "bugs")]
         let slots = slots.take(if kvorum_bugs::has(kvorum_bugs::Bug::OrderIgnoresOtherSlots) {
@@ -290,7 +290,7 @@ impl CrossSlotOrder {
             self.direct.add(queue.slots(index));
             self.has_script |= queue.parts[index].runs_script;
         }
-        if queue.parts[index].is_cross_slot_script() {
+        if queue.parts[index].may_use_any_slot() {
             self.script_in = Some(target);
         }
     }

@@ -40,6 +40,9 @@ impl Queue {
             Some(_) => KeySlots::None,
         };
         let slot = match slots {
+            KeySlots::One(_) if command.flags.has(Flags::SORTS) && self.coordinates(command, db, args) => {
+                return self.push_across_slots(command, args);
+            }
             KeySlots::One(slot) => slot,
             KeySlots::Several if self.cross_slot() != CrossSlot::No => {
                 cross_slot::check(command, args)?;
@@ -83,6 +86,8 @@ impl Queue {
             return split(self, layout);
         }
         let mut span = Span::of(command, args, std::iter::empty());
+        span.needs_coordinator = cross_slot::needs_coordinator(command, args);
+        span.finds_keys = span.needs_coordinator;
         let slot = span.slots[0];
         let mut part = Part { is_signal: classify::is_signal(command), ..Part::default() };
         let mut merge = Merge::Whole;
@@ -114,8 +119,13 @@ impl Queue {
         self.commands.options.scope = Scope::Shard { reports_quiet: false };
         let route = self.script_routes.route(ScriptCall::of(slot, command, args));
         if route != ScriptRoute::Trusted {
-            part.widen(slot).needs_coordinator = route == ScriptRoute::Coordinator;
+            part.widen(slot).needs_coordinator |= route == ScriptRoute::Coordinator;
         }
+    }
+
+    /// Whether a command finds keys that it does not name, and the coordinator runs it for this client.
+    fn coordinates(&self, command: &Command, db: u16, args: Args<'_>) -> bool {
+        db == 0 && self.cross_slot() != CrossSlot::No && cross_slot::needs_coordinator(command, args)
     }
 
     /// The setting, as it applies to this client.
@@ -228,8 +238,16 @@ impl Queue {
         transaction::for_each_command(args, &mut |command, args| {
             part.is_signal |= classify::is_signal(command);
             part.runs_script |= command.flags.has(Flags::RUNS_SCRIPT);
-            part.needs_all_slots |=
+            let needs_all_slots =
                 classify::needs_all_slots(command, db) && self.options.keyless_shard.is_none();
+            if !self.coordinates(command, db, args) {
+                part.needs_all_slots |= needs_all_slots;
+            } else if needs_all_slots || command.flags.has(Flags::SORTS) {
+                let span = part.widen(slot);
+                span.finds_keys = true;
+                span.covers_all_keys |= needs_all_slots;
+                span.needs_coordinator |= !needs_all_slots;
+            }
             routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
         });
         Ok((part, Some(slot)))

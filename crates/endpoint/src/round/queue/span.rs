@@ -4,7 +4,7 @@
 
 use super::{Part, Queue, State, Target, Ticket};
 use crate::Routes;
-use crate::round::classify::KEYLESS_SLOT;
+use crate::round::classify::{KEYLESS_SLOT, has_one_owner};
 use crate::round::job::JobKind;
 use crate::round::reply::{CLUSTER_DOWN, Reply};
 use crate::script_routes::ScriptCall;
@@ -22,6 +22,10 @@ pub(super) struct Span {
     pub(super) watched_on: Vec<(Slot, ShardId)>,
     /// It goes to the coordinator even if one shard owns all `slots`.
     pub(super) needs_coordinator: bool,
+    /// It also uses all other slots.
+    pub(super) covers_all_keys: bool,
+    /// It uses keys that it does not name.
+    pub(super) finds_keys: bool,
 }
 
 impl Span {
@@ -38,7 +42,7 @@ impl Span {
     /// `None` if one of its slots has no owner.
     pub(super) fn target(&self, routes: &Routes) -> Option<Target> {
         let shard = routes.shard_of(self.slots[0])?;
-        let mut is_coordinator = self.needs_coordinator;
+        let mut is_coordinator = self.needs_coordinator || self.covers_all_keys && !has_one_owner(routes);
         for slot in &self.slots[1..] {
             is_coordinator |= routes.shard_of(*slot)? != shard;
         }
@@ -52,6 +56,11 @@ impl Span {
 }
 
 impl Part {
+    /// Whether it is a transaction with a command over all keys.
+    pub(super) fn covers_all_keys(&self) -> bool {
+        self.needs_all_slots || self.span.as_ref().is_some_and(|span| span.covers_all_keys)
+    }
+
     /// Its span, which a part of one slot gets here.
     pub(super) fn widen(&mut self, slot: Slot) -> &mut Span {
         let watched_on = self.watched_on.take().map(|shard| (slot, shard));

@@ -92,9 +92,15 @@ fn commands_of_one_slot_keep_their_plain_batches() {
 fn unsupported_requests_get_a_definite_error() {
     let mut client = cluster(CrossSlot::Yes, 1);
     assert!(client.call("TS.CREATERULE a d AGGREGATION sum 1").contains("pinned database"));
-    let reply = client.call("SET a 1; SET c 1; DBSIZE");
-    assert!(reply.starts_with("-EXECABORT") && reply.contains("pinned database"), "{reply}");
+    let reply = client.call("SET a 1; SET c 1; FLUSHALL");
+    assert!(reply.starts_with("-EXECABORT") && reply.contains("FLUSHALL is not supported"), "{reply}");
     assert!(client.world().log.is_empty());
+}
+
+#[test]
+fn a_transaction_over_all_keys_keeps_its_order_with_every_slot() {
+    let mut client = cluster(CrossSlot::Yes, 1);
+    assert_eq!(client.rounds_of(&["SET c 1", "GET a; DBSIZE", "SET d 1"]), ["1:1", "c0:1", "2:1"]);
 }
 
 #[test]

@@ -90,6 +90,8 @@ impl Shards for Model {
         Pending(receiver, is_cancelled, shard)
     }
 
+    fn withdraw(_: &Self::Pending) {}
+
     fn cancel(pending: &Pending) {
         pending.1.store(true, Ordering::Relaxed);
     }

@@ -15,6 +15,9 @@ use tokio::time::timeout;
 /// The longest pause. Common clients resend a write that has waited for three seconds.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
+/// The longest wait for the running request, which may take `cross-slot-script-limit-ms`. The export tries again then.
+const MAX_WAIT: Duration = Duration::from_secs(35);
+
 const FAILED: Error =
     Error::new("TRYAGAIN cross-slot requests did not pause for the export, or a shard changed its leader");
 
@@ -57,7 +60,7 @@ fn answer(succeeds: impl Future<Output = bool> + Send + 'static) -> Answer {
 /// Pauses epochs until the client ends the cut or leaves.
 async fn pause(shard: Shard, begun: Confirmation, ended: oneshot::Receiver<Confirmation>) -> Option<()> {
     let term = shard.confirmed_term().await?;
-    let _paused = Some(shard.pause_epochs().await).filter(|pause| pause.is_settled)?;
+    let _paused = Some(shard.pause_epochs_within(MAX_WAIT).await).filter(|pause| pause.is_settled)?;
     begun.send(()).ok()?;
     let confirmation = timeout(MAX_PAUSE, ended).await.ok()?.ok()?;
     // Another leader could have run epochs meanwhile.

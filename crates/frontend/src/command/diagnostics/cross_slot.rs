@@ -19,6 +19,8 @@ pub(super) fn info_fields(context: PortContext<'_>) -> String {
         ("requests", u128::from(stats.requests.values().sum::<u64>())),
         ("epochs", stats.epochs.into()),
         ("aborted_epochs", stats.aborted_epochs.into()),
+        ("long_epochs", stats.long_epochs.into()),
+        ("rounds", stats.rounds.into()),
         ("busy_usec", stats.busy.as_micros()),
         ("lock_waits", stats.lock_waits.values().map(|waits| u128::from(waits.count)).sum()),
         ("lock_wait_usec", stats.lock_waits.values().map(|waits| waits.time.as_micros()).sum()),

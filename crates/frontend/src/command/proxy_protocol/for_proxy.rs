@@ -76,6 +76,11 @@ pub(in crate::command) const SLOW_ORDERING: Command =
         "7.4.0",
         "Reports a proxy's client whose signals cost many round trips",
     );
+pub(in crate::command) const REFUSED_ACROSS_SLOTS: Command =
+    serve("kvorum|refused-across-slots", 3, &in_order(refused_across_slots))
+        .flags(FLAGS)
+        .usage("client")
+        .about("connection", "7.4.0", "Reports a proxy's client whose request was refused across slots");
 
 const NEEDS_SERVER: Error =
     Error::new("ERR this command is not available through a proxy: connect to a server");
@@ -323,6 +328,10 @@ fn rejected_select(call: Call<'_>) -> Answer {
 
 fn slow_ordering(call: Call<'_>) -> Answer {
     record_notice(call, Notice::SlowOrdering)
+}
+
+fn refused_across_slots(call: Call<'_>) -> Answer {
+    record_notice(call, Notice::RefusedAcrossSlots)
 }
 
 fn record_notice(Call { session, args, context, out, .. }: Call<'_>, notice: Notice) -> Answer {

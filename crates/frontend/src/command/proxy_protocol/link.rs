@@ -22,6 +22,7 @@ static SUBCOMMANDS: &[Command] = &[
     for_proxy::REJECTED_SELECT,
     for_proxy::PUBLISHER,
     for_proxy::RUN,
+    for_proxy::REFUSED_ACROSS_SLOTS,
     for_proxy::SLOW_ORDERING,
     for_proxy::STATUS,
     serve("kvorum|help", 2, &at_once(help)).flags("loading stale").about(

@@ -9,6 +9,7 @@ use super::*;
 use crate::command::is_uncounted;
 use crate::command::proxy_protocol::for_proxy::ignores_pause;
 use crate::executor::Announcement;
+use crate::stats::notices::Notice;
 use kvorum_cluster::{Feature, FeatureLevel, needs_upgrade};
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
 use kvorum_keyspace::Error;
@@ -234,12 +235,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Counts a command that did not run.
     pub(super) fn record_rejection(&mut self, command: &'static Command, error: &[u8]) {
         self.tally.reject(command);
+        self.record_refusal(command, error);
         let stats = &self.shared.port.stats;
         let is_cross_slot = error.starts_with(b"CROSSSLOT ");
         if is_cross_slot {
             stats.record_cross_slot(command, || context(&self.shared, &self.replica).all_databases());
         }
         stats.report_rejection(command, is_cross_slot);
+    }
+
+    /// Counts and reports an error that only a request across slots gets. Some libraries hide errors.
+    pub(super) fn record_refusal(&mut self, command: &Command, error: &[u8]) {
+        if kvorum_keyspace::cross_slot::refusals::is_refusal(error) {
+            self.shared.port.stats.cross_slot_refusals.fetch_add(1, Ordering::Relaxed);
+            let detail = [b" command=", command.name.as_bytes(), b" error=", error].concat();
+            self.session.report_with(Notice::RefusedAcrossSlots, &detail, &self.shared.port);
+        }
     }
 
     /// Counts the error of a keyspace command that no executor has counted.

@@ -173,6 +173,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             state: RoundState::Open,
             arrived: self.arrived,
             departure: None,
+            patience: None,
         });
         self.pipeline.set_round(round);
     }
@@ -230,12 +231,26 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if is_done {
             self.end_round(round);
         } else {
+            if self.has_given_up(&mut round, cx) {
+                round.commands.withdraw_waiting();
+            }
             if self.has_left(&mut round, cx) {
                 round.commands.stop_long_reads();
             }
             self.pipeline.set_round(round);
         }
         is_done || has_awaited || replies > 0 || self.out.is_cut()
+    }
+
+    /// Whether the client has closed its connection behind commands that have waited so long that it has probably
+    /// timed out, and sends them again. If it will count as such, the task is woken then.
+    fn has_given_up(&self, round: &mut Round, cx: &mut Context<'_>) -> bool {
+        const PATIENCE: Duration = Duration::from_secs(1);
+        if !self.read_closed {
+            return false;
+        }
+        let at = round.arrived + PATIENCE;
+        round.patience.insert(Box::pin(tokio::time::sleep_until(at.into()))).as_mut().poll(cx).is_ready()
     }
 
     /// Whether the client counts as gone. If it will, the task is woken then.
@@ -328,6 +343,9 @@ impl<R: Backend, S: Socket> RoundOutput<'_, R, S> {
             }
         }
         let Some(error) = encoded.strip_prefix(b"-").map(<[u8]>::trim_ascii_end) else { return };
+        if ran {
+            connection.record_refusal(command, error);
+        }
         let is_unknown = error.starts_with(b"UNKNOWN ");
         if is_unknown {
             connection.shared.port.stats.unknown_outcomes.fetch_add(1, Ordering::Relaxed);

@@ -22,6 +22,8 @@ pub(in crate::connection) struct Round {
     pub(in crate::connection) arrived: Instant,
     /// Runs while the client may have left.
     pub(in crate::connection) departure: Option<Pin<Box<Sleep>>>,
+    /// Runs once it has closed its connection.
+    pub(in crate::connection) patience: Option<Pin<Box<Sleep>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

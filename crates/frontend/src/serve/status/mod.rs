@@ -94,6 +94,11 @@ impl ServerStatus {
         self.server.notices.recent(Notice::SlowOrdering)
     }
 
+    /// The last such client whose request was refused across slots in the last ten minutes, with its error.
+    pub fn refused_across_slots(&self) -> Option<String> {
+        self.server.notices.recent(Notice::RefusedAcrossSlots)
+    }
+
     /// The current settings.
     pub fn settings(&self) -> &Settings {
         &self.server.settings

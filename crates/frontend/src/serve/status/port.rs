@@ -80,6 +80,7 @@ impl PortStatus {
             writes: stats.writes.load(Ordering::Relaxed),
             error_replies: stats.error_replies.load(Ordering::Relaxed),
             unknown_outcomes: stats.unknown_outcomes.load(Ordering::Relaxed),
+            cross_slot_refusals: stats.cross_slot_refusals.load(Ordering::Relaxed),
             query_limit_disconnections: stats.query_limit_disconnections.load(Ordering::Relaxed),
             output_limit_disconnections: stats.output_limit_disconnections.load(Ordering::Relaxed),
             evicted_clients: stats.evicted_clients.load(Ordering::Relaxed),
@@ -204,6 +205,8 @@ pub struct PortSnapshot {
     pub error_replies: u64,
     /// Commands answered `-UNKNOWN`.
     pub unknown_outcomes: u64,
+    /// Requests that have failed only because their keys are on several shards.
+    pub cross_slot_refusals: u64,
     /// Clients disconnected because their requests exceeded `client-query-buffer-limit`.
     pub query_limit_disconnections: u64,
     /// Clients disconnected because they left too many bytes of replies unread.

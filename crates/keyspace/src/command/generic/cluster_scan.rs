@@ -67,7 +67,10 @@ fn clusterscan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
             successors(reader.next_slot(cursor.slot), |slot| reader.next_slot(slot.number() + 1));
         let end = occupied.nth(options.count).map_or(SLOTS, Slot::number).min(slots.end);
         let foreign = (cursor.slot..end).find(|slot| !Slot::new(*slot).is_some_and(owns));
-        let next = scan_keys(reader, cursor, foreign.unwrap_or(end), Cursor::LONG_BITS, &options, found);
+        let next =
+            scan_keys(reader, cursor, foreign.unwrap_or(end), Cursor::LONG_BITS, &options, &mut |key| {
+                found.push(key)
+            });
         (next != 0)
             .then_some(Cursor { slot: (next >> Cursor::LONG_BITS) as u16, hash: next << POSITION_SHIFT })
     };
@@ -105,7 +108,7 @@ fn split_options(options: Args<'_>) -> Result<(Option<Slot>, ArgVec<'_>), Error>
 }
 
 /// The slot of all keys that match a pattern, if they have only one.
-fn pattern_slot(pattern: &[u8]) -> Option<Slot> {
+pub(crate) fn pattern_slot(pattern: &[u8]) -> Option<Slot> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     (literal == pattern || hash_tag(literal) != literal).then(|| slot_of(literal))
 }

@@ -15,9 +15,11 @@ use super::{
 };
 use crate::command::{Across, Merge};
 use crate::{Args, Outcome, Reader, Record, Sink, Writer};
+pub(crate) use cluster_scan::pattern_slot;
+pub(crate) use scan::SlotScan;
 pub use scan::cursor_slot;
 pub(super) use scan::{Scanned, keys_in, scan_elements, scan_in};
-pub(super) use sort::reads_patterns;
+pub(crate) use sort::reads_patterns;
 pub(super) use transfer::swapdb;
 
 pub(super) static COMMANDS: &[Command] =

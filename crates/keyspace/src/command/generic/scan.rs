@@ -6,6 +6,7 @@ use crate::command::routed::SlotFilter;
 use crate::{
     Args, Context, Error, Feature, FeatureLevel, Outcome, Reader, Record, SLOTS, Sink, Slot, value::ScanStep,
 };
+use std::ops::ControlFlow;
 
 pub(super) fn keys(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     keys_in(reader, args[1], &|_| true, out);
@@ -97,7 +98,10 @@ pub(in crate::command) fn scan_in(
     let cursor = Cursor::parse(cursor_text(reader, args[1]), bits)?;
     let options = options(reader, &args[2..], Scanned::Keys)?;
     let end_slot = filter.map_or(SLOTS, |filter| filter.end_from(cursor.slot));
-    reply_strings(|found| Some(scan_keys(reader, cursor, end_slot, bits, &options, found)), out);
+    reply_strings(
+        |found| Some(scan_keys(reader, cursor, end_slot, bits, &options, &mut |key| found.push(key))),
+        out,
+    );
     Ok(())
 }
 
@@ -108,7 +112,7 @@ pub(super) fn scan_keys(
     end_slot: u16,
     bits: u32,
     options: &ScanOptions<'_>,
-    found: &mut Listing<'_>,
+    found: &mut dyn FnMut(&[u8]),
 ) -> u64 {
     let next_slot = |from| reader.next_slot(from).filter(|slot| slot.number() < end_slot);
     let counts_expired = reader.keyspace().rules.level.supports(Feature::ScanCountsExpired);
@@ -131,7 +135,7 @@ pub(super) fn scan_keys(
             last_prefix = Some(prefix);
             examined += 1;
             if record.is_some_and(|record| options.accepts(key, record)) {
-                found.push(key);
+                found(key);
             }
             true
         });
@@ -146,6 +150,62 @@ pub(super) fn scan_keys(
     }
     let elsewhere = (end_slot < SLOTS).then_some(Cursor { slot: end_slot, hash: 0 });
     next.or(elsewhere).map_or(0, |next| next.number(bits))
+}
+
+/// One step of SCAN that visits its slots one by one.
+pub(crate) struct SlotScan<'a> {
+    cursor: Cursor,
+    options: ScanOptions<'a>,
+}
+
+impl<'a> SlotScan<'a> {
+    /// Parses the arguments of SCAN.
+    pub(crate) fn parse(args: Args<'a>) -> Result<SlotScan<'a>, Error> {
+        let cursor = Cursor::parse(without_indent(args[1]), Cursor::SHORT_BITS)?;
+        let options = ScanOptions::parse(&args[2..], Scanned::Keys, Context::default())?;
+        Ok(SlotScan { cursor, options })
+    }
+
+    /// `None` if the cursor is behind the last slot.
+    pub(crate) fn first_slot(&self) -> Option<Slot> {
+        Slot::new(self.cursor.slot)
+    }
+
+    pub(crate) fn pattern(&self) -> Option<&'a [u8]> {
+        self.options.pattern
+    }
+
+    /// The number of keys that it has yet to examine.
+    pub(crate) fn count(&self) -> usize {
+        self.options.count
+    }
+
+    /// Replaces COUNT.
+    pub(crate) fn set_count(&mut self, count: usize) {
+        self.options.count = count;
+    }
+
+    /// Examines a slot, which must not precede the cursor. Breaks when the step is complete.
+    pub(crate) fn visit(
+        &mut self,
+        reader: &Reader<'_>,
+        slot: Slot,
+        found: &mut dyn FnMut(&[u8]),
+    ) -> ControlFlow<()> {
+        let hash = if slot.number() == self.cursor.slot { self.cursor.hash } else { 0 };
+        let from = Cursor { slot: slot.number(), hash };
+        let next = scan_keys(reader, from, slot.number() + 1, Cursor::SHORT_BITS, &self.options, found);
+        self.cursor = Cursor::of_number(next, Cursor::SHORT_BITS);
+        // A step that stops inside the slot has examined all the keys that it may, and the slot has more.
+        self.options.count =
+            self.options.count.saturating_sub(reader.keyspace().count_in_slot(reader.db(), slot));
+        if self.options.count == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// The cursor behind the visited slots.
+    pub(crate) fn next_cursor(&self) -> u64 {
+        self.cursor.number(Cursor::SHORT_BITS)
+    }
 }
 
 /// A position in (slot, hash) order: all keys before it have been returned, the others have not.
@@ -173,10 +233,11 @@ impl Cursor {
         let number = cursor_number(text)?;
         // The scan may have begun before an upgrade.
         let bits = if number > SHORT { Cursor::LONG_BITS } else { bits };
-        Ok(Cursor {
-            slot: u16::try_from(number >> bits).unwrap_or(u16::MAX),
-            hash: number << (u64::BITS - bits),
-        })
+        Ok(Cursor::of_number(number, bits))
+    }
+
+    fn of_number(number: u64, bits: u32) -> Cursor {
+        Cursor { slot: u16::try_from(number >> bits).unwrap_or(u16::MAX), hash: number << (u64::BITS - bits) }
     }
 }
 

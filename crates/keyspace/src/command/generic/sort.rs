@@ -122,7 +122,7 @@ pub(super) fn refused(args: Args<'_>) -> Option<Error> {
 }
 
 /// Whether BY or GET reads other keys.
-pub(in crate::command) fn reads_patterns(args: Args<'_>) -> bool {
+pub(crate) fn reads_patterns(args: Args<'_>) -> bool {
     let names_keys = |pattern: &&[u8]| matches!(Pattern::parse(pattern), Pattern::Key { .. });
     Options::parse(&args[2..], true)
         .is_ok_and(|options| options.by.iter().chain(&options.get).any(names_keys))

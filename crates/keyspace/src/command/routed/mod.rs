@@ -117,6 +117,11 @@ const fn routed(name: &'static str, serves: &'static [&'static str], row: Comman
 }
 
 impl RoutedCommand {
+    /// The name in the log.
+    pub(crate) fn name(&self) -> &'static [u8] {
+        self.name.as_bytes()
+    }
+
     /// The arguments of a call.
     pub fn args<'a>(&self, parameter: &'a [u8], inner: &[&'a [u8]]) -> ArgVec<'a> {
         [self.name.as_bytes(), parameter].into_iter().chain(inner.iter().copied()).collect()

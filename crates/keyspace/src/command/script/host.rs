@@ -159,9 +159,7 @@ impl<'d, 'k> Access<'d, 'k> {
         // Such a command may use keys of other slots, so the target of a move cannot repeat it. Logs of level 1 have scripts that ran it.
         if self.context.owns.is_some() && self.data.keyspace().rules.level.supports(Feature::SlotMigration) {
             // The caller may be a client of a data port, which sees one database.
-            if let Some(error) = command.refusal_in_cluster(args, 0, 1) {
-                return Err(crate::cross_slot::rejection(command, error, self.crosses_slots));
-            }
+            command.refusal_in_cluster(args, 0, 1).map_or(Ok(()), Err)?;
         }
         if self.context.is_pinned {
             command.refusal_in_cluster(args, self.db, DATABASES).map_or(Ok(()), Err)?;
@@ -205,7 +203,11 @@ impl<'d, 'k> Access<'d, 'k> {
         if let Some(supervisor) = self.context.supervisor {
             let keyspace = self.data.keyspace();
             let is_locked = |slot| keyspace.is_locked(self.db, slot);
-            if self.crosses_slots && (spans_slots || first.is_some_and(|slot| !owns(slot))) {
+            let sorts_by_pattern =
+                || command.flags.has(Flags::SORTS) && crate::cross_slot::needs_coordinator(command, args);
+            if self.crosses_slots
+                && (spans_slots || first.is_some_and(|slot| !owns(slot)) || sorts_by_pattern())
+            {
                 supervisor.halt(Halt::CrossSlot);
                 return Err(FOREIGN_KEY);
             }

@@ -4,13 +4,22 @@ use super::{Data, eval, evalsha, function};
 use crate::keyspace::scripts::Sha;
 use crate::{Args, Command, Flags, Halt, Outcome, Reader, Sink};
 
+pub(crate) use kvorum_script::ReplyUse;
+
 /// Runs the commands of one script where their keys are.
 pub(crate) trait Remote {
     /// False for the `_RO` commands.
     fn may_write(&self) -> bool;
 
     /// Runs a command on data. `allows_oom` is the script's flag.
-    fn call(&mut self, command: &Command, args: Args<'_>, allows_oom: bool, reply: &mut dyn Sink) -> Outcome;
+    fn call(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        allows_oom: bool,
+        reply_use: ReplyUse,
+        reply: &mut dyn Sink,
+    ) -> Outcome;
 
     /// Logs the command that adds a script to the cache.
     fn add_script(&mut self, sha: &Sha, record: Args<'_>) -> Outcome;

@@ -13,7 +13,7 @@ use crate::{
     command::{Command, Flags, routed, work},
     scratch,
 };
-use kvorum_script::{Answer, Budget, End, Host, Level, Protocol, Reply, Watchdog};
+use kvorum_script::{Answer, Budget, End, Host, Level, Protocol, Reply, ReplyUse, Watchdog};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
@@ -59,6 +59,7 @@ pub(super) fn run(
         work: 0,
         errors: CommandErrors::default(),
         frozen_us: None,
+        reply_use: ReplyUse::Value,
     };
     let script = || (call.script)(Budget { work: u64::MAX, memory }, &mut host).end;
     let (end, halt) = supervisor.oversee(|| catch_unwind(AssertUnwindSafe(script)));
@@ -106,6 +107,8 @@ struct Supervised<'d, 'k, 'o> {
     errors: CommandErrors,
     /// The result of TIME in a script across slots, whose keys do not expire while it runs.
     frozen_us: Option<u64>,
+    /// That of the current call.
+    reply_use: ReplyUse,
 }
 
 impl Supervised<'_, '_, '_> {
@@ -123,6 +126,9 @@ impl Supervised<'_, '_, '_> {
                 && routed::covers_all_keys(command)
                 && !(0..SLOTS).filter_map(Slot::new).all(owns)
             {
+                if self.access.crosses_slots && crate::cross_slot::needs_coordinator(command, args) {
+                    self.supervisor.halt(Halt::CrossSlot);
+                }
                 return Err(crate::cross_slot::rejection(
                     command,
                     routed::SPANS_SHARDS,
@@ -163,7 +169,7 @@ impl Supervised<'_, '_, '_> {
                 if command.is_write() {
                     self.supervisor.record_write();
                 }
-                remote.call(command, args, *may_grow, reply)
+                remote.call(command, args, *may_grow, self.reply_use, reply)
             }
             (Run::Read(run), Data::Reads(reader) | Data::Attempts(reader)) => {
                 reader.with_db(*db, |reader| context.run(is_long(reader), || run(reader, args, reply)))
@@ -296,6 +302,10 @@ impl Host for Supervised<'_, '_, '_> {
                 Answer { reply: Reply::Error(error.text().to_vec()), work: CALL }
             }
         }
+    }
+
+    fn announce_call(&mut self, reply_use: ReplyUse) {
+        self.reply_use = reply_use;
     }
 
     fn may_call(&mut self, arguments: &[&[u8]]) -> Option<bool> {

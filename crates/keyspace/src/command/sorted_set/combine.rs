@@ -6,7 +6,7 @@ use crate::value::collect_within;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
-    value::{Encoding, Member, Members, Rules, Scored, ValueRef, double, set, sorted_set},
+    value::{Data, Encoding, Member, Members, Rules, Scored, ValueRef, double, set, sorted_set},
 };
 use crate::{Keyspace, scratch};
 use kvorum_value::allocation::charge;
@@ -35,11 +35,17 @@ enum Source<'a> {
 
 impl<'a> Source<'a> {
     fn of(reader: &'a Reader<'_>, key: &[u8]) -> Result<Source<'a>, Error> {
-        match reader.get(key).map(|record| record.value) {
+        match reader.get(key) {
             None => Ok(Source::Set(Members::default())),
-            Some(ValueRef::SortedSet(members)) => Ok(Source::SortedSet(members)),
-            Some(ValueRef::Set(members)) => Ok(Source::Set(members)),
-            Some(_) => Err(Error::WRONG_TYPE),
+            Some(record) => Source::of_value(record.value).ok_or(Error::WRONG_TYPE),
+        }
+    }
+
+    fn of_value(value: ValueRef<'a>) -> Option<Source<'a>> {
+        match value {
+            ValueRef::SortedSet(members) => Some(Source::SortedSet(members)),
+            ValueRef::Set(members) => Some(Source::Set(members)),
+            _ => None,
         }
     }
 
@@ -66,6 +72,37 @@ impl<'a> Source<'a> {
             Source::Set(members) => Box::new(members.iter().map(|member| (member, 1.0))),
         }
     }
+}
+
+/// The length of a set or a sorted set; 0 for any other value.
+pub(crate) fn member_count(value: ValueRef<'_>) -> usize {
+    Source::of_value(value).map_or(0, Source::len)
+}
+
+/// A part of a set or sorted set that has the same intersection with `other`; `None` for any other value. Further
+/// members fill it up to `len`, because the lengths of the inputs decide in which order their scores are added.
+pub(crate) fn narrowed(
+    value: ValueRef<'_>,
+    other: Option<ValueRef<'_>>,
+    len: usize,
+    rules: &Rules,
+) -> Option<(Encoding, Data)> {
+    let source = Source::of_value(value)?;
+    let other = other.and_then(Source::of_value).unwrap_or(Source::Set(Members::default()));
+    let common = other.iter().filter_map(|(member, _)| source.score(&member).map(|score| (member, score)));
+    let mut entries: Vec<_> = common.collect();
+    let further = source.iter().filter(|(member, _)| other.score(member).is_none());
+    entries.extend(further.take(len.saturating_sub(entries.len())));
+    Some(match source {
+        Source::Set(_) => set::build(entries.len(), entries.iter().map(|(member, _)| member), rules),
+        Source::SortedSet(_) => {
+            entries.sort_unstable_by(|(a, score_a), (b, score_b)| {
+                sorted_set::compare((a, *score_a), (b, *score_b))
+            });
+            // A small one would lose the signs of zeros.
+            sorted_set::put_all(entries.iter().map(|(member, score)| (&**member, *score)), true, rules)
+        }
+    })
 }
 
 /// How the scores of one member become one.

@@ -1,6 +1,6 @@
 //! Sorted sets.
 
-mod combine;
+pub(crate) mod combine;
 pub(super) mod geo;
 mod range;
 
@@ -190,7 +190,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "2.0.0", "Stores a sorted set union"),
     read("zinter", -3, combine::zinter)
         .flags("movablekeys")
-        .across(Across::Values)
+        .across(Across::Intersection)
         .keys(&[counted(1, "RO access")])
         .usage(
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
@@ -198,7 +198,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "6.2.0", "Computes a sorted set intersection"),
     write("zinterstore", -4, combine::zinterstore)
         .flags("denyoom movablekeys stores_result")
-        .across(Across::Values)
+        .across(Across::Intersection)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
@@ -206,19 +206,19 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "2.0.0", "Stores a sorted set intersection"),
     read("zintercard", -3, combine::zintercard)
         .flags("movablekeys")
-        .across(Across::Values)
+        .across(Across::Intersection)
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [LIMIT limit]")
         .about("sorted-set", "7.0.0", "Counts the members of a sorted set intersection"),
     read("zdiff", -3, combine::zdiff)
         .flags("movablekeys")
-        .across(Across::Values)
+        .across(Across::Difference)
         .keys(&[counted(1, "RO access")])
         .usage("numkeys key [key ...] [WITHSCORES]")
         .about("sorted-set", "6.2.0", "Computes a sorted set difference"),
     write("zdiffstore", -4, combine::zdiffstore)
         .flags("denyoom movablekeys stores_result")
-        .across(Across::Values)
+        .across(Across::Difference)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage("destination numkeys key [key ...]")
         .about("sorted-set", "6.2.0", "Stores a sorted set difference"),

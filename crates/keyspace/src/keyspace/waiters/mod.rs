@@ -10,6 +10,7 @@ mod claim_timers;
 mod conditions;
 mod level_2;
 mod serve;
+mod wakeups;
 
 use crate::{
     ArgVec, Args, Clients, Command, Feature, FeatureLevel, Flags, Keyspace, RestoreError, Slot, argv,
@@ -26,6 +27,7 @@ use std::{
     io::BufRead,
     sync::Arc,
 };
+pub use wakeups::WAKE_INTERVAL;
 
 /// The commands that wait.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +40,8 @@ pub(crate) struct Waiters {
     /// The number and key of the TS.READ whose wait the last command has ended. It still has to reply.
     timed_out: Option<(u64, Vec<u8>)>,
     timers: ClaimTimers,
+    /// At least the keys that have data for an `await-key`, each with the time when it should be woken.
+    unwoken: BTreeMap<Vec<u8>, u64>,
     /// During a trial: the numbers that were added, and those that were removed with their commands.
     undo: Option<Vec<(u64, Option<Arc<Waiter>>)>>,
 }
@@ -64,6 +68,8 @@ struct Queue {
     waiters: BTreeSet<u64>,
     /// How many of them also want to know when the key is gone.
     watching: usize,
+    /// How many of them are an `await-key`.
+    awaiting: usize,
     conditions: ConditionIndex,
 }
 
@@ -77,6 +83,11 @@ struct Waiter {
 impl Waiter {
     fn args(&self) -> ArgVec<'_> {
         self.args.iter().map(Vec::as_slice).collect()
+    }
+
+    /// Whether it is an `await-key`, which consumes nothing.
+    fn only_awaits(&self) -> bool {
+        self.command.flags.has(Flags::ROUTED)
     }
 
     fn reads_group(&self) -> bool {
@@ -144,6 +155,7 @@ impl Waiting {
             let queue = self.by_key.entry(key.to_vec()).or_default();
             if queue.waiters.insert(number) {
                 queue.watching += usize::from(waiter.reads_group() || waiter.reads_series());
+                queue.awaiting += usize::from(waiter.only_awaits());
             }
         });
         waiter.for_each_condition(&mut |key, condition| {
@@ -160,6 +172,7 @@ impl Waiting {
             if let Some(queue) = self.by_key.get_mut(key) {
                 if queue.waiters.remove(&number) {
                     queue.watching -= usize::from(waiter.reads_group() || waiter.reads_series());
+                    queue.awaiting -= usize::from(waiter.only_awaits());
                 }
                 if queue.waiters.is_empty() {
                     self.by_key.remove(key);
@@ -276,6 +289,7 @@ impl Waiters {
     /// Forgets all commands that wait.
     pub(crate) fn clear(&mut self) {
         self.timers = ClaimTimers::default();
+        self.unwoken.clear();
         if !self.is_empty() {
             self.waiting = Arc::new(Waiting { count: self.waiting.count, ..Waiting::default() });
         }
@@ -352,7 +366,9 @@ impl Waiters {
             });
             waiting.insert(number, Arc::new(waiter));
         }
-        Ok(Waiters { waiting: Arc::new(waiting), timers, ..Waiters::default() })
+        let awaited = waiting.by_key.iter().filter(|(_, queue)| queue.awaiting > 0);
+        let unwoken = awaited.map(|(key, _)| (key.clone(), 0)).collect();
+        Ok(Waiters { waiting: Arc::new(waiting), timers, unwoken, ..Waiters::default() })
     }
 }
 
@@ -366,6 +382,12 @@ impl Keyspace {
     pub fn awaited_keys(&self) -> (usize, usize) {
         let queues = self.waiters.waiting.by_key.values();
         (queues.len(), queues.filter(|queue| queue.watching > 0).count())
+    }
+
+    /// The keys for which a command waits that will take their data itself.
+    pub(crate) fn keys_of_blocked_clients(&self) -> impl Iterator<Item = &[u8]> {
+        let queues = self.waiters.waiting.by_key.iter();
+        queues.filter(|(_, queue)| queue.waiters.len() > queue.awaiting).map(|(key, _)| key.as_slice())
     }
 
     /// Whether a command still waits.

@@ -1,7 +1,9 @@
 //! Runs blocked commands again after their keys have changed.
 
+use super::wakeups::Turn;
 use crate::value::ValueRef;
 use crate::{Clients, Context, Error, Feature, FeatureLevel, Keyspace, Run, SplitMix64};
+use std::collections::BTreeMap;
 
 /// What the commands that are served behind one write share.
 pub(super) struct Wakeup<'a> {
@@ -45,12 +47,21 @@ impl Keyspace {
     fn serve_key(&mut self, db: u16, key: &[u8], wakeup: &mut Wakeup<'_>) {
         let Some(index) = self.waiters.conditions(key) else { return };
         let mut candidates = index.candidates(db, self.stored_value(db, key));
+        let mut woken = BTreeMap::new();
         while let Some((number, condition)) = candidates.pop_first() {
-            if condition.is_met(self.stored_value(db, key), wakeup.now_ms) {
-                self.run_again(number, key, wakeup, |error| error);
-                let index = self.waiters.conditions(key);
-                candidates.extend(index.and_then(|index| index.successor(db, &condition, number)));
+            if !condition.is_met(self.stored_value(db, key), wakeup.now_ms) {
+                continue;
             }
+            match self.turn_of(number, key, &condition, &mut woken) {
+                Turn::Run => self.run_again(number, key, wakeup, |error| error),
+                Turn::Skip => self.wake_later(key, wakeup.now_ms),
+                Turn::SkipAll => {
+                    self.wake_later(key, wakeup.now_ms);
+                    continue;
+                }
+            }
+            let index = self.waiters.conditions(key);
+            candidates.extend(index.and_then(|index| index.successor(db, &condition, number)));
         }
         self.schedule_claims(db, key);
     }

@@ -33,6 +33,10 @@ const MULTI_KEY: &str = r##"MGET @s @s @*; MSET @s # @s #; MSET @s # @s # @s; MS
     TS.MADD @t 1 1 @t; TS.NRANGE 2 @t @t - +; TS.NREVRANGE 2 @t @t - +; JSON.MGET @j @j $.a|.a|$..; JSON.MSET @j $|$.a # @j $|$.b|$.x.y {"a":#}|{;
     CMS.MERGE @c 2 @c @c; TDIGEST.MERGE @d 2 @d @d"##;
 
+/// These use keys that they do not name.
+const FINDERS: &str = "KEYS *|s*|{l}*|?1; SORT list|set BY s*|{s}*|h*->f#|nosort ALPHA GET {s}*|h*->f#|s*; \
+    SORT list BY {s}* ALPHA GET s* STORE @l; SORT_RO list GET {h}*->f# LIMIT 0 #";
+
 const TYPES: &[u8] = b"slezhpgxtjcdb";
 
 /// Two of the four keys of each type have the same slot.
@@ -54,8 +58,8 @@ fn pick<T: Clone>(random: &mut Random, items: &[T]) -> T {
 }
 
 fn command(random: &mut Random) -> Words {
-    static LISTS: LazyLock<[Vec<&str>; 2]> = LazyLock::new(|| [WRITES, MULTI_KEY].map(templates));
-    let list = &LISTS[random.below(2) as usize];
+    static LISTS: LazyLock<[Vec<&str>; 3]> = LazyLock::new(|| [WRITES, MULTI_KEY, FINDERS].map(templates));
+    let list = &LISTS[if random.chance(2) { 2 } else { random.below(2) as usize }];
     let template = pick(random, list);
     let word = |word: &str| match pick(random, &Vec::from_iter(word.split('|'))).as_bytes() {
         [b'@', kind] => {
@@ -75,7 +79,9 @@ fn script(random: &mut Random) -> Words {
         let quoted: Vec<_> =
             command(random).iter().map(|word| format!("'{}'", word.escape_ascii())).collect();
         let function = if random.chance(80) { "pcall" } else { "call" };
-        source += &format!("r[#r + 1] = {{redis.{function}({})}} ", quoted.join(", "));
+        let call = format!("redis.{function}({})", quoted.join(", "));
+        source +=
+            &if random.chance(15) { format!("do {call} end ") } else { format!("r[#r + 1] = {{{call}}} ") };
     }
     eval(&(source + "redis.call('PUBLISH', 'channel', #r) return r"))
 }
@@ -112,7 +118,7 @@ fn request(random: &mut Random, watches: &[[Watched; 2]]) -> [Words; 2] {
 }
 
 /// Runs a request as a leader does: one with Lua in a trial, whose effects are then applied.
-fn run_on_one(one: &mut Bare, words: &Words) -> Client {
+pub(super) fn run_on_one(one: &mut Bare, words: &Words) -> Client {
     let args = args(words);
     let command = row(&args);
     let mut client = Client::default();
@@ -160,12 +166,17 @@ fn shown(requests: &[Words]) -> String {
 }
 
 /// What a client has got. The rendered reply does not tell the two kinds of null apart.
-fn seen(mut client: Client) -> impl PartialEq + std::fmt::Debug {
+fn seen(mut client: Client, request: &Words) -> impl PartialEq + std::fmt::Debug + use<> {
+    let may_hide_error = request.iter().any(|word| String::from_utf8_lossy(word).contains("do redis.pcall"));
+    // Across slots, the statistics count a `pcall` whose result is ignored as successful.
+    if may_hide_error {
+        client.notes.iter_mut().for_each(|note| *note = note.replace(" true", " false"));
+    }
     let reply = client.reply.into_reply();
     let null_arrays = format!("{reply:?}").matches("NullArray").count();
     let reply = reply.render();
     // One keyspace stops at the first key that makes a command fail, while the shards also look at the others.
-    if reply.contains("(error)") {
+    if may_hide_error || reply.contains("(error)") {
         client.missed.clear();
     }
     client.missed.sort();
@@ -173,13 +184,12 @@ fn seen(mut client: Client) -> impl PartialEq + std::fmt::Debug {
     (reply, null_arrays, client.notes, missed, client.is_resp3)
 }
 
-fn state(shard: &mut Bare, key: &str) -> [String; 3] {
+pub(super) fn state(shard: &mut Bare, key: &str) -> [String; 3] {
     ["DUMP", "OBJECT ENCODING", "PEXPIRETIME"].map(|name| shard.line(&format!("{name} {key}")))
 }
 
-fn compare(seed: u64) {
+fn compare(seed: u64, mut shards: Shards) {
     let mut random = Random::new(seed);
-    let mut shards = Shards::new();
     let mut one = Bare::new();
     one.keyspace.keep_effects(true);
     let mut watches = Vec::new();
@@ -203,7 +213,12 @@ fn compare(seed: u64) {
         let clients = shards.epoch(&requests, random.next());
         assert_eq!(clients.len(), requests.len(), "{}", place());
         for (index, (client, words)) in clients.into_iter().zip(&on_one).enumerate() {
-            assert_eq!(seen(client), seen(run_on_one(&mut one, words)), "request {index} of {}", place());
+            assert_eq!(
+                seen(client, words),
+                seen(run_on_one(&mut one, words), words),
+                "request {index} of {}",
+                place()
+            );
         }
         if expires_actively {
             let events = events_by_key(shards.shards.iter_mut().flat_map(|it| it.keyspace.take_effects()));
@@ -223,7 +238,17 @@ fn compare(seed: u64) {
 #[test]
 fn three_shards_behave_like_one_keyspace() {
     for seed in 0..number("SEEDS", 8) {
-        compare(seed);
+        compare(seed, Shards::new());
+    }
+}
+
+#[test]
+fn long_requests_with_an_overlay_of_one_slot_behave_like_one_keyspace() {
+    for seed in 0..number("SEEDS", 8) {
+        let mut shards = Shards::new();
+        shards.is_long = true;
+        shards.has_tiny_cache = true;
+        compare(seed, shards);
     }
 }
 

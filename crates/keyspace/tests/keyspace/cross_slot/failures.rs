@@ -1,6 +1,7 @@
 //! Requests that fail as a whole, and commands that do not run across slots.
 
 use super::shards::{Shards, Words, args, eval, multi, row, words};
+use kvorum_keyspace::cross_slot::refusals::is_refusal;
 use kvorum_keyspace::{Budget, Error, Halt, cross_slot};
 
 const ADVICE: &str = "a pinned database";
@@ -15,6 +16,17 @@ fn failure(shards: &mut Shards, request: Words) -> String {
     assert_eq!(shards.line("GET a"), "\"1\"");
     assert!(others(shards) == before);
     replies.remove(1)
+}
+
+/// Runs a long request, and checks that it has no effect. Returns the error.
+fn long_failure(shards: &mut Shards, request: Words) -> String {
+    let dumps = |shards: &Shards| Vec::from_iter(shards.shards.iter().map(|shard| shard.keyspace.dump()));
+    let before = dumps(shards);
+    shards.is_long = true;
+    let error = shards.reply(request);
+    shards.is_long = false;
+    assert!(dumps(shards) == before);
+    error
 }
 
 #[test]
@@ -76,7 +88,7 @@ fn the_budget_counts_the_slots_that_are_not_locked() {
 }
 
 #[test]
-fn a_delivery_that_the_budget_would_shorten_fails() {
+fn a_delivery_that_the_budget_shortens_is_logged_with_its_real_count() {
     let mut shards = Shards::new();
     for _ in 0..3000 {
         shards.line("XADD b * f v");
@@ -84,28 +96,38 @@ fn a_delivery_that_the_budget_would_shorten_fails() {
     shards.shard_of(b"b").line("XGROUP CREATE b group 0");
     let used = shards.shard_of(b"b").keyspace.used_memory();
     shards.budget = Budget { ceiling: used + 1000, room: used + 1000, ..Budget::NONE };
-    assert!(failure(&mut shards, multi(&["XREADGROUP GROUP group c STREAMS b >"])).contains("OOM"));
+    let delivered = shards.reply(multi(&["XREADGROUP GROUP group c STREAMS b >"])).matches("\"v\"").count();
+    assert!((1..3000).contains(&delivered), "{delivered}");
+    let pending = shards.line("XPENDING b group");
+    assert!(pending.starts_with(&format!("1) (integer) {delivered}\n")), "{pending}");
 }
 
 #[test]
-fn writes_and_reads_have_size_limits() {
+fn what_the_coordinator_or_a_participant_cannot_reserve_changes_nothing() {
+    let set = format!("SET b {}", "x".repeat(3 << 20));
+    let requests = [
+        multi(&["DEL b", &set]),
+        words("RENAME g b"),
+        words("BITOP OR b g {b}1"),
+        eval("redis.call('DEL', 'b') redis.pcall('SET', 'b', string.rep('x', 3 * 2^20))"),
+    ];
     let mut shards = Shards::new();
-    let set = format!("SET b {}", "x".repeat(1 << 20));
-    let one_write = multi(&["SET g 1", &format!("SET b {}", "x".repeat(7 << 20))]);
-    for request in [multi(&[set.as_str(); 7]), one_write] {
-        let error = failure(&mut shards, request);
-        assert!(error.contains("EXECABORT") && error.contains("6 MiB") && error.contains(ADVICE), "{error}");
+    shards.line("SET b 1");
+    shards.line("SETRANGE g 3000000 x");
+    shards.coordinator_bytes = Some(2 << 20);
+    for request in requests.clone() {
+        let error = long_failure(&mut shards, request);
+        assert!(error.contains("OOM The request has changed nothing") && error.contains(ADVICE), "{error}");
     }
-    shards.line("SETRANGE b 10000000 x");
-    shards.line("SETRANGE g 17000000 x");
-    assert!(failure(&mut shards, words("RENAME b a")).contains("write at most 6 MiB"));
-    assert!(failure(&mut shards, multi(&["DEL b", "GET g"])).contains("16 MiB"));
-    assert!(failure(&mut shards, words("BITOP OR a b g")).contains("16 MiB"));
-
-    // The limit of an epoch fails only its first request.
-    let reads = multi(&["GET b"; 7]);
-    assert_eq!(shards.replies(&[words("EXISTS b"), reads.clone()]), ["(integer) 1"]);
-    assert!(shards.reply(reads).contains("48 MiB"));
+    shards.coordinator_bytes = None;
+    shards.participant_bytes = Some(2 << 20);
+    for request in [multi(&["DEL b", "GET g"]), words("RENAME g b")] {
+        assert!(failure(&mut shards, request).contains("OOM The request has changed nothing"));
+    }
+    shards.participant_bytes = None;
+    for request in requests {
+        assert!(!shards.reply(request).contains("(error)"));
+    }
 }
 
 #[test]
@@ -121,7 +143,8 @@ fn a_script_keeps_its_writes_after_an_error_but_not_after_a_halt() {
 
     let endless = || eval("while true do redis.pcall('INCR', 'b') end");
     shards.halt = Some(Halt::Time);
-    let error = failure(&mut shards, endless());
+    assert_eq!(shards.replies(&[endless()]), [""; 0], "it starts again as a long request");
+    let error = long_failure(&mut shards, endless());
     assert!(error.contains("cross-slot-script-limit-ms") && error.contains(ADVICE), "{error}");
     shards.halt = Some(Halt::Killed);
     assert!(failure(&mut shards, endless()).contains("killed"));
@@ -140,20 +163,21 @@ fn an_interruption_keeps_the_completed_requests() {
 }
 
 #[test]
-fn unsupported_commands_get_one_error() {
+fn an_unsupported_command_is_named_with_its_remedy() {
     let mut shards = Shards::new();
-    let lines = "KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHDB; FLUSHALL; TS.QUERYINDEX a=b; SORT a BY w*; \
-        SORT a GET {a}* STORE b; TS.CREATERULE a b AGGREGATION avg 1; TS.DELETERULE a b; SCRIPT LOAD 1; \
-        SCRIPT FLUSH; FUNCTION FLUSH; DEBUG OBJECT a; CLUSTERSCAN 0";
+    let lines = "FLUSHALL; TS.QUERYINDEX a=b; TS.CREATERULE a b AGGREGATION avg 1; TS.DELETERULE a b; \
+        SCRIPT LOAD 1; SCRIPT FLUSH; FUNCTION FLUSH; DEBUG OBJECT a; CLUSTERSCAN 0";
     for line in lines.split("; ") {
         let request = multi(&["INCR a", line]);
         let args = args(&request);
-        assert_eq!(cross_slot::check(row(&args), &args), Err(cross_slot::UNSUPPORTED), "{line}");
+        let refusal = cross_slot::check(row(&args), &args).unwrap_err();
+        assert!(is_refusal(refusal.text()), "{line}");
         let error = shards.reply(request);
-        assert!(error.contains("EXECABORT") && error.contains(ADVICE), "{line}: {error}");
+        let name = line.split(' ').next().unwrap();
+        assert!(error.contains("EXECABORT") && error.contains(name), "{line}: {error}");
+        assert_eq!(error.contains(ADVICE), name.ends_with("RULE"), "{line}: {error}");
     }
     assert_eq!(shards.line("EXISTS a"), "(integer) 0");
-    assert!(shards.reply(eval("return redis.pcall('KEYS', '*')")).contains(ADVICE));
 
     shards.line("TS.CREATE b");
     shards.line("TS.CREATE {b}avg");

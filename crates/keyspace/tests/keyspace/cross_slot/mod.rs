@@ -2,5 +2,6 @@
 
 mod differential;
 mod failures;
+mod large;
 mod requests;
 mod shards;

@@ -2,7 +2,7 @@
 
 use super::shards::{Shards, Words, eval, multi, owner, transaction, words};
 use crate::support::Bare;
-use kvorum_keyspace::cross_slot::{self, Overlay, Request};
+use kvorum_keyspace::cross_slot::Request;
 use kvorum_keyspace::{command::data, slot_of};
 
 #[test]
@@ -28,8 +28,8 @@ fn a_round_has_a_bounded_size() {
     let mut shards = Shards::new();
     let set = format!("SET a {}", "x".repeat(10_000));
     assert_eq!(shards.replies(&[multi(&[set.as_str(); 100]), multi(&[&set])]).len(), 2);
-    assert_eq!(shards.rounds.len(), 4);
-    assert!(shards.rounds.iter().all(|bytes| *bytes < 280_000), "{:?}", shards.rounds);
+    assert_eq!(shards.rounds.len(), 2);
+    assert!(shards.rounds.iter().all(|bytes| *bytes < 540_000), "{:?}", shards.rounds);
 }
 
 #[test]
@@ -74,9 +74,15 @@ fn a_void_watch_gives_null_without_a_round() {
     let args = super::shards::args(&request);
     let mut out = crate::support::TreeSink::default();
     let command = super::shards::row(&args);
-    let mut requests = [Request { command, args: &args, has_void_watch: true, touches: true, out: &mut out }];
-    let home = Overlay::new(&Bare::new().keyspace);
-    assert_eq!(cross_slot::run(&mut requests, &home, (0, 0), &mut shards).completed, 1);
+    let mut requests = [Request {
+        command,
+        args: &args,
+        has_void_watch: true,
+        touches: true,
+        predictable_calls: 0,
+        out: &mut out,
+    }];
+    assert_eq!(shards.run_requests(&mut requests, 0).completed, 1);
     assert_eq!(out.into_reply().render(), "(nil)");
     assert!(shards.rounds.is_empty());
 }

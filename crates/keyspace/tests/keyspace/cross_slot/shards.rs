@@ -1,14 +1,17 @@
 //! Three shards with a coordinator, without a log or a network.
 
 use crate::support::{Bare, TreeSink};
-use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_keyspace::cross_slot::{self, Answer, Call, Interrupted, Overlay, Participants, Request};
+use kvorum_keyspace::command::transaction::{Transaction, refused};
+use kvorum_keyspace::cross_slot::{
+    self, Account, Answers, Call, Overlay, Participants, Progress, Request, RoundTerms, Stop, Terms,
+};
 use kvorum_keyspace::{
-    Args, Budget, Called, ClockOffset, Command, EncodingLimits, Error, Halt, KeyMiss, NullSink, Outcome, Run,
-    Sink, Slot, Supervisor, Surroundings, Watched, argv, lookup, slot_of,
+    Args, Budget, Called, ClockOffset, Command, EncodingLimits, Error, FEATURE_LEVEL, Halt, KeyMiss,
+    NullSink, Outcome, Run, Sink, Slot, Supervisor, Surroundings, Watched, argv, lookup, slot_of,
 };
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 pub(super) type Words = Vec<Vec<u8>>;
@@ -162,15 +165,33 @@ pub(super) struct Shards {
     pub(super) halt: Option<Halt>,
     pub(super) is_epoch_full: bool,
     pub(super) max_rounds: Option<usize>,
-    /// The bytes of each round of the last epoch.
+    pub(super) level: Option<u16>,
+    /// Each request runs as a long one.
+    pub(super) is_long: bool,
+    /// The overlays keep one changed slot at a time.
+    pub(super) has_tiny_cache: bool,
+    /// The memory of the coordinator, and that of each participant.
+    pub(super) coordinator_bytes: Option<usize>,
+    pub(super) participant_bytes: Option<usize>,
+    /// The bytes of the calls in each round of the last epoch, and those of all its answers.
     pub(super) rounds: Vec<usize>,
+    pub(super) answer_bytes: usize,
+    /// How often a request has started again.
+    pub(super) mispredictions: usize,
     overlays: Vec<Overlay>,
     locked: BTreeSet<Slot>,
     effects: Vec<Call>,
+    memory: Account,
 }
 
+const RANGE_SLOTS: u16 = 1024;
+
 pub(super) fn owner(slot: Slot) -> usize {
-    slot.index() % 46 % 3
+    [0, 1, 2, 1, 0, 1, 0, 2, 1, 2, 0, 2, 1, 2, 1, 0][usize::from(slot.number() / RANGE_SLOTS)]
+}
+
+fn account(limit: Option<usize>) -> Account {
+    Account::new(move |bytes| limit.is_none_or(|limit| bytes <= limit))
 }
 
 impl Shards {
@@ -203,8 +224,53 @@ impl Shards {
         client.watched.remove(0)
     }
 
-    /// Runs and commits one epoch. Returns the clients that have a reply.
+    /// Runs and commits one epoch, or one for each long request, and another after a wrong prediction. Returns the clients that have a reply.
     pub(super) fn epoch(&mut self, requests: &[Words], seed: u64) -> Vec<Client> {
+        let mut clients = Vec::new();
+        for mut rest in requests.chunks(if self.is_long { 1 } else { usize::MAX }) {
+            let mut predictable_calls = usize::MAX;
+            loop {
+                let (answered, stop) = self.attempt(rest, seed, predictable_calls);
+                rest = &rest[answered.len()..];
+                if !answered.is_empty() {
+                    predictable_calls = usize::MAX;
+                }
+                clients.extend(answered);
+                let Some(Stop::Mispredicted(call)) = stop else { break };
+                assert!(call < predictable_calls);
+                predictable_calls = if predictable_calls == usize::MAX { call } else { 0 };
+                self.mispredictions += 1;
+            }
+        }
+        clients
+    }
+
+    pub(super) fn run_requests(&mut self, requests: &mut [Request<'_>], seed: u64) -> Progress {
+        self.rounds.clear();
+        self.answer_bytes = 0;
+        self.memory = account(self.coordinator_bytes);
+        let overlay = |shard: &Bare| Overlay::new(&shard.keyspace, &account(self.participant_bytes));
+        self.overlays = self.shards.iter().map(overlay).collect();
+        let home = overlay(&self.shards[0]);
+        let terms = Terms {
+            now_ms: self.shards[0].now_ms,
+            seed,
+            level: self.level.unwrap_or(FEATURE_LEVEL),
+            is_long: self.is_long,
+            memory: self.memory.clone(),
+        };
+        let progress = cross_slot::run(requests, &home, &terms, self);
+        self.overlays.clear();
+        self.locked.clear();
+        progress
+    }
+
+    fn attempt(
+        &mut self,
+        requests: &[Words],
+        seed: u64,
+        predictable_calls: usize,
+    ) -> (Vec<Client>, Option<Stop>) {
         let lists: Vec<_> = requests.iter().map(args).collect();
         let mut clients: Vec<Client> = requests.iter().map(|_| Client::default()).collect();
         let request = |(args, out): (_, _)| Request {
@@ -212,28 +278,24 @@ impl Shards {
             args,
             has_void_watch: false,
             touches: true,
+            predictable_calls,
             out,
         };
         let sinks = clients.iter_mut().map(|client| client as &mut dyn Sink);
         let mut requests: Vec<_> = lists.iter().map(Vec::as_slice).zip(sinks).map(request).collect();
-        self.rounds.clear();
-        self.overlays = self.shards.iter().map(|shard| Overlay::new(&shard.keyspace)).collect();
-        let home = Overlay::new(&self.shards[0].keyspace);
-        let progress = cross_slot::run(&mut requests, &home, (self.shards[0].now_ms, seed), self);
-        self.overlays.clear();
-        self.locked.clear();
+        let progress = self.run_requests(&mut requests, seed);
         for call in std::mem::take(&mut self.effects) {
             if (call.request as usize) < progress.completed {
                 self.redo(&call);
             }
         }
         clients.truncate(progress.completed);
-        if let Some(error) = progress.failure {
+        if let Some(Stop::Failed(error)) = &progress.stop {
             let mut failed = Client::default();
-            failed.error(error.text());
+            failed.error(&refused(row(&lists[progress.completed]), error.text()));
             clients.push(failed);
         }
-        clients
+        (clients, progress.stop)
     }
 
     /// The replies of one epoch.
@@ -246,7 +308,7 @@ impl Shards {
     }
 
     fn redo(&mut self, call: &Call) {
-        let args = argv::unpack(&mut call.packed.as_slice()).unwrap();
+        let args = argv::unpack(&mut &call.packed[..]).unwrap();
         let command = row(&args);
         command.for_each_key(&args, &mut |key| assert_eq!(slot_of(key), call.slot));
         let Run::Write(run) = command.run else { panic!("{} has changed something", command.name) };
@@ -256,27 +318,46 @@ impl Shards {
 }
 
 impl Participants for Shards {
-    fn run(&mut self, calls: Vec<Call>) -> Result<Vec<Answer>, Interrupted> {
+    fn run(&mut self, mut calls: Vec<Call>) -> Answers {
         if self.max_rounds == Some(self.rounds.len()) {
-            return Err(Interrupted);
+            calls.clear();
         }
         self.rounds.push(calls.iter().map(|call| call.packed.len()).sum());
-        let mut answers = Vec::new();
-        for call in calls {
+        let mut list = Vec::new();
+        for mut call in calls {
             let index = owner(call.slot);
             let (shard, overlay) = (&self.shards[index], &mut self.overlays[index]);
-            if self.locked.insert(call.slot) {
-                overlay.add_slots(&shard.keyspace, std::iter::once(call.slot));
+            let added = Vec::from_iter(call.slots().filter(|slot| self.locked.insert(*slot)));
+            if !added.is_empty() {
+                overlay.add_slots(&shard.keyspace, added.into_iter());
                 overlay.limit(&shard.keyspace, self.budget, self.is_full[index].clone());
             }
-            overlay.clock_ahead_ms = self.clock_ahead_ms;
-            let answer = overlay.run(&call, shard.now_ms, |work| work());
+            if self.has_tiny_cache {
+                overlay.set_cache_bytes(0);
+            }
+            let terms = RoundTerms {
+                clock_of: &|_| Some(shard.now_ms),
+                answer_bytes: usize::MAX,
+                answer_copies: 1,
+                may_decline: false,
+                may_rewrite: true,
+                clock_ahead_ms: self.clock_ahead_ms,
+                runner: |work| work(),
+            };
+            let answer = overlay.run([call.clone()].into_iter(), terms).list.remove(0);
+            self.answer_bytes += answer.reply.len();
             if answer.has_changed {
+                call.packed = answer.rewritten.clone().unwrap_or(call.packed);
                 self.effects.push(call);
             }
-            answers.push(answer);
+            list.push(answer);
         }
-        Ok(answers)
+        Answers { list, held: self.memory.empty() }
+    }
+
+    fn slot_ranges(&self) -> Vec<RangeInclusive<Slot>> {
+        let slot = |number| Slot::new(number).unwrap();
+        (0..16).map(|index| slot(index * RANGE_SLOTS)..=slot((index + 1) * RANGE_SLOTS - 1)).collect()
     }
 
     fn is_full(&self) -> bool {

@@ -6,6 +6,7 @@ use crate::shard::proposer::submission::{ReplySender, SubmitError};
 use kvorum_cluster::{Feature, FeatureLevel, ShardId};
 use kvorum_keyspace::{Slot, slot_of};
 use parking_lot::Mutex;
+use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// When so many wait, a further batch is returned to its endpoint.
@@ -13,7 +14,8 @@ const INBOX_BATCHES: usize = 4096;
 
 /// A batch of cross-slot requests.
 pub(crate) struct QueuedBatch {
-    pub(crate) batch: Batch,
+    /// Shared with the thread that runs its commands.
+    pub(crate) batch: Arc<Batch>,
     /// For each command, the slots of the keys that it declares or watches.
     pub(crate) slots: Vec<Vec<Slot>>,
     pub(crate) watched_on: Vec<(Slot, ShardId)>,
@@ -65,10 +67,12 @@ impl Shard {
             command.for_each_watched_slot(&args, &mut |slot| slots.push(slot));
             slots.sort_unstable();
             slots.dedup();
+            slots.shrink_to_fit();
             slots
         });
         let (reply, replied) = oneshot::channel();
-        let queued = QueuedBatch { slots: slots.collect(), batch, watched_on, is_tracking, out, reply };
+        let slots = slots.collect();
+        let queued = QueuedBatch { slots, batch: Arc::new(batch), watched_on, is_tracking, out, reply };
         if self.epochs().inbox.sender.try_send(queued).is_err() {
             return Err(SubmitError::TimedOut);
         }

@@ -10,8 +10,9 @@ mod quiet;
 mod stats;
 
 pub(crate) use inbox::QueuedBatch;
-pub(crate) use participant::TryError;
+pub(crate) use participant::{Trial, TryError};
 pub use pause::EpochPause;
+pub(crate) use stats::EpochSummary;
 pub use stats::{CrossSlotStats, HeldLock, LockWaits};
 
 use super::Shard;
@@ -19,7 +20,7 @@ use super::batch::Batch;
 use super::proposer::steps::{Control, LockedSlots, StepError, Steps};
 use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use bytes::Bytes;
-use kvorum_cluster::{EpochId, Epochs, Phase, ShardId, ShardMachine, SlotSet};
+use kvorum_cluster::{EpochId, Epochs, Phase, ShardId, ShardMachine, SlotSet, Staged};
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -27,10 +28,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{RwLock, oneshot, watch};
+use tracing::error;
 
-/// A batch of a session is returned after waiting this long for a lock. Its endpoint sends it again, until its hold
-/// time is over.
-const SESSION_LOCK_WAIT: Duration = Duration::from_secs(1);
+/// A batch of a session is returned after waiting this long for a lock or for the coordinator. Its endpoint sends it
+/// again, until its hold time or its client's deadline is over.
+pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(500);
 
 /// The unreplicated state of a replica's epochs.
 pub(crate) struct LocalEpochs {
@@ -58,6 +60,7 @@ pub(crate) struct LocalEpochs {
     changes: quiet::JointChanges,
     stats: Mutex<CrossSlotStats>,
     outbox_memory: Mutex<Reservation>,
+    staged_memory: Mutex<Reservation>,
 }
 
 /// What the replica's state has now.
@@ -73,6 +76,7 @@ pub(crate) struct AppliedLock {
     pub(crate) epoch: EpochId,
     pub(crate) id: u64,
     pub(crate) slots: SlotSet,
+    is_open: bool,
     grants: usize,
     since: Duration,
 }
@@ -89,18 +93,22 @@ struct LocksInFlight {
     slots: Mutex<Vec<Arc<SlotSet>>>,
     /// Their number, which the proposer reads for every entry.
     count: AtomicUsize,
+    /// The same without claims.
+    logged: AtomicUsize,
 }
 
 /// Makes the proposer hold batches back from the slots of a `Lock` in flight.
 pub(crate) struct ProposedLock {
     all: Arc<LocksInFlight>,
     slots: Arc<SlotSet>,
+    is_logged: bool,
 }
 
 impl Drop for ProposedLock {
     fn drop(&mut self) {
         self.all.slots.lock().retain(|slots| !Arc::ptr_eq(slots, &self.slots));
         self.all.count.fetch_sub(1, Ordering::SeqCst);
+        self.all.logged.fetch_sub(self.is_logged.into(), Ordering::SeqCst);
     }
 }
 
@@ -137,6 +145,7 @@ impl LocalEpochs {
             inbox: inbox::Inbox::default(),
             stats: Mutex::default(),
             outbox_memory: Mutex::new(pool.reservation(MemoryUse::Sessions)),
+            staged_memory: Mutex::new(pool.reservation(MemoryUse::Scripts)),
         }
     }
 
@@ -157,14 +166,21 @@ impl LocalEpochs {
         self.is_active.store(!epochs.is_empty(), Ordering::Relaxed);
         self.has_lock.store(epochs.lock().is_some(), Ordering::SeqCst);
         self.outbox_memory.lock().set(epochs.memory_bytes());
-        if epochs.lock().is_none() {
+        self.staged_memory.lock().set(epochs.staged().map_or(0, Staged::total_bytes));
+        if epochs.lock().is_none_or(|lock| lock.staged.is_some()) {
             self.drop_overlay();
+        }
+        if let Some(epoch) = epochs.lost_effects() {
+            error!(
+                ?epoch,
+                "a cross-slot request is missing on this shard, because the shard was recovered from an older copy"
+            );
         }
         self.applied.send_if_modified(|applied| {
             let has_outbox = !epochs.outbox().is_empty();
             let is_changed = std::mem::replace(&mut applied.has_outbox, has_outbox) != has_outbox;
-            let known = applied.lock.as_ref().map(|lock| (lock.id, lock.grants));
-            if known == epochs.lock().map(|lock| (lock.id, lock.grants.len())) {
+            let known = applied.lock.as_ref().map(|lock| (lock.id, lock.grants, lock.is_open));
+            if known == epochs.lock().map(|lock| (lock.id, lock.grants.len(), lock.is_open())) {
                 return is_changed;
             }
             applied.lock = epochs.lock().map(|lock| {
@@ -174,6 +190,7 @@ impl LocalEpochs {
                     epoch: lock.epoch,
                     id: lock.id,
                     slots: lock.slots(),
+                    is_open: lock.is_open(),
                     grants: lock.grants.len(),
                     since,
                 }
@@ -189,6 +206,15 @@ impl LocalEpochs {
     /// Whether the applied state has a lock.
     pub(crate) fn has_lock(&self) -> bool {
         self.has_lock.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn has_outbox(&self) -> bool {
+        self.applied.borrow().has_outbox
+    }
+
+    /// Whether there is a lock at the end of this leader's log. A [`ProposerClaim`] is none.
+    pub(crate) fn ends_in_lock(&self) -> bool {
+        self.proposed.logged.load(Ordering::SeqCst) > 0 || self.has_lock()
     }
 
     /// The slots that are locked at the end of this leader's log; `None` without a lock.
@@ -215,7 +241,9 @@ impl LocalEpochs {
     /// Whether the proposer may begin a long script. Either this sees a [`ProposerClaim`], or the claim fails.
     pub(crate) fn may_stall(&self) -> bool {
         self.set_contended(true);
-        self.locked_slots().is_none() || self.is_stranded.load(Ordering::Relaxed)
+        // The pinned databases would otherwise stall for as long as a long request runs.
+        let is_open = || self.applied.borrow().lock.as_ref().is_some_and(|lock| lock.is_open);
+        self.locked_slots().is_none() || self.is_stranded.load(Ordering::Relaxed) || is_open()
     }
 
     #[inline]
@@ -226,17 +254,22 @@ impl LocalEpochs {
     }
 
     pub(crate) fn expect_lock(&self, slots: SlotSet) -> ProposedLock {
+        self.add_proposed(slots, true)
+    }
+
+    fn add_proposed(&self, slots: SlotSet, is_logged: bool) -> ProposedLock {
+        self.proposed.logged.fetch_add(is_logged.into(), Ordering::SeqCst);
         let slots = Arc::new(slots);
         self.proposed.slots.lock().push(Arc::clone(&slots));
         self.proposed.count.fetch_add(1, Ordering::SeqCst);
-        ProposedLock { all: Arc::clone(&self.proposed), slots }
+        ProposedLock { all: Arc::clone(&self.proposed), slots, is_logged }
     }
 }
 
 /// How long a batch waits for a lock before it gets a definite error. That precedes the write timeout.
 pub(super) fn lock_wait_limit(batch: &Batch, write_timeout: Duration) -> Duration {
     let limit = write_timeout * 4 / 5;
-    if batch.tag().is_some() { limit.min(SESSION_LOCK_WAIT) } else { limit }
+    if batch.tag().is_some() { limit.min(BATCH_WAIT) } else { limit }
 }
 
 impl Shard {
@@ -251,8 +284,10 @@ impl Shard {
 
     /// Keeps long scripts from delaying an epoch's commit. `None` if the epoch must queue for a real lock instead.
     pub(crate) fn claim_proposer(&self) -> Option<ProposerClaim> {
-        let claim =
-            ProposerClaim { lock: Some(self.epochs().expect_lock(SlotSet::EMPTY)), shard: self.clone() };
+        let claim = ProposerClaim {
+            lock: Some(self.epochs().add_proposed(SlotSet::EMPTY, false)),
+            shard: self.clone(),
+        };
         (!self.epochs().is_contended.load(Ordering::SeqCst)).then_some(claim)
     }
 

@@ -25,6 +25,11 @@ pub struct EpochPause {
 impl Shard {
     /// Waits until this leader has no lock, no running epoch and no outbox, but at most for a second.
     pub async fn pause_epochs(&self) -> EpochPause {
+        self.pause_epochs_within(PAUSE_TIMEOUT).await
+    }
+
+    /// Like [`pause_epochs`](Self::pause_epochs), with another longest wait.
+    pub async fn pause_epochs_within(&self, limit: Duration) -> EpochPause {
         let epochs = self.epochs();
         let mut pause = EpochPause::default();
         #[cfg(feature = "bugs")]
@@ -39,7 +44,7 @@ impl Shard {
                 sleep(DELIVERY_INTERVAL).await;
             }
         };
-        pause.is_settled = timeout(PAUSE_TIMEOUT, settle).await.is_ok();
+        pause.is_settled = timeout(limit, settle).await.is_ok();
         pause
     }
 
@@ -58,6 +63,6 @@ impl Shard {
         if !parts.is_empty() {
             let _ = self.log_epoch_parts(parts.into()).await;
         }
-        !self.epochs().applied.borrow().has_outbox
+        !self.epochs().has_outbox()
     }
 }

@@ -15,6 +15,10 @@ pub struct CrossSlotStats {
     pub epochs: u64,
     /// Those that a shard has interrupted, or that could not commit.
     pub aborted_epochs: u64,
+    /// Those that had one long request.
+    pub long_epochs: u64,
+    /// The round trips in which all of them have locked slots and run calls.
+    pub rounds: u64,
     /// The time of all of them.
     pub busy: Duration,
     /// The batches that have waited for a lock, by the name of the command that has met it.
@@ -41,6 +45,14 @@ pub struct HeldLock {
     pub age: Duration,
 }
 
+/// What one epoch has cost.
+pub(crate) struct EpochSummary {
+    pub(crate) took: Duration,
+    pub(crate) rounds: u64,
+    pub(crate) is_long: bool,
+    pub(crate) is_aborted: bool,
+}
+
 impl LocalEpochs {
     /// A command has waited from `since` until now.
     pub(crate) fn record_lock_wait(&self, command: &Command, since: Duration) {
@@ -57,12 +69,13 @@ impl LocalEpochs {
         }
     }
 
-    /// An epoch has run from `since` until now.
-    pub(crate) fn record_epoch(&self, since: Duration, is_aborted: bool) {
+    pub(crate) fn record_epoch(&self, epoch: &EpochSummary) {
         let mut stats = self.stats.lock();
         stats.epochs += 1;
-        stats.aborted_epochs += u64::from(is_aborted);
-        stats.busy += self.environment.now().saturating_sub(since);
+        stats.aborted_epochs += u64::from(epoch.is_aborted);
+        stats.long_epochs += u64::from(epoch.is_long);
+        stats.rounds += epoch.rounds;
+        stats.busy += epoch.took;
     }
 }
 

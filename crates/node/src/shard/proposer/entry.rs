@@ -82,7 +82,7 @@ impl Proposer {
         if !self.replica.is_configured() || !self.leads() {
             submissions.drain(..).for_each(Submission::not_leader);
         }
-        let level = self.replica.active_level();
+        let level = self.replica.proposed_level();
         submissions
             .extract_if(.., |submission| submission.batch.level() > level)
             .for_each(Submission::needs_upgrade);

@@ -50,7 +50,10 @@ impl LockQueue {
             let is_ordered = author != 0 && submission.batch.tag().is_none();
             let follows_held = (is_ordered && self.authors.contains(&author)).then_some(0);
             let script = submission.lock_wait.script.take();
-            let Some(command) = script.or_else(|| first_locked(&submission.batch, locked)).or(follows_held)
+            // The level rises when the lock has ended.
+            let awaits_level = (submission.batch.level() > proposer.replica.proposed_level()).then_some(0);
+            let Some(command) =
+                script.or_else(|| first_locked(&submission.batch, locked)).or(follows_held).or(awaits_level)
             else {
                 waiting.push(submission);
                 continue;
@@ -81,10 +84,16 @@ impl LockQueue {
     fn release(&mut self, proposer: &Proposer, waiting: &mut Vec<Submission>) {
         self.authors.clear();
         self.has_released = true;
-        let released = self.take_all().map(|(submission, command)| {
+        let mut released = Vec::new();
+        for (submission, command) in self.take_all() {
             record_wait(proposer, &submission, command);
-            submission
-        });
+            // Its client may have sent it again on another connection.
+            if submission.out.is_abandoned() {
+                submission.timed_out();
+            } else {
+                released.push(submission);
+            }
+        }
         waiting.splice(..0, released);
     }
 

@@ -63,7 +63,7 @@ impl Proposer {
     pub(super) fn periodic_tick(&self, eviction: &Eviction, may_check: bool) -> Option<EntryBuilder> {
         let check = may_check && self.is_check_due();
         let unblock_commands = self.unblock_commands();
-        let is_outdated = self.is_clock_old() || self.replica.level() < self.replica.active_level();
+        let is_outdated = self.is_clock_old() || self.replica.level() < self.replica.proposed_level();
         let has_work = check
             || self.has_expired_keys()
             || is_outdated

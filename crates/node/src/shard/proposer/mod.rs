@@ -89,7 +89,7 @@ pub(crate) struct Proposer {
 /// The header of an entry that this leader proposes now.
 pub(crate) fn header(replica: &ShardState, environment: &Environment) -> Header {
     Header {
-        feature_level: replica.active_level(),
+        feature_level: replica.proposed_level(),
         clock_ms: replica.clock.now_ms(),
         seed: environment.draw(),
         out_of_memory: false,

@@ -9,7 +9,7 @@ use super::scheduler::Event;
 use super::{OVERHEAD_BYTES, Proposer};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, SessionPart, SlotSet, Step};
+use kvorum_cluster::{EntryBuilder, EpochPart, Feature, FeatureLevel, SessionPart, SlotSet, Step};
 use kvorum_raft::FutureSet;
 use kvorum_raft::wal::Purpose;
 use std::collections::VecDeque;
@@ -167,10 +167,12 @@ impl Proposer {
             return None;
         }
         let header = self.header();
+        let feature = epoch_parts.first().copied().and_then(EpochPart::feature_of);
         let is_full = || !self.may_grow() || self.is_out_of_memory(&header);
         let refusal = if !self.replica.is_configured()
             || !self.leads()
             || !header.feature_level.supports(Feature::SlotMigration)
+            || feature.is_some_and(|feature| !header.feature_level.supports(feature))
         {
             Some(StepError::NotLeader)
         } else {

@@ -10,6 +10,7 @@ use super::submission::Submission;
 use super::upload::Uploads;
 use super::{Proposer, QUEUE_BATCHES, linger, trial};
 use kvorum_cluster::EntryBuilder;
+use kvorum_keyspace::WAKE_INTERVAL;
 use kvorum_raft::{FutureSet, NotLeased};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -155,6 +156,7 @@ impl ProposerTask {
             () = async { sleep(DRAIN_INTERVAL).await }, if polls_log => Event::Woken,
             () = self.proposer.replica.leads.notified(), if !is_leader => Event::Woken,
             () = self.proposer.replica.tick_wanted.notified(), if may_tick => Event::TickRequested,
+            () = async { sleep(WAKE_INTERVAL).await }, if may_tick && self.proposer.replica.has_wakeups() => Event::TickRequested,
             _ = self.tick_timer.tick(), if may_tick => Event::TickTimerFired,
         })
     }

@@ -36,7 +36,7 @@ impl Proposer {
     /// Whether the next entry will be applied to the current state. Requests a tick if the shard's feature
     /// level has to be raised first.
     pub(super) fn is_drained(&self) -> bool {
-        if self.replica.level() < self.replica.active_level() {
+        if self.replica.level() < self.replica.proposed_level() {
             self.replica.tick_wanted.notify_one();
             return false;
         }

@@ -213,6 +213,7 @@ impl ShardState {
         self.clock.observe(after.term, after.clock_ms);
         self.clock.set_offset(after.clock_offset_ms);
         self.next_deadline_ms.store(after.next_deadline_ms, Ordering::Relaxed);
+        self.has_wakeups.store(after.has_wakeups, Ordering::Relaxed);
         self.level.store(after.level, Ordering::Relaxed);
         self.term.store(after.term, Ordering::Relaxed);
         let bytes_before = self.used_bytes();
@@ -309,6 +310,7 @@ pub(super) struct After {
     clock_ms: u64,
     clock_offset_ms: u64,
     next_deadline_ms: u64,
+    has_wakeups: bool,
     size: Size,
     configured: bool,
     assembling_bytes: u64,
@@ -318,7 +320,9 @@ pub(super) struct After {
 
 impl After {
     pub(super) fn of(machine: &ShardMachine) -> After {
+        let next_wakeup_ms = machine.keyspace().next_wakeup(machine.clock_ms());
         After {
+            has_wakeups: next_wakeup_ms.is_some(),
             term: machine.term(),
             level: machine.level(),
             clock_ms: machine.clock_ms(),
@@ -328,6 +332,7 @@ impl After {
                 .next_unlocked_deadline()
                 .into_iter()
                 .chain(machine.keyspace().next_claim())
+                .chain(next_wakeup_ms)
                 .min()
                 .unwrap_or(u64::MAX),
             size: Size::of(machine),

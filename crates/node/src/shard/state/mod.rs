@@ -125,6 +125,7 @@ pub(crate) struct ShardState {
     pub(crate) blocked_clients: BlockedClients,
     pub(crate) sessions: LocalSessions,
     pub(crate) epochs: LocalEpochs,
+    has_wakeups: AtomicBool,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) change_listener: OnceLock<Arc<dyn ChangeListener>>,
     /// Whether ticks remove expired keys.
@@ -186,6 +187,7 @@ impl ShardState {
             defragmenter: OnceLock::new(),
             blocked_clients: BlockedClients::default(),
             sessions: LocalSessions::new(local.memory_pool(), reply_caches),
+            has_wakeups: AtomicBool::new(false),
             epochs: LocalEpochs::new(platform.environment.clone(), local.memory_pool()),
             change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
@@ -326,6 +328,17 @@ impl ShardState {
     /// The feature level of the next entry: the cluster's, which the shard may know before this server does.
     pub(crate) fn active_level(&self) -> u16 {
         self.level().max(self.views.level())
+    }
+
+    /// The feature level of the next entry. It does not rise under a lock, whose effects were tried at the old level.
+    pub(crate) fn proposed_level(&self) -> u16 {
+        let active = self.active_level();
+        if active > self.level() && self.epochs.ends_in_lock() { self.level() } else { active }
+    }
+
+    /// Whether a key has data for a client that is blocked across slots and has not been woken.
+    pub(crate) fn has_wakeups(&self) -> bool {
+        self.has_wakeups.load(Ordering::Relaxed)
     }
 
     /// Bytes that the data take.

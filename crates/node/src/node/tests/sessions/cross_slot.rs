@@ -154,7 +154,8 @@ async fn long_scripts_run_beside_a_lock_whose_coordinator_is_down() {
     };
     let slots: kvorum_cluster::SlotSet = "15495".parse().unwrap();
     let mut part = Vec::new();
-    kvorum_cluster::EpochPart::Lock { epoch, extends: 0, slots: slots.clone() }.put(&mut part);
+    kvorum_cluster::EpochPart::Lock { epoch, extends: 0, slots: slots.clone(), is_open: false }
+        .put(&mut part);
     owner.lock_slots(part.into(), (epoch, 0, slots)).await.unwrap();
     sleep(Duration::from_millis(200)).await;
     let long = |key| ["EVAL", "for i = 1, 3000000 do end return redis.call('INCR', ARGV[1])", "0", key];
@@ -173,7 +174,8 @@ async fn an_undecided_epoch_keeps_its_locks_only_during_its_term() {
         *coordinator.epochs().undecided.lock() = Some(epoch);
         let slots: kvorum_cluster::SlotSet = "15495".parse().unwrap();
         let mut part = Vec::new();
-        kvorum_cluster::EpochPart::Lock { epoch, extends: 0, slots: slots.clone() }.put(&mut part);
+        kvorum_cluster::EpochPart::Lock { epoch, extends: 0, slots: slots.clone(), is_open: false }
+            .put(&mut part);
         owner.lock_slots(part.into(), (epoch, 0, slots)).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         assert_eq!(owner.epochs().has_lock(), is_kept, "term {term}");
@@ -184,10 +186,11 @@ async fn an_undecided_epoch_keeps_its_locks_only_during_its_term() {
 async fn a_shard_that_has_been_slow_gets_more_time() {
     let (town, mut link) = cluster().await;
     town.delay_messages(80);
-    let first = link.coordinate(&[TRANSFER]).await;
-    assert!(matches!(first, Err(SubmitError::TimedOut)), "{first:?}");
-    town.settles().await;
-    assert_eq!(link.coordinate(&[TRANSFER]).await.unwrap(), "*3 :1 :1 :1");
+    for reply in ["*3 :1 :1 :1", "*3 :2 :2 :2"] {
+        assert_eq!(link.coordinate(&[TRANSFER]).await.unwrap(), reply);
+        town.settles().await;
+        assert_eq!(link.shard.cross_slot_stats().aborted_epochs, 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -240,6 +243,7 @@ async fn a_script_with_thousands_of_undeclared_keys_fits_despite_latency() {
 #[tokio::test(start_paused = true)]
 async fn a_script_is_rolled_back_at_its_time_limit() {
     let (town, mut link) = cluster().await;
+    town.configure(kvorum_cluster::CROSS_SLOT_SCRIPT_LIMIT, 300).await;
     let endless =
         "EVAL redis.call('INCR','a')redis.call('INCR','c')while\ttrue\tdo\tstring.rep('x',99999)end 0";
     let (stopped, next) = tokio::join!(link.coordinate(&[endless]), link.coordinate(&[TRANSFER]));
@@ -263,4 +267,53 @@ async fn slots_migrate_between_epochs_that_never_rest() {
     assert_eq!(town.values().await, [(); 3].map(|()| committed.to_string()));
     assert_eq!(town.owner_of("a").await.id(), ShardId(1));
     town.settles().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_staged_request_runs_once_whenever_a_leader_dies() {
+    let request = format!("INCR a & INCR b & INCR c & APPEND {{a}}job {}", "x".repeat(CHUNK_BYTES + 1));
+    let mut outcomes = BTreeSet::new();
+    for (victim, delay_ms) in
+        [1, 3].into_iter().flat_map(|victim| (0..7).map(move |step| (victim, 1 + 11 * step)))
+    {
+        let (mut town, mut link) = cluster().await;
+        town.delay_messages(3);
+        let running = tokio::spawn(link.coordinate(&[&request]));
+        sleep(Duration::from_millis(delay_ms)).await;
+        town.kill(victim);
+        let _ = timeout(Duration::from_secs(5), running).await;
+        let verdict = texts(&link.ask(&town).await).remove(0);
+        let value = if verdict == "NotRun" { "" } else { "1" };
+        assert!(verdict == "NotRun" || verdict == format!("*4 :1 :1 :1 :{}", CHUNK_BYTES + 1), "{verdict}");
+        assert_eq!(town.values().await, [value; 3], "server {victim} after {delay_ms} ms");
+        town.settles().await;
+        outcomes.insert((victim, value));
+    }
+    assert!(outcomes.contains(&(1, "")) && outcomes.contains(&(1, "1")), "{outcomes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_request_waits_for_at_most_one_long_one() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(3);
+    let long = format!("INCR b & SET a {}", "x".repeat(CHUNK_BYTES + 1));
+    let mut requests = Vec::from_iter((0..3).map(|_| tokio::spawn(link.coordinate(&[&long]))));
+    sleep(Duration::from_millis(1)).await;
+    requests.push(tokio::spawn(link.coordinate(&["INCR b & INCR c"])));
+    let replies = Vec::from_iter(join_all(requests).await.into_iter().map(|reply| reply.unwrap().unwrap()));
+    assert_eq!(replies, ["*2 :1 +OK", "*2 :3 +OK", "*2 :4 +OK", "*2 :2 :1"]);
+    assert_eq!(link.shard.cross_slot_stats().long_epochs, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_has_one_time_on_all_shards() {
+    let (town, mut link) = cluster().await;
+    link.coordinate(&["TS.CREATE a & TS.CREATE b & TS.CREATE c"]).await.unwrap();
+    for delay_ms in [3, 20, 1] {
+        town.delay_messages(delay_ms);
+        sleep(Duration::from_millis(500)).await;
+        let reply = link.coordinate(&["TS.MADD a * 1 b * 1 c * 1"]).await.unwrap();
+        let times = BTreeSet::from_iter(reply.split(' ').skip(1));
+        assert!(reply.starts_with("*3 :") && times.len() == 1, "{reply}");
+    }
 }

@@ -1,8 +1,8 @@
 //! Rewrites a command with a list of keys into the same command with some of them.
 
-use super::call::{Call, Options};
-use super::caller::{CALL_BYTES, Caller};
 use crate::command::Find;
+use crate::cross_slot::call::{CALL_BYTES, Call, Options};
+use crate::cross_slot::caller::Caller;
 use crate::{ArgVec, Args, Command, Slot, slot_of};
 
 /// The arguments of a command with a list of keys.
@@ -57,16 +57,11 @@ impl<'a> KeyArgs<'a> {
         slot_of(self.key(index))
     }
 
-    /// About the bytes of [one call for each key](Self::each).
+    /// About the bytes of one call for each key.
     pub(super) fn call_bytes(&self) -> usize {
         let bytes = |args: Args<'_>| args.iter().map(|arg| 1 + arg.len()).sum::<usize>();
         let repeated = CALL_BYTES + bytes(self.head) + bytes(self.tail);
         repeated.saturating_mul(self.len()).saturating_add(bytes(self.items) + bytes(self.ids))
-    }
-
-    /// One call for each key.
-    pub(super) fn each(&self, caller: &mut Caller<'_>, options: Options) -> impl Iterator<Item = Call> {
-        (0..self.len()).map(move |index| self.call(caller, options, &[index]))
     }
 
     /// The call for the keys with these indexes, which have one slot.

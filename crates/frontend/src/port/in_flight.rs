@@ -5,6 +5,7 @@ use kvorum_endpoint::wire::{LinkError, Tag};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 /// Batches of the previous session may still be running.
@@ -12,15 +13,32 @@ const MAX_BATCHES: usize = 2 * SESSION_LANES as usize;
 
 /// How far a client has given a batch up. Each level includes the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Cancellation {
+pub(crate) enum Cancellation {
     StopBlocking,
     Abandon,
 }
 
 /// By lane and session.
 #[derive(Default)]
-pub(super) struct InFlight(Mutex<BTreeMap<(u32, u64), Entry>>);
+pub(crate) struct InFlight(Arc<Mutex<BTreeMap<(u32, u64), Entry>>>);
 
+/// Tells whether the client of one batch has given it up.
+#[derive(Clone, Debug)]
+pub(crate) struct Abandonment {
+    entries: Arc<Mutex<BTreeMap<(u32, u64), Entry>>>,
+    key: (u32, u64),
+}
+
+impl Abandonment {
+    pub(crate) fn has_happened(&self) -> bool {
+        self.entries
+            .lock()
+            .get(&self.key)
+            .is_some_and(|entry| entry.cancellation == Some(Cancellation::Abandon))
+    }
+}
+
+#[derive(Debug)]
 struct Entry {
     number: u64,
     cancellation: Option<Cancellation>,
@@ -28,7 +46,7 @@ struct Entry {
 }
 
 impl InFlight {
-    pub(super) fn insert(&self, tag: Tag, session: u64) -> Result<(), LinkError> {
+    pub(crate) fn insert(&self, tag: Tag, session: u64) -> Result<(), LinkError> {
         let mut entries = self.0.lock();
         if entries.len() >= MAX_BATCHES || entries.contains_key(&(tag.lane, session)) {
             return Err(LinkError::Invalid("lane: it is in use"));
@@ -37,11 +55,11 @@ impl InFlight {
         Ok(())
     }
 
-    pub(super) fn remove(&self, tag: Tag, session: u64) {
+    pub(crate) fn remove(&self, tag: Tag, session: u64) {
         self.0.lock().remove(&(tag.lane, session));
     }
 
-    pub(super) fn cancel(&self, tag: Tag, cancellation: Cancellation) {
+    pub(crate) fn cancel(&self, tag: Tag, cancellation: Cancellation) {
         let mut entries = self.0.lock();
         let mut on_lane = entries.range_mut((tag.lane, 0)..=(tag.lane, u64::MAX)).map(|(_, entry)| entry);
         if let Some(entry) = on_lane.find(|entry| entry.number == tag.number) {
@@ -52,7 +70,11 @@ impl InFlight {
         }
     }
 
-    pub(super) fn abandon_all(&self) {
+    pub(crate) fn abandonment(&self, tag: Tag, session: u64) -> Abandonment {
+        Abandonment { entries: Arc::clone(&self.0), key: (tag.lane, session) }
+    }
+
+    pub(crate) fn abandon_all(&self) {
         let entries = std::mem::take(&mut *self.0.lock());
         for waker in entries.into_values().filter_map(|entry| entry.waker) {
             waker.wake();
@@ -60,7 +82,7 @@ impl InFlight {
     }
 
     /// Resolves when the batch is cancelled at this level, or the link has ended.
-    pub(super) async fn cancelled(&self, tag: Tag, session: u64, level: Cancellation) {
+    pub(crate) async fn cancelled(&self, tag: Tag, session: u64, level: Cancellation) {
         poll_fn(|cx| {
             let mut entries = self.0.lock();
             match entries.get_mut(&(tag.lane, session)) {

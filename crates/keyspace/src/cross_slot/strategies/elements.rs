@@ -1,11 +1,11 @@
 //! Pops from one of several keys, and moves between two. They take one round if they find nothing, and otherwise two.
 
 use super::by_key::split;
-use super::call::{Fault, Options};
-use super::caller::Caller;
-use super::queries::PROBE;
-use super::recording::Item;
-use super::values::run_without_keys;
+use super::run_without_keys;
+use crate::cross_slot::call::{Fault, Options};
+use crate::cross_slot::caller::Caller;
+use crate::cross_slot::overlay::queries::PROBE;
+use crate::cross_slot::recording::Item;
 use crate::{Args, Command, NullSink, Sink};
 
 /// Runs the command for the first key that exists.
@@ -17,9 +17,10 @@ pub(super) fn pop(
     out: &mut dyn Sink,
 ) -> Result<(), Fault> {
     let keys = split(caller, command, args)?;
-    let probe = |index| caller.call_on_key(Options::UNCOUNTED, &[PROBE, keys.key(index)]);
-    let probes = (0..keys.len()).map(probe).collect();
-    for (index, found) in caller.exchange(probes)?.iter().enumerate() {
+    let probe = |caller: &mut Caller<'_>, index: usize| {
+        caller.call_on_key(Options::UNCOUNTED, &[PROBE, keys.key(index)])
+    };
+    for (index, found) in caller.exchange(keys.len(), probe)?.iter().enumerate() {
         if found.first()? != Item::Int(0) {
             let call = keys.call(caller, options, &[index]);
             let [reply] = caller.exchange_all([call])?;
@@ -55,6 +56,7 @@ pub(super) fn move_element(
         caller.call_on_key(options, &[if to_left { b"lpush" } else { b"rpush" }, args[2], element]),
         caller.call_on_key(options, &[if from_left { b"lpop" } else { b"rpop" }, args[1]]),
     ];
+    drop(source);
     let [pushed, popped] = caller.exchange_all(writes)?;
     pushed.recording().and_then(|_| popped.replay(out)).map_err(Fault::escalate)
 }
