@@ -534,7 +534,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub(super) fn store_noted(
+    /// Stores a value without reading it for the checksum.
+    pub(crate) fn store_noted(
         &mut self,
         key: Key<'_>,
         value: NewValue<'_>,

@@ -233,7 +233,8 @@ impl<'a> Caller<'a> {
     /// Gets the answers to calls, in at most one round.
     pub(super) fn send(&mut self, mut calls: Vec<Call>) -> Result<Unread, Fault> {
         let mut wanted = None;
-        if !self.has_full_round()
+        // Calls that fill a round by themselves have no round trip to save.
+        if calls.iter().map(Call::bytes).sum::<usize>() < ROUND_BYTES / 2
             && self.may_predict(calls.len())
             && let Some(mirror) = &mut self.mirror
         {

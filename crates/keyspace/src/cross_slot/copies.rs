@@ -107,7 +107,7 @@ impl<'a> Copies<'a> {
         let before = self.keyspace.used_memory();
         let deadline_ms = record.deadline_ms.map(|deadline| offset.to_wall(deadline));
         let mut writer = self.keyspace.writer(0, CLOCK_MS, 0);
-        writer.store(writer.key(key), NewValue::Big(big.clone()), record.form, deadline_ms);
+        writer.store_noted(writer.key(key), NewValue::Big(big.clone()), record.form, deadline_ms);
         let is_edited = |(index, access): (usize, &str)| self.args[index] == key && access.contains("insert");
         if !self.command.accesses(self.args).any(is_edited) {
             self.shared_bytes = self.keyspace.used_memory() - before;

@@ -109,22 +109,27 @@ impl Held {
         Held { account: self.account.clone(), bytes }
     }
 
-    /// Makes room for `more` bytes in the buffer that this reservation stands for.
+    /// Makes room for `more` items in the buffer that this reservation stands for.
     ///
     /// # Errors
     /// Those of [`resize`](Self::resize).
-    pub fn reserve_in(&mut self, buffer: &mut Vec<u8>, more: usize) -> Outcome {
+    pub fn reserve_in<T>(&mut self, buffer: &mut Vec<T>, more: usize) -> Outcome {
         /// A buffer up to this size is covered by the charge for each call.
         const SMALL_BYTES: usize = 1 << 10;
         let needed = buffer.len().saturating_add(more);
-        if needed <= buffer.capacity() || needed <= SMALL_BYTES {
+        if needed <= buffer.capacity() || needed <= SMALL_BYTES / size_of::<T>() {
             return Ok(());
         }
-        let capacity = needed.max(buffer.capacity() + buffer.capacity() / 2);
-        self.resize(capacity)?;
+        let capacity = tight_capacity(buffer, needed);
+        self.resize(capacity.saturating_mul(size_of::<T>()))?;
         buffer.reserve_exact(capacity - buffer.len());
         Ok(())
     }
+}
+
+/// The capacity to which a full buffer grows. Doubling it would halve the size of a request on a full server.
+pub(super) fn tight_capacity<T>(buffer: &[T], needed: usize) -> usize {
+    needed.max(buffer.len() + buffer.len() / 8)
 }
 
 impl Drop for Held {

@@ -509,6 +509,9 @@ pub struct Recorded<'a> {
     pub argv: ArgVec<'a>,
 }
 
+/// What [`put_record`] writes before the command: the database and the seed.
+pub const RECORD_HEAD_BYTES: usize = 9;
+
 /// Appends the record of a packed command in database 0.
 pub fn put_record(out: &mut Vec<u8>, seed: u64, packed: &[u8]) {
     argv::put_varint(out, 0);

@@ -222,11 +222,7 @@ pub(super) fn fits_listpack(data: &mut Data, most_bytes: usize) -> bool {
 /// Chooses the structure that fits the size: the same one on every replica.
 fn settle(data: &mut Data) {
     match data {
-        Data::Flat(run) if run.len() > SMALL_BYTES => {
-            let mut builder = Builder::default();
-            flat::texts(run).for_each(|element| builder.push_encoded(element));
-            *data = builder.finish();
-        }
+        Data::Flat(run) if run.len() > SMALL_BYTES => *data = large(run),
         Data::Large(Large::List(row)) if row.is_small() => {
             let mut run = Vec::with_capacity(row.bytes());
             row.tree.iter(0).for_each(|(_, text)| flat::push(&mut run, text));
@@ -242,10 +238,15 @@ fn prepare_for(data: &mut Data, element: &[u8]) {
     if element.len() > SMALL_BYTES
         && let Data::Flat(run) = data
     {
-        let mut row = Row::default();
-        flat::texts(run).for_each(|element| row.insert(row.len(), element));
-        *data = Data::Large(Large::List(row));
+        *data = large(run);
     }
+}
+
+/// The large form of a small list.
+fn large(run: &[u8]) -> Data {
+    let mut builder = Builder::default();
+    flat::texts(run).for_each(|element| builder.push_encoded(element));
+    builder.into_large()
 }
 
 /// Inserts elements before an index, each one before the earlier ones if `reversed`.
@@ -410,12 +411,12 @@ impl Builder {
         self.loader.push(0, element);
     }
 
+    fn into_large(self) -> Data {
+        Data::Large(Large::List(Row { tree: self.loader.finish(), bytes: self.bytes, listpack_bytes: None }))
+    }
+
     pub(crate) fn finish(self) -> Data {
-        let mut data = Data::Large(Large::List(Row {
-            tree: self.loader.finish(),
-            bytes: self.bytes,
-            listpack_bytes: None,
-        }));
+        let mut data = self.into_large();
         settle(&mut data);
         data
     }

@@ -6,9 +6,9 @@
 
 use super::workspace::Workspace;
 use crate::copies::ELEMENT_BYTES;
-use crate::cross_slot::memory::{Account, Held};
+use crate::cross_slot::memory::{Account, Held, tight_capacity};
 use crate::keyspace::database::SharedSlot;
-use crate::keyspace::journal::put_record;
+use crate::keyspace::journal::{RECORD_HEAD_BYTES, put_record};
 use crate::value::{Big, Content};
 use crate::{Args, Command, Encoding, Keyspace, Outcome, Record, Slot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,6 +189,10 @@ impl ChangedSlots {
         {
             self.kept_bytes -= effects.capacity();
             if packed.len() <= KEPT_COMMAND_BYTES {
+                let needed = effects.len() + RECORD_HEAD_BYTES + packed.len();
+                if needed > effects.capacity() {
+                    effects.reserve_exact(tight_capacity(&effects, needed) - effects.len());
+                }
                 put_record(&mut effects, seed, packed);
                 self.kept_bytes += effects.capacity();
                 changed.effects = Some(effects);

@@ -3,6 +3,8 @@
 use super::differential::{run_on_one, state};
 use super::shards::{Shards, Words, eval, multi, transaction, words};
 use crate::support::Bare;
+use kvorum_keyspace::interruption;
+use std::cell::Cell;
 
 fn long() -> Shards {
     let mut shards = Shards::new();
@@ -58,6 +60,17 @@ fn a_small_result_does_not_copy_its_large_source() {
 }
 
 #[test]
+fn a_small_range_does_not_walk_through_its_large_source() {
+    let mut shards = Shards::new();
+    let members: String = (0..20_000).map(|n| format!(" {n} m{n}")).collect();
+    shards.line(&format!("ZADD b{members}"));
+    let nodes = Cell::new(0);
+    let has_walked_far = move || nodes.replace(nodes.get() + 1) > 20;
+    let reply = interruption::run(has_walked_far, || shards.reply(words("ZRANGESTORE g b 0 9")));
+    assert_eq!(reply.as_deref(), Ok("(integer) 10"));
+}
+
+#[test]
 fn a_value_of_any_size_moves_and_is_read() {
     let mut shards = long();
     shards.line("SETRANGE b 20000000 x");
@@ -93,10 +106,11 @@ fn renames_and_a_loop_over_a_queue_share_their_rounds() {
     assert!(shards.rounds.len() < 50, "{} rounds", shards.rounds.len());
     assert_eq!(shards.line("GET job3999"), "\"3999\"");
 
-    shards.line(&(0..4000).fold("RPUSH queue".to_owned(), |line, n| format!("{line} {n}")));
+    let ids = Vec::from_iter((0..20_000).map(|n| n.to_string()));
+    shards.line(&format!("RPUSH queue {}", ids.join(" ")));
     let empty = "local n = 0 while true do local id = redis.call('LPOP', 'queue') if not id then return n end \
         redis.call('DEL', 'job' .. id) n = n + 1 end";
-    assert_eq!(shards.reply(eval(empty)), "(integer) 4000");
+    assert_eq!(shards.reply(eval(empty)), "(integer) 20000");
     assert!(shards.rounds.len() < 50, "{} rounds", shards.rounds.len());
     assert_eq!((key_count(&shards), shards.mispredictions), (0, 0));
 }

@@ -4,10 +4,7 @@ use bytes::Bytes;
 use kvorum_cluster::CHUNKED_BYTES_MAX;
 use kvorum_keyspace::cross_slot::refusals::WRITES_TOO_LARGE;
 use kvorum_keyspace::cross_slot::{Account, Call, Held};
-use kvorum_keyspace::{Outcome, Slot, put_record};
-
-/// Bytes of a record beside its command: the database and the seed.
-const HEAD_BYTES: usize = 9;
+use kvorum_keyspace::{Outcome, RECORD_HEAD_BYTES, Slot, put_record};
 
 pub(super) struct EffectLog {
     records: Vec<u8>,
@@ -39,14 +36,12 @@ impl EffectLog {
 
     /// Adds the effect of a call, which is the command `packed`.
     pub(super) fn push(&mut self, call: &Call, packed: &[u8]) -> Outcome {
-        let bytes = HEAD_BYTES + packed.len();
+        let bytes = RECORD_HEAD_BYTES + packed.len();
         if (self.records.len() + bytes) as u64 > CHUNKED_BYTES_MAX {
             return Err(WRITES_TOO_LARGE);
         }
         self.held_records.reserve_in(&mut self.records, bytes)?;
-        if self.index.len() == self.index.capacity() {
-            self.held_index.resize(2 * size_of_val(&self.index[..]))?;
-        }
+        self.held_index.reserve_in(&mut self.index, 1)?;
         put_record(&mut self.records, call.seed, packed);
         let end = self.records.len() as u32;
         self.index.push(Effect { request: call.request, slot: call.slot, last_slot: call.last_slot, end });
@@ -70,7 +65,7 @@ impl EffectLog {
         let mut start = 0;
         self.index.iter().map(move |&Effect { request, slot, last_slot, end }| {
             let record = &self.records[std::mem::replace(&mut start, end as usize)..end as usize];
-            let (head, packed) = record.split_at(HEAD_BYTES);
+            let (head, packed) = record.split_at(RECORD_HEAD_BYTES);
             let seed = u64::from_le_bytes(*head.last_chunk().expect("the head ends with the seed"));
             let packed = Bytes::copy_from_slice(packed);
             Call { request, slot, last_slot, seed, options: Call::REPLAY_OPTIONS, packed }

@@ -18,6 +18,8 @@ use tokio::time::Instant;
 const GRANTS: u32 = 4;
 /// After this many rounds on a shard, a replica on the coordinator's server is worth replaying the effects.
 const REMOTE_ROUNDS: u32 = 4;
+/// A round with more calls for a shard saves little there, and its copies would take the coordinator's memory.
+const NEAR_CALLS: usize = 64;
 /// A message takes no further call beyond this size. A larger one is announced, so that its shard can reserve memory.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// The shards of an exchange share this memory for their answers, unless one has reported a larger answer.
@@ -194,10 +196,11 @@ impl Ledger {
                 participant.wanted = all.map_or(SlotSet::EMPTY, |all| all.without(&participant.slots));
             }
             participant.rounds += 1;
+            let is_worth_moving = participant.rounds > REMOTE_ROUNDS
+                && participant.pending.len() <= NEAR_CALLS
+                && participant.effects.bytes() <= MESSAGE_BYTES;
             let is_near = !participant.needs_lock()
-                && participant.rounds > REMOTE_ROUNDS
-                && (participant.is_near
-                    || participant.effects.bytes() <= MESSAGE_BYTES && !step.view.leads(*shard))
+                && (participant.is_near || is_worth_moving && !step.view.leads(*shard))
                 && step.view.has_locked(*shard, (self.epoch, participant.lock), &participant.slots);
             if std::mem::replace(&mut participant.is_near, is_near) != is_near {
                 let replays = participant.effects.calls();
