@@ -3,6 +3,7 @@
 //! One standalone cluster serves all paths in alternating rounds. A ratio is the median of the rounds' ratios.
 
 pub(crate) mod cross_slot;
+pub(crate) mod long_requests;
 mod overheads;
 pub(crate) mod pinned;
 mod proxied;
@@ -41,7 +42,7 @@ const CASES: [Case; 5] = [
     Case { name: "GET and SET, pipeline 16", request: "GET @key: ; SET =key: #3", depth: 8 },
 ];
 
-/// Arguments of `cargo xtask bench endpoint`, `bench pinned` and `bench cross-slot`.
+/// Arguments of `cargo xtask bench endpoint`, `bench pinned`, `bench cross-slot` and `bench long-requests`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Number of rounds; the result is their median
