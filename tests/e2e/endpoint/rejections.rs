@@ -27,7 +27,7 @@ async fn a_rejected_select_cannot_flush_another_database() -> Result<()> {
             &[
                 ("CLIENT SETNAME cache; SET session 1; SELECT 16", "(error)"),
                 ("FLUSHDB", "the last SELECT"),
-                ("MULTI; FLUSHDB; EXEC", "EXECABORT"),
+                ("MULTI; FLUSHDB; EXEC", "the last SELECT"),
                 ("EXISTS session", "(integer) 1"),
                 ("SELECT 0; MULTI; SELECT 1; EXEC; FLUSHDB", "the last SELECT"),
                 ("SELECT 0; MULTI; SELECT; EXEC; FLUSHDB", "the last SELECT"),

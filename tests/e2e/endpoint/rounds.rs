@@ -79,8 +79,9 @@ async fn an_expired_wait_ignores_later_writes(client: &mut Connection, other: &m
 
 async fn partial_results_are_rejected(cluster: &Cluster, client: &mut Connection) -> Result<()> {
     let counts = "EVAL return(redis.call('dbsize')) 0";
-    let error = "use a pinned database";
-    expect(client, &[(counts, error), ("MULTI", "OK"), ("FLUSHALL", error), ("EXEC", "EXECABORT")]).await?;
+    let error = "FLUSHALL is not supported";
+    expect(client, &[(counts, "(integer) 0"), ("EVAL return(redis.call('flushall')) 0", error)]).await?;
+    expect(client, &[("MULTI", "OK"), ("FLUSHALL", error), ("EXEC", "EXECABORT")]).await?;
     expect(client, &[("flushall-slots 0 FLUSHALL", "unknown command")]).await?;
     expect(&mut cluster.connect(cluster.leader_of(0).await?, 0).await?, &[(counts, "(integer) 0")]).await
 }

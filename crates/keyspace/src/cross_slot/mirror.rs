@@ -13,7 +13,7 @@ use crate::value::portable;
 use crate::{Budget, ClockOffset, Keyspace, Sink};
 use std::collections::{BTreeMap, VecDeque};
 
-/// So many expected keys are copied in one round.
+/// So many expected keys are copied in one round, if the server has room for them.
 pub(super) const KEYS_PER_ROUND: usize = 1000;
 /// The mirror starts again when it has more keys, or has counted the round trips of more.
 const MAX_KEYS: usize = 8 * KEYS_PER_ROUND;
@@ -39,6 +39,8 @@ pub(super) struct Mirror {
     trips: BTreeMap<u64, usize>,
     /// The most recently used one first.
     lists: VecDeque<ExpectedKeys>,
+    /// The largest of the small values for which a round has lacked the memory.
+    missed_bytes: usize,
 }
 
 /// Names that the request will probably use as keys, in this order.
@@ -71,6 +73,7 @@ impl Mirror {
             held: memory.empty(),
             trips: BTreeMap::new(),
             lists: VecDeque::new(),
+            missed_bytes: 0,
         }
     }
 
@@ -140,38 +143,58 @@ impl Mirror {
             }
             wanted = WantedKeys { keys: vec![missing], max_bytes: *trips * BYTES_PER_TRIP };
         }
-        let fits = |wanted: &WantedKeys| {
-            self.memory.hold(COPIES_OF_VALUE * wanted.keys.len() * wanted.max_bytes).is_ok()
-        };
-        while !fits(&wanted) {
+        while !self.has_room(wanted.keys.len() * wanted.max_bytes) {
             wanted.max_bytes /= 2;
         }
         wanted
     }
 
+    /// Whether values of this size in all can be copied.
+    fn has_room(&self, bytes: usize) -> bool {
+        self.memory.hold(COPIES_OF_VALUE * bytes).is_ok()
+    }
+
+    /// The number of expected keys for the next round. If memory is short, the earlier copies go, because the request
+    /// has probably passed them and may need their room.
+    fn make_room_for_round(&mut self) -> usize {
+        let mut keys = KEYS_PER_ROUND;
+        if !self.has_room(keys * SMALL_VALUE_BYTES) {
+            self.clear();
+        }
+        while keys > 1 && !self.has_room(2 * keys * self.missed_bytes) {
+            keys /= 2;
+        }
+        keys
+    }
+
     /// The unknown keys among the next expected ones, if those begin with `first`.
     fn take_expected(&mut self, first: &[u8]) -> Vec<Vec<u8>> {
-        for index in 0..self.lists.len() {
-            let list = &mut self.lists[index];
+        let find = |(index, list): (usize, &ExpectedKeys)| {
             let mut rest = Items(&list.names.bytes[list.position..]);
-            if !std::iter::from_fn(|| rest.next_text()).take(SEARCHED_KEYS).any(|name| name == first) {
-                continue;
-            }
-            let later = std::iter::from_fn(|| rest.next_text()).take(KEYS_PER_ROUND - 1);
-            let unknown =
-                later.filter(|name| name.len() <= SMALL_VALUE_BYTES / 16 && !self.known.contains_key(*name));
-            let keys = std::iter::once(first).chain(unknown).map(<[u8]>::to_vec).collect();
-            list.position = list.names.bytes.len() - rest.0.len();
-            self.lists.swap(0, index);
-            return keys;
-        }
-        Vec::new()
+            let is_next =
+                std::iter::from_fn(|| rest.next_text()).take(SEARCHED_KEYS).any(|name| name == first);
+            is_next.then(|| (index, list.names.bytes.len() - rest.0.len()))
+        };
+        let Some((index, position)) = self.lists.iter().enumerate().find_map(find) else { return Vec::new() };
+        let count = self.make_room_for_round();
+        self.lists.swap(0, index);
+        let list = &mut self.lists[0];
+        let mut rest = Items(&list.names.bytes[position..]);
+        let later = std::iter::from_fn(|| rest.next_text()).take(count - 1);
+        let unknown =
+            later.filter(|name| name.len() <= SMALL_VALUE_BYTES / 16 && !self.known.contains_key(*name));
+        let keys = std::iter::once(first).chain(unknown).map(<[u8]>::to_vec).collect();
+        list.position = list.names.bytes.len() - rest.0.len();
+        keys
     }
 
     /// Takes the reply to a [copy](super::overlay::queries::COPY).
     pub(super) fn learn(&mut self, key: Vec<u8>, reply: &Reply) -> Result<(), Fault> {
         let copied = Copied::of(reply)?;
         let is_too_large = copied.bytes > 0 && copied.value.is_none();
+        if is_too_large && copied.bytes <= SMALL_VALUE_BYTES {
+            self.missed_bytes = self.missed_bytes.max(copied.bytes);
+        }
         if is_too_large || !self.reserve(copied.value.map_or(0, import_bytes)) {
             return Ok(());
         }

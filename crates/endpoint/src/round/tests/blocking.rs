@@ -43,6 +43,15 @@ fn each_command_waits_without_the_coordinator_until_a_key_has_data() {
 }
 
 #[test]
+fn a_worker_waits_on_thousands_of_queues() {
+    let (mut worker, mut other) = clients(1);
+    let keys: Vec<String> = (0..2000).map(|number| format!("k{number}")).collect();
+    assert_eq!(worker.call(&format!("BLPOP {} 0", keys.join(" "))), "");
+    other.call("RPUSH k1999 x");
+    assert_eq!(worker.replies().concat(), "*2 $5 k1999 $1 x");
+}
+
+#[test]
 fn the_first_key_with_data_is_served_and_errors_are_those_of_one_server() {
     let (mut worker, _) = clients(1);
     worker.pipeline(&["RPUSH a x", "RPUSH c y", "SET b text"]);
@@ -60,8 +69,8 @@ fn the_first_key_with_data_is_served_and_errors_are_those_of_one_server() {
         let reply = worker.call(line);
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
-    let keys: Vec<String> = (0..1025).map(|number| format!("k{number}")).collect();
-    assert!(worker.call(&format!("BLPOP {} 0", keys.join(" "))).contains("at most 1024 keys"));
+    let keys: Vec<String> = (0..30_000).map(|number| format!("k{number}")).collect();
+    assert!(worker.call(&format!("BLPOP {} 0", keys.join(" "))).contains("at most 1 MiB"));
     let consumer = "w".repeat(600_000);
     assert!(worker.call(&format!("XREADGROUP GROUP g {consumer} BLOCK 0 STREAMS c d > >")).contains("1 MiB"));
 }

@@ -122,6 +122,11 @@ impl RoutedCommand {
         self.name.as_bytes()
     }
 
+    /// Whether it may stand for this command of a client.
+    pub(crate) fn serves(&self, command: &Command) -> bool {
+        self.serves.contains(&command.name)
+    }
+
     /// The arguments of a call.
     pub fn args<'a>(&self, parameter: &'a [u8], inner: &[&'a [u8]]) -> ArgVec<'a> {
         [self.name.as_bytes(), parameter].into_iter().chain(inner.iter().copied()).collect()
@@ -147,7 +152,7 @@ pub fn inner<'a>(command: &Command, args: Args<'a>) -> Option<Args<'a>> {
     command.check_arity(args).ok()?;
     let inner = &args[2..];
     let row = super::DATA.lookup(inner[0])?.resolve(inner).ok()?;
-    (find(args[0])?.serves.contains(&row.name) && row.check_arity(inner).is_ok()).then_some(inner)
+    (find(args[0])?.serves(row) && row.check_arity(inner).is_ok()).then_some(inner)
 }
 
 /// The row and the arguments of the client's command: the [inner] one of an internal command, or else this one.

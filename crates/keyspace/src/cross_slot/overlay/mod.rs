@@ -8,7 +8,7 @@ pub(super) mod workspace;
 use super::call::{Answer, Call, Fault, Reply};
 use super::memory::{Account, Held};
 use crate::command::work;
-use crate::{Budget, Command, Context, Error, Keyspace, Sink, Slot};
+use crate::{Budget, Command, Context, Error, Flags, Keyspace, Sink, Slot};
 use changes::{ChangedSlots, Write};
 use queries::Query;
 use slot_queries::SlotQuery;
@@ -197,10 +197,11 @@ impl Overlay {
     /// Whether a call may take what an earlier request has added for a blocked client. Only `Finish` serves that one.
     fn overtakes_blocked_client(&self, call: &Call, parsed: &Parsed<'_>) -> bool {
         let Target::Command(command) = parsed.target else { return false };
-        if self.awaited.is_empty()
-            || !command.is_write()
-            || matches!(command.name, "lpush" | "rpush" | "zadd" | "xadd")
-        {
+        if self.awaited.is_empty() || !command.is_write() {
+            return false;
+        }
+        let keeps_elements = |(_, access): (usize, &str)| matches!(access, "RW insert" | "RW update");
+        if command.flags.has(Flags::DENYOOM) && command.accesses(&parsed.args).all(keeps_elements) {
             return false;
         }
         let mut overtakes = false;
@@ -239,7 +240,7 @@ impl Overlay {
     fn flush(&mut self, call: &Call, command: &Command) -> Result<Answer, Fault> {
         self.workspace.admit(command, call)?;
         let bytes: usize = call.slots().map(|slot| self.changes.flush(&mut self.workspace, slot)).sum();
-        self.growth_bytes -= bytes as i64;
+        self.growth_bytes -= (bytes as u64).cast_signed();
         self.workspace.set_used_memory(self.workspace.keyspace.used_memory().saturating_sub(bytes as u64));
         let mut out = self.workspace.recorder(call);
         out.ok();

@@ -27,17 +27,18 @@ pub(super) fn run(
         return Err(Fault::fatal(NEEDS_UPGRADE));
     }
     run_without_keys(caller, command, args, &mut NullSink)?;
-    match command.name {
-        "keys" => keys(caller, args[1], out),
-        "scan" => scan(caller, args, out),
-        "dbsize" => {
-            let replies = ask_all(caller, &[COUNT])?;
-            out.count(replies.iter().map(|reply| reply.items()?.count()).sum::<Result<_, _>>()?);
-            Ok(())
-        }
-        "randomkey" => random_key(caller, out),
-        "flushdb" => flush(caller, args, out),
-        _ => Err(Fault::Command(unsupported(command))),
+    if routed::KEYS.serves(command) {
+        keys(caller, args[1], out)
+    } else if routed::SCAN.serves(command) {
+        scan(caller, args, out)
+    } else if routed::DBSIZE.serves(command) {
+        count_keys(caller, out)
+    } else if routed::RANDOMKEY.serves(command) {
+        random_key(caller, out)
+    } else if routed::FLUSHDB.serves(command) {
+        flush(caller, args, out)
+    } else {
+        Err(Fault::Command(unsupported(command)))
     }
 }
 
@@ -62,6 +63,12 @@ fn ask(
 fn ask_all(caller: &mut Caller<'_>, query: Args<'_>) -> Result<Vec<Reply>, Fault> {
     let ranges = ranges(caller, None);
     ask(caller, &ranges, query)
+}
+
+fn count_keys(caller: &mut Caller<'_>, out: &mut dyn Sink) -> Result<(), Fault> {
+    let replies = ask_all(caller, &[COUNT])?;
+    out.count(replies.iter().map(|reply| reply.items()?.count()).sum::<Result<_, _>>()?);
+    Ok(())
 }
 
 fn keys(caller: &mut Caller<'_>, pattern: &[u8], out: &mut dyn Sink) -> Result<(), Fault> {

@@ -116,6 +116,19 @@ fn renames_and_a_loop_over_a_queue_share_their_rounds() {
 }
 
 #[test]
+fn copies_for_predictions_leave_a_small_server_its_memory() {
+    let mut shards = long();
+    let value = "v".repeat(1000);
+    for number in 0..6000 {
+        shards.line(&format!("SET k{number} {value}"));
+    }
+    shards.coordinator_bytes = Some(4 << 20);
+    let sum = "local n = 0 for _, key in ipairs(redis.call('KEYS', 'k*')) do n = n + #redis.call('GET', key) end return n";
+    assert_eq!(shards.reply(eval(sum)), "(integer) 6000000");
+    assert!(shards.rounds.len() < 1500, "{} rounds", shards.rounds.len());
+}
+
+#[test]
 fn a_wrong_prediction_starts_the_request_again() {
     let mut shards = long();
     shards.line("SET g text");
