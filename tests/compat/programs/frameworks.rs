@@ -93,9 +93,9 @@ async fn across_shards_a_killed_workers_job_and_one_of_50_mb_run() -> Result<()>
         jobs.send("held".to_owned()).await?;
         jobs.wait_for_backlog(0).await.context(file)?;
         drop(first);
+        tokio::time::sleep(DEAD_TIME).await;
         fs::remove_file(hold)?;
         File::create(&ran)?;
-        tokio::time::sleep(DEAD_TIME).await;
 
         let _second = Workers::start(program().arg("worker"), log.clone())?;
         let finished = async {

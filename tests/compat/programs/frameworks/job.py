@@ -19,10 +19,14 @@ LARGE_BYTES = 50_000_000
 def run(name):
     """The job. It appends its name to the file RAN, and then lasts while the file `RAN.name` exists."""
     name = name.partition(" ")[0]
+    parent = os.getppid()
     with open(os.environ["RAN"], "a", encoding="ascii") as ran:
         ran.write(f"{name}\n")
     while os.path.exists(f"{os.environ['RAN']}.{name}"):
         time.sleep(0.02)
+        # RQ runs a job in a process group of its own, which would outlive its killed worker.
+        if os.getppid() != parent:
+            os._exit(1)
 
 
 def produce(send, unfinished):
