@@ -123,8 +123,8 @@ impl RoutedCommand {
     }
 
     /// Whether it may stand for this command of a client.
-    pub(crate) fn serves(&self, command: &Command) -> bool {
-        self.serves.contains(&command.name)
+    pub(crate) fn serves(&self, row: &Command) -> bool {
+        self.serves.contains(&row.name)
     }
 
     /// The arguments of a call.
