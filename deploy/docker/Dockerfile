@@ -5,7 +5,7 @@
 # For profile-guided optimisation, use `cargo xtask image --pgo` instead.
 
 # An image with Rust and a C compiler for glibc.
-ARG BUILDER=rust:1.95.0-bookworm
+ARG BUILDER=rust:1.100.1-bookworm
 # For a shell in the image, use another base, such as debian:stable-slim.
 ARG BASE=scratch
 

@@ -20,7 +20,7 @@ services:
     build:
       context: ../..
       dockerfile: deploy/docker/Dockerfile
-      args: {BUILDER: "${KVORUM_BUILDER:-rust:1.95.0-bookworm}", PROFILE: "${KVORUM_PROFILE:-release}", KVORUM_BUILD_COMMIT: null}
+      args: {BUILDER: "${KVORUM_BUILDER:-rust:1.100.1-bookworm}", PROFILE: "${KVORUM_PROFILE:-release}", KVORUM_BUILD_COMMIT: null}
     command: ["secret", "--if-needed", "/data/secret"]
     restart: "no"
     network_mode: none

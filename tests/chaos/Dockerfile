@@ -1,6 +1,6 @@
 # The program and its fault tests, for docker-compose.yml in this folder.
 
-ARG BUILDER=rust:1.95.0-bookworm
+ARG BUILDER=rust:1.100.1-bookworm
 # An image with a shell, and a glibc at least as new as that of BUILDER.
 ARG BASE=debian:bookworm-slim
 

@@ -13,7 +13,7 @@ services:
       context: ../..
       dockerfile: tests/chaos/Dockerfile
       args:
-        BUILDER: ${KVORUM_BUILDER:-rust:1.95.0-bookworm}
+        BUILDER: ${KVORUM_BUILDER:-rust:1.100.1-bookworm}
         BASE: ${KVORUM_CHAOS_BASE:-debian:bookworm-slim}
         PROFILE: ${KVORUM_PROFILE:-release}
     command: ["test", "--workload", "register,append", "--faults", "kill,pause,partition,restart,wipe,clock"]

@@ -29,7 +29,7 @@ async fn ask(addr: &str, words: &str) -> Result<Value> {
 fn fields(value: &Value) -> Vec<(String, String)> {
     let items: Vec<String> =
         value.items().unwrap_or_default().iter().map(|item| item.text().unwrap_or_default()).collect();
-    items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+    items.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect()
 }
 
 fn names(fields: &[(String, String)]) -> Vec<&str> {

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use std::fmt;
 
 /// The arguments of one command, borrowed from the buffer that holds them; `argv[0]` is the command's name.
-pub type ArgVec<'a> = SmallVec<[&'a [u8]; 7]>;
+pub type ArgVec<'a> = SmallVec<&'a [u8], 7>;
 
 /// The arguments that a command gets: never empty, `args[0]` is the name as the client sent it.
 pub type Args<'a> = &'a [&'a [u8]];
@@ -25,8 +25,8 @@ impl fmt::Display for Malformed {
 impl std::error::Error for Malformed {}
 
 /// An argument in lower case. Option names are short enough to need no allocation.
-pub(crate) fn lowercase(argument: &[u8]) -> SmallVec<[u8; 24]> {
-    let mut lower = SmallVec::from_slice(argument);
+pub(crate) fn lowercase(argument: &[u8]) -> SmallVec<u8, 24> {
+    let mut lower = SmallVec::from(argument);
     lower.make_ascii_lowercase();
     lower
 }

@@ -31,7 +31,7 @@ struct KeptShare(u64);
 
 impl KeptShare {
     fn take(bytes: u64) -> Option<KeptShare> {
-        FREE_BYTES.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).ok()?;
+        FREE_BYTES.try_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).ok()?;
         Some(KeptShare(bytes))
     }
 }

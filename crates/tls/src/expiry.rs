@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use x509_cert::certificate::Raw;
 use x509_cert::time::Validity;
 
 /// The warning starts this long before expiry, but only in the last quarter of the lifetime: cert-manager and ACME
@@ -81,7 +82,7 @@ pub(crate) struct Expiries(Arc<BTreeMap<CertificateRole, BTreeMap<String, Vec<En
 #[derive(Debug)]
 struct Entry {
     file: PathBuf,
-    validity: Validity,
+    validity: Validity<Raw>,
     renewal: CertificateRemedy,
 }
 
@@ -89,8 +90,8 @@ impl Expiries {
     pub(crate) fn of(identity: Option<&Identity>, trusted: &TrustStore) -> Expiries {
         let mut all: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
         let mut add = |role, file: &Path, fields: &Fields, renewal| {
-            let entry = Entry { file: file.to_owned(), validity: fields.validity, renewal };
-            all.entry(role).or_default().entry(fields.subject.to_string()).or_default().push(entry);
+            let entry = Entry { file: file.to_owned(), validity: *fields.validity(), renewal };
+            all.entry(role).or_default().entry(fields.subject().to_string()).or_default().push(entry);
         };
         let mut trusted: Vec<_> = trusted.configured().collect();
         let mut issuers = Vec::new();
@@ -99,7 +100,7 @@ impl Expiries {
             trusted.retain(|(_, fields)| *fields != own.leaf);
             issuers =
                 x509::issuers(&own.leaf, own.others.iter().chain(trusted.iter().map(|(_, fields)| fields)));
-            for fields in own.others.iter().filter(|fields| issuers.contains(&&fields.subject)) {
+            for fields in own.others.iter().filter(|fields| issuers.contains(&fields.subject())) {
                 let role = if x509::is_self_issued(fields) {
                     CertificateRole::Root
                 } else {
@@ -109,7 +110,7 @@ impl Expiries {
             }
         }
         for (file, fields) in &trusted {
-            let role = if issuers.contains(&&fields.subject) {
+            let role = if issuers.contains(&fields.subject()) {
                 CertificateRole::Root
             } else {
                 CertificateRole::Trusted
@@ -147,7 +148,7 @@ impl Entry {
     }
 
     fn status(&self, role: CertificateRole, subject: &str, now: SystemTime) -> CertificateStatus {
-        let Validity { not_before, not_after } = self.validity;
+        let Validity { not_before, not_after, .. } = self.validity;
         let state = self.state(now);
         let (when, remedy) = match state {
             CertificateState::NotYetValid => {

@@ -33,7 +33,7 @@ impl Fitness {
     /// The chain begins with the leaf.
     pub(crate) fn of(chain: &[CertificateDer<'static>], trusted: &TrustStore) -> Fitness {
         let leaf = chain[0].clone();
-        let purposes = x509::parse(&leaf).and_then(|fields| Some(fields.get().ok()??.1));
+        let purposes = x509::parse(&leaf).and_then(|fields| Some(fields.get_extension().ok()??.1));
         Fitness { has_known_issuer: trusted.knows_issuer(&leaf, &chain[1..]), leaf, purposes }
     }
 

@@ -72,7 +72,7 @@ impl Identity {
         if let Some(source) = &source {
             // TLS 1.2 requires each certificate to be followed by its issuer.
             let issuers = x509::issuers(&source.leaf, source.others.iter());
-            let depth = |fields: Fields| issuers.iter().position(|name| **name == fields.subject);
+            let depth = |fields: Fields| issuers.iter().position(|name| *name == fields.subject());
             chain.sort_by_cached_key(|other| x509::parse(other).and_then(depth).unwrap_or(usize::MAX));
         }
         chain.insert(0, leaf);
@@ -83,7 +83,7 @@ impl Identity {
     pub(crate) fn read_for_client(path: &Path, key_file: &Path) -> Result<Identity, TlsError> {
         let identity = Identity::read(path, key_file)?;
         if let Some(IdentityFile { leaf, .. }) = &identity.source
-            && leaf.version != Version::V3
+            && leaf.version() != Version::V3
         {
             let remedy = remedy::reissue(x509::is_self_issued(leaf), None);
             return Err(TlsError::at(
@@ -108,6 +108,6 @@ fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     match ParsedCertificate::try_from(certificate) {
         Ok(parsed) => Some(parsed.subject_public_key_info().to_vec()),
         // rustls parses only version 3.
-        Err(_) => x509::parse(certificate)?.subject_public_key_info.to_der().ok(),
+        Err(_) => x509::parse(certificate)?.subject_public_key_info().to_der().ok(),
     }
 }

@@ -92,10 +92,12 @@ impl TrustStore {
                 self.algorithms.all,
             )
         });
-        let issuers =
-            std::iter::once(leaf).chain(intermediates).filter_map(x509::parse).map(|fields| fields.issuer);
+        let issuers = std::iter::once(leaf)
+            .chain(intermediates)
+            .filter_map(x509::parse)
+            .map(|fields| fields.issuer().clone());
         let issuers = Vec::from_iter(issuers);
-        self.configured().any(|(_, authority)| issuers.contains(&authority.subject))
+        self.configured().any(|(_, authority)| issuers.contains(authority.subject()))
             && !matches!(
                 verified,
                 Err(Error::InvalidCertificate(
@@ -134,20 +136,20 @@ impl TrustStore {
             .and_then(|_| x509::parse(certificate))
             // A CA with name constraints cannot issue every certificate.
             .filter(|fields| {
-                x509::is_self_issued(fields) && matches!(fields.get::<NameConstraints>(), Ok(None))
+                x509::is_self_issued(fields) && matches!(fields.get_extension::<NameConstraints>(), Ok(None))
             })
             .ok_or(chain_error)?;
         // Rejects unknown critical extensions.
         ParsedCertificate::try_from(certificate)?;
-        let not_before = UnixTime::since_unix_epoch(fields.validity.not_before.to_unix_duration());
-        let not_after = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
+        let not_before = UnixTime::since_unix_epoch(fields.validity().not_before.to_unix_duration());
+        let not_after = UnixTime::since_unix_epoch(fields.validity().not_after.to_unix_duration());
         if now < not_before {
             return Err(CertificateError::NotValidYetContext { time: now, not_before }.into());
         }
         if now > not_after {
             return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
         }
-        match fields.get::<ExtendedKeyUsage>() {
+        match fields.get_extension::<ExtendedKeyUsage>() {
             Ok(None) => Ok(()),
             Ok(Some((_, purposes))) if purposes.0.contains(&purpose) => Ok(()),
             _ => Err(CertificateError::InvalidPurpose.into()),
@@ -264,11 +266,11 @@ fn diagnosed(error: Error, leaf: &CertificateDer<'_>, host: Option<&ServerName<'
         return error;
     };
     let is_self_signed = x509::is_self_issued(&fields);
-    let lacks_names = matches!(fields.get::<SubjectAltName>(), Ok(None));
-    let is_authority = matches!(fields.get(), Ok(Some((_, BasicConstraints { ca: true, .. }))));
+    let lacks_names = matches!(fields.get_extension::<SubjectAltName>(), Ok(None));
+    let is_authority = matches!(fields.get_extension(), Ok(Some((_, BasicConstraints { ca: true, .. }))));
     let reissue = remedy::reissue(is_self_signed, host.filter(|_| lacks_names));
     let why = match cause {
-        _ if fields.version != Version::V3 => {
+        _ if fields.version() != Version::V3 => {
             format!("is X.509 version 1, which cannot be verified. {reissue}")
         }
         CertificateError::NotValidForNameContext { .. } if lacks_names => {

@@ -149,7 +149,7 @@ impl Keeper {
             }
         };
         let (ending, stays) = tracked.read(key, limit).await.map_err(|error| error.to_string())?;
-        self.tracked = Some(tracked).filter(|_| stays);
+        self.tracked = stays.then_some(tracked);
         Ok(ending)
     }
 }

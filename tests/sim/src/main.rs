@@ -7,6 +7,8 @@
 //!
 //! Left out: the wire protocol between servers, the server crate except for its client ports, and threads.
 
+#![allow(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
+
 mod bounds;
 mod cache;
 mod client;
@@ -140,7 +142,6 @@ struct Variant {
     stalls: bool,
 }
 
-#[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
 fn main() -> Result<ExitCode> {
     if std::env::var_os("RUST_LOG").is_some() {
         tracing_subscriber::fmt()
@@ -291,7 +292,6 @@ fn read_all(from: &mut Option<impl Read>) -> Vec<u8> {
 }
 
 /// Simulates every kind of trouble with every seed.
-#[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
 fn steady(first: u64, seeds: u64) -> Result<ExitCode> {
     let mut passed = true;
     for trouble in steady::TROUBLES {
@@ -320,7 +320,6 @@ fn steady(first: u64, seeds: u64) -> Result<ExitCode> {
 }
 
 /// Simulates many seeds, each in a separate process.
-#[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
 fn check(first: u64, seeds: u64, jobs: usize, variant: &Variant, hunt: bool) -> Result<ExitCode> {
     let began = Instant::now();
     let (next, stop) = (AtomicU64::new(first), AtomicBool::new(false));

@@ -702,7 +702,7 @@ impl Settings {
     pub fn stall_limit(&self) -> Option<Duration> {
         let limit = Duration::from_millis(self.stall_limit_ms.get());
         let least = self.failover_hold().saturating_sub(Duration::from_secs(1));
-        Some(limit.max(least)).filter(|_| !limit.is_zero())
+        (!limit.is_zero()).then_some(limit.max(least))
     }
 
     /// Commands that run for at least this long enter the slow log.

@@ -250,7 +250,7 @@ macro_rules! locked {
             }
 
             fn changed(&self, text: &[u8], _: Option<&RangeInclusive<i128>>) -> Result<$type, String> {
-                String::from_utf8_lossy(text).parse::<$type>().map_err(|why| why.to_string())
+                String::from_utf8_lossy(text).parse::<$type>().map_err(|why| ToString::to_string(&why))
             }
         }
     )*};

@@ -5,7 +5,7 @@ use crate::replies::Outcome;
 use crate::wire::{BatchRequest, Tag};
 use bytes::Bytes;
 use kvorum_cluster::SESSION_LANES;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use tokio::sync::oneshot;
@@ -83,7 +83,7 @@ impl Flight {
 
     pub(super) fn request(&self, tag: Tag, session: u64) -> BatchRequest<'_> {
         let (is_call, databases) = match self.kind {
-            Kind::Call { db, .. } => (true, smallvec![db]),
+            Kind::Call { db, .. } => (true, SmallVec::inline([db])),
             _ => (false, self.batch.databases().collect()),
         };
         let packed = self.packed.clone();

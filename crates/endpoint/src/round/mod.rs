@@ -141,7 +141,7 @@ impl Shards for Router {
 pub struct Rounds<S: Shards = Router> {
     shards: S,
     queue: Queue,
-    flights: SmallVec<[(Ticket, S::Pending); 1]>,
+    flights: SmallVec<(Ticket, S::Pending), 1>,
     job: Option<RunningJob<S::Pending>>,
     blocked: Option<Blocked>,
     /// See [`Output::track_all_keys`].

@@ -140,14 +140,14 @@ impl Layout {
         for (number, group) in (0..).zip(groups()) {
             let mut digits = itoa::Buffer::new();
             let head = [args[0], digits.format(group.len()).as_bytes()];
-            let mut own = kvorum_keyspace::ArgVec::from_slice(&head[..self.items.start]);
+            let mut own = kvorum_keyspace::ArgVec::from(&head[..self.items.start]);
             for &(_, at) in group {
-                own.extend_from_slice(&args[at..at + self.step]);
+                own.extend(&args[at..at + self.step]);
                 if let Merge::Interleave(sources) = &mut merge {
                     sources[at - self.items.start] = number;
                 }
             }
-            own.extend_from_slice(options);
+            own.extend(options);
             part(group[0].0, &own);
         }
         Ok(merge)

@@ -86,7 +86,7 @@ pub struct BatchRequest<'a> {
     /// The client's name.
     pub name: &'a [u8],
     /// The database of each command.
-    pub databases: SmallVec<[u16; 16]>,
+    pub databases: SmallVec<u16, 16>,
     /// The packed commands.
     pub packed: Bytes,
 }

@@ -4,7 +4,7 @@ use super::BatchCaller;
 use crate::port::outcome::BatchOutcome;
 use crate::stats::{Tally, clock, count_error};
 use kvorum_keyspace::{Command, Flags};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::time::Instant;
 
 /// Records the first `commands`, as far as they have a reply in `out`, and completes the replies of those whose slot
@@ -77,11 +77,11 @@ impl BatchTimes {
 /// The commands of a batch, each with the number of times it is repeated in a row. Unlike the batch, they stay
 /// with the caller while the log has the writes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CommandRuns(SmallVec<[(&'static Command, usize); 4]>);
+pub(crate) struct CommandRuns(SmallVec<(&'static Command, usize), 4>);
 
 impl CommandRuns {
     pub(crate) fn of(command: &'static Command) -> CommandRuns {
-        CommandRuns(smallvec![(command, 1)])
+        CommandRuns(SmallVec::inline([(command, 1)]))
     }
 
     pub(crate) fn push(&mut self, command: &'static Command) {
@@ -102,7 +102,7 @@ impl CommandRuns {
 
     /// Keeps the first `n` commands.
     pub(crate) fn truncate(&mut self, mut n: usize) {
-        self.0.retain(|(_, times)| {
+        self.0.retain_mut(|(_, times)| {
             *times = n.min(*times);
             n -= *times;
             *times > 0

@@ -83,6 +83,7 @@ impl BatchCaller for ForwardCaller {
 }
 
 impl ForwardCaller {
+    #[expect(clippy::result_large_err, reason = "the error returns the batch")]
     async fn run(self, shard: Shard, mut batch: Batch) -> Result<ForwardedReplies, ForwardError> {
         let writes = batch.writes() > 0;
         let mut commands = CommandRuns::default();

@@ -105,6 +105,7 @@ pub(crate) trait BatchCaller {
 ///
 /// Reads and the batches of links may end early when their replies are large. A direct read leaves `batch` intact for the rest.
 #[inline(always)]
+#[expect(clippy::result_large_err, reason = "the error returns the batch")]
 pub(crate) async fn execute<S: Submission>(
     caller: &impl BatchCaller,
     batch: &mut Batch,

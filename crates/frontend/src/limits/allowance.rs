@@ -160,13 +160,13 @@ impl Allowance {
         let sockets = self.most_sockets.load(Ordering::Relaxed);
         let most = by_files.min(sockets - reserved.min(sockets / 8));
         let more = |taken: u64| (taken < most).then_some(taken + 1);
-        let taken = self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let taken = self.connections.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         taken.map(drop).map_err(|_| if most == by_files { Refusal::Files } else { Refusal::Memory })
     }
 
     pub(crate) fn return_file(&self) {
         let _ =
-            self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| taken.checked_sub(1));
+            self.connections.try_update(Ordering::Relaxed, Ordering::Relaxed, |taken| taken.checked_sub(1));
     }
 
     /// An empty reservation of the memory for clients.

@@ -51,7 +51,7 @@ pub(crate) fn decide(
     expected_role: ExpectedRole,
     addressing: Addressing,
 ) -> Decision {
-    let mut slots: SmallVec<[Slot; 8]> = SmallVec::new();
+    let mut slots: SmallVec<Slot, 8> = SmallVec::new();
     if view.topology.mode == Mode::Cluster {
         command.for_each_key(args, &mut |key| slots.push(slot_of(key)));
     }

@@ -342,7 +342,7 @@ impl PortStats {
 /// Counts of one connection that are not added to the port's counters yet.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    commands: SmallVec<[Count; 4]>,
+    commands: SmallVec<Count, 4>,
 }
 
 #[derive(Debug)]
@@ -353,7 +353,7 @@ struct Count {
     rejected: u64,
     failed: u64,
     /// How long calls took, and how many took that long.
-    times: SmallVec<[(Duration, u64); 1]>,
+    times: SmallVec<(Duration, u64), 1>,
 }
 
 impl Tally {

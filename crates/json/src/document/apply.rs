@@ -27,7 +27,7 @@ pub(super) struct Target {
     pub(super) encoded_len: usize,
 }
 
-pub(super) type Targets = SmallVec<[Target; 1]>;
+pub(super) type Targets = SmallVec<Target, 1>;
 
 /// What a change does to each target, as far as is known in advance.
 #[derive(Clone, Copy, Default)]

@@ -20,7 +20,7 @@ impl Document {
         let siblings: Vec<_> = children.chunk_by(|a, b| a.parent == b.parent).collect();
         let mut parents = Targets::new();
         for (rank, children) in siblings.iter().enumerate() {
-            parents.push(Target { location: Location::from_slice(children[0].parent), rank, encoded_len: 0 });
+            parents.push(Target { location: Location::from(children[0].parent), rank, encoded_len: 0 });
         }
         let effect = Effect { is_compound: children.len() > 1, ..Effect::default() };
         self.apply(&mut parents, effect, budget, &mut |rank, parent, budget| {

@@ -9,7 +9,7 @@ use crate::{budget::Budget, error::Error, path::Path};
 use smallvec::SmallVec;
 
 /// A result for each match, in order; `None` for a match of another type.
-pub type Results<T> = SmallVec<[Option<T>; 1]>;
+pub type Results<T> = SmallVec<Option<T>, 1>;
 
 impl Document {
     /// Negates booleans, and returns their new values.
@@ -72,7 +72,7 @@ impl Document {
         elements: &[Document],
         budget: &mut Budget,
     ) -> Result<Results<usize>, Error> {
-        let values: SmallVec<[ValueRef<'_>; 4]> = elements.iter().map(Document::root).collect();
+        let values: SmallVec<ValueRef<'_>, 4> = elements.iter().map(Document::root).collect();
         let depth = 1 + values.iter().map(|value| value.depth()).max().unwrap_or(0);
         self.update(
             path,

@@ -75,7 +75,7 @@ impl<'a> Path<'a> {
     }
 }
 
-type Steps<'a> = SmallVec<[Step<'a>; 4]>;
+type Steps<'a> = SmallVec<Step<'a>, 4>;
 
 #[derive(Debug)]
 pub(crate) enum Step<'a> {

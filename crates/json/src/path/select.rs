@@ -13,9 +13,9 @@ const MATCH_BYTES: usize = charge::<[Match<'_>; 2]>(128);
 const MATCH_STEPS: usize = 4;
 
 /// The item indexes that lead from the root to a value. Their lexicographic order is document order.
-pub(crate) type Location = SmallVec<[u32; 4]>;
+pub(crate) type Location = SmallVec<u32, 4>;
 
-pub(crate) type Matches<'a> = SmallVec<[Match<'a>; 1]>;
+pub(crate) type Matches<'a> = SmallVec<Match<'a>, 1>;
 
 pub(crate) struct Match<'a> {
     pub(crate) value: ValueRef<'a>,
@@ -83,7 +83,7 @@ impl<'a> Evaluator<'a, '_> {
         let Some((step, rest)) = steps.split_first() else {
             self.budget.spend(MATCH_STEPS + query.location.len())?;
             self.budget.hold(MATCH_BYTES + 4 * query.location.len())?;
-            query.matches.push(Match { value, location: Location::from_slice(&query.location) });
+            query.matches.push(Match { value, location: Location::from(query.location.as_slice()) });
             return Ok(());
         };
         self.budget.spend(1)?;

@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Deref, DerefMut, Range};
 const INLINE_BYTES: usize = 16;
 
 #[derive(Default, Debug)]
-pub(crate) struct Buffer(SmallVec<[u8; INLINE_BYTES]>);
+pub(crate) struct Buffer(SmallVec<u8, INLINE_BYTES>);
 
 impl Buffer {
     #[inline]
@@ -20,7 +20,7 @@ impl Buffer {
                 bytes[end..end + part.len()].copy_from_slice(part);
                 end += part.len();
             }
-            return Buffer(SmallVec::from_buf_and_len(bytes, len));
+            return Buffer(SmallVec::inline_with_length(bytes, len));
         }
         let mut bytes = Vec::with_capacity(block(len));
         for part in parts {
@@ -32,7 +32,7 @@ impl Buffer {
     /// The first `len` bytes of a little-endian number.
     #[inline]
     pub(super) fn from_le(bits: u128, len: usize) -> Buffer {
-        Buffer(SmallVec::from_buf_and_len(bits.to_le_bytes(), len))
+        Buffer(SmallVec::inline_with_length(bits.to_le_bytes(), len))
     }
 
     /// The heap memory of a buffer of this length.

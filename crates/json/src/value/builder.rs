@@ -68,7 +68,7 @@ impl ContainerBuilder {
 }
 
 fn has_distinct_names(value: ValueRef<'_>) -> bool {
-    let mut names: SmallVec<[_; 16]> = value.members().map(|(name, _)| (name.len(), name)).collect();
+    let mut names: SmallVec<_, 16> = value.members().map(|(name, _)| (name.len(), name)).collect();
     names.sort_unstable();
     names.windows(2).all(|pair| pair[0] != pair[1])
 }

@@ -164,7 +164,7 @@ pub(super) fn edit_packed(
     location: &[u32],
     change: &mut dyn FnMut(&mut Value),
 ) -> Option<Value> {
-    let mut ancestors = SmallVec::<[usize; 8]>::new();
+    let mut ancestors = SmallVec::<usize, 8>::new();
     let mut offset = start;
     for index in location {
         ancestors.push(offset);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(crate) struct Undo {
     /// In the order of the changes. Most scripts change one key or two.
-    steps: SmallVec<[Step; 2]>,
+    steps: SmallVec<Step, 2>,
     /// The number of steps before the last swap of databases. The numbers of databases in them no longer mean the same.
     before_swap: usize,
     /// The keys whose values are in later steps, except for the first [`FEW`] of these steps, which are searched themselves.

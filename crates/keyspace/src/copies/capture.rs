@@ -82,7 +82,7 @@ pub(super) struct Capture {
 struct State {
     /// The [identity](Database::identity) of each database of the copy.
     identities: Vec<u16>,
-    held: BTreeMap<Position, SmallVec<[Held; 1]>>,
+    held: BTreeMap<Position, SmallVec<Held, 1>>,
     /// Slots that the keyspace has removed as a whole, by their first position.
     detached: BTreeMap<Position, Detached>,
     /// The stream has dropped everything before this.

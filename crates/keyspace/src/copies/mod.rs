@@ -80,7 +80,7 @@ impl Captures {
         !self.current().is_empty()
     }
 
-    fn current(&self) -> smallvec::SmallVec<[Arc<Capture>; 4]> {
+    fn current(&self) -> smallvec::SmallVec<Arc<Capture>, 4> {
         let mut list = lock(&self.list);
         list.retain(|capture| capture.strong_count() > 0);
         list.iter().filter_map(Weak::upgrade).collect()

@@ -138,7 +138,7 @@ impl Deadlines {
             return;
         }
         self.is_changing.store(false, Ordering::Relaxed);
-        let slots: SmallVec<[_; 16]> =
+        let slots: SmallVec<_, 16> =
             slots.filter_map(|slot| self.slot(slot)).inspect(|slot| prefetch(*slot)).collect();
         for slot in &slots {
             slot.due.prefetch_root();

@@ -54,7 +54,7 @@ struct Saved {
     keys: BTreeMap<(u16, u64), Range<usize>>,
     /// The same for large values: the bytes that the live value shares with a step.
     shared: BTreeMap<(u16, u64), u64>,
-    flushed: SmallVec<[u16; 4]>,
+    flushed: SmallVec<u16, 4>,
     /// For each number of a database, the number that it had; empty until the first swap.
     origins: Vec<u16>,
 }

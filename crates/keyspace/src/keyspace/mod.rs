@@ -54,7 +54,7 @@ use triomphe::Arc;
 const CACHED_BYTES: usize = 512 << 10;
 
 /// The keys of some commands; `None` for one without a key.
-pub type Keys<'a> = SmallVec<[Option<Key<'a>>; 16]>;
+pub type Keys<'a> = SmallVec<Option<Key<'a>>, 16>;
 
 /// Settings that a keyspace needs before its first command; the same on every replica of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -627,7 +627,7 @@ impl Keyspace {
         are_writes: bool,
         argument: impl Fn(usize, usize) -> &'a [u8],
     ) -> Keys<'a> {
-        let (mut all, mut large) = (Keys::new(), SmallVec::<[_; 16]>::new());
+        let (mut all, mut large) = (Keys::new(), SmallVec::<_, 16>::new());
         let mut last = None;
         let located = keys.enumerate().filter_map(|(n, key)| {
             // Often many commands in a row use the same key, as with a queue.

@@ -197,7 +197,7 @@ pub(crate) fn make_expiring(data: &mut Data, rules: &Rules) -> Encoding {
 /// Sets fields to the values that follow them in `pairs`. Returns the number of new fields. As in Redis, a large hash stays large when it
 /// shrinks.
 pub(crate) fn set(data: &mut Data, pairs: &[&[u8]], (life, at): (Life, Moment<'_>), rules: &Rules) -> usize {
-    let (mut added, mut rest) = (0, pairs.chunks_exact(2));
+    let (mut added, mut rest) = (0, pairs.as_chunks::<2>().0.iter());
     if let Data::Flat(run) = data
         && !matches!(life, Life::Until(_))
         && (rest.len() <= rules.limits.hash_entries || !rules.follows_8_6())

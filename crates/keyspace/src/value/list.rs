@@ -97,7 +97,7 @@ impl<'a> Elements<'a> {
 
     /// The indexes of the elements that equal this one, among the first `most` from the head or from the tail.
     pub(crate) fn find(self, element: &[u8], from_tail: bool, most: usize) -> impl Iterator<Item = usize> {
-        let wanted = encode(element, SmallVec::<[u8; 64]>::from_slice);
+        let wanted = encode(element, |bytes| SmallVec::<u8, 64>::from(bytes));
         let len = if from_tail { self.len() } else { 0 };
         let all = if from_tail { self.encoded_back(len) } else { self.encoded(0) };
         let found = all.take(most).enumerate().filter(move |(_, other)| flat::is_same(other, &wanted));

@@ -27,7 +27,7 @@ pub enum Member<'a> {
     /// It is stored as a text.
     Text(&'a [u8]),
     /// It is stored as an integer.
-    Integer(SmallVec<[u8; 24]>),
+    Integer(SmallVec<u8, 24>),
 }
 
 impl Deref for Member<'_> {
@@ -49,7 +49,7 @@ impl AsRef<[u8]> for Member<'_> {
 
 impl Member<'_> {
     pub(crate) fn of(number: i64) -> Self {
-        Member::Integer(SmallVec::from_slice(itoa::Buffer::new().format(number).as_bytes()))
+        Member::Integer(SmallVec::from(itoa::Buffer::new().format(number).as_bytes()))
     }
 }
 

@@ -216,7 +216,7 @@ impl Reservation {
         }
         let limit = self.pool.limit(self.purpose);
         let grown = |used: u64| used.checked_add(bytes - self.bytes).filter(|used| *used <= limit);
-        let fits = self.pool.counter(self.purpose).fetch_update(Relaxed, Relaxed, grown).is_ok();
+        let fits = self.pool.counter(self.purpose).try_update(Relaxed, Relaxed, grown).is_ok();
         if fits {
             self.bytes = bytes;
         }

@@ -48,20 +48,29 @@ impl<T> StateLock<T> {
     pub(crate) fn try_write(&self) -> Option<WriteGuard<'_, T>> {
         // Readers wait for a writer that only tries, too.
         let released = Signal(&self.released);
-        Some(WriteGuard { guard: self.lock.try_write_for(SHORT_WAIT)?, _released: released })
+        Some(WriteGuard { guard: Some(self.lock.try_write_for(SHORT_WAIT)?), _released: released })
     }
 
     pub(crate) fn write(&self) -> WriteGuard<'_, T> {
         let guard =
             self.lock.try_write_for(SHORT_WAIT).unwrap_or_else(|| block_in_place(|| self.lock.write()));
-        WriteGuard { guard, _released: Signal(&self.released) }
+        WriteGuard { guard: Some(guard), _released: Signal(&self.released) }
     }
 }
 
-/// The fields are dropped in their order: the signal follows the release.
+/// The signal follows the release.
 pub(crate) struct WriteGuard<'a, T> {
-    guard: RwLockWriteGuard<'a, T>,
+    guard: Option<RwLockWriteGuard<'a, T>>,
     _released: Signal<'a>,
+}
+
+impl<T> Drop for WriteGuard<'_, T> {
+    /// Hands the lock to waiting threads, which a series of writes would otherwise starve.
+    fn drop(&mut self) {
+        if let Some(guard) = self.guard.take() {
+            RwLockWriteGuard::unlock_fair(guard);
+        }
+    }
 }
 
 struct Signal<'a>(&'a Notify);
@@ -76,12 +85,12 @@ impl<T> Deref for WriteGuard<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.guard
+        self.guard.as_ref().expect("held until the drop")
     }
 }
 
 impl<T> DerefMut for WriteGuard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
-        &mut self.guard
+        self.guard.as_mut().expect("held until the drop")
     }
 }

@@ -172,6 +172,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`ForwardError`].
+    #[expect(clippy::result_large_err, reason = "the error returns the batch")]
     pub async fn forward(
         &self,
         shard: ShardId,

@@ -55,6 +55,7 @@ impl Forwarder {
     }
 
     /// Has the leader of a shard run a batch for one database. For reads, that may be a replica on this server.
+    #[expect(clippy::result_large_err, reason = "the error returns the batch")]
     pub(crate) async fn forward(
         &self,
         shard: ShardId,

@@ -585,6 +585,7 @@ impl Shard {
     ///
     /// # Errors
     /// See [`SubmitError`]. Only [`SubmitError::Unknown`] is indefinite.
+    #[expect(clippy::result_large_err, reason = "the error returns the batch")]
     pub async fn submit(
         &self,
         mut batch: Batch,
@@ -672,6 +673,7 @@ impl Shard {
 
     /// Waits for the outcome of a batch until the write time-out, or until it gets BUSY. The time of long trials does not count, and neither does
     /// as much again for applying their writes. A long command in the log extends the time-out.
+    #[expect(clippy::result_large_err, reason = "the error returns the batch")]
     async fn outcome<T>(
         &self,
         mut replied: oneshot::Receiver<Result<T, SubmitError>>,

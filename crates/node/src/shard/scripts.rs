@@ -348,7 +348,7 @@ impl Surroundings for Watch {
         let now_us = self.scripts.clock.now_us();
         let next = |last: u64| now_us.max(last + 1);
         let (Ok(last) | Err(last)) =
-            self.scripts.time_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+            self.scripts.time_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
         next(last)
     }
 

@@ -370,7 +370,7 @@ fn try_write(socket: &WriteHalf, buffer: &SendBuffer) -> io::Result<usize> {
     if let Some(bytes) = buffer.contiguous() {
         return socket.try_write(&[IoSlice::new(bytes)]);
     }
-    let slices: SmallVec<[_; WRITE_SLICES]> = buffer.slices().take(WRITE_SLICES).map(IoSlice::new).collect();
+    let slices: SmallVec<_, WRITE_SLICES> = buffer.slices().take(WRITE_SLICES).map(IoSlice::new).collect();
     socket.try_write(&slices)
 }
 

@@ -47,7 +47,7 @@ impl FrameBuffer {
         if self.shared.is_empty() {
             return file.write_at(&self.inline, offset);
         }
-        let mut parts = SmallVec::<[IoSlice<'_>; 16]>::with_capacity(2 * self.shared.len() + 1);
+        let mut parts = SmallVec::<IoSlice<'_>, 16>::with_capacity(2 * self.shared.len() + 1);
         let mut start = 0;
         for (end, payload) in &self.shared {
             parts.push(IoSlice::new(&self.inline[start..*end]));

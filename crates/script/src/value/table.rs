@@ -270,8 +270,7 @@ impl Table {
 
     /// The first pair at or after a place of the order, with the place after it.
     pub(crate) fn from(&self, start: usize, meter: &Meter) -> Option<(usize, Value, Value)> {
-        for index in start..self.array.len() {
-            let value = self.array[index];
+        for (index, &value) in self.array.iter().enumerate().skip(start) {
             if !value.is_nil() {
                 meter.spend((index - start) / 4);
                 return Some((index + 1, Value::Number((index + 1) as f64), value));

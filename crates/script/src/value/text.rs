@@ -38,13 +38,12 @@ impl Text {
 /// Never zero. Only speed and the count of work depend on it, never an order; every byte counts, so similar strings do not collide.
 pub(crate) fn hash_bytes(bytes: &[u8]) -> u32 {
     let mut state = 0x9e37_79b9_7f4a_7c15 ^ bytes.len() as u64;
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        let word = u64::from_le_bytes(chunk.try_into().expect("chunks of eight bytes"));
-        state = mix(state ^ word);
+    let (words, rest) = bytes.as_chunks();
+    for word in words {
+        state = mix(state ^ u64::from_le_bytes(*word));
     }
     let mut word = 0;
-    for &byte in chunks.remainder() {
+    for &byte in rest {
         word = word << 8 | u64::from(byte);
     }
     state = mix(state ^ word);

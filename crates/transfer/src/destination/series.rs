@@ -55,7 +55,7 @@ impl SeriesSupport {
 pub(super) fn uses_clock(words: &[&[u8]]) -> bool {
     match words {
         [b"TS.ADD", _, time, ..] => *time == b"*",
-        [b"TS.MADD", samples @ ..] => samples.chunks_exact(3).any(|sample| sample[1] == b"*"),
+        [b"TS.MADD", samples @ ..] => samples.as_chunks::<3>().0.iter().any(|sample| sample[1] == b"*"),
         [b"TS.INCRBY" | b"TS.DECRBY", _, _, options @ ..] => {
             options.windows(2).find(|pair| is_any(pair[0], &["TIMESTAMP"])).is_none_or(|pair| pair[1] == b"*")
         }

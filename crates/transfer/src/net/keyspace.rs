@@ -32,7 +32,7 @@ fn count(connection: &mut Connection, of: fn(u64, u64) -> u64) -> Result<BTreeMa
         let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
         let field = |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok());
         let keys = of(field("keys=")?, field("expires=").unwrap_or(0));
-        Some((db.parse().ok()?, keys)).filter(|_| keys > 0)
+        (keys > 0).then_some((db.parse().ok()?, keys))
     };
     connection.pins_databases()?;
     Ok(connection.call(&["INFO", "keyspace"])?.text().lines().filter_map(size).collect())

@@ -2,7 +2,7 @@
 
 use super::{DefragStep, Defragment};
 use rpds::RedBlackTreeMapSync;
-use smallvec::{Array, SmallVec};
+use smallvec::SmallVec;
 use std::mem::{replace, take};
 use std::ops::ControlFlow;
 use triomphe::Arc;
@@ -48,7 +48,7 @@ impl<T: Defragment + Sync> Defragment for Vec<T> {
     }
 }
 
-impl<A: Array<Item: Defragment + Sync>> Defragment for SmallVec<A> {
+impl<T: Defragment + Sync, const N: usize> Defragment for SmallVec<T, N> {
     fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
         if self.spilled() {
             let mut items = take(self).into_vec();

@@ -319,7 +319,7 @@ impl Nemesis for Redises {
 /// The pairs of a flat array.
 fn fields(reply: &Reply) -> BTreeMap<String, String> {
     let Reply::Array(items) = reply else { return BTreeMap::new() };
-    let pairs = items.chunks_exact(2).filter_map(|pair| Some((pair[0].text()?, pair[1].text()?)));
+    let pairs = items.as_chunks::<2>().0.iter().filter_map(|pair| Some((pair[0].text()?, pair[1].text()?)));
     pairs.collect()
 }
 

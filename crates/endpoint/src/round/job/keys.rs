@@ -76,7 +76,8 @@ impl<S: Shards> Job<S> {
 }
 
 fn scan_count(args: Args<'_>) -> Option<u64> {
-    let option = args[2..].chunks_exact(2).rfind(|option| option[0].eq_ignore_ascii_case(b"count"))?;
+    let option =
+        args[2..].as_chunks::<2>().0.iter().rfind(|option| option[0].eq_ignore_ascii_case(b"count"))?;
     u64::try_from(integer(option[1]).ok()?).ok().filter(|count| *count > 0)
 }
 

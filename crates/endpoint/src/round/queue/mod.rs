@@ -38,10 +38,10 @@ pub(super) struct Queue {
     options: RoundOptions,
     routes: Option<Arc<Routes>>,
     script_routes: Arc<ScriptRoutes>,
-    requests: SmallVec<[Request; 1]>,
+    requests: SmallVec<Request, 1>,
     /// The number of requests that are answered.
     answered: usize,
-    parts: SmallVec<[Part; 1]>,
+    parts: SmallVec<Part, 1>,
     /// The first part without a reply.
     head: usize,
     /// The command of each part. Empty while it is in flight as a whole.
@@ -356,7 +356,7 @@ impl Queue {
                 return self.deliver(shards, out);
             }
             let request = &self.requests[self.answered];
-            let mut replies = SmallVec::<[Reply; 1]>::new();
+            let mut replies = SmallVec::<Reply, 1>::new();
             for part in &mut self.parts[request.parts.clone()] {
                 if let State::Done(reply) = std::mem::take(&mut part.state) {
                     self.reply_bytes -= reply.encoded.len();

@@ -130,7 +130,7 @@ pub(crate) fn is_anonymous_admin(users: &Users, client: &Client, top: &Command, 
 /// subscriptions.
 pub(crate) fn review(users: &Users, client: &Client) {
     client.change_login(|login| {
-        let known = users.state.read_recursive().current().get(login.name()).cloned();
+        let known = users.state.read().current().get(login.name()).cloned();
         if known.as_ref().map(Arc::as_ptr) == login.user.as_ref().map(Arc::as_ptr) {
             return;
         }

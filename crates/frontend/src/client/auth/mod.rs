@@ -18,7 +18,7 @@ use crate::acl::{Catalog, DEFAULT, DenialLog, User, UserMap, to_bytes};
 use kvorum_cluster::StoredUsers;
 use kvorum_config::{Password, Settings};
 use kvorum_node::NodeConfig;
-use parking_lot::{RwLock, RwLockUpgradableReadGuard};
+use parking_lot::{RecursiveRwLock, RecursiveRwLockUpgradableReadGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) struct Users {
     settings: Arc<Settings>,
     pub(crate) catalog: &'static Catalog,
-    state: RwLock<State>,
+    state: RecursiveRwLock<State>,
     /// The server belongs to a cluster whose users it does not know yet, so no client gets in.
     are_unknown: AtomicBool,
     /// The server has a cluster secret, and is not a member of a cluster yet.
@@ -59,7 +59,7 @@ impl Users {
         Users {
             settings,
             catalog,
-            state: RwLock::default(),
+            state: RecursiveRwLock::default(),
             are_unknown: AtomicBool::new(false),
             admin_needs_password: AtomicBool::new(false),
             denials: DenialLog::default(),
@@ -94,7 +94,7 @@ impl Users {
         }
         let has_changed = !changes.is_empty();
         if has_changed {
-            let mut state = RwLockUpgradableReadGuard::upgrade(state);
+            let mut state = RecursiveRwLockUpgradableReadGuard::upgrade(state);
             state.stored = stored.clone();
             for (name, user) in changes {
                 match user {

@@ -93,7 +93,7 @@ pub(crate) fn offer(
         let has_joined = is_new && is_member(&view).is_some_and(|server| server.hex.is_some());
         let store = store_of(node.clone());
         let edit = |users: &mut UserMap, now_ms| {
-            let state = known.state.read_recursive();
+            let state = known.state.read();
             let password_counts = match &last {
                 _ if is_new => !has_joined && !state.of_cluster.contains_key(DEFAULT),
                 last => last.as_ref().is_some_and(|last| last.requirepass != own.requirepass),

@@ -148,7 +148,7 @@ impl Announcements {
         let backlog = peers.get_mut(&peer)?;
         backlog.memory.set(0);
         let names = backlog.names.replace(BTreeSet::new());
-        let feeds = Some(std::mem::take(&mut backlog.feeds)).filter(|_| names.is_some());
+        let feeds = names.is_some().then_some(std::mem::take(&mut backlog.feeds));
         Some(Unannounced { version: *version, has_monitors: *has_monitors, names, feeds })
     }
 

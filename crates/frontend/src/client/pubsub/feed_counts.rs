@@ -59,7 +59,7 @@ pub(super) struct Total {
     pub(super) subscribers: usize,
     feeds: usize,
     /// The feeds that this server delivers to, and their part of the subscribers.
-    pub(super) hosted: SmallVec<[(Arc<Client>, u32); 1]>,
+    pub(super) hosted: SmallVec<(Arc<Client>, u32), 1>,
 }
 
 #[derive(Clone, Debug)]

@@ -166,9 +166,9 @@ pub(super) fn send_gap(client: &Client, settings: &Settings) {
     client.send(format!("*2\r\n$3\r\ngap\r\n:{disconnects}\r\n").as_bytes(), usize::MAX);
 }
 
-fn receivers<'a>(feeds: &'a FeedCounts, channel: &'a [u8], sharded: bool) -> SmallVec<[&'a Arc<Client>; 8]> {
+fn receivers<'a>(feeds: &'a FeedCounts, channel: &'a [u8], sharded: bool) -> SmallVec<&'a Arc<Client>, 8> {
     let hosted = matching(&feeds.totals, channel, sharded).flat_map(|(_, total)| &total.hosted);
-    let mut clients: SmallVec<[&Arc<Client>; 8]> = hosted.map(|(client, _)| client).collect();
+    let mut clients: SmallVec<&Arc<Client>, 8> = hosted.map(|(client, _)| client).collect();
     clients.sort_unstable_by_key(|client| client.id);
     clients.dedup_by_key(|client| client.id);
     clients

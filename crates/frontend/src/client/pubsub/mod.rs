@@ -83,7 +83,7 @@ struct Subscribers {
     /// How many of them are clients of the endpoint.
     on_endpoint: usize,
     /// How many are clients of each data port.
-    by_port: SmallVec<[(u16, usize); 1]>,
+    by_port: SmallVec<(u16, usize), 1>,
 }
 
 impl Subscribers {

@@ -179,7 +179,7 @@ impl Table {
             return;
         }
         // A feed stays locked from its first record on, so that the keys of one write share a push.
-        let mut feeds: SmallVec<[LockedFeed<'_>; 8]> =
+        let mut feeds: SmallVec<LockedFeed<'_>, 8> =
             self.feeds.values().map(|interest| (interest, None)).collect();
         // Another event follows each `new`.
         for effect in effects.iter().filter(|effect| !effect.is_detail()) {

@@ -256,7 +256,7 @@ fn subscriptions_are_validated_and_bounded() {
     }
     let nested = Prefixes::union([vec![b"ab".to_vec()], vec![b"a".to_vec()]].into_iter());
     assert!(nested.matches(b"ac") && !nested.matches(b"b"));
-    let large = Prefixes::union([b'a', b'b'].into_iter().map(|byte| vec![vec![byte; PREFIX_BYTES]]));
+    let large = Prefixes::union(b"ab".iter().map(|&byte| vec![vec![byte; PREFIX_BYTES]]));
     assert!(Prefixes::decode(&large.encode()).unwrap().matches(b"c"));
 }
 

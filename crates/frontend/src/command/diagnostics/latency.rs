@@ -147,10 +147,10 @@ fn merged_histogram(call: Call<'_>) -> Answer {
     Broadcast::new(&call).read(|replies, out| {
         let mut commands: BTreeMap<Vec<u8>, BTreeMap<u64, u64>> = BTreeMap::new();
         for reply in replies.into_iter().filter_map(|mut reply| Reply::decode_trusted(&mut reply)) {
-            for command in reply.elements().chunks_exact(2) {
+            for command in reply.elements().as_chunks::<2>().0 {
                 let buckets = commands.entry(command[0].bytes().to_vec()).or_default();
                 let mut before = 0;
-                for bucket in command[1].element(3).elements().chunks_exact(2) {
+                for bucket in command[1].element(3).elements().as_chunks::<2>().0 {
                     let calls: u64 = bucket[1].integer().unwrap_or(before);
                     *buckets.entry(bucket[0].integer().unwrap_or(0)).or_default() +=
                         calls.saturating_sub(before);

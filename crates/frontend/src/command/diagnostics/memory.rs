@@ -146,7 +146,7 @@ impl Stats {
 
     /// Adds the figures of a leader's data port, from its reply in RESP2.
     fn add_port(&mut self, reply: &Reply) {
-        for field in reply.elements().chunks_exact(2) {
+        for field in reply.elements().as_chunks::<2>().0 {
             let number = field[1].integer().unwrap_or(0);
             match field[0].text().as_str() {
                 "peak.allocated" => self.memory.peak += number,

@@ -117,7 +117,7 @@ fn count(session: &Session, counts: Args<'_>, port: &Port) -> Result<Vec<usize>,
     let limit = port.server.allowance.reply_bytes(false) / 2;
     let has_room = || (client.subscription_bytes.load(Ordering::Relaxed) as u64) < limit;
     let mut rejected = Vec::new();
-    for (position, row) in counts.chunks_exact(3).enumerate() {
+    for (position, row) in counts.as_chunks::<3>().0.iter().enumerate() {
         let kind = *Kind::ALL.get(number::<usize>(row[0])?).ok_or(Error::SYNTAX)?;
         let count: u32 = number(row[1])?;
         let name = row[2];

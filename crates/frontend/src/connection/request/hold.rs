@@ -61,7 +61,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 }
                 Deferred::Observer(observer) => self.queue_observer(observer).await,
                 Deferred::Request { args, muted } => {
-                    let args: SmallVec<[&[u8]; 8]> = args.iter().map(Vec::as_slice).collect();
+                    let args: SmallVec<&[u8], 8> = args.iter().map(Vec::as_slice).collect();
                     self.session.resume(muted);
                     self.handle_request(&args).await;
                 }

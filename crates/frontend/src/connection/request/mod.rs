@@ -162,7 +162,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         &mut self,
         Observer { command, args, muted }: Observer,
     ) -> Option<DeferredReply> {
-        let args: SmallVec<[&[u8]; 8]> = args.iter().map(Vec::as_slice).collect();
+        let args: SmallVec<&[u8], 8> = args.iter().map(Vec::as_slice).collect();
         // Its reply comes before those of all requests that are pending.
         let pending = std::mem::replace(&mut self.pipeline, Pipeline::new(self.arrived));
         let was_muted = std::mem::replace(&mut self.session.muted, muted);

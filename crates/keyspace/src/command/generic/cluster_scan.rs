@@ -101,7 +101,7 @@ fn split_options(options: Args<'_>) -> Result<(Option<Slot>, ArgVec<'_>), Error>
             {
                 return Err(Error::quoting("ERR unknown type name '", name, "'"));
             }
-            _ => others.extend_from_slice(option),
+            _ => others.extend(option),
         }
     }
     Ok((slot, others))

@@ -229,7 +229,7 @@ pub(super) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
 pub(super) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let options = parse(writer, args, Syntax::SetEx)?;
     let pairs = options.fields;
-    let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
+    let names: Vec<&[u8]> = pairs.as_chunks::<2>().0.iter().map(|pair| pair[0]).collect();
     let key = writer.key(args[1]);
     let expiry_ms = writer.expiry_ms(key);
     let hash = of_record(writer.get(key))?;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// The arguments of JSON.GET. Options and paths may come in any order.
 #[derive(Default)]
 pub(super) struct Request<'a> {
-    pub(super) paths: SmallVec<[&'a [u8]; 2]>,
+    pub(super) paths: SmallVec<&'a [u8], 2>,
     pub(super) style: Style<'a>,
 }
 

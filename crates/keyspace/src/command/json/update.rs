@@ -117,7 +117,7 @@ fn insert_at(
     out: &mut dyn Sink,
 ) -> Outcome {
     update(writer, event, args, &mut |document, path, budget| {
-        let mut elements = SmallVec::<[Document; 1]>::new();
+        let mut elements = SmallVec::<Document, 1>::new();
         for text in &args[3 + usize::from(index.is_some())..] {
             elements.push(Document::parse_within(text, budget)?);
         }

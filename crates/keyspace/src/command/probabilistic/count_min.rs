@@ -80,7 +80,7 @@ fn increment(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Out
     let event = ModuleEvent::silent("cms.incrby", &args[2..]);
     let exists = writer.edit_module::<CountMinSketch>(args[1], event, |sketch, _| {
         admit_steps(item_steps(sketch, args, 2))?;
-        let mut increments = SmallVec::<[u64; 8]>::new();
+        let mut increments = SmallVec::<u64, 8>::new();
         for [_, text] in pairs {
             let increment = number::parse(text).ok_or(Error::new("CMS: Cannot parse number"))?;
             increments.push(increment.try_into().map_err(|_| Error::new("CMS: Number cannot be negative"))?);

@@ -358,7 +358,7 @@ fn reply(out: &mut dyn Sink, estimate: Option<f64>) {
     out.double(estimate.unwrap_or(f64::from_bits(0x7ff8 << 48)));
 }
 
-fn doubles(texts: Args<'_>, error: &'static str) -> Result<SmallVec<[f64; 8]>, Error> {
+fn doubles(texts: Args<'_>, error: &'static str) -> Result<SmallVec<f64, 8>, Error> {
     texts.iter().map(|text| double::parse(text).ok_or(Error::new(error))).collect()
 }
 

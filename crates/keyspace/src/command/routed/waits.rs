@@ -22,7 +22,7 @@ pub fn single_key_forms<'a>(
         indexes.next().map_or(0..0, |first| first..first + 1 + indexes.count())
     };
     keys.clone().map(move |index| {
-        let mut form = ArgVec::from_slice(&args[..keys.start]);
+        let mut form = ArgVec::from(&args[..keys.start]);
         if has_key_count {
             form[keys.start - 1] = b"1";
         }
@@ -30,7 +30,7 @@ pub fn single_key_forms<'a>(
         if is_stream {
             form.push(args[index + keys.len()]);
         } else {
-            form.extend_from_slice(&args[keys.end..]);
+            form.extend(&args[keys.end..]);
         }
         (args[index], form)
     })

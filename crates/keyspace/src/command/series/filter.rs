@@ -94,7 +94,7 @@ impl<'a> Filter<'a> {
         let places = reader.keyspace().tables(reader.db()).label_indexes().flat_map(move |index| {
             let found = choices
                 .iter()
-                .map(|terms| SmallVec::<[_; 4]>::from_iter(terms.iter().map(|term| index.find(*term))));
+                .map(|terms| SmallVec::<_, 4>::from_iter(terms.iter().map(|term| index.find(*term))));
             let fewest = found.min_by_key(|ranks| ranks.iter().map(Range::len).sum::<usize>());
             BTreeSet::from_iter(fewest.into_iter().flatten().flat_map(|ranks| index.keys(ranks)))
         });

@@ -245,7 +245,7 @@ fn read_sorted_set<'a>(reader: &'a Reader<'_>, key: &[u8]) -> Result<Scored<'a>,
 }
 
 /// Values for each member of a command, which usually has one.
-type Few<T> = SmallVec<[T; 2]>;
+type Few<T> = SmallVec<T, 2>;
 
 /// The conditions of ZADD.
 #[derive(Clone, Copy, Default)]
@@ -359,7 +359,7 @@ fn add_command(
         return Err(Error::new("ERR INCR option supports a single increment-element pair"));
     }
     let score = |pair: &[&'_ [u8]]| double::parse(pair[0]).ok_or(Error::NOT_A_FLOAT);
-    let pairs = pairs.chunks_exact(2).map(|pair| Ok((score(pair)?, pair[1])));
+    let pairs = pairs.as_chunks::<2>().0.iter().map(|pair| Ok((score(pair)?, pair[1])));
     let pairs: Few<(f64, &[u8])> = pairs.collect::<Result<_, Error>>()?;
     let key = writer.key(args[1]);
     if conditions.adds {

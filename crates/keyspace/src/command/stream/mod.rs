@@ -322,7 +322,7 @@ fn xadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         return Err(Error::new("ERR Elements are too large to be stored"));
     }
     let id_bytes = id.bytes();
-    let mut detail = ArgVec::from_slice(&args[2..]);
+    let mut detail = ArgVec::from(&args[2..]);
     detail.push(&id_bytes);
     let limits = writer.rules().limits.clone();
     let level = writer.rules().level;

@@ -480,7 +480,7 @@ fn mset(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     if args.len().is_multiple_of(2) {
         return Err(Error::wrong_arity("mset"));
     }
-    for pair in args[1..].chunks_exact(2) {
+    for pair in args[1..].as_chunks::<2>().0 {
         let key = writer.key(pair[0]);
         writer.put(key, pair[1], None);
     }
@@ -505,12 +505,13 @@ fn msetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     let is_stored = match options.condition {
         None => true,
         Some(condition) => {
-            let present = pairs.chunks_exact(2).filter(|pair| writer.contains(writer.key(pair[0]))).count();
+            let present =
+                pairs.as_chunks::<2>().0.iter().filter(|pair| writer.contains(writer.key(pair[0]))).count();
             if condition == Condition::Present { 2 * present == pairs.len() } else { present == 0 }
         }
     };
     if is_stored {
-        for pair in pairs.chunks_exact(2) {
+        for pair in pairs.as_chunks::<2>().0 {
             let key = writer.key(pair[0]);
             if options.keep_ttl {
                 let kept = writer.get(key).and_then(|record| record.deadline_ms);
@@ -532,12 +533,12 @@ fn msetnx(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
         return Err(Error::wrong_arity("msetnx"));
     }
     let mut found = false;
-    for pair in args[1..].chunks_exact(2) {
+    for pair in args[1..].as_chunks::<2>().0 {
         let key = writer.key(pair[0]);
         found |= writer.contains(key);
     }
     if !found {
-        for pair in args[1..].chunks_exact(2) {
+        for pair in args[1..].as_chunks::<2>().0 {
             let key = writer.key(pair[0]);
             writer.put(key, pair[1], None);
         }

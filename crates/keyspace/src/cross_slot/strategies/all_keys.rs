@@ -96,8 +96,8 @@ fn scan(caller: &mut Caller<'_>, args: Args<'_>, out: &mut dyn Sink) -> Result<(
     for range in ranges(caller, scan.pattern()) {
         let Some(first) = scan.first_slot().filter(|first| first <= range.end()) else { continue };
         let mut number = itoa::Buffer::new();
-        let mut query = ArgVec::from_slice(&[SCAN, number.format(count).as_bytes()]);
-        query.extend_from_slice(args);
+        let mut query = ArgVec::from(&[SCAN, number.format(count).as_bytes()]);
+        query.extend(args);
         let call = caller.call_on_slots(first.max(*range.start())..=*range.end(), Options::NONE, &query);
         let [reply] = caller.exchange_all([call])?;
         let mut items = reply.items()?;

@@ -67,15 +67,15 @@ impl<'a> KeyArgs<'a> {
     /// The call for the keys with these indexes, which have one slot.
     pub(super) fn call(&self, caller: &mut Caller<'_>, options: Options, indexes: &[usize]) -> Call {
         let mut number = itoa::Buffer::new();
-        let mut args = ArgVec::from_slice(self.head);
+        let mut args = ArgVec::from(self.head);
         if self.has_number {
             args.push(number.format(indexes.len()).as_bytes());
         }
         for index in indexes {
-            args.extend_from_slice(&self.items[index * self.item_len..][..self.item_len]);
+            args.extend(&self.items[index * self.item_len..][..self.item_len]);
         }
         args.extend(indexes.iter().filter_map(|index| self.ids.get(*index).copied()));
-        args.extend_from_slice(self.tail);
+        args.extend(self.tail);
         caller.call(self.slot(indexes[0]), options, &args)
     }
 }

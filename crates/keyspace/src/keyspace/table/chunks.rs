@@ -50,7 +50,7 @@ pub(super) fn allocated(size: usize) -> usize {
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Chunks {
-    chunks: SmallVec<[Box<[u8]>; INLINE]>,
+    chunks: SmallVec<Box<[u8]>, INLINE>,
 }
 
 impl Chunks {

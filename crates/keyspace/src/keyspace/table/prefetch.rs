@@ -14,7 +14,7 @@ const VALUE_BYTES: usize = 256;
 /// Among more records, the hash byte of a new key often matches that of another one.
 const AMBIGUOUS_RECORDS: usize = 64;
 
-type Group<T> = SmallVec<[T; 16]>;
+type Group<T> = SmallVec<T, 16>;
 
 impl Table {
     /// Prefetches the records of these hashes. Each look-up has a number. `see` gets the values that do not lie in the tables.

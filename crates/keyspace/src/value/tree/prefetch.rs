@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 /// Look-ups on their way: the next node of each, and its key.
 #[derive(Default)]
-pub(crate) struct Prefetch<'a, const W: usize>(SmallVec<[(&'a Node<W>, u64, Spread); 16]>);
+pub(crate) struct Prefetch<'a, const W: usize>(SmallVec<(&'a Node<W>, u64, Spread), 16>);
 
 impl<'a, const W: usize> Prefetch<'a, W> {
     #[inline]

@@ -45,6 +45,7 @@ impl Shard {
     ///
     /// # Errors
     /// See [`SubmitError`]. With [`SubmitError::TimedOut`], a shard that the first command needs is not ready.
+    #[expect(clippy::result_large_err, reason = "the error returns the batch")]
     pub async fn coordinate(
         &self,
         batch: Batch,

@@ -73,8 +73,8 @@ fn parse_address(field: &str) -> Option<SocketAddr> {
         8 => Ipv4Addr::from(word(0)?).into(),
         32 => {
             let mut bytes = [0; 16];
-            for (i, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-                chunk.copy_from_slice(&word(8 * i)?);
+            for (i, chunk) in bytes.as_chunks_mut().0.iter_mut().enumerate() {
+                *chunk = word(8 * i)?;
             }
             Ipv6Addr::from(bytes).into()
         }

@@ -35,7 +35,7 @@ struct State {
     receivers: usize,
     last_id: u64,
     /// At most one task for each receiver, with the receiver's id.
-    waiting: SmallVec<[(u64, Waker); 2]>,
+    waiting: SmallVec<(u64, Waker), 2>,
 }
 
 impl Watch for Watches {

@@ -77,7 +77,7 @@ impl ServerAddress {
             protocol: Some(protocol),
             has_tls,
             user: Some(decoded(user)?).filter(|user| !user.is_empty()),
-            password: Some(decoded(password)?).filter(|_| !login.is_empty()),
+            password: (!login.is_empty()).then_some(decoded(password)?),
         })
     }
 }

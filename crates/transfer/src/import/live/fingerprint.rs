@@ -77,7 +77,7 @@ pub(super) fn add_groups(
             groups => groups?,
         };
         let mut hasher = DefaultHasher::new();
-        for field in groups.elements().iter().flat_map(|group| group.elements().chunks_exact(2)) {
+        for field in groups.elements().iter().flat_map(|group| group.elements().as_chunks::<2>().0.iter()) {
             if matches!(field[0].bytes(), b"name" | b"pending" | b"last-delivered-id") {
                 (field[1].bytes(), field[1].integer::<i64>()).hash(&mut hasher);
             }

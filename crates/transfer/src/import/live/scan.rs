@@ -461,7 +461,7 @@ impl Page {
 
 fn read_libraries(connection: &mut Connection) -> Result<Libraries> {
     let field = |library: &Reply, name: &[u8]| {
-        let pair = library.elements().chunks_exact(2).find(|pair| pair[0].bytes() == name);
+        let pair = library.elements().as_chunks::<2>().0.iter().find(|pair| pair[0].bytes() == name);
         pair.map(|pair| pair[1].bytes().to_vec()).unwrap_or_default()
     };
     let libraries = connection.call(&["FUNCTION", "LIST", "WITHCODE"])?;

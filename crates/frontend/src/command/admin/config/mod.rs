@@ -106,7 +106,12 @@ fn set(Call { session, command, args, context, out, .. }: Call<'_>) -> Answer {
 fn set_everywhere(call: Call<'_>) -> Answer {
     let mut broadcast = Broadcast::new(&call);
     // The other servers ignore these values, and one may be a password.
-    for pair in broadcast.args[2..].chunks_exact_mut(2).filter(|pair| !parameters::is_per_server(&pair[0])) {
+    for pair in broadcast.args[2..]
+        .as_chunks_mut::<2>()
+        .0
+        .iter_mut()
+        .filter(|pair| !parameters::is_per_server(&pair[0]))
+    {
         pair[1].clear();
     }
     let mut own = RespSink::new(call.out.protocol());
