@@ -20,6 +20,8 @@ const ATTEMPTS: u32 = 3;
 /// A batch, and what is known of its first request.
 pub(super) struct Job {
     pub(super) queued: QueuedBatch,
+    /// The number of batches that have arrived before it.
+    arrival: u64,
     /// The number of its commands that take part in the current epoch.
     pub(super) count: usize,
     pub(super) is_long: bool,
@@ -73,7 +75,9 @@ impl Job {
 
 #[derive(Default)]
 pub(super) struct Queue {
+    /// In the order of their arrival.
     jobs: Vec<Job>,
+    arrivals: u64,
     /// Not later than the first job is due.
     deadline: Option<Instant>,
 }
@@ -94,9 +98,12 @@ impl Queue {
     pub(super) fn add(&mut self, batches: Vec<QueuedBatch>, home: Home, now: Instant) {
         let due = now + BATCH_WAIT;
         self.deadline.get_or_insert(due);
-        self.jobs.extend(batches.into_iter().map(|queued| Job {
+        let first = self.arrivals;
+        self.arrivals += batches.len() as u64;
+        self.jobs.extend(batches.into_iter().zip(first..).map(|(queued, arrival)| Job {
             is_long: queued.batch.item(0).packed.len() > home.piece_bytes,
             queued,
+            arrival,
             count: 0,
             awaits: None,
             predictable_calls: usize::MAX,
@@ -107,18 +114,12 @@ impl Queue {
         }));
     }
 
-    /// Takes back jobs of an epoch. They keep their places, except that a long one follows the other long ones.
+    /// Takes back jobs of an epoch. They keep their places, also those that have become long.
     pub(super) fn put_back(&mut self, jobs: Vec<Job>, now: Instant) {
-        let mut position = 0;
-        for job in jobs {
-            self.deadline = Some(self.deadline.unwrap_or(job.due).min(job.due).max(now));
-            if job.is_long && job.attempts == 0 && job.predictable_calls == usize::MAX {
-                self.jobs.push(job);
-            } else {
-                self.jobs.insert(position, job);
-                position += 1;
-            }
-        }
+        let Some(due) = jobs.iter().map(|job| job.due).min() else { return };
+        self.deadline = Some(self.deadline.unwrap_or(due).min(due).max(now));
+        self.jobs.extend(jobs);
+        self.jobs.sort_by_key(|job| job.arrival);
     }
 
     /// A long request has ended.

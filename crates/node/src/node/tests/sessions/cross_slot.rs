@@ -306,6 +306,23 @@ async fn a_small_request_waits_for_at_most_one_long_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_that_becomes_long_keeps_its_turn() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(3);
+    let long = format!("INCR b & SET a {}", "x".repeat(CHUNK_BYTES + 1));
+    let growing =
+        format!("EVAL redis.call('SET','a',string.rep('x',{CHUNK_BYTES}))return(redis.call('INCR','b')) 0");
+    let mut requests = Vec::new();
+    for request in [&long, &long, &growing, &long] {
+        requests.push(tokio::spawn(link.coordinate(&[request])));
+        sleep(Duration::from_millis(1)).await;
+    }
+    let replies = Vec::from_iter(join_all(requests).await.into_iter().map(|reply| reply.unwrap().unwrap()));
+    assert_eq!(replies, ["*2 :1 +OK", "*2 :2 +OK", ":3", "*2 :4 +OK"]);
+    assert_eq!(link.shard.cross_slot_stats().long_epochs, 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_has_one_time_on_all_shards() {
     let (town, mut link) = cluster().await;
     link.coordinate(&["TS.CREATE a & TS.CREATE b & TS.CREATE c"]).await.unwrap();
