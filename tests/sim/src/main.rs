@@ -33,6 +33,9 @@ mod trace;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
+// Cargo would call this dependency unused, because only a suite with `test = false` needs it.
+#[cfg(test)]
+use kvorum_corpus as _;
 use kvorum_testkit::os::process::cpu_time;
 use std::collections::BTreeMap;
 use std::io::Read;
