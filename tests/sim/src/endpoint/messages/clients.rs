@@ -132,13 +132,18 @@ impl Shared {
     }
 
     /// Records messages until the connection closes. The gaps are read after them, because they may excuse them.
-    async fn listen(&self, machine: u64, index: usize, mut subscriber: Connection) -> Option<()> {
+    async fn listen(&self, machine: u64, index: usize, mut subscriber: Connection) {
         let mut messages = Vec::new();
-        loop {
+        let mut is_open = true;
+        while is_open {
             sleep(INTERVAL).await;
-            while let Some(push) = subscriber.receive_within(Duration::ZERO).await.ok()? {
-                messages.extend(parse_message(&push));
-            }
+            is_open = loop {
+                match subscriber.receive_within(Duration::ZERO).await {
+                    Ok(Some(push)) => messages.extend(parse_message(&push)),
+                    Ok(None) => break true,
+                    Err(_) => break false,
+                }
+            };
             let Some(gaps) = self.gaps(machine).await else { continue };
             for Message { event, id } in &messages {
                 say!(self.trace, "subscriber {machine}: {event:?} {id}, {gaps} gaps");

@@ -69,6 +69,16 @@ impl Episode {
     fn excuses(&self, subscription: &Subscription) -> bool {
         self.victims.contains(&subscription.machine) && subscription.gaps > subscription.earlier_gaps
     }
+
+    /// A gap disconnects subscribers, even if they have missed nothing.
+    fn invariant_bystanders_stay_connected(&self, subscription: &Subscription) -> Result<(), String> {
+        let machine = subscription.machine;
+        let is_struck = self.victims.contains(&machine) || self.killed.contains(&machine);
+        if subscription.is_owed && !subscription.is_open && !is_struck {
+            return Err("subscribers of other servers stay connected".to_owned());
+        }
+        Ok(())
+    }
 }
 
 impl History {
@@ -80,7 +90,9 @@ impl History {
                 outcome = outcome
                     .and_then(|()| self.invariant_messages_arrive_once_in_order(&subscription.received));
             }
-            outcome.map_err(|why| format!("{why}, at server {}", subscription.machine))?;
+            outcome
+                .and_then(|()| episode.invariant_bystanders_stay_connected(subscription))
+                .map_err(|why| format!("{why}, at server {}", subscription.machine))?;
         }
         Ok(())
     }
@@ -183,6 +195,7 @@ mod tests {
             ],
             subscriptions: vec![Subscription {
                 machine: 2,
+                is_open: true,
                 is_owed: true,
                 received,
                 gaps,
@@ -212,6 +225,15 @@ mod tests {
             assert_eq!(check(order, 1, &is_struck), Ok(()));
         }
         assert!(check(&[0, 1, 2, 3, 4], 1, &is_struck).unwrap_err().starts_with("only committed operations"));
+    }
+
+    #[test]
+    fn only_a_struck_server_may_disconnect_its_subscribers() {
+        let closed = Subscription { machine: 2, is_owed: true, ..Subscription::default() };
+        let history = History { subscriptions: vec![closed], ..History::default() };
+        let strikes = |victim| Episode { victims: [victim].into(), ..Episode::default() };
+        assert_eq!(history.check_safety(&strikes(2)), Ok(()));
+        assert!(history.check_safety(&strikes(1)).unwrap_err().starts_with("subscribers of other servers"));
     }
 
     #[test]

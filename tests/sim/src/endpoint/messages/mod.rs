@@ -1,8 +1,8 @@
 //! Publishers and subscribers at the endpoints of all servers, while one server at a time fails.
 //!
-//! Each fault is an *episode*. After it, the subscribers of all other servers must have each message exactly once and in
-//! order. So must those of a paused or partitioned server, unless it has counted a gap. With an even seed, an episode of
-//! the usual random faults follows, in which a counted gap excuses any subscriber.
+//! Each fault is an *episode*. After it, the subscribers of all other servers must be connected, and have each
+//! message exactly once and in order. So must those of a paused or partitioned server, unless it has counted a gap. With
+//! an even seed, an episode of the usual random faults follows, in which a counted gap excuses any subscriber.
 //!
 //! Left out: proxies, which need sockets.
 
@@ -15,7 +15,7 @@ use crate::trace::say;
 use clients::Clients;
 use history::Episode;
 use kvorum_testkit::random::Random;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -64,8 +64,11 @@ async fn simulate(
     let mut faults = [Fault::Kill, Fault::Pause, Fault::Partition, Fault::Mute, Fault::Fade, Fault::Transfer];
     faults.sort_by_cached_key(|_| random.next());
     for fault in faults.into_iter().chain(seed.is_multiple_of(2).then_some(Fault::Random)) {
+        sleep(CALM).await;
+        let starts = nemesis.machines.values().map(|machine| (machine.id, machine.starts)).collect();
         let episode = run_episode(nemesis, &mut clients, fault, &mut random).await?;
-        await_delivery(nemesis, &clients, &episode).await.map_err(|why| format!("{why}, after {fault:?}"))?;
+        let delivery = await_delivery(nemesis, &clients, episode, &starts).await;
+        delivery.map_err(|why| format!("{why}, after {fault:?}"))?;
     }
     Ok(clients.summary())
 }
@@ -76,8 +79,6 @@ async fn run_episode(
     fault: Fault,
     random: &mut Random,
 ) -> Result<Episode, String> {
-    sleep(CALM).await;
-    let starts: Vec<_> = nemesis.machines.values().map(|machine| (machine.id, machine.starts)).collect();
     let first = clients.begin_episode()?;
     let mut victims = BTreeSet::new();
     let faults = async {
@@ -93,8 +94,7 @@ async fn run_episode(
         sleep(BUILD_UP).await;
     };
     clients.publish_during(faults).await;
-    let killed = starts.into_iter().filter(|(id, starts)| nemesis.machines[id].starts != *starts);
-    Ok(Episode { first, killed: killed.map(|(id, _)| id).collect(), victims })
+    Ok(Episode { first, killed: BTreeSet::new(), victims })
 }
 
 /// Returns when the fault is to end.
@@ -125,14 +125,22 @@ async fn strike(nemesis: &mut Nemesis, fault: Fault, victim: u64, random: &mut R
     sleep(random.between(BUILD_UP, LONGEST_FAULT)).await;
 }
 
-async fn await_delivery(nemesis: &mut Nemesis, clients: &Clients, episode: &Episode) -> Result<(), String> {
+/// `starts` says how often each server had started before the episode.
+async fn await_delivery(
+    nemesis: &mut Nemesis,
+    clients: &Clients,
+    mut episode: Episode,
+    starts: &BTreeMap<u64, u64>,
+) -> Result<(), String> {
     let deadline = Instant::now() + DELIVERY;
-    let mut episode = episode.clone();
     loop {
         // The nemesis restarts a server that fails late.
         nemesis.rage(Instant::now() + POLL, false).await;
-        let stopped = nemesis.machines.values().filter(|machine| machine.process.is_none());
-        episode.killed.extend(stopped.map(|machine| machine.id));
+        for machine in nemesis.machines.values() {
+            if machine.process.is_none() || machine.starts != starts[&machine.id] {
+                episode.killed.insert(machine.id);
+            }
+        }
         let missing = match clients.history().await {
             Some(history) => {
                 history.check_safety(&episode)?;
