@@ -76,10 +76,11 @@ impl ServerContext {
         let groups: Vec<u64> = shards.iter().map(|shard| shard.group_id()).collect();
         self.events.held.lock().tick(node.memory_pool(), &groups);
         let mut before = std::mem::take(awaited);
-        for shard in shards.iter().filter(|shard| shard.serves()) {
+        // A leader that returns from a pause or a partition would report the servers that it has not heard yet as down.
+        for shard in shards.iter().filter(|shard| shard.serves_for_sure()) {
             let group = shard.group_id();
             let applied = end_of_entry(shard.status().applied);
-            self.send_held(&mut self.events.held.lock(), group);
+            self.send_held(&mut self.events.held.lock(), group, applied);
             let propagation = node.propagation();
             let mut next = (applied, propagation.queued);
             match before.remove(&group) {
@@ -98,11 +99,14 @@ impl ServerContext {
     }
 
     /// Sends the notifications that the former leader of a shard may not have delivered.
-    fn send_held(&self, held: &mut HeldChanges, group: u64) {
-        let Some(held) = held.take(group) else { return };
+    /// This server leads it at `position`.
+    fn send_held(&self, held: &mut HeldChanges, group: u64, position: u64) {
+        let held = held.take(group, position);
         if held.missing.is_some() {
             self.send_event(&EndpointEvent::Gap);
-        } else if let Some(sender) = self.events.sender.get() {
+        } else if !held.down.is_empty()
+            && let Some(sender) = self.events.sender.get()
+        {
             // The former leader may still have older notifications for them, which those below would overtake.
             sender.send(EndpointEvent::Gap, |server| held.down.contains(&server));
         }
@@ -131,10 +135,8 @@ impl ServerContext {
     }
 
     fn send_event(&self, event: &EndpointEvent) {
-        // A leader holds nothing that its own mark could release.
-        if !matches!(event, EndpointEvent::Mark(..)) {
-            self.deliver_event(event);
-        }
+        // A leader needs its own marks too, or the cursors of its feeds would lag behind those of other servers.
+        self.deliver_event(event);
         let Some(sender) = self.events.sender.get() else { return };
         let listeners = match event {
             EndpointEvent::Notification(publication) => self.channels.remote_listeners(&publication.channel),
@@ -186,7 +188,7 @@ impl Port {
         let changes = effects.iter().zip((place.first..).map(|change| position(place.index, change)));
         let mut held = server.events.held.lock();
         if place.is_leader {
-            server.send_held(&mut held, group);
+            server.send_held(&mut held, group, end_of_entry(place.index));
             if server.has_endpoint_listeners() {
                 for (effect, position) in changes {
                     server.send_notifications(effect, position.map(|it| notification_id(group, it)));

@@ -41,6 +41,14 @@ pub(super) struct Held {
     /// The servers that were down at the last mark, which therefore does not speak for them.
     pub(super) down: Vec<ServerId>,
     mark: u64,
+    /// A mark below this position is outdated.
+    least_mark: u64,
+}
+
+impl Held {
+    fn bytes(&self) -> u64 {
+        self.changes.iter().map(|(_, effect)| bytes(effect)).sum()
+    }
 }
 
 fn bytes(effect: &Effect) -> u64 {
@@ -74,10 +82,15 @@ impl HeldChanges {
         held.missing = held.missing.max(Some(position)).filter(|missing| *missing > held.mark);
     }
 
-    /// Releases the changes that a leader's mark covers.
+    /// Releases the changes that a leader's mark covers. The late mark of a former leader is ignored, because its
+    /// list of servers that are down would hide a gap, or cause a needless one.
     pub(super) fn mark(&mut self, group: u64, position: u64, down: Vec<ServerId>) {
         let held = self.shards.entry(group).or_default();
-        held.mark = held.mark.max(position);
+        if position < held.least_mark {
+            return;
+        }
+        held.least_mark = position;
+        held.mark = position;
         held.missing = held.missing.filter(|missing| *missing > position);
         held.down = down;
         let covered = held.changes.partition_point(|(held, _)| *held <= position);
@@ -86,20 +99,21 @@ impl HeldChanges {
         self.memory.set(self.memory.bytes() - freed);
     }
 
-    /// Takes the changes of a replica that leads now.
-    pub(super) fn take(&mut self, group: u64) -> Option<Held> {
-        let held = self.shards.remove(&group)?;
-        let freed: u64 = held.changes.iter().map(|(_, effect)| bytes(effect)).sum();
-        self.memory.set(self.memory.bytes() - freed);
-        Some(held)
+    /// Takes the changes of a replica that leads at `position`. Only the marks of later leaders count from now on.
+    pub(super) fn take(&mut self, group: u64, position: u64) -> Held {
+        let leading = Held { least_mark: position + 1, ..Held::default() };
+        let held = self.shards.insert(group, leading).unwrap_or_default();
+        if !held.changes.is_empty() {
+            self.memory.set(self.memory.bytes() - held.bytes());
+        }
+        held
     }
 
     /// Follows the memory limit, and keeps only the changes of these groups.
     pub(super) fn tick(&mut self, pool: &MemoryPool, groups: &[u64]) {
         self.limit = buffer_limit(pool);
-        let gone: Vec<u64> = self.shards.keys().copied().filter(|group| !groups.contains(group)).collect();
-        for group in gone {
-            self.take(group);
+        for (_, held) in self.shards.extract_if(.., |group, _| !groups.contains(group)) {
+            self.memory.set(self.memory.bytes() - held.bytes());
         }
     }
 }
@@ -121,9 +135,28 @@ mod tests {
             held.mark(7, end_of_entry(mark), Vec::new());
             held.push(7, position(mark, 1).unwrap(), &effect);
             assert_eq!(pool.used(MemoryUse::Clients), kept as u64 * CHANGE_BYTES);
-            let taken = held.take(7).unwrap();
+            let taken = held.take(7, end_of_entry(6));
             assert_eq!((taken.changes.len(), taken.missing.is_some()), (kept, is_missing));
             assert_eq!(pool.used(MemoryUse::Clients), 0);
+        }
+    }
+
+    #[test]
+    fn a_late_mark_does_not_hide_that_a_server_is_down() {
+        let mut held = HeldChanges::new(&MemoryPool::default());
+        held.mark(7, end_of_entry(9), Vec::new());
+        held.mark(7, end_of_entry(9), vec![ServerId(4)]);
+        held.mark(7, end_of_entry(5), Vec::new());
+        assert_eq!(held.take(7, end_of_entry(10)).down, [ServerId(4)]);
+    }
+
+    #[test]
+    fn a_leader_learns_who_is_down_only_from_its_successors() {
+        let mut held = HeldChanges::new(&MemoryPool::default());
+        for (mark, down) in [(5, &[][..]), (10, &[]), (11, &[ServerId(2)])] {
+            held.take(7, end_of_entry(10));
+            held.mark(7, end_of_entry(mark), vec![ServerId(2)]);
+            assert_eq!(held.take(7, end_of_entry(12)).down, down);
         }
     }
 }

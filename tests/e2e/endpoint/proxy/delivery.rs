@@ -172,6 +172,28 @@ async fn a_new_leader_sends_the_notifications_that_the_old_one_could_not() -> Re
 }
 
 /// The calls of a command on one server's endpoint and its leaders.
+/// Otherwise the feed's next host could take the difference between their positions for missed notifications.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_cursor_of_a_feed_follows_the_shards_that_its_host_leads() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "quorum-fsync"), &[NOTIFY]).await?;
+    let mut writer = cluster.connect_endpoint(1).await?;
+    let mut feed = cluster.connect(1, 0).await?;
+    let opening = "KVORUM ATTACH => OK
+                   KVORUM FEED OPEN token 1 => OK
+                   KVORUM FEED START => cursor";
+    expect(&mut feed, opening).await?;
+    wait::until("the cursor advances without a notification", async || {
+        expect(&mut writer, "SET key 1 => OK").await?;
+        let reply = call(&mut feed, "KVORUM FEED COUNT").await?;
+        ensure!(
+            matches!(reply.items(), Some([_, Value::Bulk(progress), _]) if !progress.is_empty()),
+            "{reply}"
+        );
+        Ok(())
+    })
+    .await
+}
+
 async fn calls(endpoint: &mut Connection, command: &str) -> Result<u64> {
     let fields = info_fields(&call(endpoint, "INFO commandstats").await?);
     let line = fields.get(&format!("cmdstat_{command}")).with_context(|| format!("{fields:?}"))?;
