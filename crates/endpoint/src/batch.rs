@@ -191,8 +191,12 @@ impl ShardBatch {
 
     /// Whether the batch is one command that may wait for a key.
     pub fn is_blocking(&self) -> bool {
+        self.has_blocking_command() && !self.options.scope.is_cluster()
+    }
+
+    /// The same, or such a command for the coordinator, which does not let it wait.
+    pub(crate) fn has_blocking_command(&self) -> bool {
         matches!(&self.items[..], [only] if only.command.flags.has(Flags::BLOCKING))
-            && !self.options.scope.is_cluster()
     }
 
     /// The command at this index.

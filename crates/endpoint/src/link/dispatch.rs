@@ -45,14 +45,14 @@ impl ShardLink {
         let Some(flight) = self.lanes.get_mut(lane) else { return };
         let stays = match interest {
             Interest::Cancelled => flight.interest == Interest::Withdrawn,
-            Interest::Withdrawn => flight.kind != Kind::Write || flight.batch.is_blocking(),
+            Interest::Withdrawn => flight.kind != Kind::Write,
             Interest::Waiting | Interest::Abandoned => false,
         };
         if flight.ticket != ticket || flight.interest == interest || stays {
             return;
         }
         flight.interest = interest;
-        if interest == Interest::Abandoned && flight.number.is_none() {
+        if flight.is_unwanted() && flight.number.is_none() {
             self.finish(lane, Outcome::Cancelled);
         } else if matches!(self.connection, Connection::Up(_)) {
             self.send_cancellation(lane);
@@ -126,7 +126,7 @@ impl ShardLink {
         let Some(flight) = self.lanes.get_mut(lane) else { return };
         let is_late =
             flight.batch.options.deadline.is_some_and(|at| at <= now + LEADER_WAIT && now < at + LAPSE);
-        if flight.interest == Interest::Withdrawn || is_late && !flight.batch.is_blocking() {
+        if !flight.is_unwanted() && (flight.interest == Interest::Withdrawn || is_late) {
             return self.finish(lane, Outcome::Unavailable);
         }
         // A batch that the leader keeps for long needs no pause, during which it could miss its turn.
@@ -142,7 +142,7 @@ impl ShardLink {
     /// Queues a sent batch again. It must be repeatable, or known not to have run.
     pub(super) fn requeue(&mut self, lane: u32, now: Instant) {
         let Some(flight) = self.lanes.get_mut(lane) else { return };
-        if flight.interest == Interest::Abandoned {
+        if flight.is_unwanted() {
             return self.finish(lane, Outcome::Cancelled);
         }
         flight.number = None;

@@ -81,6 +81,12 @@ impl Flight {
         matches!(self.kind, Kind::Read | Kind::Call { retry: Retry::Always, .. })
     }
 
+    /// Whether it must not be sent any more. A blocking command would take an element that nobody receives.
+    pub(super) fn is_unwanted(&self) -> bool {
+        self.interest == Interest::Abandoned
+            || self.interest == Interest::Withdrawn && self.batch.has_blocking_command()
+    }
+
     pub(super) fn request(&self, tag: Tag, session: u64) -> BatchRequest<'_> {
         let (is_call, databases) = match self.kind {
             Kind::Call { db, .. } => (true, SmallVec::inline([db])),

@@ -63,7 +63,9 @@ impl ShardLink {
             return Ok(());
         };
         match status {
-            Status::Done(Outcome::Cancelled) if flight.interest == Interest::Withdrawn => {
+            Status::Done(Outcome::Cancelled)
+                if flight.interest == Interest::Withdrawn && !flight.is_unwanted() =>
+            {
                 self.finish(lane, Outcome::Unavailable)
             }
             Status::Done(outcome) => {

@@ -33,6 +33,7 @@ use smallvec::SmallVec;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::time::Sleep;
 
 /// The maximum number of commands that are planned together.
@@ -61,6 +62,8 @@ pub struct RoundOptions {
     pub keyless_shard: Option<ShardId>,
     /// Whether the setting `cross-slot` applies to the client.
     pub may_cross_slots: bool,
+    /// A blocking command keeps the deadline of its batch if its own timeout is shorter than this.
+    pub blocking_hold: Duration,
 }
 
 /// Receives the replies and effects of commands.
@@ -207,13 +210,13 @@ impl<S: Shards> Rounds<S> {
     pub fn push(&mut self, command: &'static Command, db: u16, args: Args<'_>) {
         self.is_closed |= runs_alone(command);
         if command.flags.has(Flags::BLOCKING) {
-            self.blocked = Some(match blocking::timeout(command, args) {
+            let timeout = blocking::timeout(command, args);
+            self.blocked = Some(match timeout {
                 Some(timeout) => Blocked::Until(Box::pin(tokio::time::sleep(timeout))),
                 None => Blocked::Forever,
             });
-            // Libraries extend their timeout for a command that asks to wait.
             if blocking::timeout_index(command, args).is_some() {
-                self.queue.remove_deadline();
+                self.queue.allow_wait(timeout.unwrap_or(Duration::MAX));
             }
         }
         self.queue.push(command, db, args);
@@ -322,6 +325,10 @@ impl<S: Shards> Rounds<S> {
     pub fn withdraw_waiting(&self) {
         for (_, pending) in &self.flights {
             S::withdraw(pending);
+        }
+        // Any other job would have run on only some of its shards.
+        if let Some(job) = self.job.as_ref().filter(|_| self.is_blocking()) {
+            job.flights.for_each(S::withdraw);
         }
     }
 

@@ -48,7 +48,8 @@ impl PendingBatch {
         self.set_interest(Interest::Cancelled);
     }
 
-    /// Makes a batch with writes end with [`Outcome::Unavailable`] if it waits at its leader.
+    /// Makes a batch with writes end with [`Outcome::Unavailable`] if it waits at its leader. A blocking command ends
+    /// with [`Outcome::Cancelled`] instead, also if it waits for a leader.
     pub fn withdraw(&self) {
         self.set_interest(Interest::Withdrawn);
     }

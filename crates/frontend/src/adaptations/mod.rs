@@ -126,7 +126,8 @@ adaptations! {
     }
     SHORTER_PYTHON_HOLD {
         libraries: "redis-py",
-        behaviour: "From version 8.0, it gets the same hold of 4 s as go-redis.",
+        behaviour: "From version 8.0, it gets the same hold of 4 s as go-redis, also for a blocking command with a \
+                    shorter timeout.",
         reason: "By default, these versions resend a command after 5 s, and both copies would run.",
         setting: Some("adaptive-failover-hold"),
         scope: Scope::Named(&["redis-py"]),

@@ -29,9 +29,17 @@ const NO_RETRY: &[u8] = b"-NORETRY ";
 /// A read of this size may end where a packet does, so more of its pipeline may be on the way.
 const PACKET_BYTES: usize = 1024;
 
+/// How long after its arrival a command may wait for a leader.
+#[derive(Clone, Copy)]
+pub(super) struct LibraryHold {
+    pub(super) time: Duration,
+    /// It covers a blocking command with a shorter timeout than this. Zero if the library extends its own timeout.
+    pub(super) blocking_time: Duration,
+}
+
 impl<R: Backend, S: Socket> Connection<R, S> {
-    /// How long after its arrival a command may wait for a leader, if the client's library limits that.
-    pub(super) fn library_hold(&self) -> Option<Duration> {
+    /// `None` unless the client's library limits the hold.
+    pub(super) fn library_hold(&self) -> Option<LibraryHold> {
         self.with_endpoint_profile(hold_of).flatten()
     }
 
@@ -63,15 +71,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 }
 
-fn hold_of(profile: &Profile) -> Option<Duration> {
+fn hold_of(profile: &Profile) -> Option<LibraryHold> {
     let version = || {
         let mut numbers = std::str::from_utf8(&profile.lib_ver).ok()?.split('.');
         Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
     };
     if SHORTER_HOLD.applies_to(&profile.lib_name) {
-        return Some(if version() >= Some(PATIENT_VERSION) { PATIENT_HOLD } else { HOLD });
+        let time = if version() >= Some(PATIENT_VERSION) { PATIENT_HOLD } else { HOLD };
+        return Some(LibraryHold { time, blocking_time: Duration::ZERO });
     }
     let times_out =
         SHORTER_PYTHON_HOLD.applies_to(&profile.lib_name) && version() >= Some(PYTHON_TIMEOUT_VERSION);
-    times_out.then_some(PATIENT_HOLD)
+    times_out.then_some(LibraryHold { time: PATIENT_HOLD, blocking_time: PATIENT_HOLD })
 }

@@ -2,7 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
+use kvorum_testkit::client::http;
 use kvorum_testkit::{Cluster, Connection, wait};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::super::{call, expect, next};
 use super::enabled;
@@ -61,7 +64,42 @@ async fn a_worker_waits_for_keys_on_several_shards() -> Result<()> {
         }
         ended_waits_take_nothing(&addr, admin).await?;
     }
+    workers_that_leave_during_a_long_request_take_nothing(&cluster, &proxy.addr(), admin).await?;
     a_wait_survives_a_failover_and_a_migration(&cluster, &proxy.addr(), admin).await
+}
+
+async fn workers_that_leave_during_a_long_request_take_nothing(
+    cluster: &Cluster,
+    addr: &str,
+    admin: &mut Connection,
+) -> Result<()> {
+    expect(admin, "FLUSHALL; RPUSH a x y z => (integer) 3").await?;
+    // Its size makes it long from the start, so its locks have no gap.
+    let padding = "x".repeat(1 << 20);
+    let script = &mut Connection::open(addr).await?;
+    script.send(&["EVAL", "redis.call('LLEN', 'a') while true do end", "2", "a", "b", &padding]).await?;
+    let page = cluster.http_addr(cluster.leader_of(2).await?);
+    let locked = r#"kvorum_cross_slot_lock_age_seconds{shard="2"} "#;
+    wait::until("the queue is locked", async || {
+        let metrics = http::get(&page, "/metrics").await?.body;
+        let age = metrics.lines().find_map(|line| line.strip_prefix(locked)).context("no lock")?;
+        ensure!(age.parse::<f64>()? > 0.0, "no lock");
+        Ok(())
+    })
+    .await?;
+    let pop_and_leave = async |line: &str| -> Result<()> {
+        let mut worker = TcpStream::connect(addr).await?;
+        worker.write_all(line.as_bytes()).await?;
+        worker.shutdown().await?;
+        let mut reply = String::new();
+        tokio::time::timeout(wait::TIMEOUT, worker.read_to_string(&mut reply)).await??;
+        ensure!(reply.is_empty(), "{line} got {reply}");
+        Ok(())
+    };
+    tokio::try_join!(pop_and_leave("BLPOP a 0\r\n"), pop_and_leave("BLPOP a c 0\r\n"))?;
+    expect(admin, "SCRIPT KILL => OK").await?;
+    receive(script, "killed").await?;
+    expect(admin, "RPUSH a last => (integer) 4").await
 }
 
 async fn ended_waits_take_nothing(addr: &str, admin: &mut Connection) -> Result<()> {

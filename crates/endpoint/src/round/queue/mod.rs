@@ -188,9 +188,12 @@ impl Queue {
         self.options = options;
     }
 
-    pub(super) fn remove_deadline(&mut self) {
-        self.options.batch.deadline = None;
-        self.commands.options.deadline = None;
+    /// A client whose command asks to wait this long may have a longer timeout than its library's default.
+    pub(super) fn allow_wait(&mut self, wait: std::time::Duration) {
+        if wait >= self.options.blocking_hold {
+            self.options.batch.deadline = None;
+            self.commands.options.deadline = None;
+        }
     }
 
     /// Takes the routes for the next round.

@@ -94,6 +94,20 @@ async fn a_wait_ends_with_its_timeout_or_when_it_is_unblocked() {
     assert_eq!(worker.replies(), ["*2 $1 c $1 x"], "the timeout has expired before the first look");
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_short_wait_keeps_the_deadline_of_its_library() {
+    for (line, keeps) in
+        [("BLPOP a 1", true), ("BLPOP a c 1", true), ("BLPOP a 4", false), ("BLPOP a c 0", false)]
+    {
+        let (mut worker, _) = clients(1);
+        worker.options.batch.deadline = Some(tokio::time::Instant::now());
+        worker.options.blocking_hold = Duration::from_secs(4);
+        worker.push(line);
+        worker.poll();
+        assert_eq!(worker.world().flights[0].batch.options.deadline.is_some(), keeps, "{line}");
+    }
+}
+
 #[test]
 fn competing_workers_lose_and_repeat_no_element() {
     const ELEMENTS: usize = 20;

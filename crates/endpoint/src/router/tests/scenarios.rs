@@ -113,6 +113,37 @@ async fn a_blocked_command_is_not_silence_and_its_cancellation_survives_a_lost_l
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_withdrawn_pop_is_not_sent_to_take_an_element() {
+    let mut fixture = Fixture::new();
+    let held = send(&fixture.router, "BLPOP queue 0");
+    held.cancel();
+    held.withdraw();
+    assert_eq!(held.await.1, Outcome::Cancelled);
+
+    let returned = send(&fixture.router, "BLPOP queue 0");
+    let mut leader = fixture.open("0-99").await;
+    let tag = leader.batch().await;
+    returned.withdraw();
+    leader.expect(Request::Abandon(tag)).await;
+    leader.send(Response::Reply(tag, Status::NotRun)).await;
+    assert_eq!(returned.await.1, Outcome::Cancelled);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_ends_a_pop_that_its_leader_keeps_returning() {
+    let mut fixture = Fixture::new();
+    let wait = Duration::from_millis(500);
+    let pop = send_until(&fixture.router, "BLPOP queue 1", Some(Instant::now() + 4 * wait));
+    let mut leader = fixture.open("0-99").await;
+    for _ in 0..3 {
+        let tag = leader.batch().await;
+        sleep(wait).await;
+        leader.send(Response::Reply(tag, Status::NotRun)).await;
+    }
+    assert_eq!(timeout(wait, pop).await.unwrap().1, Outcome::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dead_shard_fails_fast_after_one_hold_and_recovers_by_itself() {
     let mut fixture = Fixture::new();
     let [write, read] = ["INCR a", "GET a"].map(|line| send(&fixture.router, line));

@@ -8,6 +8,7 @@ pub(super) mod round;
 mod signal_waits;
 
 use super::request::transaction::has_extra_replies;
+use super::retries::LibraryHold;
 use super::*;
 use crate::command::UNBLOCKED;
 use crate::stats::count_relayed_error;
@@ -31,7 +32,7 @@ pub(super) struct Uplink {
     router: Router,
     caller: Arc<Caller>,
     tracks: bool,
-    library_hold: Option<Duration>,
+    library_hold: Option<LibraryHold>,
     /// The last round, for its buffers.
     spare: Option<Box<Round>>,
     signal_waits: SignalWaits,
@@ -145,7 +146,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             no_touch: options.no_touch,
             tracking: uplink.tracks,
             reply_limit: Some(self.reply_limit()),
-            deadline: hold.map(|hold| (self.arrived + hold).into()),
+            deadline: hold.map(|hold| (self.arrived + hold.time).into()),
             slots: None,
             checks_scripts: false,
             is_standalone: false,
@@ -156,9 +157,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             EndpointOrder::Strict => Order::Strict,
             EndpointOrder::Slot => Order::Slot,
         };
-        let may_cross_slots = self.session.role.may_cross_slots();
-        let round_options =
-            RoundOptions { batch, order, keyless_shard: self.keyless_shard(), may_cross_slots };
+        let round_options = RoundOptions {
+            batch,
+            order,
+            keyless_shard: self.keyless_shard(),
+            may_cross_slots: self.session.role.may_cross_slots(),
+            blocking_hold: hold.map_or(Duration::ZERO, |hold| hold.blocking_time),
+        };
         if let Some(mut round) = spare {
             round.commands.reopen(round_options);
             round.options = options;
