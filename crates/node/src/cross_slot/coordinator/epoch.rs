@@ -260,6 +260,12 @@ impl Epoch {
 
     fn end_staging(&mut self, outcome: Result<(), Obstacle>, term: &mut Term, step: &mut Step<'_>) {
         step.actions.push(Action::CancelMessages);
+        let outcome = match outcome {
+            Ok(()) if self.jobs[0].is_withdrawn() => {
+                Err(Obstacle::Unready { call: None, has_timed_out: false })
+            }
+            outcome => outcome,
+        };
         let Err(obstacle) = outcome else { return self.decide(step) };
         self.completed = 0;
         self.shares[0] = Share::default();

@@ -286,11 +286,11 @@ impl Coordinator {
     fn advance(&mut self, step: &mut Step<'_>) {
         if let (Activity::Running(epoch), Some(term)) = (&mut self.activity, &mut self.term) {
             let is_over = epoch.advance(term, step);
+            if is_over && epoch.is_long() {
+                self.queue.owe_attempts();
+            }
             self.queue.put_back(epoch.take_unanswered(), step.now);
             if is_over {
-                if epoch.is_long() {
-                    self.queue.owe_attempts();
-                }
                 step.actions.push(Action::Leave(Some(epoch.summary(step.now))));
                 self.activity = Activity::Idle;
             }

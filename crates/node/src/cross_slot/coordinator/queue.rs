@@ -30,7 +30,9 @@ pub(super) struct Job {
     /// See [`Request::predictable_calls`](kvorum_keyspace::cross_slot::Request::predictable_calls).
     pub(super) predictable_calls: usize,
     pub(super) attempts: u32,
-    /// It has waited for a long request, so it precedes the next one.
+    /// Whether it has ever waited for a long request.
+    has_waited: bool,
+    /// It has waited for the last one, so it precedes the next one.
     is_owed: bool,
     /// Whether it has lacked a shard at the last look.
     is_blocked: bool,
@@ -48,6 +50,12 @@ impl Job {
         self.is_long = true;
         self.is_owed = false;
         self.due = now + BATCH_WAIT;
+    }
+
+    /// Whether it must not commit although it has begun. Its client has probably timed out because of the wait, and
+    /// sends it again. A request that alone outlasts its client goes on, or it would never succeed.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.has_waited && self.queued.out.is_abandoned()
     }
 
     /// Why it must not run any more.
@@ -108,6 +116,7 @@ impl Queue {
             awaits: None,
             predictable_calls: usize::MAX,
             attempts: 0,
+            has_waited: false,
             is_owed: false,
             is_blocked: false,
             due,
@@ -125,6 +134,7 @@ impl Queue {
     /// A long request has ended.
     pub(super) fn owe_attempts(&mut self) {
         for job in &mut self.jobs {
+            job.has_waited = true;
             job.is_owed = !job.is_long;
         }
     }

@@ -22,6 +22,9 @@ use tracing::debug;
 /// How often waiting scripts poll for entries whose completion does not wake this task.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
+/// How often batches that wait for a lock are checked. The ticks of an idle shard would return them too late.
+const OVERDUE_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The client of a batch with this many commands cares about throughput more than about a short wait.
 const PIPELINE_COMMANDS: usize = 8;
 
@@ -154,6 +157,7 @@ impl ProposerTask {
             }
             // The async block avoids creating a timer while this branch is disabled.
             () = async { sleep(DRAIN_INTERVAL).await }, if polls_log => Event::Woken,
+            () = async { sleep(OVERDUE_INTERVAL).await }, if holds_locks => Event::Woken,
             () = self.proposer.replica.leads.notified(), if !is_leader => Event::Woken,
             () = self.proposer.replica.tick_wanted.notified(), if may_tick => Event::TickRequested,
             () = async { sleep(WAKE_INTERVAL).await }, if may_tick && self.proposer.replica.has_wakeups() => Event::TickRequested,

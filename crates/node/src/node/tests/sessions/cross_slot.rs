@@ -140,10 +140,7 @@ async fn a_long_script_on_the_coordinators_shard_waits_for_one_epoch() {
     assert_eq!(script.await, "1");
 }
 
-#[tokio::test(start_paused = true)]
-async fn long_scripts_run_beside_a_lock_whose_coordinator_is_down() {
-    let (town, _link) = cluster().await;
-    let owner = town.owner_of("a").await;
+async fn lock_for_ever(owner: &Shard, key: &str) {
     let unreachable = ShardId(9);
     let epoch = kvorum_cluster::EpochId {
         shard: unreachable,
@@ -152,11 +149,29 @@ async fn long_scripts_run_beside_a_lock_whose_coordinator_is_down() {
         number: 1,
         version: u64::MAX,
     };
-    let slots: kvorum_cluster::SlotSet = "15495".parse().unwrap();
+    let slots = kvorum_cluster::SlotSet::from_iter([kvorum_keyspace::slot_of(key.as_bytes())]);
     let mut part = Vec::new();
     kvorum_cluster::EpochPart::Lock { epoch, extends: 0, slots: slots.clone(), is_open: false }
         .put(&mut part);
     owner.lock_slots(part.into(), (epoch, 0, slots)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_leader_returns_a_write_on_a_locked_slot_in_time() {
+    let (_town, mut link) = cluster().await;
+    lock_for_ever(&link.shard, "b").await;
+    for _ in 0..5 {
+        let batch = link.batch(&["INCR b"]);
+        let outcome = timeout(Duration::from_millis(600), link.shard.submit(batch, client())).await;
+        assert!(matches!(outcome, Ok(Err(SubmitError::TimedOut))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_scripts_run_beside_a_lock_whose_coordinator_is_down() {
+    let (town, _link) = cluster().await;
+    let owner = town.owner_of("a").await;
+    lock_for_ever(&owner, "a").await;
     sleep(Duration::from_millis(200)).await;
     let long = |key| ["EVAL", "for i = 1, 3000000 do end return redis.call('INCR', ARGV[1])", "0", key];
     assert_eq!(migration::run(&owner, &long("d")).await, "1");
@@ -303,6 +318,30 @@ async fn a_small_request_waits_for_at_most_one_long_one() {
     let replies = Vec::from_iter(join_all(requests).await.into_iter().map(|reply| reply.unwrap().unwrap()));
     assert_eq!(replies, ["*2 :1 +OK", "*2 :3 +OK", "*2 :4 +OK", "*2 :2 :1"]);
     assert_eq!(link.shard.cross_slot_stats().long_epochs, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_request_is_cancelled_with_its_client_only_if_it_has_waited() {
+    let (town, mut link) = cluster().await;
+    town.delay_messages(3);
+    let long = format!("INCR b & SET a {}", "x".repeat(CHUNK_BYTES + 1));
+    let mut requests = Vec::new();
+    for _ in 0..2 {
+        let (shard, batch, out) = (link.shard.clone(), link.batch(&[&long]), client());
+        let has_left = Arc::clone(&out.has_left);
+        let running = async move { shard.coordinate(batch, Vec::new(), false, out).await.map(drop) };
+        requests.push((tokio::spawn(running), has_left));
+    }
+    let mut outcomes = Vec::new();
+    for (request, has_left) in requests {
+        sleep(Duration::from_millis(5)).await;
+        has_left.store(true, Ordering::Relaxed);
+        outcomes.push(request.await.unwrap());
+    }
+    assert!(matches!(outcomes[..], [Ok(()), Err(SubmitError::TimedOut)]), "{outcomes:?}");
+    assert_eq!(link.shard.cross_slot_stats().long_epochs, 2);
+    town.settles().await;
+    assert_eq!(town.values().await[1], "1");
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ use kvorum_keyspace::{Args, Keyspace, Readable, Sink, Slot, Watched, lookup};
 use kvorum_resp::Protocol;
 use std::any::Any;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const TOKEN: u128 = 7;
 const INCR_SCRIPT: &str = "EVAL return(redis.call('INCR','n')) 0";
@@ -23,12 +24,13 @@ const INCR_SCRIPT: &str = "EVAL return(redis.call('INCR','n')) 0";
 struct Client {
     sink: Recorder<'static>,
     waiter: Option<Waiter>,
+    has_left: Arc<AtomicBool>,
 }
 
 fn client() -> Box<Client> {
     let mut sink = Recorder::default();
     sink.begin(BatchTag { session: 0, lane: 0, number: 1, is_resp3: true }, 64 << 20);
-    Box::new(Client { sink, waiter: None })
+    Box::new(Client { sink, waiter: None, has_left: Arc::default() })
 }
 
 impl Sink for Client {
@@ -49,13 +51,16 @@ impl ReplySink for Client {
         0
     }
     fn rewind(&mut self, _: usize) {
-        *self = *client();
+        *self = Client { has_left: Arc::clone(&self.has_left), ..*client() };
     }
     fn another(&self) -> Box<dyn ReplySink> {
         client()
     }
     fn draft(&self) -> Box<dyn ReplySink> {
-        client()
+        Box::new(Client { has_left: Arc::clone(&self.has_left), ..*client() })
+    }
+    fn is_abandoned(&self) -> bool {
+        self.has_left.load(Ordering::Relaxed)
     }
     fn append_draft(&mut self, draft: Box<dyn ReplySink>) {
         let contents = draft.contents().unwrap();
