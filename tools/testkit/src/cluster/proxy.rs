@@ -53,7 +53,13 @@ impl Proxy {
     /// # Errors
     /// When it exits or does not listen; with its log.
     pub async fn start(cluster: &Cluster, flags: &[&str]) -> Result<Proxy> {
-        let seeds: Vec<String> = cluster.numbers().map(|number| cluster.addr(number, 0)).collect();
+        let mut seeds: Vec<String> = cluster.numbers().map(|number| cluster.addr(number, 0)).collect();
+        // `--upstream-addresses` does not apply to seeds, so the proxy could bypass a partition through them.
+        if let Wires::Proxied(relays) = &cluster.wires {
+            for seed in &mut seeds {
+                *seed = relays.relay_of(seed).context("the seed has no relay")?.to_string();
+            }
+        }
         Proxy::start_with_seeds(cluster, &seeds, flags).await
     }
 

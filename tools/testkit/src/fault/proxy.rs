@@ -98,6 +98,11 @@ impl Proxies {
         pairs.join(",")
     }
 
+    /// The address by which a sidecar reaches a data port through this network.
+    pub fn relay_of(&self, data_port: &str) -> Option<SocketAddr> {
+        self.data_ports.iter().find(|(port, _)| port == data_port).map(|(_, relay)| *relay)
+    }
+
     /// The address by which `from` reaches each other server.
     pub fn from(&self, from: u16) -> impl Iterator<Item = (u16, SocketAddr)> {
         self.listeners.iter().filter(move |((a, _), _)| *a == from).map(|((_, to), addr)| (*to, *addr))
