@@ -70,6 +70,10 @@ const CHANGES: &[(u16, &str)] = &[
     ),
     (5, "`cross-slot`, `adaptive-failover-hold` and databases 1 to 15 are enabled, as in a new cluster."),
     (5, "A server or proxy that was frozen together with its clocks discards the writes that waited for it."),
+    (
+        5,
+        "A pipeline at an endpoint or proxy takes effect in order across shards, and MSET and DEL are atomic.",
+    ),
     (5, "An import suspends expiration only for the keys that it selects."),
     (5, "Random commands such as SRANDMEMBER draw independently in a transaction that writes."),
     (5, "The error of FUNCTION RESTORE and the transactions in MONITOR look as in Redis."),

@@ -48,6 +48,10 @@ pub use shard::epochs::{
     StagedPiece,
 };
 pub use shard::moves::{MoveState, Phase, Step};
+pub use shard::position::ShardPosition;
+pub use shard::rounds::{
+    Footprint, PartId, PartName, PreparedPart, RoundPart, RoundState, RunOrder, RunQueue,
+};
 pub use shard::sessions::{
     BATCH_REPLY_BYTES, BatchEnd, BatchOptions, BatchRejection, BatchTag, LoggedReply, SESSION_EXPIRY_MS,
     SESSION_LANES, SessionKey, SessionPart, Sessions,

@@ -117,7 +117,7 @@ pub enum CrossSlot {
     /// Commands such as MGET are split, and the others get `CROSSSLOT`.
     #[default]
     No,
-    /// Commands such as MGET are split, and the others are atomic.
+    /// All are atomic. Below level 5, commands such as MGET are split instead.
     Yes,
     /// All are atomic.
     Atomic,
@@ -131,6 +131,12 @@ impl Layout {
             (Mode::Cluster, 2) => CrossSlot::Atomic,
             _ => CrossSlot::No,
         }
+    }
+
+    /// Whether the shard of slot 0 may decide requests or rounds for other shards, so that a cut must pause it.
+    pub fn has_coordinator(&self) -> bool {
+        self.cross_slot() != CrossSlot::No
+            || self.mode == Mode::Cluster && self.level.supports(Feature::PreparedRounds)
     }
 
     /// Whether the cluster was in standalone mode before, so that its clients expect one Redis.
@@ -358,7 +364,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         name: CROSS_SLOT,
         old_name: None,
         about: "With `yes`, endpoints and proxies run transactions, scripts and multi-key commands across the \
-                slots of database 0. `atomic` also makes MGET, MSET, DEL and EXISTS atomic. `no` returns `CROSSSLOT`; \
+                slots of database 0. `atomic` means the same, except for proxies of 0.4. `no` returns `CROSSSLOT`; \
                 restart the clients after switching to it",
         unit: Unit::Word(&["no", "yes", "atomic"]),
         default: 1,

@@ -141,6 +141,8 @@ pub enum Feature {
     LongRequests,
     /// A write wakes only a few of the clients that are blocked on keys in several slots.
     FewWakeups,
+    /// Shards prepare the parts of a pipeline, and run them in the order that the coordinator has logged.
+    PreparedRounds,
 }
 
 impl Feature {
@@ -210,7 +212,8 @@ impl Feature {
             | Feature::LinkHeartbeats
             | Feature::ScanCountsExpired
             | Feature::LongRequests
-            | Feature::FewWakeups => 5,
+            | Feature::FewWakeups
+            | Feature::PreparedRounds => 5,
         }
     }
 }

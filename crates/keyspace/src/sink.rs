@@ -87,6 +87,11 @@ pub trait Sink {
     fn crosses_slots(&self) -> bool {
         false
     }
+
+    /// The slots that a script may use, if it [may cross slots](Self::crosses_slots) at all.
+    fn script_slots(&self) -> ScriptSlots {
+        ScriptSlots::Any
+    }
     /// Whether a script gets the reply.
     fn is_script(&self) -> bool {
         false
@@ -229,4 +234,17 @@ impl Sink for NullSink {
     fn double(&mut self, _: f64) {}
     fn boolean(&mut self, _: bool) {}
     fn verbatim(&mut self, _: &str, _: &[u8]) {}
+}
+
+/// The slots of its shard that a script may use. One that stays in those of its declared keys does not have to wait
+/// for the pipelines that use other slots.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ScriptSlots {
+    /// All.
+    #[default]
+    Any,
+    /// Those of its declared keys. If it needs another one, it is [halted](crate::Halt::CrossSlot).
+    Declared,
+    /// The same, but it [fails](crate::Halt::Strayed), because its place in a pipeline's order is already fixed.
+    DeclaredOrFail,
 }

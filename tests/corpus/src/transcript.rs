@@ -82,6 +82,7 @@ impl ApplyObserver for Transcript {
         let why = match rejection {
             BatchRejection::SessionClosed => "its session is closed",
             BatchRejection::TooManyLanes => "there are too many lanes",
+            BatchRejection::NotDue => "not due",
         };
         self.event(format!("a batch is skipped: {why}"));
     }

@@ -88,6 +88,7 @@ impl Coverage {
                 EpochPart::Commit { .. } => "commit",
                 EpochPart::Forget { .. } => "forget-delivery",
             },
+            Part::Round(_) => "round",
             Part::Tick { .. } => "tick",
             Part::Check => "check",
             Part::Shift { .. } => "shift",

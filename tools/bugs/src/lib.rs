@@ -141,6 +141,26 @@ pub enum Bug {
     AddedSlotGetsFirstClock,
     /// A split read is accepted although a transaction has changed its slots meanwhile.
     SplitReadUnvalidated,
+    /// Batches run although a prepared part has marked their slots.
+    BatchesIgnoreMarks,
+    /// A prepared part marks only the slots that it writes.
+    ReadsOfPartsUnmarked,
+    /// A shard runs its decided parts in the order in which it has prepared them.
+    PartsRunInPrepareOrder,
+    /// The coordinator decides a round although a participant has dropped one of its parts.
+    DecideIgnoresFence,
+    /// An epoch locks slots on which a decided round has yet to run.
+    EpochOvertakesRounds,
+    /// A prepared part counts as not run when its session is closed.
+    PreparedPartNotRun,
+    /// A shard never asks about a part whose endpoint has died.
+    OrphanedPartStays,
+    /// A shard releases the slots of a prepared part.
+    ReleaseIgnoresParts,
+    /// A full shard rejects its part of a decided split write.
+    FullShardTearsSplitWrite,
+    /// A batch that waits for a mark does not mark its own slots.
+    WaitersUnmarked,
     /// A request goes on after a shard has rejected one of its calls for lack of memory.
     MemoryErrorTearsRequest,
     /// A coordinator that leads again commits an epoch of its earlier term.
@@ -188,7 +208,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 88] = [
+pub const BUGS: [(&str, Bug); 98] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -255,6 +275,16 @@ pub const BUGS: [(&str, Bug); 88] = [
     ("finish-uses-current-clock", Bug::FinishUsesCurrentClock),
     ("added-slot-gets-first-clock", Bug::AddedSlotGetsFirstClock),
     ("split-read-unvalidated", Bug::SplitReadUnvalidated),
+    ("batches-ignore-marks", Bug::BatchesIgnoreMarks),
+    ("reads-of-parts-unmarked", Bug::ReadsOfPartsUnmarked),
+    ("parts-run-in-prepare-order", Bug::PartsRunInPrepareOrder),
+    ("decide-ignores-fence", Bug::DecideIgnoresFence),
+    ("epoch-overtakes-rounds", Bug::EpochOvertakesRounds),
+    ("prepared-part-not-run", Bug::PreparedPartNotRun),
+    ("orphaned-part-stays", Bug::OrphanedPartStays),
+    ("release-ignores-parts", Bug::ReleaseIgnoresParts),
+    ("full-shard-tears-split-write", Bug::FullShardTearsSplitWrite),
+    ("waiters-unmarked", Bug::WaitersUnmarked),
     ("memory-error-tears-request", Bug::MemoryErrorTearsRequest),
     ("commit-of-old-term", Bug::CommitOfOldTerm),
     ("cut-ignores-outbox", Bug::CutIgnoresOutbox),

@@ -6,8 +6,8 @@
 //! because the write-ahead log and the transport have their own.
 
 use crate::{
-    EpochPart, Feature, FeatureLevel, Mode, NewerLevel, SessionPart, SettingValues, Shard, ShardId, SlotSet,
-    Step, Topology, VERSION, hex,
+    EpochPart, Feature, FeatureLevel, Mode, NewerLevel, RoundPart, SessionPart, SettingValues, Shard,
+    ShardId, SlotSet, Step, Topology, VERSION, hex,
 };
 use kvorum_keyspace::{ArgVec, Budget, DATABASES, argv};
 use serde::{Deserialize, Serialize};
@@ -121,6 +121,8 @@ pub enum Part<'a> {
     Session(SessionPart<'a>),
     /// A step of cross-slot requests. From level 4 on.
     Epoch(Box<EpochPart<'a>>),
+    /// A step of a prepared round. From level 5 on.
+    Round(Box<RoundPart<'a>>),
 }
 
 /// The configuration of a shard, as its own log has it: the only authority on the slots that the shard owns.
@@ -517,6 +519,9 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
         }
         _ if EpochPart::feature_of(kind).is_some_and(|feature| level.supports(feature)) => {
             EpochPart::take(rest).map(|part| Part::Epoch(Box::new(part)))
+        }
+        _ if RoundPart::has_kind(kind) && level.supports(Feature::PreparedRounds) => {
+            RoundPart::take(rest).map(|part| Part::Round(Box::new(part)))
         }
         _ if level.supports(Feature::Sessions) => SessionPart::take(rest, level).map(Part::Session),
         _ => None,

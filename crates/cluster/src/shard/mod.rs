@@ -13,8 +13,10 @@ pub mod entry;
 pub(crate) mod epochs;
 mod history;
 pub(crate) mod moves;
+pub(crate) mod position;
 mod prefetch;
 mod recovered;
+pub(crate) mod rounds;
 pub(crate) mod sessions;
 pub(crate) mod settle;
 mod snapshot;
@@ -35,12 +37,14 @@ use kvorum_keyspace::command::{
     work,
 };
 use kvorum_keyspace::{
-    ArgVec, Args, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key, KeyMisses,
-    Keys, Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, home_slot, lookup, slot_of,
+    ArgVec, Args, Budget, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key,
+    KeyMisses, Keys, Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, home_slot, lookup,
+    slot_of,
 };
 use kvorum_keyspace::{DefragStep, Defragment};
 use moves::MoveState;
 use prefetch::RecordPrefetcher;
+use rounds::RoundState;
 use sessions::{
     BatchEnd, BatchRejection, BatchTag, LoggedReply, ReplyMeter, RunningBatch, SessionClients, Sessions,
 };
@@ -72,6 +76,9 @@ pub struct ShardMachine {
     staging: Option<Box<Staging>>,
     sessions: Sessions,
     epochs: Epochs,
+    rounds: RoundState,
+    /// Whether the current batch is the `Run` of a prepared part.
+    is_in_run: bool,
     /// Not replicated.
     jointly_changed: Vec<Slot>,
     uses: Arc<SlotUses>,
@@ -133,6 +140,9 @@ pub trait ApplyObserver: Clients {
 
     /// The following commands belong to this batch of a session. `user` is that of its [options](crate::BatchOptions).
     fn batch_begins(&mut self, _: BatchTag, _user: u32, _before: &ShardMachine) {}
+
+    /// That batch is the `Run` of a prepared part. Its reads must not run again later, so all its replies are needed.
+    fn batch_is_run(&mut self) {}
 
     /// That batch has ended.
     fn batch_ends(&mut self, _: BatchTag, _: BatchEnd) {}
@@ -265,6 +275,8 @@ impl ShardMachine {
             staging: None,
             sessions: Sessions::default(),
             epochs: Epochs::default(),
+            rounds: RoundState::default(),
+            is_in_run: false,
             jointly_changed: Vec::new(),
             uses: Arc::default(),
             stopped: false,
@@ -300,6 +312,7 @@ impl ShardMachine {
             configuration: Some(configuration),
             keyspace,
             epochs: self.epochs,
+            rounds: self.rounds,
             // Checksum notes, history, chunks and sessions belong to the old log.
             ..ShardMachine::new()
         };
@@ -373,6 +386,8 @@ impl ShardMachine {
             staging: None,
             sessions: Sessions::default(),
             epochs: self.epochs.frozen(),
+            rounds: RoundState::default(),
+            is_in_run: false,
             jointly_changed: Vec::new(),
             uses: Arc::clone(&self.uses),
             stopped: self.stopped,
@@ -590,10 +605,11 @@ impl ShardMachine {
         &self.keyspace
     }
 
-    /// Checksum over the sessions, the epochs and all changes to the data. Two replicas that have applied the same log have the same checksum, and
+    /// Checksum over the sessions, the epochs, the rounds and all changes to the data. Two replicas that have applied the same log have the same checksum, and
     /// replicas whose changes differ have different ones.
     pub fn checksum(&self) -> u64 {
-        self.keyspace.checksum() ^ self.sessions.checksum() ^ checksum_of(&self.epochs.encode())
+        let protocols = checksum_of(&self.epochs.encode()) ^ checksum_of(&self.rounds.encode());
+        self.keyspace.checksum() ^ self.sessions.checksum() ^ protocols
     }
 
     /// The checksum notes of the last few [`Part::Check`]s, ascending by index.
@@ -754,6 +770,7 @@ impl ShardMachine {
                         n += 1;
                     }
                     Part::Epoch(part) => self.apply_epoch_part((index, header.seed), *part, witness)?,
+                    Part::Round(part) => self.apply_round_part(index, header.seed, *part),
                     // They would change the effects of the epoch. The leader proposes them again.
                     Part::Configure(_) | Part::Shift { .. } if self.keyspace.has_lock() => {}
                     Part::Configure(configure) => {
@@ -951,7 +968,18 @@ impl ShardMachine {
             }
             None => sink,
         };
-        match self.run_write((command, run, is_long), (db, args), (header, seed), context, sink) {
+        let waiter = if self.is_admitted(command) {
+            // Its other parts run on other shards, so a limit here would tear it. The leader has checked them at `Prepare`.
+            let budget = self.keyspace.budget();
+            self.keyspace.set_budget(Budget::NONE);
+            let header = Header { out_of_memory: false, ..header };
+            let waiter = self.run_write((command, run, is_long), (db, args), (header, seed), context, sink);
+            self.keyspace.set_budget(budget);
+            waiter
+        } else {
+            self.run_write((command, run, is_long), (db, args), (header, seed), context, sink)
+        };
+        match waiter {
             Some(waiter) => {
                 witness.waits(n, waiter);
                 // It may have removed an expired key, and snapshots do not hold the keys that are ready.
@@ -964,6 +992,16 @@ impl ShardMachine {
         Ok(())
     }
 
+    /// Whether a command may be a part of a split write that the coordinator has decided.
+    #[inline]
+    fn is_admitted(&self, command: &Command) -> bool {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::FullShardTearsSplitWrite) {
+            return false;
+        }
+        self.is_in_run && command.flags.has(Flags::SPLIT_WRITE)
+    }
+
     /// Runs a write that the shard has to run, and passes its reply to the sink. Returns its number instead if it waits for a key.
     #[inline]
     fn run_write(
@@ -974,7 +1012,9 @@ impl ShardMachine {
         context: Context<'_>,
         sink: &mut dyn Sink,
     ) -> Option<u64> {
-        if let Err(error) = self.keyspace.check_writable() {
+        if let Err(error) = self.keyspace.check_writable()
+            && !self.is_admitted(command)
+        {
             sink.error(&refused(command, error.text()));
             return None;
         }

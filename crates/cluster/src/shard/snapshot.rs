@@ -7,7 +7,7 @@
 //! the bytes here, because files and the transport have their own.
 
 use super::history::{History, TERMS};
-use super::{Epochs, NOTES, Note, Sessions, ShardMachine, assembly::Assembly};
+use super::{Epochs, NOTES, Note, RoundState, Sessions, ShardMachine, assembly::Assembly};
 use crate::settings::{self, limits};
 use crate::{
     CHUNKED_BYTES_MAX, Configure, Feature, FeatureLevel, MoveState, NewerLevel, Phase, UnknownSetting,
@@ -36,6 +36,9 @@ const FORMAT_WITH_EPOCHS: u8 = 4;
 /// Format 4 with the extended encoding of the lock and the outbox, and with the staged effects behind them.
 const FORMAT_WITH_LONG_EPOCHS: u8 = 5;
 
+/// Format 5 with prepared rounds before the lock and the outbox, which may be empty or have either encoding.
+const FORMAT_WITH_ROUNDS: u8 = 6;
+
 /// The format of the snapshots of a level. Format 2 has the history of terms, and the tombstones of each database.
 fn format_of(level: u16) -> u8 {
     if level.supports(Feature::TermHistory) { 2 } else { 1 }
@@ -62,6 +65,7 @@ pub struct ShardSnapshot {
     staging: Option<StagingSnapshot>,
     sessions: Sessions,
     epochs: Epochs,
+    rounds: RoundState,
     stopped: bool,
 }
 
@@ -126,6 +130,7 @@ impl ShardMachine {
             staging: self.staging.as_deref().map(|staging| staging.snapshot(&self.keyspace)),
             sessions: self.sessions.clone(),
             epochs: self.epochs.clone(),
+            rounds: self.rounds.clone(),
             stopped: self.stopped,
         }
     }
@@ -227,6 +232,7 @@ impl ShardSnapshot {
         let mut head = Vec::new();
         head.extend_from_slice(MAGIC);
         let format = match (self.sessions.is_empty(), self.epochs.is_empty()) {
+            _ if !self.rounds.is_empty() => FORMAT_WITH_ROUNDS,
             _ if self.epochs.is_extended() => FORMAT_WITH_LONG_EPOCHS,
             (_, false) => FORMAT_WITH_EPOCHS,
             (false, true) => FORMAT_WITH_SESSIONS,
@@ -251,6 +257,10 @@ impl ShardSnapshot {
         }
         if format >= FORMAT_WITH_SESSIONS {
             argv::put_text(&mut head, &self.sessions.encode());
+        }
+        if format >= FORMAT_WITH_ROUNDS {
+            argv::put_text(&mut head, &self.rounds.encode());
+            head.push(self.epochs.is_extended().into());
         }
         if format >= FORMAT_WITH_EPOCHS {
             argv::put_text(&mut head, &self.epochs.encode());
@@ -304,7 +314,7 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     if [m0, m1, m2] != *MAGIC {
         return Err(RestoreError::malformed("invalid magic number"));
     }
-    if !(1..=FORMAT_WITH_LONG_EPOCHS).contains(&format) {
+    if !(1..=FORMAT_WITH_ROUNDS).contains(&format) {
         return Err(RestoreError::UnknownFormat(u32::from(format)));
     }
     let level = u16::from_le_bytes(array(from)?);
@@ -313,8 +323,10 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         return Err(RestoreError::malformed("invalid feature level"));
     }
     let has_sessions = format == FORMAT_WITH_SESSIONS && level.supports(Feature::Sessions);
-    let is_extended = format == FORMAT_WITH_LONG_EPOCHS && level.supports(Feature::LongRequests);
-    let has_epochs = is_extended || format == FORMAT_WITH_EPOCHS && level.supports(Feature::CrossSlot);
+    let has_rounds = format == FORMAT_WITH_ROUNDS && level.supports(Feature::PreparedRounds);
+    let mut is_extended = format == FORMAT_WITH_LONG_EPOCHS && level.supports(Feature::LongRequests);
+    let has_epochs =
+        has_rounds || is_extended || format == FORMAT_WITH_EPOCHS && level.supports(Feature::CrossSlot);
     if format != format_of(level) && !has_sessions && !has_epochs {
         return Err(RestoreError::malformed("the format does not match the feature level"));
     }
@@ -342,9 +354,20 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
                 .ok_or_else(|| RestoreError::malformed("invalid sessions"))?;
         }
     }
+    if has_rounds {
+        let rounds = RoundState::decode(&read_text(from)?);
+        let [encoding] = array(from)?;
+        machine.rounds = rounds
+            .filter(|_| encoding <= 1)
+            .ok_or_else(|| RestoreError::malformed("invalid prepared rounds"))?;
+        is_extended = encoding == 1;
+    }
     if has_epochs {
-        machine.epochs = Epochs::decode(&read_text(from)?, is_extended)
-            .ok_or_else(|| RestoreError::malformed("invalid lock or outbox"))?;
+        let bytes = read_text(from)?;
+        if !has_rounds || is_extended || !bytes.is_empty() {
+            machine.epochs = Epochs::decode(&bytes, is_extended)
+                .ok_or_else(|| RestoreError::malformed("invalid lock or outbox"))?;
+        }
     }
     if let Some(staged) = machine.epochs.staged_mut() {
         staged.set_bytes(read_bytes(from, staged.arrived_bytes())?);

@@ -6,8 +6,8 @@
 use super::sessions::ReplyMeter;
 use super::{ApplyObserver, ReadTerms, RecordPrefetcher, Refusal, ShardMachine, Unobserved, owned_slots};
 use crate::{
-    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, SessionPart, Sessions,
-    SplitMix64,
+    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, RoundState, RunOrder,
+    SessionPart, Sessions, SplitMix64,
 };
 use kvorum_keyspace::command::precaution;
 use kvorum_keyspace::scratch::{self, Demand};
@@ -38,6 +38,8 @@ pub struct Trial<'m> {
     before: (u64, Budget),
     /// Taken out of the replica, so that serving a waiter marks no lane.
     sessions: Sessions,
+    /// The replica's rounds without the parts that this trial has run; `None` before the first.
+    rounds: Option<RoundState>,
     /// At least the number of lanes that the admitted batches add.
     added_lanes: usize,
     /// A plain write has lacked memory, so the state is no longer that of the entry.
@@ -67,6 +69,7 @@ impl ShardMachine {
             runner,
             before,
             sessions,
+            rounds: None,
             added_lanes: 0,
             is_exhausted: false,
             last_reply: ReplyMeter::default(),
@@ -76,7 +79,12 @@ impl ShardMachine {
 
     /// A copy for a long trial, while this replica continues.
     pub fn fork(&self) -> ShardMachine {
-        ShardMachine { keyspace: self.keyspace.fork(), sessions: self.sessions.clone(), ..self.frozen() }
+        ShardMachine {
+            keyspace: self.keyspace.fork(),
+            sessions: self.sessions.clone(),
+            rounds: self.rounds.clone(),
+            ..self.frozen()
+        }
     }
 
     /// Applies the `n`-th command of an entry, which consists of records.
@@ -166,6 +174,23 @@ impl Trial<'_> {
     pub fn admit(&mut self, tag: BatchTag) -> Result<(), BatchRejection> {
         self.added_lanes += self.sessions.check(tag, self.added_lanes)?;
         Ok(())
+    }
+
+    /// The same for the `Run` of a prepared part. It needs its entry even if it changes no key.
+    pub fn admit_run(&mut self, order: RunOrder) -> Result<(), BatchRejection> {
+        let rounds = self.rounds.get_or_insert_with(|| self.machine.rounds.clone());
+        rounds.take_due(order).ok_or(BatchRejection::NotDue)?;
+        self.idle_bytes.get_or_insert(self.len_bytes());
+        Ok(())
+    }
+
+    /// Adds a split write of such a part, which no limit stops.
+    pub fn split_write(&mut self, db: u16, packed: &[u8]) {
+        self.catch_up();
+        self.command(db, packed);
+        self.machine.is_in_run = true;
+        self.catch_up();
+        self.machine.is_in_run = false;
     }
 
     /// Adds the header, a read, a reply or the end of an admitted batch.

@@ -237,7 +237,7 @@ fn session_part(kind: u16, id: u64, bytes: &[u8]) -> SessionPart<'_> {
         6 => SessionPart::Batch {
             tag,
             parts: id | 1,
-            options: BatchOptions { user: id as u32 | 1, is_metered: flag },
+            options: BatchOptions { user: id as u32 | 1, is_metered: flag, run: None },
         },
         7 => SessionPart::End,
         8 => SessionPart::Reply(LoggedReply::Referring { checksum: id as u32, record: bytes }),
@@ -300,6 +300,11 @@ fn build(header: Header, parts: &[Part<'_>]) -> Vec<u8> {
             Part::Shift { offset_ms, by_ms } => builder.shift(*offset_ms, *by_ms),
             Part::Session(part) => builder.session(*part),
             Part::Epoch(part) => builder.epoch(part),
+            Part::Round(part) => {
+                let mut bytes = Vec::new();
+                part.put(&mut bytes);
+                builder.extend(&bytes)
+            }
             Part::Chunk { offset, total, bytes } => builder.chunk(*offset, *total, bytes),
             Part::Assembled { db, total } => builder.assembled(*db, *total),
             Part::Guard { index, chunked } => builder.guard(*index, *chunked),

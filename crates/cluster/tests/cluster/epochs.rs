@@ -12,8 +12,8 @@ const OWN: ShardId = ShardId(0);
 const OTHER: ShardId = ShardId(1);
 
 /// The first of two shards. It owns the keys `b`, `c` and `f`, but not `a`.
-struct Shard {
-    machine: ShardMachine,
+pub(crate) struct Shard {
+    pub(crate) machine: ShardMachine,
     configuration: Configure,
     header: Header,
     term: u64,
@@ -29,7 +29,7 @@ fn delivery(shard: ShardId, epoch: EpochId, lock: u64, commands: &[&str]) -> Del
 }
 
 impl Shard {
-    fn new() -> Shard {
+    pub(crate) fn new() -> Shard {
         let topology = growing(3, 2);
         let header = Header {
             feature_level: FEATURE_LEVEL,
@@ -53,7 +53,7 @@ impl Shard {
         self.machine.applied().map_or(0, |last| last + 1)
     }
 
-    fn apply(&mut self, parts: impl FnOnce(&mut EntryBuilder) -> &mut EntryBuilder) -> String {
+    pub(crate) fn apply(&mut self, parts: impl FnOnce(&mut EntryBuilder) -> &mut EntryBuilder) -> String {
         let entry = parts(&mut EntryBuilder::new(self.header)).clone().finish();
         let index = self.next_index();
         let mut restored = ShardMachine::restore(&mut &self.machine.snapshot().dump()[..]).unwrap();
@@ -81,7 +81,7 @@ impl Shard {
         outcome.map(|()| out.0.join(" "))
     }
 
-    fn read(&self, line: &str) -> Result<String, Refusal> {
+    pub(crate) fn read(&self, line: &str) -> Result<String, Refusal> {
         self.read_on(self.machine.terms(self.header.clock_ms), line)
     }
 
@@ -107,7 +107,7 @@ impl Shard {
         self.machine.epochs().lock().map(kvorum_cluster::Lock::slots)
     }
 
-    fn open(&mut self) -> SessionKey {
+    pub(crate) fn open(&mut self) -> SessionKey {
         let key = SessionKey { id: self.next_index(), token: 7 };
         self.apply(|entry| entry.session(SessionPart::Open { token: key.token }));
         key

@@ -17,6 +17,7 @@ mod module_types;
 mod moves;
 mod plan;
 mod ports;
+mod rounds;
 mod route;
 mod sessions;
 mod shard;

@@ -36,7 +36,7 @@ fn batch(tag: BatchTag, parts: u64) -> SessionPart<'static> {
 }
 
 fn metered(tag: BatchTag, parts: u64) -> SessionPart<'static> {
-    SessionPart::Batch { tag, parts, options: BatchOptions { user: 8, is_metered: true } }
+    SessionPart::Batch { tag, parts, options: BatchOptions { user: 8, is_metered: true, run: None } }
 }
 
 impl Shard {

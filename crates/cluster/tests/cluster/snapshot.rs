@@ -185,7 +185,7 @@ fn an_impossible_snapshot_is_refused() {
     };
     assert_eq!(with(0, b'k'), "malformed snapshot: invalid magic number");
     assert_eq!(with(3, 2), "malformed snapshot: the format does not match the feature level");
-    assert_eq!(with(3, 6), format!("snapshot format 6 needs a version after Kvorum {VERSION}"));
+    assert_eq!(with(3, 7), format!("snapshot format 7 needs a version after Kvorum {VERSION}"));
     assert_eq!(
         with(4, 6),
         format!("the snapshot needs Kvorum 0.6 or later (level 6); this is Kvorum {VERSION}")

@@ -3,6 +3,7 @@
 pub(crate) mod budget;
 pub(crate) mod context;
 pub mod interruption;
+pub(crate) mod last_change;
 pub(crate) mod misses;
 pub(crate) mod module;
 pub(crate) mod random;

@@ -23,6 +23,8 @@ pub enum Halt {
     SlotLocked,
     /// It needs another shard, and its client [may use several](crate::Sink::crosses_slots).
     CrossSlot,
+    /// The same, but it cannot run again: see [`ScriptSlots::DeclaredOrFail`](crate::ScriptSlots::DeclaredOrFail).
+    Strayed,
     /// SCRIPT KILL or FUNCTION KILL.
     Killed,
     /// It has used up its processor time.

@@ -2,13 +2,13 @@
 
 /// The permissions and restrictions of a command: Redis's flags, and others that COMMAND does not show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Flags(u64);
+pub struct Flags(u128);
 
 /// Number of Redis's flags.
 const SHOWN: usize = 20;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 63] = [
+const NAMES: [&str; 66] = [
     "write",
     "readonly",
     "denyoom",
@@ -72,6 +72,9 @@ const NAMES: [&str; 63] = [
     "was_variadic",
     "flushes_database",
     "walks_keys",
+    "split_write",
+    "shows_groups",
+    "may_read_latest",
 ];
 
 impl Flags {
@@ -194,6 +197,12 @@ impl Flags {
     pub const WAS_VARIADIC: Flags = Flags::of("was_variadic");
     /// It empties the selected database.
     pub const FLUSHES_DATABASE: Flags = Flags::of("flushes_database");
+    /// An endpoint may split this write among shards. In a prepared round, no limit may then stop one of its parts.
+    pub const SPLIT_WRITE: Flags = Flags::of("split_write");
+    /// Shows consumer groups, which change while the sequence of their stream stays the same.
+    pub const SHOWS_GROUPS: Flags = Flags::of("shows_groups");
+    /// With the option LATEST, it also reads the source of its series.
+    pub const MAY_READ_LATEST: Flags = Flags::of("may_read_latest");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

@@ -15,6 +15,10 @@ pub const TOO_SLOW: Error = Error::new(
 pub const WRITES_TOO_LARGE: Error = Error::new(
     "ERR The request has changed nothing: across slots, it may write at most 1 GiB to each shard; divide it",
 );
+/// A script has left its declared slots after later commands of its pipeline were ordered behind it.
+pub const UNDECLARED_KEY: Error = Error::new(
+    "TRYAGAIN The script was stopped and has changed nothing: in a pipeline across slots, it used a key that it had not declared; send it again, and pass all its keys in KEYS",
+);
 /// The request needs a feature level that is not active yet.
 pub const NEEDS_UPGRADE: Error = Error::new(
     "ERR Across slots, this request needs Kvorum 0.5 on all servers, and then `kvorum cluster upgrade --finish`",

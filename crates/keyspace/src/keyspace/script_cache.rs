@@ -15,16 +15,18 @@ const ENTRY_BYTES: usize = 512;
 
 #[derive(Debug)]
 pub(super) enum Compiled {
-    /// With its source, unless it is the copy of another shard's script.
-    Script(Arc<Script>, Option<Arc<[u8]>>),
+    /// With its source.
+    Script(Arc<Script>, Arc<[u8]>),
+    /// The same for another shard's script, which must not be copied again.
+    Copy(Arc<Script>, Arc<[u8]>),
     Library(Arc<Library>, RedisVersion),
 }
 
 impl Compiled {
     fn bytes(&self) -> usize {
         let bytes = match self {
-            Compiled::Script(script, source) => {
-                script.bytes() + source.as_ref().map_or(0, |source| source.len())
+            Compiled::Script(script, source) | Compiled::Copy(script, source) => {
+                script.bytes() + source.len()
             }
             Compiled::Library(library, _) => library.bytes(),
         };
@@ -58,7 +60,15 @@ impl ScriptCache {
 
     pub(super) fn source(&self, sha: &Sha) -> Option<Arc<[u8]>> {
         let (Compiled::Script(_, source), _) = self.entries.get(sha)? else { return None };
-        source.clone()
+        Some(Arc::clone(source))
+    }
+
+    /// The same, also for a copy.
+    pub(super) fn any_source(&self, sha: &Sha) -> Option<Arc<[u8]>> {
+        let (Compiled::Script(_, source) | Compiled::Copy(_, source), _) = self.entries.get(sha)? else {
+            return None;
+        };
+        Some(Arc::clone(source))
     }
 
     /// The newest entry stays even if it exceeds the limit alone, because the next EVALSHA may depend on it.
@@ -76,19 +86,23 @@ impl ScriptCache {
     }
 
     /// Adds another shard's script, unless the copies were dropped after `missed_at`.
-    pub(super) fn add_copy(&mut self, sha: Sha, script: Arc<Script>, missed_at: u64) {
+    pub(super) fn add_copy(&mut self, sha: Sha, script: Arc<Script>, source: &[u8], missed_at: u64) {
         if missed_at >= self.copies_dropped_at {
-            self.add(sha, Compiled::Script(script, self.source(&sha)));
+            let compiled = match self.source(&sha) {
+                Some(original) => Compiled::Script(script, original),
+                None => Compiled::Copy(script, source.into()),
+            };
+            self.add(sha, compiled);
         }
     }
 
     pub(super) fn drop_copies(&mut self, sequence: u64) {
         self.copies_dropped_at = sequence;
-        self.remove_if(|compiled| matches!(compiled, Compiled::Script(_, None)));
+        self.remove_if(|compiled| matches!(compiled, Compiled::Copy(..)));
     }
 
     pub(super) fn drop_scripts(&mut self) {
-        self.remove_if(|compiled| matches!(compiled, Compiled::Script(..)));
+        self.remove_if(|compiled| matches!(compiled, Compiled::Script(..) | Compiled::Copy(..)));
     }
 
     fn remove(&mut self, sha: &Sha) {

@@ -148,7 +148,9 @@ impl Scripts {
 
     fn cached(&self, sha: &Sha) -> Option<Arc<Script>> {
         match self.cache().get(sha)? {
-            Compiled::Script(script, _) if script.version() == self.version() => Some(Arc::clone(script)),
+            Compiled::Script(script, _) | Compiled::Copy(script, _) if script.version() == self.version() => {
+                Some(Arc::clone(script))
+            }
             _ => None,
         }
     }
@@ -160,7 +162,7 @@ impl Scripts {
         }
         let script = Arc::new(compile(self.version(), source)?);
         let source = self.source(sha).unwrap_or_else(|| source.into());
-        self.cache().add(*sha, Compiled::Script(Arc::clone(&script), Some(source)));
+        self.cache().add(*sha, Compiled::Script(Arc::clone(&script), source));
         Ok(script)
     }
 
@@ -186,10 +188,15 @@ impl Scripts {
         known.or_else(|| self.cache().source(sha))
     }
 
+    /// The source of a script that only this server has cached.
+    pub(crate) fn local_source(&self, sha: &Sha) -> Option<Arc<[u8]>> {
+        if self.known.scripts.contains_key(sha) { None } else { self.cache().any_source(sha) }
+    }
+
     /// Caches another shard's script on this server, unless the copies were dropped after `missed_at`.
     pub(crate) fn add_copy(&self, sha: &Sha, source: &[u8], missed_at: u64) -> Result<(), Error> {
         let script = Arc::new(compile(self.version(), source)?);
-        self.cache().add_copy(*sha, script, missed_at);
+        self.cache().add_copy(*sha, script, source, missed_at);
         Ok(())
     }
 

@@ -18,9 +18,17 @@ impl ShardMachine {
         let is_locked = self.epochs.lock().is_some_and(|lock| !lock.slots().within(slots).is_empty());
         #[cfg(feature = "bugs")]
         let is_locked = is_locked && !kvorum_bugs::has(kvorum_bugs::Bug::ReleaseIgnoresLocks);
+        let is_prepared = self.rounds.prepared().iter().any(|part| part.footprint.meets(slots));
+        #[cfg(feature = "bugs")]
+        let is_prepared = is_prepared && !kvorum_bugs::has(kvorum_bugs::Bug::ReleaseIgnoresParts);
         // A shard that no longer coordinates may be removed.
-        let owes_effects = slots.contains(Slot::FIRST) && !self.epochs.outbox.is_empty();
-        !is_locked && !owes_effects
+        let owes_effects = slots.contains(Slot::FIRST) && self.has_outbox();
+        !is_locked && !is_prepared && !owes_effects
+    }
+
+    /// Whether other shards may lack effects or rounds that this one has decided.
+    pub fn has_outbox(&self) -> bool {
+        !self.epochs.outbox.is_empty() || !self.rounds.queues().is_empty()
     }
 
     /// The slots that the last entry has changed atomically with others, on this shard or on another one.

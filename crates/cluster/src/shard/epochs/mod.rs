@@ -12,5 +12,6 @@ mod state;
 
 pub use cut::EpochCut;
 pub use part::{CommittedBatch, Delivery, Effects, EpochId, EpochPart, StagedPiece};
+pub(super) use part::{put_list, take_list};
 pub use staged::Staged;
 pub use state::{Epochs, Grant, Lock, LockFate};

@@ -334,14 +334,14 @@ impl<'a> EpochPart<'a> {
     }
 }
 
-pub(super) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut Vec<u8>)) {
+pub(in crate::shard) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut Vec<u8>)) {
     put_varint(out, items.len() as u64);
     for item in items {
         put(item, out);
     }
 }
 
-pub(super) fn take_list<'a, T>(
+pub(in crate::shard) fn take_list<'a, T>(
     rest: &mut &'a [u8],
     take: impl Fn(&mut &'a [u8]) -> Option<T>,
 ) -> Option<Vec<T>> {

@@ -1,6 +1,6 @@
 //! Applies the session parts of an entry.
 
-use super::{BATCH_REPLY_BYTES, BatchTag, ReplyMeter, SessionKey, SessionPart, Sessions};
+use super::{BATCH_REPLY_BYTES, BatchRejection, BatchTag, ReplyMeter, SessionKey, SessionPart, Sessions};
 use crate::{ApplyObserver, EntryError, Mode, Part, ShardMachine, SlotSet, SplitMix64};
 use kvorum_keyspace::{Clients, Sink};
 
@@ -73,10 +73,17 @@ impl ShardMachine {
                 }
             }
             SessionPart::Batch { tag, parts, options } => {
-                let admission = self.sessions.admit(tag);
+                let admission = match options.run {
+                    Some(order) => self.rounds.take_due(order).ok_or(BatchRejection::NotDue),
+                    None => self.sessions.admit(tag),
+                };
                 match admission {
                     Ok(()) => observer.batch_begins(tag, options.user, self),
                     Err(rejection) => observer.batch_skipped(rejection, self),
+                }
+                self.is_in_run = options.run.is_some() && admission.is_ok();
+                if self.is_in_run {
+                    observer.batch_is_run();
                 }
                 let last_waiter = (parts == 1).then(|| self.keyspace.last_waiter());
                 *batch = Some(RunningBatch {
@@ -137,6 +144,10 @@ impl ShardMachine {
         observer: &mut dyn ApplyObserver,
     ) {
         let Some(ended) = batch.take_if(|it| it.parts_left == 0).filter(|it| !it.is_rejected) else { return };
+        if std::mem::take(&mut self.is_in_run) {
+            self.sessions.mark_late(ended.tag);
+            return observer.batch_ends(ended.tag, BatchEnd::Complete);
+        }
         let end = if ended.last_waiter.is_some_and(|last| last != self.keyspace.last_waiter()) {
             self.sessions.block(ended.tag, &self.keyspace);
             BatchEnd::Blocked

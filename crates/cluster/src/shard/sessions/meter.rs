@@ -4,7 +4,9 @@
 //! between replicas or versions, such as that of an error. It decides which writes run, so a change to the strings
 //! or the shape of a reply needs a feature level.
 
-use kvorum_keyspace::{Args, Called, Command, KeyMiss, Outcome, Readable, Severity, Sink, Watched};
+use kvorum_keyspace::{
+    Args, Called, Command, KeyMiss, Outcome, Readable, ScriptSlots, Severity, Sink, Watched,
+};
 
 /// A batch ends after the command with which its replies and messages reach this size.
 pub const BATCH_REPLY_BYTES: usize = 1 << 20;
@@ -102,6 +104,7 @@ impl Sink for MeteredSink<'_> {
         readable(&, args: Args<'_>) -> Option<Readable>;
         expects_all_shards(&) -> bool;
         crosses_slots(&) -> bool;
+        script_slots(&) -> ScriptSlots;
         is_script(&) -> bool;
         server_command(&, args: Args<'_>) -> Option<&'static Command>;
         serve(&mut, command: &'static Command, call: (u16, Args<'_>), resp3: bool, script: &mut dyn Sink) -> Outcome;

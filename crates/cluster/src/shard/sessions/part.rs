@@ -1,6 +1,6 @@
 //! The parts of a log entry that belong to sessions. `crates/cluster/FORMATS.md` describes their bytes.
 
-use crate::{Feature, FeatureLevel};
+use crate::{Feature, FeatureLevel, RunOrder};
 use kvorum_keyspace::argv::{put_text, put_varint, take_text, take_varint};
 
 const OPEN: u8 = 12;
@@ -10,6 +10,7 @@ const READ: u8 = 15;
 const REPLY: u8 = 16;
 const BATCH_WITH_OPTIONS: u8 = 18;
 const END: u8 = 19;
+const RUN: u8 = 33;
 
 const WITHHELD: u8 = 0;
 const SCRIPT: u8 = 1;
@@ -45,6 +46,8 @@ pub struct BatchOptions {
     pub user: u32,
     /// Whether the replicas end it once its replies reach [`BATCH_REPLY_BYTES`](crate::BATCH_REPLY_BYTES).
     pub is_metered: bool,
+    /// Set for a prepared part, which runs whole, and even in a closed session. From level 5 on.
+    pub run: Option<RunOrder>,
 }
 
 /// A part of an entry that belongs to a session.
@@ -124,6 +127,18 @@ impl<'a> SessionPart<'a> {
                 out.extend(session.token.to_le_bytes());
                 out.push(forgets.into());
             }
+            SessionPart::Batch {
+                tag,
+                parts,
+                options: BatchOptions { user, is_metered, run: Some(order) },
+            } => {
+                assert!(!is_metered, "a decided part would not run whole");
+                out.push(RUN);
+                tag.put(out);
+                put_varint(out, parts);
+                put_varint(out, user.into());
+                order.put(out);
+            }
             SessionPart::Batch { tag, parts, options } => {
                 let has_options = options != BatchOptions::default();
                 out.push(if has_options { BATCH_WITH_OPTIONS } else { BATCH });
@@ -175,7 +190,16 @@ impl<'a> SessionPart<'a> {
             BATCH_WITH_OPTIONS if level.supports(Feature::BoundedReplies) => SessionPart::Batch {
                 tag: BatchTag::take(rest)?,
                 parts: take_number(rest).filter(|parts| *parts > 0)?,
-                options: BatchOptions { user: take_number(rest)?, is_metered: take_flag(rest)? },
+                options: BatchOptions { user: take_number(rest)?, is_metered: take_flag(rest)?, run: None },
+            },
+            RUN if level.supports(Feature::PreparedRounds) => SessionPart::Batch {
+                tag: BatchTag::take(rest)?,
+                parts: take_number(rest).filter(|parts| *parts > 0)?,
+                options: BatchOptions {
+                    user: take_number(rest)?,
+                    is_metered: false,
+                    run: Some(RunOrder::take(rest)?),
+                },
             },
             END if level.supports(Feature::BoundedReplies) => SessionPart::End,
             READ => SessionPart::Read { db: take_number(rest)?, packed: take_text(rest)? },

@@ -26,6 +26,8 @@ pub enum BatchRejection {
     SessionClosed,
     /// Its lane would exceed the limit of the session or the shard.
     TooManyLanes,
+    /// It is the `Run` of a part that is no longer prepared, or whose predecessor has not run.
+    NotDue,
 }
 
 /// The sessions of a shard.
@@ -78,6 +80,11 @@ impl Sessions {
     pub fn has_run(&self, key: SessionKey, lane: u32, number: u64) -> Option<bool> {
         let session = self.by_id.get(&key.id).filter(|_| self.matches(key))?;
         Some(session.lanes.get(lane as usize) == Some(&number))
+    }
+
+    /// Whether this batch is the last one that has run in its lane.
+    pub fn is_marked(&self, tag: BatchTag) -> bool {
+        self.by_id.get(&tag.session).and_then(|it| it.lanes.get(tag.lane as usize)) == Some(&tag.number)
     }
 
     /// Whether an endpoint may still ask about a batch that used keys of this shard. Every server holds a session
@@ -174,6 +181,14 @@ impl Sessions {
             self.by_id.get_mut(&tag.session).and_then(|it| it.lanes.get_mut(tag.lane as usize))
         {
             *lane = tag.number;
+        }
+    }
+
+    /// The same for a prepared part. If its endpoint has given up on it, a later batch may have used the lane.
+    pub(crate) fn mark_late(&mut self, tag: BatchTag) {
+        let last = self.by_id.get(&tag.session).and_then(|it| it.lanes.get(tag.lane as usize));
+        if last.is_some_and(|last| *last < tag.number) {
+            self.mark(tag);
         }
     }
 

@@ -25,13 +25,14 @@ pub(super) use transfer::swapdb;
 pub(super) static COMMANDS: &[Command] =
     &[
         write("del", -2, del)
+            .flags("split_write")
             .across(Across::EachKey(Merge::Sum))
             .keys(&[keys(1, -1, 1, "RM delete")])
             .tips("request_policy:multi_shard response_policy:agg_sum").work(Work::Constant)
             .usage("key [key ...]")
             .about("generic", "1.0.0", "Deletes keys"),
         write("unlink", -2, unlink)
-            .flags("fast")
+            .flags("fast split_write")
             .across(Across::EachKey(Merge::Sum))
             .keys(&[keys(1, -1, 1, "RM delete")])
             .tips("request_policy:multi_shard response_policy:agg_sum")

@@ -11,7 +11,7 @@ mod waits;
 
 use super::{Command, Flags, Run, Work, key, read, series, stream, write};
 use crate::{ArgVec, Args, Error, Feature, Outcome, Reader, Sink};
-pub use scripts::{for_each_sha, lacks_script, script_sha};
+pub use scripts::{cache_local_script, for_each_local_script, for_each_sha, lacks_script, script_sha};
 pub(super) use slots::SlotFilter;
 pub use waits::single_key_forms;
 pub use {super::generic::cursor_slot, slots::covers_all_keys};

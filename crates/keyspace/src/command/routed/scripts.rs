@@ -41,6 +41,25 @@ pub fn lacks_script(keyspace: &Keyspace, command: &Command, args: Args<'_>) -> b
     lacks
 }
 
+/// Calls `f` with the source of each script that a command names, and that other replicas may lack.
+pub fn for_each_local_script(
+    keyspace: &Keyspace,
+    command: &Command,
+    args: Args<'_>,
+    f: &mut dyn FnMut(&[u8]),
+) {
+    for_each_sha(command, args, &mut |_, sha| {
+        if let Some(source) = parse_sha(sha).and_then(|sha| keyspace.scripts.local_source(&sha)) {
+            f(&source);
+        }
+    });
+}
+
+/// Caches a script of [`for_each_local_script`] on another replica. If that fails, its EVALSHA gets `NOSCRIPT`.
+pub fn cache_local_script(keyspace: &Keyspace, source: &[u8]) {
+    let _ = keyspace.scripts.add_copy(&sha_of(source), source, u64::MAX);
+}
+
 fn named_sha(args: Args<'_>) -> Result<Sha, Error> {
     parse_sha(checked_inner(args)?[1]).ok_or(Error::SYNTAX)
 }

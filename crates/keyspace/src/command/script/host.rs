@@ -2,8 +2,8 @@
 
 use super::remote::Remote;
 use crate::{
-    Args, Context, DATABASES, Error, Feature, FeatureLevel, Halt, Keyspace, Outcome, Reader, Sink, Slot,
-    Writer,
+    Args, Context, DATABASES, Error, Feature, FeatureLevel, Halt, Keyspace, Outcome, Reader, ScriptSlots,
+    Sink, Slot, Writer,
     command::{self, Command, Flags},
     other_database,
 };
@@ -65,6 +65,9 @@ pub(super) struct Access<'d, 'k> {
     has_written: bool,
     /// See [`Sink::crosses_slots`].
     pub(super) crosses_slots: bool,
+    pub(super) script_slots: ScriptSlots,
+    /// The slots of its declared keys, if it must stay in them.
+    declared_slots: Vec<Slot>,
     /// The slot that all keys must have, once it is known; `None` inside when any slot of the shard will do.
     slot: Option<Option<Slot>>,
     pub(super) seed: u64,
@@ -121,6 +124,8 @@ impl<'d, 'k> Access<'d, 'k> {
             db,
             has_written: false,
             crosses_slots: false,
+            script_slots: ScriptSlots::Any,
+            declared_slots: Vec::new(),
             seed,
             lines: Vec::new(),
             messages: Vec::new(),
@@ -191,6 +196,20 @@ impl<'d, 'k> Access<'d, 'k> {
         Ok(())
     }
 
+    /// Keeps the script in the slots of these keys, unless it may use any.
+    pub(super) fn confine(&mut self, script_slots: ScriptSlots, keys: &[&[u8]]) {
+        self.script_slots = script_slots;
+        if script_slots != ScriptSlots::Any {
+            self.declared_slots = keys.iter().map(|key| crate::slot_of(key)).collect();
+            self.declared_slots.sort_unstable();
+        }
+    }
+
+    /// What ends the script when it needs slots that it cannot use here.
+    pub(super) fn cross_slot_halt(&self) -> Halt {
+        if self.script_slots == ScriptSlots::DeclaredOrFail { Halt::Strayed } else { Halt::CrossSlot }
+    }
+
     /// In cluster mode, the keys of a command must belong to this shard, and to the slot of the script if it has only one.
     fn check_slots(&mut self, command: &Command, args: Args<'_>) -> Result<(), Error> {
         let Some(owns) = self.context.owns else { return Ok(()) };
@@ -205,10 +224,16 @@ impl<'d, 'k> Access<'d, 'k> {
             let is_locked = |slot| keyspace.is_locked(self.db, slot);
             let sorts_by_pattern =
                 || command.flags.has(Flags::SORTS) && crate::cross_slot::needs_coordinator(command, args);
+            let is_undeclared = |slot| self.declared_slots.binary_search(&slot).is_err();
+            let strays = || {
+                self.script_slots != ScriptSlots::Any
+                    && (command.is_read() || command.is_write())
+                    && command.meets_lock(self.db, args, &is_undeclared)
+            };
             if self.crosses_slots
-                && (spans_slots || first.is_some_and(|slot| !owns(slot)) || sorts_by_pattern())
+                && (spans_slots || first.is_some_and(|slot| !owns(slot)) || sorts_by_pattern() || strays())
             {
-                supervisor.halt(Halt::CrossSlot);
+                supervisor.halt(self.cross_slot_halt());
                 return Err(FOREIGN_KEY);
             }
             if keyspace.has_lock()

@@ -48,6 +48,7 @@ pub(super) fn run(
     let (setting, free) = (data.keyspace().limits().supervised_memory, data.keyspace().scratch_bytes());
     let mut access = Access::new(data, call.permissions, call.keys);
     access.crosses_slots = out.crosses_slots();
+    access.confine(out.script_slots(), call.keys);
     // The reply of a command exists beside the script's memory. Writes exist as data, records, chunks and an entry.
     let (memory, effect_bytes) = (setting.min(free / 2), EFFECT_BYTES.min(free / 4));
     let mut host = Supervised {
@@ -79,6 +80,7 @@ pub(super) fn run(
     }
     match (halt, end) {
         (_, Err(_)) => Err(FAULT),
+        (Some(Halt::Strayed), _) => Err(crate::cross_slot::refusals::UNDECLARED_KEY),
         (Some(Halt::Copies), _) => Err(COPY_TOO_LARGE),
         (Some(Halt::Effects), _) => Err(TOO_MANY_WRITES),
         (Some(Halt::Memory), _) | (None, Ok(End::OutOfMemory))
@@ -127,7 +129,7 @@ impl Supervised<'_, '_, '_> {
                 && !(0..SLOTS).filter_map(Slot::new).all(owns)
             {
                 if self.access.crosses_slots && crate::cross_slot::needs_coordinator(command, args) {
-                    self.supervisor.halt(Halt::CrossSlot);
+                    self.supervisor.halt(self.access.cross_slot_halt());
                 }
                 return Err(crate::cross_slot::rejection(
                     command,

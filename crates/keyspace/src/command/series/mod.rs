@@ -142,6 +142,7 @@ const fn writes(name: &'static str, arity: i8, run: WriteFn, summary: &'static s
 
 const fn reads(name: &'static str, arity: i8, run: ReadFn, summary: &'static str) -> Command {
     super::read(name, arity, run)
+        .flags("may_read_latest")
         .keys(const { &[key(1, "RO access")] })
         .about(MODULE, "8.0.0", summary)
         .requires(Feature::TimeSeries)

@@ -116,6 +116,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key group consumer min-idle-time:string start:string [COUNT count] [JUSTID]")
         .about("stream", "6.2.0", "Claims idle stream entries for a consumer"),
     reading("xpending", -3, consume::xpending)
+        .flags("shows_groups")
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
         .work(Work::Constant)

@@ -137,7 +137,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key [key ...]")
         .about("string", "1.0.0", "Returns the values of several keys"),
     write("mset", -3, mset)
-        .flags("denyoom")
+        .flags("denyoom split_write")
         .across(Across::EachKey(Merge::Same))
         .keys(&[keys(1, -1, 2, "OW update")])
         .tips("request_policy:multi_shard response_policy:all_succeeded").work(Work::Constant)
@@ -167,7 +167,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key value")
         .about("string", "9.0.0", "Deletes a key if it has the given value"),
     write("msetex", -4, msetex)
-        .flags("denyoom movablekeys")
+        .flags("denyoom movablekeys split_write")
         .across(Across::AllOrNone)
         .keys(&[KeySpec {
             begin: Begin::Index(1),
