@@ -25,8 +25,8 @@ services:
         ${KVORUM_ANNOUNCE_HOST:-127.0.0.1}:7200=kvorum-2:7200,
         ${KVORUM_ANNOUNCE_HOST:-127.0.0.1}:7300=kvorum-3:7300
       KVORUM_PROXY_ENDPOINT_ANNOUNCE: ${KVORUM_ANNOUNCE_HOST:-127.0.0.1}:6378
-      # Set `slot` for .NET, whose requests share one pipeline and would wait for each other: docs/develop/dotnet.md.
-      KVORUM_PROXY_ENDPOINT_ORDER: ${KVORUM_PROXY_ENDPOINT_ORDER:-signals}
+      # Passed on only if it is set.
+      KVORUM_PROXY_ENDPOINT_ORDER:
       # Clients of a published port are remote to the container. KVORUM_PUBLISH limits who reaches it.
       KVORUM_PROXY_BIND: 0.0.0.0
       KVORUM_PROXY_PROTECTED_MODE: "no"

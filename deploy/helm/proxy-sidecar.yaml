@@ -26,7 +26,6 @@ spec:
             - --http-bind=0.0.0.0
             # For .NET, whose requests share one pipeline and would wait for each other: docs/develop/dotnet.md.
             # Remove it if the application pipelines a write and its announcement under another key.
-            - --endpoint-order=slot
           ports:
             - {name: proxy-http, containerPort: 6478}
           startupProbe:

@@ -5,6 +5,7 @@ use kvorum_cluster::{ShardId, SlotSet};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, Slot, argv};
 use kvorum_resp::Protocol;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// The maximum number of commands in a batch: one for each slot.
@@ -45,6 +46,8 @@ pub struct BatchOptions {
     /// The batch was planned for standalone mode, without slots. After a conversion, it gets
     /// [`Outcome::Reroute`](crate::Outcome::Reroute).
     pub is_standalone: bool,
+    /// The batch has only reads, and their replies need [`Replies::last_change`](crate::Replies::last_change).
+    pub reports_last_change: bool,
     /// Slots that the shard must own, in addition to those of the commands.
     pub slots: Option<Box<SlotSet>>,
     /// The maximum size of all replies, in bytes.
@@ -66,6 +69,8 @@ pub enum Scope {
         /// Whether the replies need [`Replies::quiet_us`](crate::Replies::quiet_us).
         reports_quiet: bool,
     },
+    /// The same, but a script gets that outcome as soon as it leaves the slots of its declared keys. From level 5.
+    Declared,
     /// All. The batch goes to the owner of slot 0, which coordinates it. No command waits for a key: a blocking one
     /// gets null at once if there is nothing.
     Cluster {
@@ -86,6 +91,15 @@ impl Scope {
     pub fn reports_quiet(&self) -> bool {
         matches!(self, Scope::Shard { reports_quiet: true })
     }
+}
+
+/// Makes a batch the part of a prepared round.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PartOptions {
+    /// The shard that will decide the round.
+    pub coordinator: ShardId,
+    /// How long the endpoint waits for the other parts.
+    pub patience: Duration,
 }
 
 /// Commands for one shard, packed in the format of the log.

@@ -6,6 +6,7 @@
 
 mod batch;
 mod link;
+mod pacing;
 mod replies;
 pub mod round;
 mod router;
@@ -17,9 +18,12 @@ mod transport;
 mod view;
 pub mod wire;
 
-pub use batch::{BatchCommand, BatchOptions, Caller, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Scope, ShardBatch};
+pub use batch::{
+    BatchCommand, BatchOptions, Caller, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, PartOptions, Scope, ShardBatch,
+};
 pub use link::{PING_INTERVAL, Retry, is_router_silent};
-pub use replies::{Message, Outcome, Replies, reply_len};
+pub use pacing::RoundPacing;
+pub use replies::{Message, Outcome, Positions, Replies, reply_len};
 pub use router::{PendingBatch, Router};
 pub use routes::Routes;
 pub use script_routes::ScriptRoutes;

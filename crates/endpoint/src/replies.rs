@@ -1,6 +1,7 @@
 //! The outcome of a batch, and its encoded replies.
 
 use bytes::Bytes;
+use kvorum_cluster::{ShardId, ShardPosition};
 use kvorum_keyspace::Watched;
 
 /// How a batch ended.
@@ -42,6 +43,21 @@ pub struct Replies {
     /// For how many microseconds no multi-slot write had changed a slot that the batch has read, as of its end.
     /// Zero unless the batch [has asked](crate::Scope::reports_quiet), and for recovered replies.
     pub quiet_us: u64,
+    /// The position since which the keys of the batch have not changed, if it
+    /// [has asked](crate::BatchOptions::reports_last_change).
+    pub last_change: Option<Box<ShardPosition>>,
+}
+
+/// A position that each of some shards has reached.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Positions(pub Vec<(ShardId, ShardPosition)>);
+
+impl Positions {
+    /// Whether these replies of a shard were already current when the positions were taken.
+    pub fn confirm(&self, shard: ShardId, replies: &Replies) -> bool {
+        let known = self.0.iter().find(|(own, _)| *own == shard);
+        known.zip(replies.last_change.as_deref()).is_some_and(|((_, known), change)| known.includes(*change))
+    }
 }
 
 /// A pub/sub message.

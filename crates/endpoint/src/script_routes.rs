@@ -1,4 +1,4 @@
-//! Learns which scripts stay on the shard of their declared keys. Only those may share a round with a pipeline's
+//! Learns which scripts stay in the slots of their declared keys, or below level 5 on their shard. Only those may share a round with a pipeline's
 //! commands for other shards, which could otherwise pass them on an undeclared key.
 //!
 //! Applications share scripts, and one of them may use hash tags. So a script goes to the coordinator at once only
@@ -54,12 +54,16 @@ pub(crate) enum ScriptRoute {
     Trusted,
     /// To its own shard, but in order with all commands of its pipeline.
     InOrder,
+    /// The same, and it has lately used slots that it does not declare.
+    Roaming,
     Coordinator,
 }
 
 impl ScriptCall {
-    pub(crate) fn of(slot: Slot, command: &Command, args: Args<'_>) -> ScriptCall {
+    /// With `is_confined`, only staying in its declared slots earns it trust, so its earlier calls do not count.
+    pub(crate) fn of(slot: Slot, command: &Command, args: Args<'_>, is_confined: bool) -> ScriptCall {
         let (mut hasher, mut declares_keys) = (DefaultHasher::new(), true);
+        is_confined.hash(&mut hasher);
         let mut add = |command: &Command, args: Args<'_>| {
             if command.flags.has(Flags::RUNS_SCRIPT) {
                 args[1].hash(&mut hasher);
@@ -84,6 +88,8 @@ impl ScriptRoutes {
             _ if tables.crossings.get(&(call.hash, call.slot)).is_some_and(is_recent) => {
                 ScriptRoute::Coordinator
             }
+            Some(History::Crossed(time)) if time.elapsed() < DISTRUSTED_FOR => ScriptRoute::Roaming,
+            _ if !call.declares_keys => ScriptRoute::Roaming,
             _ => ScriptRoute::InOrder,
         }
     }
@@ -93,6 +99,11 @@ impl ScriptRoutes {
         let (mut tables, now) = (self.0.lock(), Instant::now());
         insert(&mut tables.by_script, call.hash, History::Crossed(now));
         insert(&mut tables.crossings, (call.hash, call.slot), now);
+    }
+
+    /// The call has left its declared slots.
+    pub(crate) fn record_roaming(&self, call: ScriptCall) {
+        insert(&mut self.0.lock().by_script, call.hash, History::Crossed(Instant::now()));
     }
 
     /// The call has run on its own shard.
@@ -116,13 +127,13 @@ fn insert<K: Ord, V>(table: &mut BTreeMap<K, V>, key: K, value: V) {
 
 #[cfg(test)]
 mod tests {
-    use super::ScriptRoute::{Coordinator, InOrder, Trusted};
+    use super::ScriptRoute::{Coordinator, InOrder, Roaming, Trusted};
     use super::*;
     use kvorum_keyspace::lookup;
 
     fn call(script: &str, slot: u16, keys: &[u8]) -> ScriptCall {
         let args: [&[u8]; 4] = [b"eval", script.as_bytes(), keys, b"key"];
-        ScriptCall::of(Slot::new(slot).unwrap(), lookup(b"eval").unwrap(), &args)
+        ScriptCall::of(Slot::new(slot).unwrap(), lookup(b"eval").unwrap(), &args, true)
     }
 
     #[tokio::test(start_paused = true)]
@@ -135,10 +146,10 @@ mod tests {
         assert_eq!(routes.route(here), Trusted);
         assert_eq!(
             [call("return 2", 0, b"1"), call("return 1", 0, b"0")].map(|it| routes.route(it)),
-            [InOrder; 2]
+            [InOrder, Roaming]
         );
         routes.record_crossing(here);
-        for expected in [[Coordinator, InOrder], [InOrder; 2], [Trusted; 2]] {
+        for expected in [[Coordinator, Roaming], [Roaming; 2], [Trusted; 2]] {
             stay();
             assert_eq!([here, elsewhere].map(|it| routes.route(it)), expected);
             tokio::time::advance(DISTRUSTED_FOR / 2).await;

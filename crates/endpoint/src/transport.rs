@@ -5,7 +5,7 @@ use crate::replies::{Message, Outcome};
 use crate::view::LeaderView;
 use crate::wire::LinkStream;
 use futures::future::BoxFuture;
-use kvorum_cluster::ShardId;
+use kvorum_cluster::{ShardId, ShardPosition};
 use kvorum_resp::BufferMeter;
 use std::time::Duration;
 
@@ -30,6 +30,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Runs a read-only batch if this process leads the shard, and nothing has to wait.
     fn read_locally(&self, _shard: ShardId, _batch: &ShardBatch) -> Option<Outcome> {
+        None
+    }
+
+    /// How far the shard has come, if this process leads it.
+    fn local_position(&self, _shard: ShardId) -> Option<ShardPosition> {
         None
     }
 }

@@ -118,6 +118,7 @@ pub use shard::load::Load;
 pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;
 pub use shard::publication::Publication;
+pub use shard::rounds::{PartClient, PartError, PartTerms, Prepared};
 pub use shard::sessions::{BatchVerdict, RecoveredReplies, SessionError, ShardSession, SinkContents};
 pub use shard::state::{ChangeListener, ChangePlace};
 pub use shard::{ReadError, Shard};

@@ -42,7 +42,6 @@ tls:
   mode: required
 
 # Additional settings from docs/reference/settings.md, such as `maxmemory-policy: allkeys-lru`.
-# Add `endpoint-order: slot` for .NET, whose requests share one pipeline and would wait for each other.
 settings: {}
 
 backup:

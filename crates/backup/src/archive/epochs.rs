@@ -1,19 +1,38 @@
-//! Keeps cross-slot transactions whole when shards stop at different moments after a mark.
+//! Keeps cross-slot transactions and prepared rounds whole when shards stop at different moments after a mark.
 //!
-//! Contract: at the mark, every committed epoch has been applied everywhere. So an epoch that takes effect later has
-//! its `Commit` in the entries after the mark too.
+//! Contract: at the mark, every committed epoch and decided round has been applied everywhere. So one that takes effect
+//! later has its `Commit` or `Decide` in the entries after the mark too.
 
-use kvorum_cluster::{Entry, EpochId, EpochPart, Epochs, Part, ShardId};
+use kvorum_cluster::{
+    Entry, EpochId, EpochPart, Part, PartName, RoundPart, SessionPart, ShardId, ShardMachine,
+};
 use std::collections::BTreeMap;
 
-/// An entry in which an epoch took effect on a shard.
+/// An entry in which an epoch or a round was decided, or took effect on a shard.
 #[derive(Debug)]
 pub(super) struct EpochStep {
-    epoch: EpochId,
+    name: Name,
     shard: ShardId,
     index: u64,
-    /// For a `Commit`, the other shards that have effects.
-    receivers: Option<Vec<ShardId>>,
+    /// For a decision, the shards that have effects, and the names of their steps.
+    receivers: Option<Vec<(ShardId, Name)>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Name {
+    Epoch {
+        group: u64,
+        term: u64,
+        number: u64,
+    },
+    /// A round is named after its first part.
+    Part(PartName),
+}
+
+impl From<EpochId> for Name {
+    fn from(EpochId { group, term, number, .. }: EpochId) -> Name {
+        Name::Epoch { group, term, number }
+    }
 }
 
 /// The first entry that each of these shards must not apply.
@@ -24,28 +43,43 @@ pub(super) fn steps_in<'a>(
     entry: Entry<'a>,
     (shard, index): (ShardId, u64),
     locked: Option<(EpochId, u64)>,
-    after: &'a Epochs,
+    after: &'a ShardMachine,
 ) -> impl Iterator<Item = EpochStep> {
-    entry.parts().filter_map(move |part| {
-        let Ok(Part::Epoch(part)) = part else { return None };
-        match *part {
+    let step = move |name, receivers| Some(EpochStep { name, shard, index, receivers });
+    entry.parts().filter_map(move |part| match part.ok()? {
+        Part::Epoch(part) => match *part {
             EpochPart::Finish(it) if it.has_effects() && locked == Some((it.epoch, it.lock)) => {
-                Some(EpochStep { epoch: it.epoch, shard, index, receivers: None })
+                step(it.epoch.into(), None)
             }
-            EpochPart::Commit { epoch, deliveries, .. } if after.has_committed(epoch) => {
+            EpochPart::Commit { epoch, deliveries, .. } if after.epochs().has_committed(epoch) => {
                 let others = deliveries.iter().filter(|it| it.shard != shard && it.has_effects());
-                Some(EpochStep { epoch, shard, index, receivers: Some(others.map(|it| it.shard).collect()) })
+                step(epoch.into(), Some(others.map(|it| (it.shard, epoch.into())).collect()))
             }
             _ => None,
+        },
+        Part::Round(part) => match *part {
+            RoundPart::Decide { parts, .. } if after.rounds().is_queued(parts[0]) => {
+                step(Name::Part(parts[0]), Some(parts.iter().map(|it| (it.shard, Name::Part(*it))).collect()))
+            }
+            _ => None,
+        },
+        Part::Session(SessionPart::Batch { options, .. }) => {
+            let order = options.run.filter(|order| !after.rounds().is_prepared(order.id))?;
+            step(Name::Part(PartName { shard, id: order.id }), None)
         }
+        _ => None,
     })
 }
 
-/// Where shards have to stop so that each epoch of these steps is on all its shards or on none.
-pub(super) fn stops<'a>(steps: impl Iterator<Item = &'a EpochStep>) -> Stops {
-    let mut epochs: BTreeMap<_, Vec<&EpochStep>> = BTreeMap::new();
+/// Where shards have to stop so that each epoch and round of these steps is on all its shards or on none.
+pub(super) fn stops<'a>(steps: impl Iterator<Item = &'a EpochStep> + Clone) -> Stops {
+    let mut decisions = BTreeMap::new();
+    for step in steps.clone() {
+        decisions.extend(step.receivers.iter().flatten().map(|(_, name)| (*name, step.name)));
+    }
+    let mut epochs: BTreeMap<Name, Vec<&EpochStep>> = BTreeMap::new();
     for step in steps {
-        epochs.entry((step.epoch.group, step.epoch.term, step.epoch.number)).or_default().push(step);
+        epochs.entry(*decisions.get(&step.name).unwrap_or(&step.name)).or_default().push(step);
     }
     let mut stops = Stops::new();
     // A stop drops the later steps of its shard, which can tear further epochs.
@@ -68,7 +102,9 @@ pub(super) fn stops<'a>(steps: impl Iterator<Item = &'a EpochStep>) -> Stops {
 
 fn has_all_steps(steps: &[&EpochStep]) -> bool {
     let receivers = steps.iter().find_map(|step| step.receivers.as_ref());
-    receivers.is_some_and(|shards| shards.iter().all(|shard| steps.iter().any(|step| step.shard == *shard)))
+    let has_effects =
+        |shard: ShardId| steps.iter().any(|step| step.shard == shard && step.receivers.is_none());
+    receivers.is_some_and(|receivers| receivers.iter().all(|(shard, _)| has_effects(*shard)))
 }
 
 #[cfg(test)]
@@ -77,8 +113,9 @@ mod tests {
 
     fn step(number: u64, shard: u16, index: u64, receivers: &[u16]) -> EpochStep {
         let epoch = EpochId { shard: ShardId(0), group: 1, term: 1, number, version: 1 };
-        let receivers = (shard == 0).then(|| receivers.iter().copied().map(ShardId).collect());
-        EpochStep { epoch, shard: ShardId(shard), index, receivers }
+        let name = Name::from(epoch);
+        let receivers = (shard == 0).then(|| receivers.iter().map(|shard| (ShardId(*shard), name)).collect());
+        EpochStep { name, shard: ShardId(shard), index, receivers }
     }
 
     fn stops_of(steps: &[EpochStep]) -> Vec<(u16, u64)> {
@@ -93,5 +130,19 @@ mod tests {
         steps.extend([step(2, 0, 11, &[1]), step(3, 0, 12, &[2]), step(3, 2, 30, &[])]);
         assert_eq!(stops_of(&steps), [(0, 11), (2, 30)]);
         assert_eq!(stops_of(&[step(1, 1, 20, &[])]), [(1, 20)], "without its commit");
+    }
+
+    #[test]
+    fn shards_stop_before_a_round_that_one_of_them_has_not_run() {
+        let id = kvorum_cluster::PartId { group: 1, index: 5, position: 0, salt: 0 };
+        let name = |shard| Name::Part(PartName { shard: ShardId(shard), id });
+        let run =
+            |shard, index| EpochStep { name: name(shard), shard: ShardId(shard), index, receivers: None };
+        let receivers = Some(vec![(ShardId(1), name(1)), (ShardId(0), name(0))]);
+        let mut steps =
+            vec![EpochStep { name: name(1), shard: ShardId(0), index: 10, receivers }, run(1, 20)];
+        assert_eq!(stops_of(&steps), [(0, 10), (1, 20)]);
+        steps.push(run(0, 11));
+        assert_eq!(stops_of(&steps), []);
     }
 }

@@ -14,7 +14,7 @@ use crate::manifest::{MANIFEST, Manifest, ShardFile};
 use crate::read::Backup;
 use crate::store::{NewFile, Store};
 use anyhow::Context;
-use kvorum_cluster::{CrossSlot, Entry, Part, Shard, ShardMachine, SlotSet, Step};
+use kvorum_cluster::{Entry, Part, Shard, ShardMachine, SlotSet, Step};
 use kvorum_keyspace::Purpose;
 use std::{fmt, io};
 
@@ -129,7 +129,7 @@ pub(crate) fn materialize(
     Ok(Replayed {
         can_tear_transactions: target == RecoveryTarget::EndOfLogs
             && shards.len() > 1
-            && plan.mark.topology.cross_slot() != CrossSlot::No,
+            && plan.mark.topology.has_coordinator(),
         manifest,
         reached,
         requested: target,

@@ -116,7 +116,7 @@ impl<'a> ShardReplay<'a> {
         if let Some(steps) = &mut self.epoch_steps
             && let Ok(applied) = Entry::decode(data)
         {
-            steps.extend(epochs::steps_in(applied, (self.shard.id, index), locked, self.machine.epochs()));
+            steps.extend(epochs::steps_in(applied, (self.shard.id, index), locked, &self.machine));
         }
         self.last_applied = Some(entry.position);
         outcome.map_err(|error| ArchiveError::Entry {

@@ -491,9 +491,9 @@ settings! {
         /// After a longer pause, a server or proxy disconnects its clients and discards their requests. It is at
         /// least `failover-hold-ms` minus a second. 0 disables this, also for a partitioned server [default: 4000]
         stall_limit_ms: u64 = 4000, 0..=600_000;
-        /// Which pipelined commands on the endpoint wait for earlier commands on other shards: `signals`
-        /// (those that can wake another client), `strict` (all) or `slot` (none) [default: signals]
-        endpoint_order: EndpointOrder = EndpointOrder::Signals;
+        /// With `strict`, a connection's commands take effect in order across shards. With `slot`, they do so only
+        /// within a slot, as in Redis Cluster [default: strict]
+        endpoint_order: EndpointOrder = EndpointOrder::StrictFromLevel5;
         /// After a rejected SELECT, reject all data commands of that connection, and not only FLUSHDB, until a
         /// SELECT succeeds. It also applies to data ports in standalone mode [default: true]
         endpoint_strict_select: bool = true;

@@ -7,23 +7,41 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-words! {
-    /// Which pipelined commands wait for earlier commands on other shards.
-    EndpointOrder {
-        /// Commands that can wake another client.
-        Signals = "signals",
-        /// All commands.
-        Strict = "strict",
-        /// No command; order holds only within a slot.
-        Slot = "slot",
-    }
+/// Whether a connection's commands take effect in order across shards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EndpointOrder {
+    /// Like `Strict` from level 5. Before that, only commands that can wake another client wait, because the others
+    /// would need a round trip for each change of shard.
+    StrictFromLevel5,
+    /// They do.
+    Strict,
+    /// Order holds only within a slot.
+    Slot,
 }
 
 impl EndpointOrder {
     /// The inverse of `order as u8`.
     #[inline]
     pub(super) fn from_discriminant(number: u8) -> EndpointOrder {
-        [EndpointOrder::Signals, EndpointOrder::Strict, EndpointOrder::Slot][usize::from(number)]
+        [EndpointOrder::StrictFromLevel5, EndpointOrder::Strict, EndpointOrder::Slot][usize::from(number)]
+    }
+}
+
+impl FromStr for EndpointOrder {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<EndpointOrder, String> {
+        // The Compose file of version 0.4 passes its default.
+        if text.eq_ignore_ascii_case("signals") {
+            return Ok(EndpointOrder::StrictFromLevel5);
+        }
+        Ok([EndpointOrder::Strict, EndpointOrder::Slot][one_of(&["strict", "slot"], text)?])
+    }
+}
+
+impl fmt::Display for EndpointOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == EndpointOrder::Slot { "slot" } else { "strict" })
     }
 }
 

@@ -46,14 +46,17 @@ impl ShardLink {
         let stays = match interest {
             Interest::Cancelled => flight.interest == Interest::Withdrawn,
             Interest::Withdrawn => flight.kind != Kind::Write,
-            Interest::Waiting | Interest::Abandoned => false,
+            Interest::Abandoned => flight.interest == Interest::Discarded,
+            Interest::Waiting | Interest::Discarded => false,
         };
         if flight.ticket != ticket || flight.interest == interest || stays {
             return;
         }
         flight.interest = interest;
-        if flight.is_unwanted() && flight.number.is_none() {
+        let is_moot = interest == Interest::Discarded && !matches!(self.session, Session::Open(_));
+        if is_moot || flight.is_unwanted() && flight.number.is_none() {
             self.finish(lane, Outcome::Cancelled);
+            self.complete_recovery();
         } else if matches!(self.connection, Connection::Up(_)) {
             self.send_cancellation(lane);
         }
@@ -66,6 +69,7 @@ impl ShardLink {
         match interest {
             Interest::Waiting => {}
             Interest::Cancelled => Request::Cancel(Tag { lane, number }).encode(&mut self.out),
+            Interest::Discarded => Request::Discard(Tag { lane, number }).encode(&mut self.out),
             Interest::Withdrawn | Interest::Abandoned => {
                 Request::Abandon(Tag { lane, number }).encode(&mut self.out)
             }
@@ -106,11 +110,16 @@ impl ShardLink {
             self.sent_writes += usize::from(flight.kind == Kind::Write);
             let session = self.key.map_or(0, |key| key.id);
             let mut request = flight.request(Tag { lane, number: self.counter }, session);
-            request.is_standalone &= routes.level.supports(Feature::Conversion);
-            Request::Batch(request).encode(&mut self.out);
-            increment(&self.stats.batches);
+            if let Request::Batch(batch) = &mut request {
+                batch.is_standalone &= routes.level.supports(Feature::Conversion);
+                increment(&self.stats.batches);
+            }
+            request.encode(&mut self.out);
+            drop(request);
             self.send_cancellation(lane);
-        } else if !routes.slots_of(self.shard).is_some_and(|slots| flight.batch.is_within(slots)) {
+        } else if flight.round.is_some()
+            || !routes.slots_of(self.shard).is_some_and(|slots| flight.batch.is_within(slots))
+        {
             self.finish(lane, Outcome::Reroute);
         } else if self.outage == Hold::Expired {
             self.finish(lane, Outcome::Unavailable);
@@ -158,6 +167,7 @@ impl ShardLink {
 
     pub(super) fn finish(&mut self, lane: u32, outcome: Outcome) {
         let Some(flight) = self.lanes.remove(lane) else { return };
+        let outcome = if flight.interest == Interest::Discarded { Outcome::Cancelled } else { outcome };
         self.queue.remove(&flight.ticket);
         self.sent_writes -= usize::from(flight.kind == Kind::Write && flight.number.is_some());
         if outcome == Outcome::Unknown
@@ -167,7 +177,7 @@ impl ShardLink {
             self.unfenced.add(&flight.batch, &flight.packed);
         }
         match outcome {
-            Outcome::Unknown => increment(&self.stats.unknown),
+            Outcome::Unknown if flight.kind != Kind::Decision => increment(&self.stats.unknown),
             Outcome::Unavailable => increment(&self.stats.unavailable),
             _ => {}
         }

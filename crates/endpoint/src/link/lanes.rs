@@ -1,10 +1,10 @@
 //! The batches that a router has accepted for one shard. Each keeps its lane until it has an outcome.
 
-use crate::batch::ShardBatch;
+use crate::batch::{PartOptions, ShardBatch};
 use crate::replies::Outcome;
-use crate::wire::{BatchRequest, Tag};
+use crate::wire::{BatchRequest, Request, Tag};
 use bytes::Bytes;
-use kvorum_cluster::SESSION_LANES;
+use kvorum_cluster::{PartId, PartName, SESSION_LANES};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -36,6 +36,16 @@ pub(crate) enum Kind {
         db: u16,
         retry: Retry,
     },
+    /// The `Decide` of a round. It is sent at most once, because its parts report whether it has happened.
+    Decision,
+}
+
+/// What a flight has beside its batch if it belongs to a prepared round.
+#[derive(Debug)]
+pub(crate) enum RoundRole {
+    /// It is recovered like a write, but never sent again. The sender is told its ID.
+    Part(PartOptions, Option<oneshot::Sender<PartId>>),
+    Decision(Vec<PartName>),
 }
 
 /// Whether the client still waits.
@@ -46,6 +56,8 @@ pub(crate) enum Interest {
     /// It reads the outcome, but has probably timed out. Its writes must not wait for a cross-slot request.
     Withdrawn,
     Abandoned,
+    /// It is a part that will never be decided.
+    Discarded,
 }
 
 /// A batch without an outcome.
@@ -62,6 +74,7 @@ pub(crate) struct Flight {
     pub(super) number: Option<u64>,
     /// When it first came back without having run, and how often it has since.
     pub(super) returned: Option<(Instant, u32)>,
+    pub(crate) round: Option<Box<RoundRole>>,
     done: oneshot::Sender<(ShardBatch, Outcome)>,
 }
 
@@ -73,7 +86,20 @@ impl Flight {
         let packed = std::mem::take(&mut batch.packed).into();
         let (done, outcome) = oneshot::channel();
         let interest = Interest::Waiting;
-        (Flight { batch, packed, kind, interest, ticket: 0, number: None, returned: None, done }, outcome)
+        (
+            Flight {
+                batch,
+                packed,
+                kind,
+                interest,
+                ticket: 0,
+                number: None,
+                returned: None,
+                round: None,
+                done,
+            },
+            outcome,
+        )
     }
 
     /// Whether it may be sent again without proof that it did not run.
@@ -83,17 +109,30 @@ impl Flight {
 
     /// Whether it must not be sent any more. A blocking command would take an element that nobody receives.
     pub(super) fn is_unwanted(&self) -> bool {
-        self.interest == Interest::Abandoned
+        matches!(self.interest, Interest::Abandoned | Interest::Discarded)
             || self.interest == Interest::Withdrawn && self.batch.has_blocking_command()
     }
 
-    pub(super) fn request(&self, tag: Tag, session: u64) -> BatchRequest<'_> {
+    pub(super) fn request(&self, tag: Tag, session: u64) -> Request<'_> {
+        let part = match self.round.as_deref() {
+            Some(RoundRole::Decision(parts)) => return Request::Decide(tag, parts.clone()),
+            Some(RoundRole::Part(options, _)) => Some(*options),
+            None => None,
+        };
         let (is_call, databases) = match self.kind {
             Kind::Call { db, .. } => (true, SmallVec::inline([db])),
             _ => (false, self.batch.databases().collect()),
         };
         let packed = self.packed.clone();
-        BatchRequest { tag, session, is_call, databases, packed, ..BatchRequest::new(&self.batch.options) }
+        Request::Batch(BatchRequest {
+            tag,
+            session,
+            part,
+            is_call,
+            databases,
+            packed,
+            ..BatchRequest::new(&self.batch.options)
+        })
     }
 
     /// Hands the outcome to the client, or returns it if the client has left.

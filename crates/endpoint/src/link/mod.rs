@@ -15,7 +15,7 @@ mod unfenced;
 
 pub use heartbeat::is_router_silent;
 pub use lanes::Retry;
-pub(crate) use lanes::{Flight, Interest, Kind};
+pub(crate) use lanes::{Flight, Interest, Kind, RoundRole};
 
 use crate::replies::Outcome;
 use crate::routes::Routes;
@@ -25,11 +25,12 @@ use crate::view::{LeaderView, ShardView};
 use crate::wire::{FrameWriter, Request};
 use bytes::Bytes;
 use heartbeat::Heartbeats;
-use kvorum_cluster::{SessionKey, ShardId, SlotSet};
+use kvorum_cluster::{PartId, SessionKey, ShardId, ShardPosition, SlotSet};
 use lanes::Lanes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use unfenced::UnfencedWrites;
 
@@ -86,6 +87,8 @@ pub(crate) struct ShardLink {
     subscription: Subscription,
     acknowledged: u64,
     has_missed_pushes: bool,
+    /// The last position that a leader has reported.
+    pub(crate) position: Option<ShardPosition>,
     /// The routes must be computed again, because [`ShardLink::claim`] has changed.
     pub(crate) has_new_claim: bool,
     pub(crate) out: FrameWriter,
@@ -120,6 +123,7 @@ enum Hold {
 #[allow(clippy::large_enum_variant, reason = "nearly every event is an outcome")]
 pub(crate) enum Event {
     Done(Flight, Outcome),
+    Prepared(oneshot::Sender<PartId>, PartId),
     Push(Bytes),
     PushesLost,
     /// [`ShardLink::has_subscribed`] may have changed.
@@ -177,6 +181,7 @@ impl ShardLink {
             has_missed_pushes: subscription.request.is_some(),
             subscription,
             acknowledged: 0,
+            position: None,
             has_new_claim: false,
             out: FrameWriter::default(),
             events: Vec::new(),

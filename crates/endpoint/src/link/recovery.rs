@@ -1,9 +1,12 @@
 //! Handles responses and failures: fence the old session, ask about its writes, and only then resend.
 
-use super::{Connection, Event, Heartbeats, Hold, Interest, Kind, MIN_BACKOFF, Session, ShardLink};
+use super::{
+    Connection, Event, Heartbeats, Hold, Interest, Kind, MIN_BACKOFF, RoundRole, Session, ShardLink,
+};
 use crate::replies::Outcome;
 use crate::stats::increment;
 use crate::wire::{FrameWriter, LinkError, Request, Response, Status, Tag};
+use kvorum_cluster::PartId;
 use tokio::time::Instant;
 
 impl ShardLink {
@@ -11,6 +14,8 @@ impl ShardLink {
     pub(crate) fn on_response(&mut self, response: Response, now: Instant) -> Result<(), LinkError> {
         match (response, &self.session) {
             (Response::Reply(tag, status), _) => self.on_reply(tag, status, now)?,
+            (Response::Prepared(tag, id), _) => self.on_prepared(tag, id),
+            (Response::Position(position), _) => self.position = Some(position),
             (Response::OpenedAt(clock), Session::Opening) => {
                 self.stalls.check_shard_clock(self.shard, clock);
             }
@@ -56,6 +61,15 @@ impl ShardLink {
         Ok(())
     }
 
+    fn on_prepared(&mut self, Tag { lane, number }: Tag, id: PartId) {
+        let flight = self.lanes.get_mut(lane).filter(|flight| flight.number == Some(number));
+        if let Some(RoundRole::Part(_, prepared)) = flight.and_then(|flight| flight.round.as_deref_mut())
+            && let Some(prepared) = prepared.take()
+        {
+            self.events.push(Event::Prepared(prepared, id));
+        }
+    }
+
     fn on_reply(&mut self, Tag { lane, number }: Tag, status: Status, now: Instant) -> Result<(), LinkError> {
         let is_open = self.claim().is_some();
         // A write can get both its reply and a verdict. The first one counts.
@@ -80,6 +94,8 @@ impl ShardLink {
                 self.backoff = MIN_BACKOFF;
                 self.finish(lane, outcome);
             }
+            // Its round is planned anew.
+            Status::NotRun if flight.round.is_some() => self.finish(lane, Outcome::Reroute),
             Status::NotRun if is_open => self.on_returned(lane, now),
             Status::NotRun => self.requeue(lane, now),
             Status::InDoubt if flight.kind != Kind::Write => self.finish(lane, Outcome::Unknown),
@@ -129,6 +145,10 @@ impl ShardLink {
                 self.connection = Connection::Connecting(self.counter);
             }
             (Connection::Up(_), Session::Closed) => {
+                // The verdict on such a part would only delay the session until its leader has dropped it.
+                for tag in self.lanes.sent(|flight| flight.interest == Interest::Discarded) {
+                    self.finish(tag.lane, Outcome::Cancelled);
+                }
                 let unanswered = self.lanes.sent(|flight| flight.kind == Kind::Write);
                 Request::Open { previous: self.key, unanswered }.encode(&mut self.out);
                 self.session = Session::Opening;

@@ -124,7 +124,15 @@ pub(super) fn has_one_owner(routes: &Routes) -> bool {
     routes.shards().iter().any(|(_, slots)| slots.len() == usize::from(SLOTS))
 }
 
-/// Whether a command typically wakes another client, which may then read what this one wrote before.
+/// Whether a command may wait, or has a reply that only its leader can compute.
+#[inline]
+pub(super) fn needs_wave(command: &Command) -> bool {
+    [Flags::BLOCKING, Flags::SEARCHES, Flags::WALKS_KEYS, Flags::ADMIN]
+        .into_iter()
+        .any(|flag| command.flags.has(flag))
+}
+
+/// Below level 5: whether a command typically wakes another client, which may then read what this one wrote before.
 pub(super) fn is_signal(command: &Command) -> bool {
     matches!(
         command.name,

@@ -1,14 +1,16 @@
 //! Runs the keyspace commands of one connection on the shards, and returns their replies in request order.
 //!
 //! A *round* is one batch per shard, sent in parallel. `classify` and `split` turn a command into parts with
-//! one slot each. `queue` decides synchronously which parts form the next round, and merges the replies. A
-//! command that needs several steps or all shards is a `job`, and runs alone.
+//! one slot each. `queue` decides synchronously which parts form the next round, and merges the replies. A round that
+//! needs a place in the order of all shards is `prepared`. A command that needs several steps or all shards is a `job`,
+//! and runs alone.
 //! `docs/internals/rounds.md` has the rules.
 //!
 //! Out of scope: authorization, and everything that makes a batch run exactly once.
 
 mod classify;
 mod job;
+mod prepared;
 mod queue;
 mod reply;
 mod split;
@@ -20,20 +22,25 @@ pub use classify::{check_queued, crosses_slots, leaves_database, manages_scripts
 pub use reply::{CLUSTER_DOWN, CROSS_SLOT, NOT_SERVED, UNBLOCKED, UNKNOWN};
 pub use wait::{Wait, wait};
 
-use crate::{BatchOptions, Message, Outcome, PendingBatch, Router, Routes, ScriptRoutes, ShardBatch};
+use crate::{
+    BatchOptions, Message, Outcome, PartOptions, PendingBatch, Positions, RoundPacing, Router, Routes,
+    ScriptRoutes, ShardBatch,
+};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use job::{Cancellation, Flights, Job, JobResult};
-use kvorum_cluster::ShardId;
+use kvorum_cluster::{PartId, PartName, ShardId};
 use kvorum_keyspace::command::{blocking, transaction::Transaction};
 use kvorum_keyspace::{Args, Command, Flags, Slot, Watched};
 use kvorum_resp::BufferMeter;
-use queue::{Queue, Ticket};
+use prepared::PreparedRound;
+use queue::{Queue, Step, Ticket};
 use smallvec::SmallVec;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
 /// The maximum number of commands that are planned together.
@@ -42,7 +49,7 @@ const MAX_COMMANDS: usize = 1024;
 /// Which commands wait for the connection's earlier commands on other shards: `endpoint-order`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Order {
-    /// Those that can wake another client.
+    /// All from level 5. Before that, those that can wake another client.
     #[default]
     Signals,
     /// All.
@@ -93,6 +100,23 @@ pub trait Shards: Clone + Send + Sync + 'static {
     fn routes(&self) -> Option<Arc<Routes>>;
     /// See [`Router::send`].
     fn send(&self, shard: ShardId, batch: ShardBatch) -> Self::Pending;
+    /// See [`Router::prepare`].
+    fn prepare(
+        &self,
+        shard: ShardId,
+        batch: ShardBatch,
+        options: PartOptions,
+    ) -> (Self::Pending, oneshot::Receiver<PartId>);
+    /// See [`Router::decide`].
+    fn decide(&self, coordinator: ShardId, options: BatchOptions, parts: Vec<PartName>) -> Self::Pending;
+    /// See [`PendingBatch::discard`].
+    fn discard(pending: &Self::Pending);
+    /// See [`Router::has_sessions`].
+    fn has_sessions(&self, shards: &[ShardId]) -> bool;
+    /// See [`Router::pacing`].
+    fn pacing(&self) -> Arc<RoundPacing>;
+    /// See [`Router::positions`].
+    fn positions(&self) -> Positions;
     /// See [`PendingBatch::cancel`].
     fn cancel(pending: &Self::Pending);
     /// See [`PendingBatch::withdraw`].
@@ -114,6 +138,35 @@ impl Shards for Router {
 
     fn send(&self, shard: ShardId, batch: ShardBatch) -> PendingBatch {
         Router::send(self, shard, batch)
+    }
+
+    fn prepare(
+        &self,
+        shard: ShardId,
+        batch: ShardBatch,
+        options: PartOptions,
+    ) -> (PendingBatch, oneshot::Receiver<PartId>) {
+        Router::prepare(self, shard, batch, options)
+    }
+
+    fn decide(&self, coordinator: ShardId, options: BatchOptions, parts: Vec<PartName>) -> PendingBatch {
+        Router::decide(self, coordinator, options, parts)
+    }
+
+    fn discard(pending: &PendingBatch) {
+        pending.discard();
+    }
+
+    fn has_sessions(&self, shards: &[ShardId]) -> bool {
+        Router::has_sessions(self, shards)
+    }
+
+    fn pacing(&self) -> Arc<RoundPacing> {
+        Router::pacing(self)
+    }
+
+    fn positions(&self) -> Positions {
+        Router::positions(self)
     }
 
     fn withdraw(pending: &PendingBatch) {
@@ -145,6 +198,7 @@ pub struct Rounds<S: Shards = Router> {
     shards: S,
     queue: Queue,
     flights: SmallVec<(Ticket, S::Pending), 1>,
+    prepared: Option<Box<PreparedRound<S>>>,
     job: Option<RunningJob<S::Pending>>,
     blocked: Option<Blocked>,
     /// See [`Output::track_all_keys`].
@@ -152,7 +206,6 @@ pub struct Rounds<S: Shards = Router> {
     /// No further command may join.
     is_closed: bool,
     has_started: bool,
-    signal_waits: u32,
 }
 
 /// The wait of a blocking command. It outlasts resubmissions, so they get only the remaining time.
@@ -174,19 +227,23 @@ impl<S: Shards> Rounds<S> {
             queue: Queue::new(shards.routes(), shards.script_routes(), options),
             shards,
             flights: SmallVec::new(),
+            prepared: None,
             job: None,
             blocked: None,
             subscription: None,
             is_closed: false,
             has_started: false,
-            signal_waits: 0,
         }
     }
 
     /// Discards the state of the answered commands. Returns whether it may be [reopened](Self::reopen).
     pub fn recycle(&mut self) -> bool {
         self.blocked = None;
-        self.is_empty() && self.flights.is_empty() && self.job.is_none() && self.queue.clear()
+        self.is_empty()
+            && self.flights.is_empty()
+            && self.prepared.is_none()
+            && self.job.is_none()
+            && self.queue.clear()
     }
 
     /// Like [`new`](Self::new), but reuses the buffers.
@@ -194,7 +251,6 @@ impl<S: Shards> Rounds<S> {
         self.queue.reopen(self.shards.routes(), options);
         self.is_closed = false;
         self.has_started = false;
-        self.signal_waits = 0;
     }
 
     /// Whether a command may be pushed now. Always true for the first one.
@@ -245,10 +301,16 @@ impl<S: Shards> Rounds<S> {
         loop {
             self.take_outcomes(cx, out);
             self.queue.deliver(&self.shards, out);
+            if self.queue.end_validation(self.flights.iter().map(|(ticket, _)| ticket)) {
+                self.flights.clear();
+                continue;
+            }
             if self.is_empty() {
                 return Poll::Ready(());
             }
-            if !self.queue.needs_round() || self.has_started && !out.has_room() {
+            let is_in_step =
+                self.prepared.is_some() || !self.flights.is_empty() && self.queue.awaits_whole_step();
+            if is_in_step || !self.queue.needs_round() || self.has_started && !out.has_room() {
                 return Poll::Pending;
             }
             if std::mem::replace(&mut self.has_started, true) {
@@ -273,6 +335,7 @@ impl<S: Shards> Rounds<S> {
             self.queue.settle(ticket, batch, outcome, out);
             false
         });
+        self.prepared.take_if(|round| round.poll(cx, &self.shards, &mut self.queue, out).is_ready());
         if let Some(Poll::Ready(result)) = self.job.as_mut().map(|job| job.result.poll_unpin(cx)) {
             self.job = None;
             self.queue.finish_job(result, out);
@@ -286,14 +349,26 @@ impl<S: Shards> Rounds<S> {
             self.job = Some(RunningJob { flights: Arc::clone(&job.flights), result: job.run(kind).boxed() });
             return self.cancel_job();
         }
-        let postpones_signal = self.queue.plan(&mut |ticket, batch| {
+        let mut send = |ticket: Ticket, batch| {
             let pending = shards.send(ticket.target.shard, batch);
             if matches!(self.blocked, Some(Blocked::Cancelled { .. })) {
                 S::cancel(&pending);
             }
             self.flights.push((ticket, pending));
-        });
-        self.signal_waits += u32::from(postpones_signal);
+        };
+        if self.queue.is_one_batch() || !self.queue.keeps_order() {
+            return self.queue.plan(&mut send);
+        }
+        match self.queue.plan_in_order(shards) {
+            Step::Batches(batches) => {
+                for (ticket, batch) in batches {
+                    send(ticket, batch);
+                }
+            }
+            Step::Round(batches, options) => {
+                self.prepared = Some(Box::new(PreparedRound::begin(shards, batches, options)))
+            }
+        }
     }
 
     /// CLIENT UNBLOCK: ends the wait of a blocking command, unless it is served first.
@@ -345,11 +420,6 @@ impl<S: Shards> Rounds<S> {
         let is_held = |pending: &S::Pending| self.shards.is_held(pending);
         self.flights.iter().all(|(_, pending)| is_held(pending))
             && self.job.as_ref().map_or(!self.flights.is_empty(), |job| job.flights.all(is_held))
-    }
-
-    /// The number of rounds that a signal has waited for, and would not have with [`Order::Slot`].
-    pub fn signal_waits(&self) -> u32 {
-        self.signal_waits
     }
 
     /// Where the commands are sent.

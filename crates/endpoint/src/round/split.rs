@@ -42,7 +42,7 @@ pub(super) enum Merge {
     Validated(Box<SplitRead>),
 }
 
-/// The attempts of a split read, while `cross-slot` is on.
+/// The attempts of a split read below level 5, while `cross-slot` is on.
 ///
 /// An attempt is valid if no part's slot has had a multi-slot write since the first part was sent. Then every
 /// transaction that one part has seen was committed before any part ran.
@@ -155,6 +155,11 @@ impl Layout {
 }
 
 impl Merge {
+    /// Whether the command has a part for each slot.
+    pub(super) fn is_split(&self) -> bool {
+        !matches!(self, Merge::Whole | Merge::Splice(_))
+    }
+
     /// The same merge, for a read that has to be validated.
     pub(super) fn validated(self) -> Merge {
         Merge::Validated(Box::new(SplitRead {

@@ -11,9 +11,10 @@ mod tests;
 
 pub use pending::PendingBatch;
 
-use crate::batch::{BatchOptions, ShardBatch};
-use crate::link::{Flight, Kind, Retry, Subscription};
-use crate::replies::Outcome;
+use crate::batch::{BatchOptions, PartOptions, ShardBatch};
+use crate::link::{Flight, Kind, Retry, RoundRole, Subscription};
+use crate::pacing::RoundPacing;
+use crate::replies::{Outcome, Positions};
 use crate::routes::Routes;
 use crate::script_routes::ScriptRoutes;
 use crate::stalls::StallGuard;
@@ -22,11 +23,12 @@ use crate::transport::{PushListener, Transport};
 use crate::view::Views;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{Feature, FeatureLevel, ShardId, needs_upgrade};
+use kvorum_cluster::{Feature, FeatureLevel, PartId, PartName, ShardId, needs_upgrade};
 use kvorum_keyspace::{Args, argv};
 use state::Shared;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::oneshot;
 
 /// The links of one thread or user. They start on demand, on the caller's runtime, and end with the last
 /// clone and the last pending batch.
@@ -37,6 +39,7 @@ struct Owner {
     id: u64,
     shared: Arc<Shared>,
     script_routes: Arc<ScriptRoutes>,
+    pacing: Arc<RoundPacing>,
 }
 
 impl Drop for Owner {
@@ -62,7 +65,7 @@ impl Router {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let shared = Arc::new(Shared::new(transport, views, stats, stalls));
-        Router(Arc::new(Owner { id, shared, script_routes: Arc::default() }))
+        Router(Arc::new(Owner { id, shared, script_routes: Arc::default(), pacing: Arc::default() }))
     }
 
     /// Distinguishes the routers of a process.
@@ -78,6 +81,51 @@ impl Router {
     /// The scripts of this router's clients that have needed the coordinator.
     pub fn script_routes(&self) -> Arc<ScriptRoutes> {
         Arc::clone(&self.0.script_routes)
+    }
+
+    /// What the recent prepared rounds of this router's clients have shown.
+    pub fn pacing(&self) -> Arc<RoundPacing> {
+        Arc::clone(&self.0.pacing)
+    }
+
+    /// A position that each shard has reached by now, as far as one is known.
+    pub fn positions(&self) -> Positions {
+        let shared = &self.0.shared;
+        let reported: Vec<_> =
+            shared.state.lock().links.iter().map(|(shard, entry)| (*shard, entry.link.position)).collect();
+        let known = |(shard, reported)| Some((shard, shared.transport.local_position(shard).or(reported)?));
+        Positions(reported.into_iter().filter_map(known).collect())
+    }
+
+    /// Whether there is an open session with each of these shards. Starts the links that are missing.
+    pub fn has_sessions(&self, shards: &[ShardId]) -> bool {
+        let shared = &self.0.shared;
+        let mut state = shared.current();
+        let mut has_all = true;
+        for shard in shards {
+            has_all &= state.start(*shard, shared).is_some_and(|entry| entry.link.claim().is_some());
+        }
+        has_all
+    }
+
+    /// Sends the part of a round, which never waits for a session and is never sent twice. The receiver gets its ID
+    /// once it is prepared. [`Outcome::Reroute`] means that it will never run.
+    pub fn prepare(
+        &self,
+        shard: ShardId,
+        batch: ShardBatch,
+        options: PartOptions,
+    ) -> (PendingBatch, oneshot::Receiver<PartId>) {
+        let (prepared, id) = oneshot::channel();
+        (self.submit_as(shard, batch, Kind::Write, Some(RoundRole::Part(options, Some(prepared)))), id)
+    }
+
+    /// Asks the coordinator to decide a round. After [`Outcome::Unknown`] that may happen, and after any other
+    /// outcome it never will.
+    pub fn decide(&self, coordinator: ShardId, options: BatchOptions, parts: Vec<PartName>) -> PendingBatch {
+        let mut batch = ShardBatch::new(options);
+        batch.options.deadline = None;
+        self.submit_as(coordinator, batch, Kind::Decision, Some(RoundRole::Decision(parts)))
     }
 
     /// The current routes; `None` before the first view.
@@ -127,7 +175,17 @@ impl Router {
         self.submit(shard, batch, Kind::Call { db, retry })
     }
 
-    fn submit(&self, shard: ShardId, mut batch: ShardBatch, kind: Kind) -> PendingBatch {
+    fn submit(&self, shard: ShardId, batch: ShardBatch, kind: Kind) -> PendingBatch {
+        self.submit_as(shard, batch, kind, None)
+    }
+
+    fn submit_as(
+        &self,
+        shard: ShardId,
+        mut batch: ShardBatch,
+        kind: Kind,
+        role: Option<RoundRole>,
+    ) -> PendingBatch {
         let shared = &self.0.shared;
         let mut state = shared.current();
         let Some(routes) = state.routes.clone() else {
@@ -143,7 +201,8 @@ impl Router {
         let Some(entry) = state.start(shard, shared) else {
             return PendingBatch::ready(batch, Outcome::Reroute);
         };
-        let (flight, outcome) = Flight::new(batch, kind);
+        let (mut flight, outcome) = Flight::new(batch, kind);
+        flight.round = role.map(Box::new);
         let place = entry.link.submit(flight, &routes);
         entry.wake();
         PendingBatch::waiting(self.clone(), shard, place, outcome)

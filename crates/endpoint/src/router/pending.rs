@@ -54,6 +54,11 @@ impl PendingBatch {
         self.set_interest(Interest::Withdrawn);
     }
 
+    /// Lets the leader drop a part. The caller must be sure that its round will never be decided.
+    pub fn discard(&self) {
+        self.set_interest(Interest::Discarded);
+    }
+
     /// Whether the batch is unsent because its shard has no reachable leader.
     pub fn is_held(&self) -> bool {
         let Some(Waiting { router, shard, place: Some((_, ticket)), .. }) = &self.waiting else {

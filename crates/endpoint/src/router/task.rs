@@ -223,6 +223,7 @@ impl Task {
                         self.shared.discard(unwanted);
                     }
                 }
+                (Event::Prepared(prepared, id), _) => _ = prepared.send(id),
                 (Event::Subscribed, _) => self.shared.subscribed.notify_waiters(),
                 (Event::Push(payload), Some(listener)) => listener.push(&payload),
                 (Event::PushesLost, Some(listener)) => listener.lost(),

@@ -2,13 +2,15 @@
 
 use super::fields::{Decoder, Encoder};
 use super::{Frame, FrameWriter, LinkError, Tag};
-use crate::batch::{BatchOptions, MAX_BATCH_COMMANDS, Scope};
+use crate::batch::{BatchOptions, MAX_BATCH_COMMANDS, PartOptions, Scope};
+use crate::pacing::LONGEST_PATIENCE;
 use bytes::Bytes;
-use kvorum_cluster::{SESSION_LANES, SessionKey, ShardId};
+use kvorum_cluster::{PartName, SESSION_LANES, SessionKey, ShardId};
 use kvorum_keyspace::{SLOTS, Slot};
 use kvorum_resp::Protocol;
 use smallvec::SmallVec;
 use std::sync::Arc;
+use std::time::Duration;
 
 const BATCH: u8 = 1;
 const OPEN: u8 = 2;
@@ -21,7 +23,14 @@ const SHARD_BATCH: u8 = 8;
 const CLUSTER_BATCH: u8 = 9;
 const STANDALONE_BATCH: u8 = 10;
 const HEARTBEAT: u8 = 11;
-const BATCHES: [u8; 4] = [BATCH, SHARD_BATCH, CLUSTER_BATCH, STANDALONE_BATCH];
+/// These three are from level 5.
+const ORDERED_BATCH: u8 = 12;
+const DECIDE: u8 = 13;
+const DISCARD: u8 = 14;
+const BATCHES: [u8; 5] = [BATCH, SHARD_BATCH, CLUSTER_BATCH, STANDALONE_BATCH, ORDERED_BATCH];
+
+/// The scopes of an `ORDERED_BATCH`, by their numbers.
+const ORDERED_SCOPES: [Scope; 3] = [Scope::Slot, Scope::Shard { reports_quiet: false }, Scope::Declared];
 
 /// The maximum length of a client's address and name. Longer ones are cut.
 const LABEL_BYTES: usize = 256;
@@ -44,6 +53,10 @@ pub enum Request<'a> {
     Cancel(Tag),
     /// The client has left: like `Cancel`, and a paused batch does not run.
     Abandon(Tag),
+    /// Gives prepared parts their place in the order. It gets one reply, which is `NotRun` if that will never happen.
+    Decide(Tag, Vec<PartName>),
+    /// This part will never be decided, so its leader may drop it.
+    Discard(Tag),
     /// Asks for a sign of life.
     Ping,
     /// A sign of life that the router repeats every second. Leaders below level 5 cannot decode it.
@@ -63,6 +76,10 @@ pub struct BatchRequest<'a> {
     pub scope: Scope,
     /// With [`Scope::Slot`]: it runs only in standalone mode. Leaders below level 4 cannot decode it.
     pub is_standalone: bool,
+    /// Set if it is prepared, and runs only when it is decided.
+    pub part: Option<PartOptions>,
+    /// The replies need the last change of the keys.
+    pub reports_last_change: bool,
     /// The batch is one server command.
     pub is_call: bool,
     /// The encoding of the replies.
@@ -105,6 +122,13 @@ impl<'a> Request<'a> {
                 Request::Forget(key) => out.number(FORGET).key(*key),
                 Request::Cancel(tag) => out.number(CANCEL).tag(*tag),
                 Request::Abandon(tag) => out.number(ABANDON).tag(*tag),
+                Request::Decide(tag, parts) => {
+                    out.number(DECIDE).tag(*tag).list(parts.iter(), |out, name| {
+                        name.put(out.0);
+                        out
+                    })
+                }
+                Request::Discard(tag) => out.number(DISCARD).tag(*tag),
                 Request::Ping => out.number(PING),
                 Request::Heartbeat => out.number(HEARTBEAT),
                 Request::Subscribe(number, request) => {
@@ -124,7 +148,7 @@ impl<'a> Request<'a> {
         }
         let mut fields = Decoder(&frame.bytes);
         let request = match fields.number()? {
-            kind @ (BATCH | SHARD_BATCH | CLUSTER_BATCH | STANDALONE_BATCH) => {
+            kind @ (BATCH | SHARD_BATCH | CLUSTER_BATCH | STANDALONE_BATCH | ORDERED_BATCH) => {
                 Request::Batch(BatchRequest::decode(kind, &mut fields, &frame.bytes)?)
             }
             OPEN => {
@@ -139,6 +163,13 @@ impl<'a> Request<'a> {
             FORGET => Request::Forget(fields.key()?),
             CANCEL => Request::Cancel(fields.tag()?),
             ABANDON => Request::Abandon(fields.tag()?),
+            DECIDE => {
+                let part = |fields: &mut Decoder<'_>| {
+                    PartName::take(&mut fields.0).ok_or(LinkError::Invalid("part"))
+                };
+                Request::Decide(fields.tag()?, fields.list(SLOTS.into(), part)?)
+            }
+            DISCARD => Request::Discard(fields.tag()?),
             PING => Request::Ping,
             HEARTBEAT => Request::Heartbeat,
             SUBSCRIBE => Request::Subscribe(fields.number()?, fields.optional(Decoder::bytes)?),
@@ -154,6 +185,7 @@ impl<'a> BatchRequest<'a> {
         BatchRequest {
             scope: options.scope.clone(),
             is_standalone: options.is_standalone,
+            reports_last_change: options.reports_last_change,
             protocol: options.protocol,
             no_touch: options.no_touch,
             tracking: options.tracking,
@@ -169,7 +201,10 @@ impl<'a> BatchRequest<'a> {
     }
 
     fn encode<'b, 'c>(&self, out: &'b mut Encoder<'c>) -> &'b mut Encoder<'c> {
+        let is_ordered = self.part.is_some() || self.reports_last_change;
         match &self.scope {
+            Scope::Declared => self.encode_ordered(out),
+            _ if is_ordered => self.encode_ordered(out),
             Scope::Slot => {
                 out.number(if self.is_standalone { STANDALONE_BATCH } else { BATCH }).tag(self.tag)
             }
@@ -190,6 +225,14 @@ impl<'a> BatchRequest<'a> {
         out.list(self.databases.iter().copied(), Encoder::number)
     }
 
+    fn encode_ordered<'b, 'c>(&self, out: &'b mut Encoder<'c>) -> &'b mut Encoder<'c> {
+        let scope = ORDERED_SCOPES.iter().position(|scope| *scope == self.scope);
+        out.number(ORDERED_BATCH).tag(self.tag).size(scope.expect("such a batch is for one shard"));
+        out.number(self.reports_last_change).list(self.part.into_iter(), |out, part| {
+            out.number(part.coordinator.0).number(part.patience.as_millis() as u64)
+        })
+    }
+
     fn decode(kind: u8, fields: &mut Decoder<'a>, message: &Bytes) -> Result<BatchRequest<'a>, LinkError> {
         Ok(BatchRequest {
             tag: fields.tag()?,
@@ -198,8 +241,14 @@ impl<'a> BatchRequest<'a> {
                 CLUSTER_BATCH => {
                     Scope::Cluster { watched_on: Arc::new(fields.list(SLOTS.into(), decode_owner)?) }
                 }
+                ORDERED_BATCH => ORDERED_SCOPES
+                    .get(fields.number::<usize>()?)
+                    .cloned()
+                    .ok_or(LinkError::Invalid("scope"))?,
                 _ => Scope::Slot,
             },
+            reports_last_change: kind == ORDERED_BATCH && fields.flag()?,
+            part: if kind == ORDERED_BATCH { fields.optional(decode_part)? } else { None },
             is_standalone: kind == STANDALONE_BATCH,
             session: fields.number()?,
             is_call: fields.flag()?,
@@ -217,6 +266,11 @@ impl<'a> BatchRequest<'a> {
             packed: message.slice_ref(fields.rest()),
         })
     }
+}
+
+fn decode_part(fields: &mut Decoder<'_>) -> Result<PartOptions, LinkError> {
+    let coordinator = ShardId(fields.number()?);
+    Ok(PartOptions { coordinator, patience: Duration::from_millis(fields.number()?).min(LONGEST_PATIENCE) })
 }
 
 fn decode_owner(fields: &mut Decoder<'_>) -> Result<(Slot, ShardId), LinkError> {

@@ -4,8 +4,8 @@ use super::fields::{Decoder, Encoder};
 use super::{Frame, FrameWriter, LinkError, Tag};
 use crate::replies::{Message, Outcome, Replies};
 use bytes::Bytes;
-use kvorum_cluster::{SessionKey, SlotSet};
-use kvorum_keyspace::Watched;
+use kvorum_cluster::{PartId, SessionKey, ShardPosition, SlotSet};
+use kvorum_keyspace::{ChangePoint, Watched};
 
 const REPLY: u8 = 1;
 const OPENED: u8 = 2;
@@ -17,6 +17,8 @@ const SUBSCRIBED: u8 = 7;
 const PUSH: u8 = 8;
 const ALIVE: u8 = 9;
 const OPENED_AT: u8 = 10;
+const PREPARED: u8 = 11;
+const POSITION: u8 = 12;
 
 const REPLIES: u8 = 0;
 const NOT_RUN: u8 = 1;
@@ -28,6 +30,7 @@ const REFUSED: u8 = 6;
 const TOO_LARGE: u8 = 7;
 const NEEDS_COORDINATOR: u8 = 8;
 const QUIET_REPLIES: u8 = 9;
+const CHECKED_REPLIES: u8 = 10;
 
 /// A message from a leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,6 +55,10 @@ pub enum Response {
     Alive(Option<ShardClock>),
     /// The shard's clock. It precedes each `Opened` on a link with heartbeats.
     OpenedAt(ShardClock),
+    /// The batch is prepared under this ID. Its reply follows when it has run or was dropped.
+    Prepared(Tag, PartId),
+    /// How far the replica has come. Sent before replies, once the link has asked for a last change.
+    Position(ShardPosition),
 }
 
 /// A leader's reading of its shard's clock.
@@ -95,6 +102,11 @@ impl Response {
                     out.number(ALIVE).list(clock.iter(), |out, clock| clock.encode(out))
                 }
                 Response::OpenedAt(clock) => clock.encode(out.number(OPENED_AT)),
+                Response::Prepared(tag, id) => {
+                    id.put(out.number(PREPARED).tag(*tag).0);
+                    out
+                }
+                Response::Position(position) => encode_position(out.number(POSITION), position),
             };
         });
     }
@@ -119,6 +131,11 @@ impl Response {
             PUSH => Response::Push(frame.bytes.slice_ref(fields.bytes()?)),
             ALIVE => Response::Alive(fields.optional(ShardClock::decode)?),
             OPENED_AT => Response::OpenedAt(ShardClock::decode(&mut fields)?),
+            PREPARED => Response::Prepared(
+                fields.tag()?,
+                PartId::take(&mut fields.0).ok_or(LinkError::Invalid("part"))?,
+            ),
+            POSITION => Response::Position(decode_position(&mut fields)?),
             _ => return Err(LinkError::Invalid("message kind")),
         };
         fields.finish(response)
@@ -139,9 +156,10 @@ impl Status {
     fn encode<'a, 'b>(&self, out: &'a mut Encoder<'b>) -> &'a mut Encoder<'b> {
         match self {
             Status::Done(Outcome::Replies(replies)) => {
-                match replies.quiet_us {
-                    0 => out.number(REPLIES),
-                    quiet_us => out.number(QUIET_REPLIES).number(quiet_us),
+                match (&replies.last_change, replies.quiet_us) {
+                    (Some(position), _) => encode_position(out.number(CHECKED_REPLIES), position),
+                    (None, 0) => out.number(REPLIES),
+                    (None, quiet_us) => out.number(QUIET_REPLIES).number(quiet_us),
                 };
                 out.size(replies.count);
                 out.list(replies.errors.iter(), |out, &(index, offset)| out.size(index).size(offset));
@@ -180,9 +198,25 @@ impl Status {
                 let quiet_us = fields.number()?;
                 Outcome::Replies(Replies { quiet_us, ..decode_replies(fields, message)? })
             }
+            CHECKED_REPLIES => {
+                let last_change = Some(Box::new(decode_position(fields)?));
+                Outcome::Replies(Replies { last_change, ..decode_replies(fields, message)? })
+            }
             _ => return Err(LinkError::Invalid("reply status")),
         }))
     }
+}
+
+fn encode_position<'a, 'b>(out: &'a mut Encoder<'b>, position: &ShardPosition) -> &'a mut Encoder<'b> {
+    out.number(position.origin).number(position.point.sequence).number(position.point.clock_ms)
+}
+
+fn decode_position(fields: &mut Decoder<'_>) -> Result<ShardPosition, LinkError> {
+    let origin = fields.number()?;
+    Ok(ShardPosition {
+        origin,
+        point: ChangePoint { sequence: fields.number()?, clock_ms: fields.number()? },
+    })
 }
 
 fn decode_replies(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Replies, LinkError> {
@@ -202,6 +236,7 @@ fn decode_replies(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Replies, 
         })?,
         encoded: message.slice_ref(fields.rest()),
         quiet_us: 0,
+        last_change: None,
     };
     let is_valid =
         replies.errors.iter().all(|&(index, offset)| index < count && offset < replies.encoded.len());

@@ -29,6 +29,15 @@ fn requests() -> Vec<Request<'static>> {
     let watched_on = vec![(Slot::new(0).unwrap(), ShardId(300)), (Slot::new(16_383).unwrap(), ShardId(0))];
     vec![
         Request::Batch(BatchRequest { scope: Scope::Shard { reports_quiet: true }, ..batch.clone() }),
+        Request::Batch(BatchRequest { scope: Scope::Declared, reports_last_change: true, ..batch.clone() }),
+        Request::Batch(BatchRequest {
+            part: Some(crate::PartOptions {
+                coordinator: kvorum_cluster::ShardId(3),
+                patience: std::time::Duration::from_millis(70),
+            }),
+            ..batch.clone()
+        }),
+        Request::Discard(batch.tag),
         Request::Batch(BatchRequest {
             scope: Scope::Cluster { watched_on: watched_on.into() },
             ..batch.clone()
@@ -54,6 +63,7 @@ fn reply(lane: u32, bytes: usize) -> Response {
         watched: vec![Watched { db: 1, key: b"key".to_vec(), seen: Seen::Absent(9) }],
         messages: vec![Message { channel: "news".into(), message: "hello".into(), sharded: true }],
         quiet_us: u64::from(lane % 2) << 40,
+        last_change: (lane % 4 == 2).then(Box::default),
     };
     Response::Reply(Tag { lane, ..TAG }, Status::Done(Outcome::Replies(replies)))
 }

@@ -45,7 +45,7 @@ fn every_command_of_every_port_needs_a_right() {
     exempt.sort_unstable();
     assert_eq!(
         exempt.join(" "),
-        "auth hello kvorum|attach kvorum|check kvorum|clients kvorum|databases kvorum|feed kvorum|for kvorum|link kvorum|propagation kvorum|publisher kvorum|refused-across-slots kvorum|rejected-select kvorum|report kvorum|run kvorum|slow-ordering kvorum|status quit reset"
+        "auth hello kvorum|attach kvorum|check kvorum|clients kvorum|databases kvorum|feed kvorum|for kvorum|link kvorum|propagation kvorum|publisher kvorum|refused-across-slots kvorum|rejected-select kvorum|report kvorum|run kvorum|status quit reset"
     );
 }
 

@@ -64,6 +64,8 @@ pub(crate) struct Client {
     pub(crate) is_internal: Flag,
     /// That proxy cannot follow a conversion to cluster mode.
     pub(crate) is_old_proxy: Flag,
+    /// It is the link of a proxy that sends no heartbeats. At level 5, that proxy has version 0.4.
+    pub(crate) lacks_heartbeats: Flag,
     /// Set if it carries the subscriptions of a proxy's clients.
     pub(crate) feed: FeedSlot,
     /// The ID of the proxy's client whose command it runs; 0 for none.
@@ -238,6 +240,7 @@ impl Clients {
             awaits_admission: Flag::default(),
             is_internal: Flag::default(),
             is_old_proxy: Flag::default(),
+            lacks_heartbeats: Flag::default(),
             feed: FeedSlot::default(),
             acts_for: AtomicU64::new(0),
             claim: Mutex::default(),

@@ -1,8 +1,9 @@
 //! Runs one batch of a link, from its validation to its status.
 
 use super::origin::{Origin, usual_bytes};
+use super::part::Prepare;
 use super::validate::{Checked, Rejection, Validator};
-use super::{Link, call, cross_slot};
+use super::{Link, call, cross_slot, part};
 use crate::acl::User;
 use crate::client::auth::blocked::PermissionWatch;
 use crate::client::tracking::TrackingFeed;
@@ -18,7 +19,7 @@ use kvorum_endpoint::round::CROSS_SLOT;
 use kvorum_endpoint::wire::{BatchRequest, Frame, PART_BYTES, Request, Status};
 use kvorum_endpoint::{Outcome, Scope};
 use kvorum_keyspace::command::{routed, transaction};
-use kvorum_keyspace::{Command, DATABASES, Error, Keyspace, Sink};
+use kvorum_keyspace::{Command, DATABASES, Error, Keyspace, ScriptSlots, Sink, argv};
 use kvorum_node::{Batch, Served, Shard, ShardSession, Waiter};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -93,8 +94,15 @@ impl<'a> Job<'a> {
             let Checked { mut batch, commands, rejections, first_multi_slot_write, features } =
                 self.check(&origin)?;
             features.record(&origin.port.server.standalone_uses, || origin.client().label());
+            let is_whole = batch.len() == self.request.databases.len();
+            if self.request.part.is_some() && !(is_whole && batch.can_be_logged_whole()) {
+                return Err(part::DECLINE);
+            }
             if batch.is_empty() {
-                return Ok(self.reject(&origin, rejections));
+                let mut outcome = self.reject(&origin, rejections);
+                // A rejection does not depend on any key.
+                self.report_last_change(&commands, &mut outcome);
+                return Ok(outcome);
             }
             // A migration assigns each write to one slot.
             if let Some(index) = first_multi_slot_write.filter(|_| self.shard.is_sending_slots()) {
@@ -106,20 +114,27 @@ impl<'a> Job<'a> {
             self.bind_to_session(&mut batch, &commands, &origin)?;
             origin.feed = self.tracking_feed(&origin);
             // Other batches wait with their sink, whose room no meter would count.
-            let is_read = batch.writes() == 0 && !self.scope.is_cluster();
+            let is_read = batch.writes() == 0 && !self.scope.is_cluster() && self.request.part.is_none();
             let reply_bytes = if is_read { self.link.read_reply_bytes.load(Ordering::Relaxed) } else { 0 };
             let mut out = self.sink_for(&origin, reply_bytes.saturating_mul(batch.len()));
             if batch.writes() > 0 {
                 out.abandonment =
                     Some(self.link.in_flight.abandonment(self.request.tag, self.request.session));
             }
-            let ended = if let Scope::Cluster { watched_on } = self.scope {
+            out.crosses_slots = !matches!(self.scope, Scope::Slot | Scope::Cluster { .. });
+            if matches!(self.scope, Scope::Declared) {
+                out.script_slots = ScriptSlots::Declared;
+            }
+            let ended = if let Some(options) = self.request.part {
+                let user = origin.user_name();
+                let submission = Prepare { link: self.link, request: self.request, options, user, out };
+                Box::pin(execute(&origin, &mut batch, &commands, BatchTimes::now(), submission)).await
+            } else if let Scope::Cluster { watched_on } = self.scope {
                 out.reads_other_shards();
                 let submission =
                     Coordinated { shard: self.shard, watched_on, is_tracking: self.request.tracking, out };
                 Box::pin(execute(&origin, &mut batch, &commands, BatchTimes::now(), submission)).await
             } else {
-                out.crosses_slots = !matches!(self.scope, Scope::Slot);
                 let submission = InLinkTask {
                     shard: self.shard,
                     large_replies: &self.link.large_replies,
@@ -140,6 +155,7 @@ impl<'a> Job<'a> {
                         if self.scope.reports_quiet() {
                             self.report_quiet(&commands, &mut outcome);
                         }
+                        self.report_last_change(&commands, &mut outcome);
                         return Ok(outcome);
                     };
                     return Box::pin(self.finish_blocked(&origin, &commands, waiter, out)).await;
@@ -158,6 +174,19 @@ impl<'a> Job<'a> {
         if let Outcome::Replies(replies) = outcome {
             let slots = cross_slot::read_slots(commands, &self.request.packed);
             replies.quiet_us = cross_slot::quiet_us(self.shard, slots.into_iter());
+        }
+    }
+
+    fn report_last_change(&self, commands: &CommandRuns, outcome: &mut Outcome) {
+        if let Outcome::Replies(replies) = outcome
+            && self.request.reports_last_change
+        {
+            let mut packed = &self.request.packed[..];
+            let rows = commands.runs().flat_map(|(command, times)| std::iter::repeat_n(command, times));
+            let answered = rows.zip(&self.request.databases).take(replies.count);
+            let reads =
+                answered.map_while(|(command, db)| Some((command, *db, argv::unpack(&mut packed).ok()?)));
+            replies.last_change = self.shard.last_change(reads).map(Box::new);
         }
     }
 

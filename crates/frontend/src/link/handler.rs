@@ -9,6 +9,7 @@ use crate::stats::clock;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
+use kvorum_cluster::{PartId, PartName, ShardPosition};
 use kvorum_endpoint::wire::{
     BatchRequest, Frame, FrameReader, FrameWriter, LinkError, LinkSocket, PART_BYTES, Request, Response,
     Status, Tag,
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::time::{Sleep, sleep, timeout};
 use tracing::{debug, warn};
 
@@ -43,8 +45,10 @@ const HEARTBEAT_BYTES: usize = b"$1\r\n\x0b\r\n".len();
 const NO_MEMORY: &str =
     "OOM the request exceeds the leader's client-query-buffer-limit or its memory for clients";
 
-pub(super) async fn run(link: Arc<Link>, stream: LinkStream) {
-    let mut handler = Handler::new(Arc::clone(&link), stream);
+type PreparedParts = mpsc::UnboundedReceiver<(Tag, PartId)>;
+
+pub(super) async fn run(link: Arc<Link>, stream: LinkStream, prepared: PreparedParts) {
+    let mut handler = Handler::new(Arc::clone(&link), stream, prepared);
     let ended = loop {
         // The handler looks at the state of its client and port in every turn.
         tokio::select! {
@@ -73,6 +77,11 @@ struct Handler {
     running_bytes: usize,
     /// The number of running batches that arrived in parts.
     running_large: usize,
+    prepared: PreparedParts,
+    /// The last position that was sent; `None` until the router has shown that it needs them.
+    position: Option<ShardPosition>,
+    /// Whether a part has arrived. Other links never look for prepared ones.
+    has_parts: bool,
     memory: Charge,
     /// Yields when the tracking feed has a push.
     pushes: Option<BoxStream<'static, ()>>,
@@ -99,7 +108,7 @@ impl Drop for Handler {
 }
 
 impl Handler {
-    fn new(link: Arc<Link>, stream: LinkStream) -> Handler {
+    fn new(link: Arc<Link>, stream: LinkStream, prepared: PreparedParts) -> Handler {
         let allowance = Arc::clone(&link.port().server.allowance);
         let mut memory = Charge::default();
         memory.against(&allowance);
@@ -111,6 +120,9 @@ impl Handler {
             running: FuturesUnordered::new(),
             running_bytes: 0,
             running_large: 0,
+            prepared,
+            position: None,
+            has_parts: false,
             memory,
             pushes: None,
             stall_timer: None,
@@ -233,13 +245,23 @@ impl Handler {
                 self.collect(cx);
             }
             Request::Open { previous, unanswered } => {
-                self.session.open(link, previous, unanswered, &mut self.out)?
+                self.session.open(link, previous, unanswered, &mut self.out)?;
+                self.record_heartbeats();
             }
             Request::Forget(key) => link.shard.forget_session(key),
             Request::Cancel(tag) => link.in_flight.cancel(tag, Cancellation::StopBlocking),
             Request::Abandon(tag) => link.in_flight.cancel(tag, Cancellation::Abandon),
+            Request::Decide(tag, parts) => {
+                self.decide(tag, parts)?;
+                self.collect(cx);
+            }
+            Request::Discard(tag) => link.in_flight.cancel(tag, Cancellation::Discard),
             Request::Ping => self.session.on_ping(link, &mut self.out),
-            Request::Heartbeat => self.session.on_heartbeat(link, &mut self.out),
+            Request::Heartbeat => {
+                self.session.on_heartbeat(link, &mut self.out);
+                self.record_heartbeats();
+                self.report_position();
+            }
             Request::Subscribe(number, request) => {
                 self.subscribe(request.filter(|_| self.may_track()))?;
                 Response::Subscribed(number).encode(&mut self.out);
@@ -273,6 +295,10 @@ impl Handler {
             return Ok(());
         }
         self.link.in_flight.insert(tag, session)?;
+        self.has_parts |= request.part.is_some();
+        if request.reports_last_change {
+            self.position.get_or_insert_default();
+        }
         self.running_bytes = total;
         let is_large = frame.bytes.len() > PART_BYTES;
         self.running_large += usize::from(is_large);
@@ -288,6 +314,36 @@ impl Handler {
         Ok(())
     }
 
+    /// Only the parts of a round can tell that it was decided, so the best that this reports is an unknown outcome.
+    fn decide(&mut self, tag: Tag, parts: Vec<PartName>) -> Result<(), LinkError> {
+        /// No session has this ID, because the first entry of a log opens none.
+        const NO_SESSION: u64 = 0;
+        self.link.in_flight.insert(tag, NO_SESSION)?;
+        let shard = self.link.shard.clone();
+        let is_open = self.session.is_open();
+        self.running.push(Box::pin(async move {
+            let may_happen = is_open && shard.decide_round(parts).await;
+            let status = if may_happen { Status::Done(Outcome::Unknown) } else { Status::NotRun };
+            Finished { tag, session: NO_SESSION, bytes: 0, is_large: false, status }
+        }));
+        Ok(())
+    }
+
+    fn record_heartbeats(&self) {
+        if let Some(client) = &self.link.client {
+            client.lacks_heartbeats.set(!self.session.has_heartbeats());
+        }
+    }
+
+    fn report_position(&mut self) {
+        if let Some(reported) = &mut self.position {
+            let position = self.link.shard.position();
+            if std::mem::replace(reported, position) != position {
+                Response::Position(position).encode(&mut self.out);
+            }
+        }
+    }
+
     /// Queues the replies that are ready.
     fn collect(&mut self, cx: &mut Context<'_>) {
         while let Poll::Ready(Some(Finished { tag, session, bytes, is_large, status })) =
@@ -300,8 +356,14 @@ impl Handler {
                 self.session.close(&mut self.out);
             }
             self.push_changes();
+            self.report_position();
             Response::Reply(tag, status).encode(&mut self.out);
             self.link.large_replies.set_queued(self.out.has_large());
+        }
+        while self.has_parts
+            && let Poll::Ready(Some((tag, id))) = self.prepared.poll_recv(cx)
+        {
+            Response::Prepared(tag, id).encode(&mut self.out);
         }
     }
 

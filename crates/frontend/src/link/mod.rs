@@ -9,22 +9,27 @@ mod cross_slot;
 mod handler;
 mod node;
 pub(crate) mod origin;
+mod part;
 mod session;
 pub(crate) mod validate;
 
 pub(crate) use node::NodeLinks;
+pub(crate) use part::serve_recovered_parts;
 
 use crate::client::Client;
 use crate::client::tracking::TrackingFeed;
 use crate::executor::large_replies::LargeReplies;
 use crate::port::in_flight::InFlight;
 use crate::port::{OpenPort, Port};
+use kvorum_cluster::PartId;
 use kvorum_endpoint::LinkStream;
+use kvorum_endpoint::wire::Tag;
 use kvorum_node::{Node, Shard};
 pub(crate) use node::PEER_KEEPALIVE;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
+use tokio::sync::mpsc;
 
 /// What the handler of a link shares with its batches.
 struct Link {
@@ -42,6 +47,8 @@ struct Link {
     large_replies: Arc<LargeReplies>,
     /// The mean size of a reply to the last batch of reads. The sink of the next one starts with room for as much.
     read_reply_bytes: AtomicUsize,
+    /// Tells the handler of each part that is prepared.
+    prepared: mpsc::UnboundedSender<(Tag, PartId)>,
 }
 
 impl Drop for Link {
@@ -72,6 +79,7 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
         client.is_internal.set(true);
         client.is_remote.set(true);
     }
+    let (prepared, prepared_parts) = mpsc::unbounded_channel();
     let link = {
         let backend = open.backend();
         let context = open.context(backend.as_deref());
@@ -87,9 +95,12 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
             waiters: Arc::default(),
             large_replies: Arc::default(),
             read_reply_bytes: AtomicUsize::new(0),
+            prepared,
         }
     };
     // A new link has no session yet, so it cannot have a batch that has waited through a stall.
     let stalls = &open.port().server.stalls;
-    stalls.while_current(stalls.generation(), pin!(handler::run(Arc::new(link), stream))).await;
+    stalls
+        .while_current(stalls.generation(), pin!(handler::run(Arc::new(link), stream, prepared_parts)))
+        .await;
 }

@@ -8,7 +8,7 @@ use crate::port::state::OpenPorts;
 use crate::port::{OpenPort, ServerContext};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum_cluster::{CrossSlot, Feature, FeatureLevel, ServerId, ShardId, View};
+use kvorum_cluster::{CrossSlot, Feature, FeatureLevel, ServerId, ShardId, ShardPosition, View};
 use kvorum_endpoint::wire::{BatchRequest, PART_BYTES};
 use kvorum_endpoint::{
     ClusterView, ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Outcome, Router, ShardBatch,
@@ -171,7 +171,17 @@ impl Transport for NodeTransport {
         {
             replies.quiet_us = quiet_us(&replica, reads.iter().filter_map(|read| read.slot));
         }
+        if reads.options.reports_last_change
+            && let Outcome::Replies(replies) = &mut outcome
+        {
+            let answered = reads.iter().take(replies.count).map(|read| (read.command, read.db, read.args()));
+            replies.last_change = replica.last_change(answered).map(Box::new);
+        }
         Some(outcome)
+    }
+
+    fn local_position(&self, shard: ShardId) -> Option<ShardPosition> {
+        self.node.shard(shard).filter(Shard::serves).map(|replica| replica.position())
     }
 }
 

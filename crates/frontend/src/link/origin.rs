@@ -113,6 +113,7 @@ impl<'a> Origin<'a> {
             watched: out.take_watched(),
             messages: messages(publications),
             quiet_us: 0,
+            last_change: None,
         })
     }
 

@@ -16,6 +16,8 @@ const MAX_BATCHES: usize = 2 * SESSION_LANES as usize;
 pub(crate) enum Cancellation {
     StopBlocking,
     Abandon,
+    /// It is the part of a round that will never be decided.
+    Discard,
 }
 
 /// By lane and session.
@@ -34,7 +36,7 @@ impl Abandonment {
         self.entries
             .lock()
             .get(&self.key)
-            .is_some_and(|entry| entry.cancellation == Some(Cancellation::Abandon))
+            .is_some_and(|entry| entry.cancellation >= Some(Cancellation::Abandon))
     }
 }
 
@@ -87,6 +89,8 @@ impl InFlight {
             let mut entries = self.0.lock();
             match entries.get_mut(&(tag.lane, session)) {
                 Some(entry) if entry.cancellation < Some(level) => entry.waker = Some(cx.waker().clone()),
+                // The end of a link says nothing about the decision on its parts.
+                None if level == Cancellation::Discard => {}
                 _ => return Poll::Ready(()),
             }
             Poll::Pending

@@ -16,7 +16,9 @@ use crate::stats::slowlog::SlowCommand;
 use crate::stats::standalone_uses::UsedFeatures;
 use crate::stats::{Tally, clock};
 use bytes::Bytes;
-use kvorum_keyspace::{Args, Called, Command, Error, KeyMiss, Outcome, Severity, Sink, Slot, Watched};
+use kvorum_keyspace::{
+    Args, Called, Command, Error, KeyMiss, Outcome, ScriptSlots, Severity, Sink, Slot, Watched,
+};
 use kvorum_node::{ForwardedReplies, LongRead, Publication, ReplySink, SinkContents, Waiter};
 use kvorum_resp::{Protocol, RespSink};
 use std::ops::{Deref, DerefMut};
@@ -90,6 +92,7 @@ pub(crate) struct BatchOutcome {
     pub(crate) abandonment: Option<Abandonment>,
     /// See [`Sink::crosses_slots`].
     pub(crate) crosses_slots: bool,
+    pub(crate) script_slots: ScriptSlots,
 }
 
 impl BatchOutcome {
@@ -425,6 +428,10 @@ impl Sink for BatchOutcome {
         self.crosses_slots
     }
 
+    fn script_slots(&self) -> ScriptSlots {
+        self.script_slots
+    }
+
     fn is_resp3(&self) -> bool {
         self.sink.is_resp3()
     }
@@ -552,6 +559,7 @@ impl ReplySink for BatchOutcome {
             is_for_endpoint: self.is_for_endpoint,
             abandonment: self.abandonment.clone(),
             crosses_slots: self.crosses_slots,
+            script_slots: self.script_slots,
             wants_misses: self.wants_misses,
             changes_before: self.changes_before,
             ..BatchOutcome::default()

@@ -167,6 +167,7 @@ impl DataPorts {
             }
             let shared = &self.open[&id].shared;
             if shared.occupy(&self.node, &shard) {
+                crate::link::serve_recovered_parts(shared, &shard);
                 info!(
                     shard = id.0,
                     replica = shard.replica().0,

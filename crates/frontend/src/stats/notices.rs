@@ -10,6 +10,9 @@ use tracing::warn;
 /// How long `cluster status` shows a notice.
 const SHOWN_FOR: Duration = Duration::from_secs(600);
 
+/// Only one notice of a kind is recorded in this time, because the cause usually recurs with every request.
+const INTERVAL: Duration = Duration::from_secs(10);
+
 /// A longer description of a client is cut.
 const MAX_BYTES: usize = 512;
 
@@ -21,8 +24,6 @@ const MAX_SELECTING: usize = 32;
 pub(crate) enum Notice {
     /// Its SELECT was rejected, so it may use another database than it thinks.
     RejectedSelect,
-    /// Its signals cost many round trips, which `endpoint-order slot` would save.
-    SlowOrdering,
     /// Its request has failed only because its keys are on several shards.
     RefusedAcrossSlots,
 }
@@ -32,16 +33,7 @@ impl Notice {
     pub(crate) fn subcommand(self) -> &'static [u8] {
         match self {
             Notice::RejectedSelect => b"REJECTED-SELECT",
-            Notice::SlowOrdering => b"SLOW-ORDERING",
             Notice::RefusedAcrossSlots => b"REFUSED-ACROSS-SLOTS",
-        }
-    }
-
-    /// Only one notice in this time is recorded, because the cause usually recurs with every request.
-    fn interval(self) -> Duration {
-        match self {
-            Notice::RejectedSelect | Notice::RefusedAcrossSlots => Duration::from_secs(10),
-            Notice::SlowOrdering => Duration::from_secs(60),
         }
     }
 
@@ -50,11 +42,6 @@ impl Notice {
             Notice::RejectedSelect => warn!(
                 client,
                 "rejected a SELECT; the client stays in its previous database, so check its database number"
-            ),
-            Notice::SlowOrdering => warn!(
-                client,
-                "a client's pipelined pushes and ZADDs keep waiting for other shards; set `endpoint-order slot` \
-                 on its endpoint or proxy, unless it relies on their order across slots"
             ),
             Notice::RefusedAcrossSlots => {
                 warn!(client, "refused a request across slots; the error names the remedy")
@@ -66,7 +53,7 @@ impl Notice {
 /// The time and the client of the last notice of each kind.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    last: [Mutex<Option<(Instant, String)>>; 3],
+    last: [Mutex<Option<(Instant, String)>>; 2],
     /// The distinct clients whose SELECT was rejected, oldest first. They never expire, because a connection selects
     /// only once.
     selecting: Mutex<VecDeque<String>>,
@@ -79,7 +66,7 @@ impl Notices {
         let client = client[..client.len().min(MAX_BYTES)].escape_ascii().to_string();
         let is_new = matches!(notice, Notice::RejectedSelect) && self.add_selecting(&client);
         let mut last = self.last[notice as usize].lock();
-        if last.as_ref().is_some_and(|(at, _)| clock::since(*at) < notice.interval()) {
+        if last.as_ref().is_some_and(|(at, _)| clock::since(*at) < INTERVAL) {
             return is_new;
         }
         notice.log(&client);
@@ -130,17 +117,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_kind_is_rate_limited_and_expires() {
         let notices = Notices::default();
-        assert!(notices.record(Notice::SlowOrdering, b"first"));
-        advance(Duration::from_secs(59)).await;
-        assert!(!notices.record(Notice::SlowOrdering, b"second"));
+        assert!(notices.record(Notice::RefusedAcrossSlots, b"first"));
+        advance(Duration::from_secs(9)).await;
+        assert!(!notices.record(Notice::RefusedAcrossSlots, b"second"));
         assert!(notices.record(Notice::RejectedSelect, b"other"));
         advance(Duration::from_secs(1)).await;
-        assert!(notices.record(Notice::SlowOrdering, b"third\n"));
+        assert!(notices.record(Notice::RefusedAcrossSlots, b"third\n"));
         advance(SHOWN_FOR - Duration::from_secs(1)).await;
-        assert_eq!(notices.recent(Notice::SlowOrdering).as_deref(), Some("third\\n"));
+        assert_eq!(notices.recent(Notice::RefusedAcrossSlots).as_deref(), Some("third\\n"));
         assert_eq!(notices.recent(Notice::RejectedSelect), None);
         advance(Duration::from_secs(1)).await;
-        assert_eq!(notices.recent(Notice::SlowOrdering), None);
+        assert_eq!(notices.recent(Notice::RefusedAcrossSlots), None);
         assert_eq!(notices.rejected_selects(), ["other"]);
     }
 

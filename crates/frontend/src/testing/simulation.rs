@@ -167,7 +167,9 @@ impl Ports {
             port.number = number;
             Arc::new(PortState::new(port, Some(self.node.clone())))
         });
-        shared.occupy(&self.node, &shard);
+        if shared.occupy(&self.node, &shard) {
+            crate::link::serve_recovered_parts(shared, &shard);
+        }
         Some(Arc::clone(shared))
     }
 }

@@ -82,14 +82,10 @@ impl Console {
         let (me, now_ms) = (self.me(), wall_ms());
         let mut reports = self.reports();
         for report in reports.values_mut().filter(|_| clients == Clients::Hidden) {
-            for client in report
-                .rejected_select
-                .iter_mut()
-                .chain(&mut report.slow_ordering)
-                .chain(&mut report.refused_across_slots)
-            {
+            for client in report.rejected_select.iter_mut().chain(&mut report.refused_across_slots) {
                 "see the log, or `kvorum cluster status`".clone_into(client);
             }
+            report.unordered_proxies.fill("see `kvorum cluster status`".to_owned());
         }
         let (mut servers, shards) = overview::join(view, me, now_ms, &reports);
         let skews = self.node.clock_skews_ms();

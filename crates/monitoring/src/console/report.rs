@@ -10,7 +10,7 @@ use crate::health::overview::{LongReadReport, PortReport, ReplicaReport, Report}
 use crate::history::{History, Span};
 use crate::import;
 use crate::jobs::migrations::FinishedMigration;
-use kvorum_cluster::{Feature, FeatureLevel, SettingValue, ShardId};
+use kvorum_cluster::{Feature, FeatureLevel, Mode, SettingValue, ShardId};
 use kvorum_frontend::{OomCause, PortStatus, process_start, wall_time};
 use std::time::Duration;
 
@@ -73,6 +73,10 @@ impl Console {
             // A peer of an earlier version could not read the report.
             server.cluster_values.retain(|_, value| matches!(value, SettingValue::Number(_)));
         }
+        let keeps_order = self.node.view().is_some_and(|view| {
+            view.topology.mode == Mode::Cluster && view.topology.level.supports(Feature::PreparedRounds)
+        });
+        let unordered_proxies = self.status.proxies_below_level_5().into_iter().filter(|_| keeps_order);
         let backups = self.node.backup_status().borrow().clone();
         Report {
             server: self.me(),
@@ -90,7 +94,7 @@ impl Console {
             cross_slot: own.cross_slot.clone(),
             loading: description.loading.into_keys().collect(),
             refused_across_slots: self.status.refused_across_slots(),
-            slow_ordering: self.status.slow_ordering(),
+            unordered_proxies: unordered_proxies.map(|host| host.to_string()).collect(),
             tiebreaker_address: self
                 .status
                 .settings()

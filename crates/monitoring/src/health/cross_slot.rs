@@ -82,6 +82,8 @@ impl CoordinatorWatch {
 /// The problems that the servers' reports show.
 pub(crate) fn problems(reports: &BTreeMap<u64, Report>, shards: &[ShardRow]) -> Vec<Found> {
     let refused = reports.values().find_map(|report| report.refused_across_slots.as_deref()).map(refused);
+    let unordered =
+        unordered_proxies(reports.values().flat_map(|report| &report.unordered_proxies).collect());
     let reports = || reports.values().map(|report| &report.cross_slot);
     let is_leaderless =
         |id: u16| shards.iter().any(|shard| shard.id == id && shard.leaderless_since_ms.is_some());
@@ -97,6 +99,7 @@ pub(crate) fn problems(reports: &BTreeMap<u64, Report>, shards: &[ShardRow]) -> 
         .map(|(coordinator, shards)| slots_locked(*coordinator, shards))
         .chain(busy)
         .chain(refused)
+        .chain(unordered)
         .collect()
 }
 
@@ -127,6 +130,19 @@ fn refused(client: &str) -> Found {
     let text =
         "Follow the advice in the error. A pinned database has none of the limits of requests across slots.";
     found(ProblemKind::RefusedAcrossSlots, Level::Advice, title, None, means, vec![remedy(text, None)])
+}
+
+fn unordered_proxies(hosts: BTreeSet<&String>) -> Option<Found> {
+    if hosts.is_empty() {
+        return None;
+    }
+    let title = "Proxies of version 0.4 keep no order across shards".to_owned();
+    let means = format!(
+        "At these proxies ({}), a pipelined command can overtake an earlier one, and MSET is not atomic.",
+        Vec::from_iter(hosts.into_iter().cloned()).join(", ")
+    );
+    let remedies = vec![remedy("Upgrade these proxies.", None)];
+    Some(found(ProblemKind::UnorderedProxy, Level::Advice, title, None, means, remedies))
 }
 
 fn slots_locked(coordinator: u16, shards: &BTreeSet<u64>) -> Found {

@@ -91,8 +91,8 @@ kinds! {
     SlotsLocked = "slots-locked",
     /// A request failed only because its keys are on several shards, in the last ten minutes.
     RefusedAcrossSlots = "refused-across-slots",
-    /// A client's signals cost many round trips in the last ten minutes.
-    SlowOrdering = "slow-ordering",
+    /// A proxy of version 0.4 keeps no order across shards, although the cluster could.
+    UnorderedProxy = "unordered-proxy",
     /// Several servers have the same `tiebreaker-address`.
     DuplicateTiebreaker = "duplicate-tiebreaker",
     /// A limit refused connections in the last ten seconds.

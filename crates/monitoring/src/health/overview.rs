@@ -58,8 +58,8 @@ pub(crate) struct Report {
     pub(crate) loading: Vec<u16>,
     /// A client whose request was refused across slots lately, with its error.
     pub(crate) refused_across_slots: Option<String>,
-    /// A client whose signals cost many round trips lately.
-    pub(crate) slow_ordering: Option<String>,
+    /// The hosts of proxies of version 0.4, once the cluster could keep the order across shards.
+    pub(crate) unordered_proxies: Vec<String>,
     /// Its `tiebreaker-address`.
     pub(crate) tiebreaker_address: Option<String>,
     /// See [`has_slow_disk`](super::machine::has_slow_disk).
@@ -275,9 +275,6 @@ pub struct ServerRow {
     /// See [`Report::rejections`].
     #[serde(skip)]
     pub(crate) rejections: Vec<ClientRejection>,
-    /// See [`Report::slow_ordering`].
-    #[serde(skip)]
-    pub(crate) slow_ordering: Option<String>,
     /// See [`Report::tiebreaker_address`].
     #[serde(skip)]
     pub(crate) tiebreaker_address: Option<String>,
@@ -471,7 +468,6 @@ pub(crate) fn join(
                 memory: report.and_then(|report| report.memory),
                 rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
                 rejections: report.map(|report| report.rejections.clone()).unwrap_or_default(),
-                slow_ordering: report.and_then(|report| report.slow_ordering.clone()),
                 tiebreaker_address: report.and_then(|report| report.tiebreaker_address.clone()),
                 has_slow_disk: report.is_some_and(|report| report.has_slow_disk),
                 clock_skew_ms: 0,

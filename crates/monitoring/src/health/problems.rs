@@ -112,7 +112,6 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     let lost_zones = super::placement::lost_zones(scene.servers);
     found.extend(super::trust::problem(scene.servers));
     found.extend(down(scene, &lost_zones));
-    found.extend(scene.servers.iter().find_map(slow_ordering));
     found.extend(duplicate_tiebreaker(scene.servers));
     found.extend(super::machine::problems(scene.servers, scene.shards));
     found.extend(servers(scene));
@@ -148,18 +147,6 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
         Problem { since_ms: since.unwrap_or(first), ..problem }
     });
     dated.collect()
-}
-
-fn slow_ordering(server: &ServerRow) -> Option<Found> {
-    let means = format!(
-        "The client ({}) pipelines commands such as RPUSH and ZADD, and each waits for earlier commands on other \
-         shards. This delays all requests on its connection.",
-        server.slow_ordering.as_ref()?
-    );
-    let text = "Set endpoint-order to slot on the servers, and start proxies with --endpoint-order slot. This is \
-                safe if applications await a write before they announce it under another key.";
-    let title = "Ordering across shards slows a client down".to_owned();
-    Some(found(ProblemKind::SlowOrdering, Level::Advice, title, None, means, vec![remedy(text, None)]))
 }
 
 fn duplicate_tiebreaker(servers: &[ServerRow]) -> Option<Found> {

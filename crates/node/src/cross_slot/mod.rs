@@ -2,7 +2,7 @@
 //! [`kvorum_cluster::EpochPart`] its safety.
 //!
 //! The leader of slot 0's shard is the [`coordinator`], a state machine whose actions a [`task`] carries out. The
-//! [`executor`] turns its requests into calls. A replica whose lock gets old asks the coordinator about it
+//! [`executor`] turns its requests into calls. A replica whose lock or prepared part gets old asks the coordinator about it
 //! ([`orphans`]).
 
 mod coordinator;
@@ -16,7 +16,7 @@ use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
-use kvorum_cluster::{EpochId, ReplicaId, ShardId};
+use kvorum_cluster::{ReplicaId, ShardId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
@@ -39,7 +39,7 @@ impl Drop for ReplicaTask {
 }
 
 impl CrossSlotService {
-    /// Runs a task for each open replica. It sleeps unless the replica has a lock, an outbox or a request.
+    /// Runs a task for each open replica. It sleeps unless the replica has a lock, a part, an outbox or a request.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut open = self.shards.subscribe();
         let mut tasks = BTreeMap::<(ShardId, ReplicaId), ReplicaTask>::new();
@@ -61,17 +61,16 @@ impl CrossSlotService {
         let inbox = shard.take_inbox()?;
         let coordinator = task::CoordinatorTask::new(Arc::clone(self), shard.clone());
         let orphans = orphans::watch(Arc::clone(self), shard.clone());
+        let orphaned_parts = orphans::watch_parts(Arc::clone(self), shard.clone());
         let _there = shard.runtime().enter();
         Some(ReplicaTask(self.local.environment().spawn(async {
-            tokio::join!(coordinator.run(inbox), orphans);
+            tokio::join!(coordinator.run(inbox), orphans, orphaned_parts);
         })))
     }
 
-    /// Whether a shard of this epoch has left the cluster since.
-    fn is_removed(&self, shard: ShardId, epoch: EpochId) -> bool {
+    /// Whether a shard of the topology with this version has left the cluster since.
+    fn is_removed(&self, shard: ShardId, version: u64) -> bool {
         let view = self.views.current();
-        view.is_some_and(|view| {
-            view.topology.version >= epoch.version && view.topology.shard(shard).is_none()
-        })
+        view.is_some_and(|view| view.topology.version >= version && view.topology.shard(shard).is_none())
     }
 }

@@ -5,7 +5,10 @@ use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::shard::Shard;
 use crate::shard::epochs::{Trial, TryError};
 use bytes::Bytes;
-use kvorum_cluster::{Delivery, EpochId, EpochPart, FeatureLevel, LockFate, ShardId, SlotSet};
+use kvorum_cluster::{
+    Delivery, EpochId, EpochPart, Feature, FeatureLevel, LockFate, PartId, PartName, RoundPart, ShardId,
+    SlotSet,
+};
 use kvorum_keyspace::Slot;
 use kvorum_keyspace::cross_slot::{Answer, Call};
 use kvorum_proto::admin as rpc;
@@ -27,6 +30,22 @@ pub(super) fn encode(part: &EpochPart<'_>) -> Bytes {
     let mut bytes = Vec::new();
     part.put(&mut bytes);
     bytes.into()
+}
+
+pub(super) fn encode_parts(parts: &[PartId]) -> Bytes {
+    let mut bytes = Vec::new();
+    for id in parts {
+        id.put(&mut bytes);
+    }
+    bytes.into()
+}
+
+pub(super) fn decode_parts(mut bytes: &[u8]) -> Option<Vec<PartId>> {
+    let mut parts = Vec::new();
+    while !bytes.is_empty() {
+        parts.push(PartId::take(&mut bytes)?);
+    }
+    Some(parts)
 }
 
 pub(super) fn encode_call(call: &Call) -> rpc::EpochCall {
@@ -128,6 +147,9 @@ pub(super) async fn answer_on(
     shard: &Shard,
     request: rpc::EpochRequest,
 ) -> Result<rpc::EpochReply, ControlError> {
+    if request.part.is_empty() {
+        return answer_for_rounds(shard, &request).await;
+    }
     let part = request.part.clone();
     let mut rest = &part[..];
     let feature = rest.first().copied().and_then(EpochPart::feature_of);
@@ -155,6 +177,26 @@ pub(super) async fn answer_on(
         }
         _ => Err(Rejection::malformed("invalid epoch part").into()),
     }
+}
+
+async fn answer_for_rounds(
+    shard: &Shard,
+    request: &rpc::EpochRequest,
+) -> Result<rpc::EpochReply, ControlError> {
+    if !shard.active_level().supports(Feature::PreparedRounds) {
+        return Err(Unavailable::NoShardLeader(shard.id()).into());
+    }
+    if let Some(queue) = decode_parts(&request.run_parts).filter(|queue| !queue.is_empty()) {
+        return Ok(verdict(shard.run_parts(&queue).await));
+    }
+    let name = PartName::take(&mut &request.fenced_part[..])
+        .ok_or_else(|| Rejection::malformed("invalid part of a round"))?;
+    // The entry also proves that this replica knows every decision before the fence.
+    let logged = shard.log_round_steps([RoundPart::Fence(name)]).await.ok().and_then(Result::ok);
+    let queue =
+        logged.and_then(|_| shard.with_loaded(|machine| machine.rounds().queues().get(&name.shard).cloned()));
+    let queue = queue.ok_or(Indefinite::ProposalLost)?.unwrap_or_default();
+    Ok(rpc::EpochReply { decided_parts: encode_parts(&queue.parts), ..verdict(true) })
 }
 
 fn verdict(ok: bool) -> rpc::EpochReply {

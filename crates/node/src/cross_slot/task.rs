@@ -1,22 +1,25 @@
 //! The coordinator's task. It performs the actions of the [`Coordinator`], and reports their results as events.
 
-use super::coordinator::{Action, Coordinator, Decision, Event, Home, Message, ReplicaView, Route};
+use super::coordinator::{
+    Action, Coordinator, Decision, Event, Home, Message, ReplicaView, Route, WaitingRound,
+};
 use super::executor::Executor;
 use super::{CrossSlotService, protocol};
 use crate::shard::Shard;
-use crate::shard::epochs::{ProposerClaim, QueuedBatch};
+use crate::shard::epochs::{Inboxes, ProposerClaim};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum_cluster::{Delivery, EpochId, EpochPart, ShardId, SlotSet, Topology};
+use kvorum_cluster::{Delivery, EpochId, EpochPart, PartId, RoundPart, RunQueue, ShardId, SlotSet, Topology};
 use kvorum_keyspace::Slot;
 use kvorum_keyspace::cross_slot::Account;
 use kvorum_proto::admin as rpc;
 use kvorum_raft::FutureSet;
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedRwLockReadGuard, mpsc};
+use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// An epoch may always take this much memory, so that small requests run on a full server.
@@ -66,7 +69,7 @@ impl CoordinatorTask {
         }
     }
 
-    pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<QueuedBatch>) {
+    pub(super) async fn run(mut self, mut inbox: Inboxes) {
         let shard = self.replica.shard.clone();
         let mut applied = shard.epochs().subscribe();
         let mut timer = Box::pin(sleep(Duration::ZERO));
@@ -81,7 +84,9 @@ impl CoordinatorTask {
             }
             let room = self.coordinator.room();
             let has_outbox = applied.borrow().has_outbox;
+            let round_room = self.coordinator.room_for_rounds();
             let mut arrived = Vec::new();
+            let mut rounds = Vec::new();
             let turn = async {
                 match &mut self.executor {
                     Some(executor) => executor.next().await,
@@ -91,7 +96,8 @@ impl CoordinatorTask {
             event = tokio::select! {
                 biased;
                 // Batches that have arrived during an epoch must be in the queue when the next one begins.
-                1.. = inbox.recv_many(&mut arrived, room), if room > 0 => Event::Arrived(arrived),
+                1.. = inbox.batches.recv_many(&mut arrived, room), if room > 0 => Event::Arrived(arrived),
+                1.. = inbox.rounds.recv_many(&mut rounds, round_room), if round_room > 0 => Event::RoundsArrived(rounds),
                 Some(event) = self.waits.next() => event,
                 Some(event) = self.messages.next() => event,
                 turn = turn, if self.is_executing => {
@@ -164,6 +170,14 @@ impl CoordinatorTask {
                 let forget = async move { replica.shard.forget_delivered().await };
                 self.waits.push(forget.map(|_| Event::Woken).boxed());
             }
+            Action::Decide { version, rounds } => self.waits.push(replica.decide(version, rounds).boxed()),
+            Action::Return(round) => _ = round.returned.send(()),
+            Action::Run { term, shard, version, parts } => {
+                self.waits.push(replica.run(term, shard, version, parts).boxed())
+            }
+            Action::Delivered { shard, last } => {
+                _ = replica.shard.local_rounds().delivered.lock().insert(shard, last)
+            }
         }
     }
 }
@@ -215,6 +229,29 @@ impl Replica {
         decision.unwrap_or(Decision::Unknown)
     }
 
+    async fn decide(self, version: u64, rounds: Vec<WaitingRound>) -> Event {
+        let unpaused = self.shard.epochs().coordinating.try_read();
+        // Behind a long script, the slots of these rounds would stay marked on all their shards.
+        let Some(_guards) = unpaused.ok().zip(self.shard.claim_proposer()) else {
+            return Event::RoundsDecided(rounds);
+        };
+        let decisions =
+            rounds.into_iter().map(|round| RoundPart::Decide { version, parts: round.queued.parts });
+        let logged = self.shard.log_round_steps(self.shard.delivered_runs().into_iter().chain(decisions));
+        // Only the end of the term makes a proposal fail, and the next one begins with the replicated queues.
+        let _ = logged.await;
+        Event::RoundsDecided(Vec::new())
+    }
+
+    async fn run(self, term: u64, shard: ShardId, version: u64, parts: Vec<PartId>) -> Event {
+        let last = *parts.last().expect("an empty queue is not sent");
+        let request =
+            rpc::EpochRequest { run_parts: protocol::encode_parts(&parts), ..rpc::EpochRequest::default() };
+        let has_run = self.service.is_removed(shard, version)
+            || self.service.call_living_leader(shard, request).await.is_ok_and(|reply| reply.ok);
+        Event::Ran { term, shard, last, has_run }
+    }
+
     async fn deliver(self, term: u64, delivery: Delivery<'static>, timeout: Duration) -> Event {
         let Delivery { shard, epoch, lock, .. } = delivery;
         let is_in_outbox = delivery.has_effects();
@@ -223,7 +260,7 @@ impl Replica {
         let first_sent = Instant::now();
         while self.shard.leads_in(term) {
             let began = Instant::now();
-            let is_ready = match self.service.is_removed(shard, epoch) {
+            let is_ready = match self.service.is_removed(shard, epoch.version) {
                 true => Ok(true),
                 false => {
                     self.service.call_leader(shard, request.clone(), timeout).await.map(|reply| reply.ok)
@@ -266,6 +303,10 @@ impl ReplicaView for Replica {
 
     fn outbox(&self) -> Vec<Delivery<'static>> {
         self.shard.with_loaded(|machine| machine.epochs().outbox().to_vec()).unwrap_or_default()
+    }
+
+    fn run_queues(&self) -> BTreeMap<ShardId, RunQueue> {
+        self.shard.with_loaded(|machine| machine.rounds().queues().clone()).unwrap_or_default()
     }
 
     fn wall_ms(&self) -> u64 {

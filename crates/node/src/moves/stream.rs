@@ -32,6 +32,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(1600);
 /// Cross-slot requests run for this long after they could not be paused, for example because a shard is down.
 const EPOCH_RETRY: Duration = Duration::from_secs(1);
+/// How long the final pause waits for the prepared parts on its slots.
+const PARTS_WAIT: Duration = Duration::from_millis(200);
 
 /// An attempt.
 pub(super) struct Stream<'a> {
@@ -123,7 +125,9 @@ impl Stream<'_> {
             // The pause has to cover the entries in flight and the last pieces.
             limit = limit.max(4 * pipeline.window().base_latency).min(PAUSE_MAX);
             let no_epochs = pipeline.shard.pause_epochs().await;
-            if !pipeline.shard.may_release(&pipeline.wanted.transfer.slots) {
+            let slots = &pipeline.wanted.transfer.slots;
+            pipeline.shard.await_no_part(PARTS_WAIT, |part| part.footprint.meets(slots)).await;
+            if !pipeline.shard.may_release(slots) {
                 drop(no_epochs);
                 sleep_until(Instant::now() + EPOCH_RETRY).await;
                 continue;

@@ -8,8 +8,8 @@ use crate::memory::budget::with_import_margin;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::{
-    Configure, CrossSlot, Feature, FeatureLevel, REPLICAS_PER_SERVER, RecoveryDecision, RecoverySource,
-    Server, ServerId, Shard, SlotSet, Topology,
+    Configure, Feature, FeatureLevel, REPLICAS_PER_SERVER, RecoveryDecision, RecoverySource, Server,
+    ServerId, Shard, SlotSet, Topology,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -29,7 +29,7 @@ impl ShardRecoveries {
         let mut plan = RecoveryPlan {
             cluster_id: topology.cluster_id.clone(),
             level: topology.level,
-            can_tear_transactions: topology.cross_slot() != CrossSlot::No && topology.shards.len() > 1,
+            can_tear_transactions: topology.has_coordinator() && topology.shards.len() > 1,
             shards: Vec::new(),
             silent: BTreeSet::new(),
             emptied: BTreeSet::new(),

@@ -3,10 +3,10 @@
 use crate::shard::batch_buffer::BatchBuffer;
 use crate::shard::blocked::Waiter;
 use crate::shard::sessions::{Closure, SinkContents};
-use kvorum_cluster::{BASE_LEVEL, BatchTag, level_of};
+use kvorum_cluster::{BASE_LEVEL, BatchTag, Footprint, RunOrder, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
 use kvorum_keyspace::command::precaution::Precaution;
-use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, Sink, Slot, lookup};
+use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, ScriptSlots, Sink, Slot, lookup};
 use kvorum_raft::{EntryContent, copying};
 use std::any::Any;
 use std::sync::Arc;
@@ -135,6 +135,8 @@ pub struct Batch {
     session: Option<(BatchTag, Arc<Closure>)>,
     /// See [`BatchOptions::user`](kvorum_cluster::BatchOptions::user).
     user: u32,
+    /// Set if the batch is a decided part of a round.
+    run: Option<Box<RunOrder>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -286,6 +288,7 @@ impl Batch {
     /// Keeps the first `len` commands of a batch that is not in the log.
     pub(crate) fn shorten(&mut self, len: usize) {
         if len < self.len() {
+            assert!(self.run.is_none(), "a decided part would not run whole");
             let Batch { untouching, is_next, is_tried, refuses_growth, user, .. } = *self;
             let session = self.session.take();
             let mut prefix =
@@ -352,7 +355,38 @@ impl Batch {
         if kvorum_bugs::has(kvorum_bugs::Bug::ClosedSessionRuns) && self.writes > 0 {
             return false;
         }
-        self.session.as_ref().is_some_and(|(_, closure)| closure.is_set())
+        self.run.is_none() && self.session.as_ref().is_some_and(|(_, closure)| closure.is_set())
+    }
+
+    /// Makes it the `Run` of a prepared part.
+    pub(crate) fn set_run(&mut self, order: RunOrder) {
+        self.run = Some(Box::new(order));
+    }
+
+    #[inline]
+    pub(crate) fn run(&self) -> Option<RunOrder> {
+        self.run.as_deref().copied()
+    }
+
+    /// What its commands use when they run with this sink.
+    pub(crate) fn footprint(&self, out: &dyn ReplySink) -> Footprint {
+        Footprint::of(self.commands(), !out.crosses_slots() || out.script_slots() == ScriptSlots::Any)
+    }
+
+    /// A batch with only command `n`.
+    pub(crate) fn single(&self, n: usize) -> Batch {
+        let item = self.item(n);
+        let mut single = Batch { untouching: self.untouching, ..Batch::new() };
+        single.push_packed(item.command, item.db, item.packed);
+        single
+    }
+
+    /// Whether a command gets an error because a disk is full. The disk's reserve covers a decided split write.
+    #[inline]
+    fn refuses(&self, command: &Command) -> bool {
+        self.refuses_growth
+            && may_grow(command)
+            && !(self.run.is_some() && command.flags.has(Flags::SPLIT_WRITE))
     }
 
     /// All commands in the format of the log, one after the other.
@@ -389,7 +423,7 @@ impl Batch {
     #[inline]
     pub(crate) fn logs(&self, n: usize) -> bool {
         let Item { command, runs_lua, .. } = self.items[n];
-        (command.is_write() || self.is_tried && runs_lua) && !(self.refuses_growth && may_grow(command))
+        (command.is_write() || self.is_tried && runs_lua) && !self.refuses(command)
     }
 
     /// Number of commands.
@@ -415,7 +449,7 @@ impl Batch {
 
     /// Whether any command has to go through the log.
     pub(crate) fn is_logged(&self) -> bool {
-        self.writes > if self.refuses_growth { self.growing } else { 0 }
+        self.run.is_some() || self.writes > if self.refuses_growth { self.growing } else { 0 }
     }
 
     /// Size of all commands together, in bytes.
@@ -453,7 +487,7 @@ impl Batch {
     pub(crate) fn item(&self, n: usize) -> BatchItem<'_> {
         let start = if n == 0 { 0 } else { self.items[n - 1].end };
         let Item { command, db, runs_lua, end, .. } = self.items[n];
-        let refused = self.refuses_growth && may_grow(command);
+        let refused = self.refuses(command);
         BatchItem { command, db, packed: &self.packed[start..end], refused, runs_lua }
     }
 

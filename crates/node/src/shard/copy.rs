@@ -132,7 +132,7 @@ impl Shard {
         self.0.replica.with(|machine| {
             let keyspace = machine.keyspace();
             ShardCut {
-                epochs: EpochCut::of(self.id(), machine.epochs()),
+                epochs: EpochCut::of(self.id(), machine),
                 slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
                 demotion: machine.configured().map(|is| Demotion::of(&is.settings)).unwrap_or_default(),
                 index: position.index,

@@ -52,9 +52,57 @@ impl Shard {
         if self.rejects_as_displaced(batch, out) {
             return Ok(());
         }
-        let Inner { replica, rounds, .. } = &*self.0;
         let mode = if batch.kills_scripts() { FollowerReads::Local } else { self.0.follower_reads };
-        let mut index = self.first_index(mode, arrived).await;
+        let index = self.first_index(mode, arrived).await;
+        if !matches!(index, IndexState::Reached { .. }) {
+            return self.read_at(batch, (mode, index), arrived, out).await;
+        }
+        let marks = &self.local_rounds().marks;
+        let prepared_ever = marks.prepared_ever();
+        let start = out.mark();
+        if !marks.are_active() {
+            self.read_at(batch, (mode, index), arrived, out).await?;
+            if batch.len() == 1 || marks.prepared_ever() == prepared_ever {
+                return Ok(());
+            }
+            out.rewind(start);
+        }
+        let outcome = Box::pin(self.read_between_rounds(batch, (mode, index), arrived, out)).await;
+        outcome.inspect_err(|_| out.rewind(start))
+    }
+
+    /// Waits for the prepared parts, and does so again after each command that has seen a later write. That write may
+    /// follow the decision of a round which has not run here yet.
+    async fn read_between_rounds(
+        &self,
+        batch: &Batch,
+        freshness: (FollowerReads, IndexState),
+        arrived: Instant,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), ReadError> {
+        let mut awaited = None;
+        for n in 0..batch.len() {
+            let position = awaited.unwrap_or_else(|| self.position());
+            if awaited.is_none() {
+                self.await_prepared_parts(batch).await?;
+            }
+            let single = batch.single(n);
+            self.read_at(&single, freshness, arrived, out).await?;
+            let is_unchanged =
+                self.last_change(single.commands()).is_some_and(|change| position.includes(change));
+            awaited = is_unchanged.then_some(position);
+        }
+        Ok(())
+    }
+
+    async fn read_at(
+        &self,
+        batch: &Batch,
+        (mode, mut index): (FollowerReads, IndexState),
+        arrived: Instant,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), ReadError> {
+        let Inner { replica, rounds, .. } = &*self.0;
         let start = out.mark();
         let mut from = 0;
         while from < batch.len() {

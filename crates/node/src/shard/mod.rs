@@ -17,6 +17,7 @@ pub(crate) mod proposer;
 pub(crate) mod publication;
 mod read_index;
 pub(crate) mod registry;
+pub(crate) mod rounds;
 pub(crate) mod scripts;
 pub(crate) mod sessions;
 pub(crate) mod state;
@@ -35,9 +36,10 @@ use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
     COMMAND_BYTES, Proposer,
     steps::Control,
-    submission::{LockWait, Submission, SubmitError, Upload},
+    submission::{Submission, SubmitError, Upload},
 };
 use crate::shard::read_index::ReadIndexRounds;
+use crate::shard::rounds::ReadPass;
 use crate::shard::scripts::ReadSite;
 use crate::shard::state::{Awaited, ChangeListener, ShardState, Waiting};
 use kvorum_cluster::{Feature, FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
@@ -45,7 +47,6 @@ use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -405,10 +406,19 @@ impl Shard {
         let mut from = 0;
         // A read that waits for the clock runs again at the time of its first wait. At a later time it could meet other keys that have just expired.
         let mut fixed_ms: Option<u64> = None;
+        let mut pass: Option<ReadPass> = None;
+        let mut must_wait = false;
         loop {
             if let Err(error) = self.confirm_leadership().await {
                 out.rewind(start);
                 return Err(error);
+            }
+            if pass.is_none() && !must_wait {
+                pass = self.pass_at_once(batch, out);
+            }
+            if pass.is_none() {
+                let footprint = batch.footprint(out);
+                pass = Some(Box::pin(self.await_pass(batch, footprint)).await?);
             }
             if let Some(clock_ms) = &mut fixed_ms {
                 // The clock of a new term may be behind.
@@ -426,7 +436,13 @@ impl Shard {
                     out.rewind(start);
                     return Err(ReadError::SessionClosed);
                 }
-                Ok(()) => return Ok(()),
+                Ok(()) if pass.as_ref().is_some_and(|pass| self.honours(pass, batch, out)) => return Ok(()),
+                Ok(()) => {
+                    out.rewind(start);
+                    from = 0;
+                    pass = None;
+                    must_wait = true;
+                }
                 Err(Waiting { command, awaited: Awaited::Coordinator }) => {
                     out.rewind(start);
                     return Err(ReadError::CrossSlot(command));
@@ -460,9 +476,10 @@ impl Shard {
         if !may_read {
             return false;
         }
+        let Some(pass) = self.pass_at_once(batch, out) else { return false };
         let start = out.mark();
         let outcome = replica.read_at_once(batch, (0, ReadSite::Current), |_| replica.clock.now_ms(), out);
-        let is_answered = outcome.is_ok() && !batch.is_fenced();
+        let is_answered = outcome.is_ok() && !batch.is_fenced() && self.honours(&pass, batch, out);
         if !is_answered {
             out.rewind(start);
         }
@@ -605,7 +622,11 @@ impl Shard {
         let may_wait = batch.tag().is_some();
         let may_bypass = self.0.read_mode == ReadMode::Lease || may_wait;
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
-        if (batch.may_be_idle() || only_reads) && may_bypass && self.serves() {
+        if (batch.may_be_idle() || only_reads)
+            && may_bypass
+            && self.serves()
+            && let Some(pass) = self.pass_at_once(&batch, &*out)
+        {
             let (term, lease) = (self.term(), self.0.group.read_lease());
             let mark = out.mark();
             // The batch runs before any wait, so that later ones cannot overtake it.
@@ -616,7 +637,9 @@ impl Shard {
             if batch.is_fenced() {
                 return Err(SubmitError::SessionClosed);
             }
-            if is_answered {
+            if is_answered && !self.honours(&pass, &batch, &*out) {
+                out.rewind(mark);
+            } else if is_answered {
                 let is_leased = lease.is_ok() && self.0.read_mode == ReadMode::Lease;
                 let has_led =
                     is_leased || Box::pin(self.confirm_leadership()).await.is_ok() && self.term() == term;
@@ -640,20 +663,9 @@ impl Shard {
         } else {
             (Upload::NotNeeded, None)
         };
-        let cancellation = Cancellation::default();
         let has_concurrent_writers = self.0.concurrency.is_likely(batch.tag().map(|tag| tag.lane));
-        let submission = Submission {
-            batch,
-            out,
-            reply,
-            upload,
-            permit: None,
-            cancellation: cancellation.clone(),
-            has_concurrent_writers,
-            drafts: VecDeque::new(),
-            admission: None,
-            lock_wait: LockWait::default(),
-        };
+        let submission = Submission { upload, has_concurrent_writers, ..Submission::new(batch, out, reply) };
+        let cancellation = submission.cancellation.clone();
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
         // queue is full, the caller gets the batch back and can submit it again.
         match self.0.proposer.try_send(submission) {

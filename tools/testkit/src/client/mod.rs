@@ -171,6 +171,7 @@ enum Job<'a> {
     /// An encoded request.
     Command(Vec<u8>),
     Transaction(&'a Transaction<'a>),
+    Pipeline(&'a [Request]),
 }
 
 impl Job<'_> {
@@ -183,6 +184,12 @@ impl Job<'_> {
                 replied.map(Outcome::of_reply).map_err(|e| Outcome::Unknown(e.to_string()))
             }
             Job::Transaction(transaction) => transaction.run(connection, limit).await,
+            Job::Pipeline(requests) => {
+                let replied = connection.pipeline_within(limit, requests).await;
+                replied
+                    .map(|replies| Outcome::Ok(Value::Array(replies)))
+                    .map_err(|e| Outcome::Unknown(e.to_string()))
+            }
         }
     }
 }
@@ -373,6 +380,11 @@ impl Client {
     /// when a watched key was changed and nothing ran. It is an empty array when the transaction had no commands.
     pub async fn transact(&mut self, key: &str, transaction: &Transaction<'_>) -> Outcome {
         self.run(slot_of(key.as_bytes()), &Job::Transaction(transaction)).await
+    }
+
+    /// Sends requests together to an endpoint or a proxy. The outcome has an array of their replies, which may be errors.
+    pub async fn pipeline(&mut self, requests: &[Request]) -> Outcome {
+        self.run(0, &Job::Pipeline(requests)).await
     }
 
     /// Runs a command that reads on a follower of its key's slot, after READONLY. `choice` selects one of the followers. There is only one attempt.

@@ -13,6 +13,7 @@ mod commands;
 mod conversations;
 mod exceptions;
 mod nesting;
+mod pipelines;
 mod rights;
 mod streams;
 mod worker;
@@ -27,6 +28,7 @@ pub use agreement::without_times;
 pub use commands::{Commands, KEYS};
 pub use conversations::converse;
 pub use exceptions::is_exception;
+pub use pipelines::compare_pipelines;
 pub use rights::compare_rights;
 
 use self::agreement::{Comparator, agree};

@@ -1,28 +1,34 @@
 //! The unanswered commands of a connection, as a synchronous state machine.
 //!
 //! A command consists of one or more parts. A part waits, is sent, and then either has a reply or waits again.
-//! `push` adds parts, `plan` sends them, and this file takes their outcomes and delivers the replies.
-//! `span` and `repeat` have what only cross-slot requests need.
+//! `push` adds parts, and this file takes their outcomes and delivers the replies. `order` and `validation` send them so
+//! that they take effect in order; `plan` and `repeat` do so only per slot. `span` has what cross-slot requests need.
 
+mod order;
 mod plan;
 mod push;
 mod repeat;
 mod span;
+mod validation;
+
+pub(super) use order::{Setback, Step};
 
 use super::job::{JobKind, JobResult};
 use super::reply::Reply;
 use super::split::Merge;
-use super::{Output, RoundOptions, Shards, classify};
+use super::{Order, Output, RoundOptions, Shards, classify};
 use crate::{
-    BatchCommand, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Replies, Routes, ScriptRoutes, ShardBatch,
+    BatchCommand, BatchOptions, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Replies, Routes, Scope,
+    ScriptRoutes, ShardBatch,
 };
-use kvorum_cluster::{Mode, ShardId};
+use kvorum_cluster::{Feature, FeatureLevel, Mode, ShardId};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{ArgVec, Command, argv};
 use smallvec::SmallVec;
 use span::Span;
 use std::ops::Range;
 use std::sync::Arc;
+use validation::Validation;
 
 /// A larger command may be logged in chunks, so it must be the last of its batch.
 const LARGE_BYTES: usize = 256 << 10;
@@ -54,6 +60,14 @@ pub(super) struct Queue {
     /// The most commands of the next batches. It falls when a leader answers only a prefix, because the rest was
     /// sent, and perhaps logged, in vain.
     batch_commands: usize,
+    /// Whether the cluster had level 5 when the commands were pushed.
+    has_prepared_rounds: bool,
+    /// Whether a command is split among shards. It then needs the order of a round, even with [`Order::Slot`].
+    has_split: bool,
+    /// The last round has failed, so the next step must be none.
+    owes_wave: bool,
+    validation: Option<Box<Validation>>,
+    failed_validations: u8,
     request_bytes: usize,
     reply_bytes: usize,
 }
@@ -76,6 +90,10 @@ struct Part {
     fetches: u8,
     /// It runs a script in database 0 while `cross-slot` is on, and so may use any slot.
     runs_script: bool,
+    /// That script is known or expected to leave its declared slots.
+    roams: bool,
+    /// It cannot be part of a prepared round.
+    needs_wave: bool,
     span: Option<Box<Span>>,
     /// For a transaction without a span: the shard whose versions it watches.
     watched_on: Option<ShardId>,
@@ -84,6 +102,11 @@ struct Part {
 }
 
 impl Part {
+    /// Whether its script exists nowhere, so that it would fail the check of any batch that it shares.
+    fn expects_noscript(&self) -> bool {
+        self.fetches > 0 && !self.checks_script
+    }
+
     /// Whether it is a script that declares several slots, or is not trusted to stay in one, or finds its keys itself.
     fn may_use_any_slot(&self) -> bool {
         self.span.as_ref().is_some_and(|span| self.runs_script || span.finds_keys)
@@ -130,6 +153,8 @@ pub(super) struct Ticket {
     pub(super) target: Target,
     /// The index of each part; `None` if the batch is [`Queue::commands`] itself.
     parts: Option<Vec<usize>>,
+    /// The memory of its copy of those parts.
+    bytes: usize,
 }
 
 impl Ticket {
@@ -148,6 +173,11 @@ impl Queue {
         Queue {
             commands: ShardBatch::new(options.batch.clone()),
             options,
+            has_prepared_rounds: has_prepared_rounds(routes.as_deref()),
+            has_split: false,
+            owes_wave: false,
+            validation: None,
+            failed_validations: 0,
             routes,
             script_routes,
             requests: SmallVec::new(),
@@ -174,6 +204,10 @@ impl Queue {
         self.sole_shard = None;
         self.ends_in_large = false;
         self.has_spans = false;
+        self.has_split = false;
+        self.owes_wave = false;
+        self.validation = None;
+        self.failed_validations = 0;
         self.batch_commands = MAX_BATCH_COMMANDS;
         self.request_bytes = 0;
         self.reply_bytes = 0;
@@ -183,6 +217,7 @@ impl Queue {
     /// Sets the routes and options of an empty queue.
     pub(super) fn reopen(&mut self, routes: Option<Arc<Routes>>, mut options: RoundOptions) {
         options.batch.is_standalone = is_standalone(routes.as_deref());
+        self.has_prepared_rounds = has_prepared_rounds(routes.as_deref());
         self.routes = routes;
         self.commands.options = options.batch.clone();
         self.options = options;
@@ -202,6 +237,27 @@ impl Queue {
         if self.options.batch.is_standalone && !is_standalone(self.routes.as_deref()) {
             self.plan_for_cluster_mode();
         }
+    }
+
+    /// Whether [`plan_in_order`](Self::plan_in_order) applies, instead of [`plan`](Self::plan).
+    #[inline]
+    pub(super) fn keeps_order(&self) -> bool {
+        self.has_prepared_rounds && (self.options.order != Order::Slot || self.has_split)
+    }
+
+    /// Whether all commands go to one shard as they are.
+    #[inline]
+    pub(super) fn is_one_batch(&self) -> bool {
+        self.sole_shard.is_some()
+    }
+
+    pub(super) fn batch_options(&self) -> BatchOptions {
+        self.options.batch.clone()
+    }
+
+    /// Gives the next batches room for twice as many commands as have run or fitted.
+    fn limit_batches(&mut self, commands: usize) {
+        self.batch_commands = (2 * commands).clamp(MIN_BATCH_COMMANDS, MAX_BATCH_COMMANDS);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -237,10 +293,18 @@ impl Queue {
         let len = batch.len();
         let recalled = self.has_spans.then(|| self.recalled_parts(ticket, len));
         let quiet_us = if let Outcome::Replies(replies) = &outcome { replies.quiet_us } else { 0 };
+        let earns_trust = !self.has_prepared_rounds || batch.options.scope == Scope::Declared;
+        let may_still_run = batch.has_writes() && outcome == Outcome::Unknown;
+        self.validate(ticket, &outcome);
         self.take_outcome(ticket, batch, outcome, out);
         if let Some(recalled) = recalled {
             self.review(ticket, len, &recalled, quiet_us);
-            self.record_stays(ticket, len);
+            if earns_trust {
+                self.record_stays(ticket, len);
+            }
+        }
+        if may_still_run && self.keeps_order() {
+            self.fail_behind_unknown(Some(ticket.target));
         }
     }
 
@@ -248,6 +312,7 @@ impl Queue {
     fn take_outcome(&mut self, ticket: &Ticket, batch: ShardBatch, outcome: Outcome, out: &mut impl Output) {
         let len = batch.len();
         let checked_scripts = batch.options.checks_scripts;
+        let was_confined = batch.options.scope == Scope::Declared;
         if batch.has_writes() && matches!(outcome, Outcome::Replies(_) | Outcome::Unknown) {
             if ticket.target.is_coordinator {
                 self.wrote_all_shards(out);
@@ -256,7 +321,7 @@ impl Queue {
             }
         }
         match ticket.parts {
-            Some(_) => self.request_bytes -= batch.size_bytes(),
+            Some(_) => self.request_bytes -= ticket.bytes,
             None => self.commands = batch,
         }
         let indexes = (0..len).map(|position| ticket.part(position));
@@ -266,7 +331,7 @@ impl Queue {
         match outcome {
             Outcome::Replies(replies) => {
                 if replies.count < len || len >= self.batch_commands {
-                    self.batch_commands = (2 * replies.count).clamp(MIN_BATCH_COMMANDS, MAX_BATCH_COMMANDS);
+                    self.limit_batches(replies.count);
                 }
                 self.take_replies(ticket.target.shard, indexes, replies, out);
             }
@@ -278,8 +343,8 @@ impl Queue {
                 }
             }
             Outcome::NeedsCoordinator(position) if position < len => {
-                self.batch_commands = (2 * position).clamp(MIN_BATCH_COMMANDS, MAX_BATCH_COMMANDS);
-                self.redirect(ticket, position, len);
+                self.limit_batches(position);
+                self.redirect(ticket, position..len, was_confined);
             }
             Outcome::Unavailable if ticket.target.is_coordinator => self.fail_unavailable(ticket, len),
             Outcome::Refused(reason) => {
@@ -319,7 +384,10 @@ impl Queue {
             match encoded.next() {
                 // With spans, the part may have been recalled.
                 Some(reply)
-                    if next.parts.start == index && matches!(next.merge, Merge::Whole) && !self.has_spans =>
+                    if next.parts.start == index
+                        && matches!(next.merge, Merge::Whole)
+                        && !self.has_spans
+                        && !self.is_invalid(self.answered) =>
                 {
                     out.reply(next.command, reply, true);
                     self.answered += 1;
@@ -354,6 +422,9 @@ impl Queue {
             self.head += 1;
         }
         while self.requests.get(self.answered).is_some_and(|next| next.parts.end <= self.head) {
+            if self.is_invalid(self.answered) {
+                return;
+            }
             if self.has_spans && self.repeat_if_disturbed() {
                 // A read for the coordinator begins with unused parts.
                 return self.deliver(shards, out);
@@ -454,6 +525,12 @@ impl Queue {
             self.parts[index].state = State::Waiting;
         }
     }
+}
+
+#[inline]
+fn has_prepared_rounds(routes: Option<&Routes>) -> bool {
+    routes
+        .is_some_and(|routes| routes.mode == Mode::Cluster && routes.level.supports(Feature::PreparedRounds))
 }
 
 #[inline]

@@ -1,4 +1,5 @@
-//! Chooses the parts of the next round.
+//! Fills batches, and chooses the parts of the next round if they keep their order only per slot: with [`Order::Slot`],
+//! and below level 5.
 //!
 //! - O1: a part never passes an earlier one with which it shares a slot.
 //! - O2: a signal is sent only if every earlier part without a reply is in its own batch.
@@ -23,13 +24,13 @@ use std::sync::Arc;
 const MAX_WAITING_REPLY_BYTES: usize = 1 << 20;
 
 /// A batch that is being filled.
-struct Draft {
-    target: Target,
-    batch: ShardBatch,
+pub(super) struct Draft {
+    pub(super) target: Target,
+    pub(super) batch: ShardBatch,
     parts: Vec<usize>,
     /// The slots of its parts that have several, unless it is for the coordinator.
     slots: Vec<Slot>,
-    is_closed: bool,
+    pub(super) is_closed: bool,
 }
 
 /// Where the parts without a reply are, up to some point of the queue.
@@ -64,8 +65,7 @@ struct CrossSlotOrder {
 
 impl Queue {
     /// Calls `send` with each batch of the next round. The first waiting part is sent, or gets a reply.
-    /// Returns whether O2 postpones a signal of [`Order::Signals`], which then needs another round.
-    pub(in crate::round) fn plan(&mut self, send: &mut impl FnMut(Ticket, ShardBatch)) -> bool {
+    pub(in crate::round) fn plan(&mut self, send: &mut impl FnMut(Ticket, ShardBatch)) {
         if let Some(shard) = self.sole_shard.take() {
             let mut batch =
                 std::mem::replace(&mut self.commands, ShardBatch::new(self.options.batch.clone()));
@@ -73,24 +73,52 @@ impl Queue {
                 part.state = State::Sent;
                 batch.options.checks_scripts |= part.checks_script;
             }
-            send(Ticket { target: Target::owner(shard), parts: None }, batch);
-            return false;
+            return send(Ticket { target: Target::owner(shard), parts: None, bytes: 0 }, batch);
         }
-        let (drafts, postpones_signal) = self.draft_batches();
+        let drafts = self.draft_batches();
+        for (ticket, batch) in self.seal(drafts) {
+            send(ticket, batch);
+        }
+    }
+
+    pub(super) fn seal(&mut self, drafts: Vec<Draft>) -> Vec<(Ticket, ShardBatch)> {
+        let mut batches = Vec::with_capacity(drafts.len());
         for Draft { target, mut batch, parts, mut slots, .. } in drafts {
             if !slots.is_empty() && batch.options.slots.is_none() {
                 slots.sort_unstable();
                 batch.options.slots = Some(Box::new(slots.into_iter().collect()));
             }
-            self.request_bytes += batch.size_bytes();
-            send(Ticket { target, parts: Some(parts) }, batch);
+            let bytes = batch.size_bytes();
+            self.request_bytes += bytes;
+            batches.push((Ticket { target, parts: Some(parts), bytes }, batch));
         }
-        postpones_signal
+        batches
     }
 
-    fn draft_batches(&mut self) -> (Vec<Draft>, bool) {
+    /// The batch for a target, which is added if necessary.
+    pub(super) fn draft_for<'d>(&self, target: Target, drafts: &'d mut Vec<Draft>) -> &'d mut Draft {
+        match drafts.iter().position(|draft| draft.target == target) {
+            Some(position) => &mut drafts[position],
+            None => {
+                let batch = ShardBatch::new(self.options.batch.clone());
+                drafts.push_mut(Draft {
+                    target,
+                    batch,
+                    parts: Vec::new(),
+                    slots: Vec::new(),
+                    is_closed: false,
+                })
+            }
+        }
+    }
+
+    /// Whether so many replies wait for earlier ones that only those earlier commands may be sent.
+    pub(super) fn has_many_waiting_replies(&self) -> bool {
+        self.reply_bytes >= MAX_WAITING_REPLY_BYTES
+    }
+
+    fn draft_batches(&mut self) -> Vec<Draft> {
         let mut drafts: Vec<Draft> = Vec::new();
-        let mut postpones_signal = false;
         let mut postponed = SlotBits::default();
         let mut postponed_in: Vec<Target> = Vec::new();
         let mut cross_slot = self.has_spans.then(Box::<CrossSlotOrder>::default);
@@ -111,7 +139,7 @@ impl Queue {
                 State::Waiting => {}
                 State::Unused => continue,
                 State::Done(_) if part.request == self.answered => continue,
-                State::Done(_) if self.reply_bytes < MAX_WAITING_REPLY_BYTES => continue,
+                State::Done(_) if !self.has_many_waiting_replies() => continue,
                 State::Done(_) | State::Sent | State::Recalled { .. } | State::NeedsJob(_) => break,
             }
             let mut target = match self.destination(index) {
@@ -132,13 +160,11 @@ impl Queue {
                     || part.may_use_any_slot() && !before_request.are_in_batch_of(target);
             }
             let is_signal = is_strict || self.options.order == Order::Signals && part.is_signal;
-            let position = drafts.iter().position(|draft| draft.target == target);
-            must_wait |= position.is_some_and(|position| drafts[position].is_closed);
+            must_wait |= drafts.iter().any(|draft| draft.target == target && draft.is_closed);
             if must_wait || is_signal && !before_request.are_in_batch_of(target) {
                 if part.may_use_any_slot() || cross_slot.as_ref().is_some_and(|it| it.script_in.is_some()) {
                     break;
                 }
-                postpones_signal |= !must_wait && !is_strict;
                 if part.runs_script {
                     break;
                 }
@@ -154,21 +180,17 @@ impl Queue {
             } else {
                 Unanswered::Scattered
             };
-            let position = position.unwrap_or_else(|| {
-                let batch = ShardBatch::new(self.options.batch.clone());
-                drafts.push(Draft { target, batch, parts: Vec::new(), slots: Vec::new(), is_closed: false });
-                drafts.len() - 1
-            });
             if let Some(order) = &mut cross_slot {
                 order.note_sent(self, index, target);
             }
-            self.add_to(&mut drafts[position], index);
+            let draft = self.draft_for(target, &mut drafts);
+            self.add_to(draft, index);
         }
-        (drafts, postpones_signal)
+        drafts
     }
 
     /// The batch for a part, or its reply if it cannot run there.
-    fn destination(&self, index: usize) -> Result<Target, Reply> {
+    pub(super) fn destination(&self, index: usize) -> Result<Target, Reply> {
         let Part { watched_on, needs_all_slots, ref span, .. } = self.parts[index];
         let command = self.commands.get(index);
         let routes = self.routes.as_deref().ok_or_else(|| Reply::error(NOT_SERVED))?;
@@ -189,7 +211,7 @@ impl Queue {
         if has_moved { Err(Reply::null_array(self.options.batch.protocol)) } else { Ok(target) }
     }
 
-    fn add_to(&mut self, draft: &mut Draft, index: usize) {
+    pub(super) fn add_to(&mut self, draft: &mut Draft, index: usize) {
         if self.has_spans || self.parts[index].runs_script {
             self.widen_scope(draft, index);
         }
@@ -203,9 +225,7 @@ impl Queue {
         if part.covers_all_keys() && !draft.target.is_coordinator {
             draft.batch.options.slots = Some(Box::new(SlotSet::all()));
         }
-        // Its script exists nowhere, so it would fail the check of any batch that it shares.
-        let expects_noscript = part.fetches > 0 && !part.checks_script;
-        draft.is_closed = expects_noscript
+        draft.is_closed = part.expects_noscript()
             || command.packed.len() > LARGE_BYTES
             || draft.batch.size_bytes() > MAX_BATCH_BYTES
             || draft.batch.len() >= self.batch_commands;
@@ -218,7 +238,7 @@ impl Queue {
         if draft.target.is_coordinator {
             let mut watched_on = match std::mem::take(scope) {
                 Scope::Cluster { watched_on } => Arc::unwrap_or_clone(watched_on),
-                Scope::Slot | Scope::Shard { .. } => Vec::new(),
+                Scope::Slot | Scope::Shard { .. } | Scope::Declared => Vec::new(),
             };
             watched_on.extend(part.span.iter().flat_map(|span| &span.watched_on));
             watched_on.sort_unstable();
@@ -229,7 +249,13 @@ impl Queue {
             *scope = Scope::Shard { reports_quiet: true };
         } else if part.span.is_some() || part.runs_script {
             draft.slots.extend(part.span.iter().flat_map(|span| &span.slots));
-            *scope = Scope::Shard { reports_quiet: scope.reports_quiet() };
+            let is_confined =
+                self.has_prepared_rounds && !part.roams && !matches!(scope, Scope::Shard { .. });
+            *scope = if is_confined {
+                Scope::Declared
+            } else {
+                Scope::Shard { reports_quiet: scope.reports_quiet() }
+            };
         }
     }
 }

@@ -49,10 +49,7 @@ impl Queue {
                 return self.push_across_slots(command, args);
             }
             KeySlots::Several => {
-                let layout = Layout::of(command, args).ok_or(CROSS_SLOT)?;
-                let push =
-                    |slot, args: Args<'_>| self.push_part(Part::default(), command, db, args, Some(slot));
-                return layout.split(command, args, push);
+                return self.push_split(&Layout::of(command, args).ok_or(CROSS_SLOT)?, command, args);
             }
             KeySlots::None => match (self.options.keyless_shard, JobKind::of(command)) {
                 (shard, Some(kind)) => {
@@ -64,6 +61,7 @@ impl Queue {
         };
         classify::check_cluster_mode(routes, command, db, args)?;
         part.is_signal = classify::is_signal(command);
+        part.needs_wave = classify::needs_wave(command);
         routed::for_each_sha(command, args, &mut |_, _| part.checks_script = true);
         if command.flags.has(Flags::RUNS_SCRIPT) {
             self.route_script(&mut part, command, db, args, slot);
@@ -75,25 +73,33 @@ impl Queue {
     /// Adds a command whose keys are in several slots of database 0, while `cross-slot` is on.
     #[inline(never)]
     fn push_across_slots(&mut self, command: &'static Command, args: Args<'_>) -> Result<Merge, Error> {
-        let split = |queue: &mut Queue, layout: Layout| {
-            layout.split(command, args, |slot, args| {
-                queue.push_part(Part::default(), command, 0, args, Some(slot))
-            })
-        };
-        let layout = Layout::of(command, args).filter(|_| self.cross_slot() == CrossSlot::Yes);
-        let (write_layout, read_layout) = if command.is_write() { (layout, None) } else { (None, layout) };
-        if let Some(layout) = write_layout.or_else(|| Layout::of_watch(command, args)) {
-            return split(self, layout);
+        let is_atomic = self.has_prepared_rounds || self.cross_slot() == CrossSlot::Atomic;
+        let layout = Layout::of(command, args);
+        if let Some(layout) = Layout::of_watch(command, args)
+            .as_ref()
+            .or(layout.as_ref().filter(|_| command.is_write() && !is_atomic))
+        {
+            return self.push_split(layout, command, args);
         }
         let mut span = Span::of(command, args, std::iter::empty());
         span.needs_coordinator = cross_slot::needs_coordinator(command, args);
         span.finds_keys = span.needs_coordinator;
         let slot = span.slots[0];
-        let mut part = Part { is_signal: classify::is_signal(command), ..Part::default() };
+        let needs_wave = classify::needs_wave(command);
+        let mut part = Part { is_signal: classify::is_signal(command), needs_wave, ..Part::default() };
         let mut merge = Merge::Whole;
         let target = self.routes.as_deref().and_then(|routes| span.target(routes));
-        if let Some(layout) = read_layout.filter(|_| target.is_none_or(|target| target.is_coordinator)) {
-            merge = split(self, layout)?.validated();
+        let is_split = if self.has_prepared_rounds {
+            command.is_read() || fits_round(command, args)
+        } else {
+            !is_atomic
+        };
+        if let Some(layout) = layout.filter(|_| is_split && target.is_none_or(|target| target.is_coordinator))
+        {
+            merge = self.push_split(&layout, command, args)?;
+            if !self.has_prepared_rounds {
+                merge = merge.validated();
+            }
             part.state = State::Unused;
         }
         if command.flags.has(Flags::BLOCKING) && blocking::timeout_index(command, args).is_some() {
@@ -109,17 +115,45 @@ impl Queue {
         Ok(merge)
     }
 
+    /// Adds one part for each slot of a command in database 0.
+    fn push_split(
+        &mut self,
+        layout: &Layout,
+        command: &'static Command,
+        args: Args<'_>,
+    ) -> Result<Merge, Error> {
+        let needs_wave = !fits_round(command, args);
+        self.has_split |= !command.flags.has(Flags::WATCHES);
+        layout.split(command, args, |slot, args| {
+            self.push_part(Part { needs_wave, ..Part::default() }, command, 0, args, Some(slot));
+        })
+    }
+
     /// Lets a part that runs scripts use other slots than its own, if `cross-slot` is on.
     #[inline(never)]
     fn route_script(&mut self, part: &mut Part, command: &Command, db: u16, args: Args<'_>, slot: Slot) {
-        if db != 0 || self.cross_slot() == CrossSlot::No {
+        if db != 0 {
+            return;
+        }
+        if self.cross_slot() == CrossSlot::No {
+            part.needs_wave = true;
             return;
         }
         part.runs_script = true;
-        self.commands.options.scope = Scope::Shard { reports_quiet: false };
-        let route = self.script_routes.route(ScriptCall::of(slot, command, args));
-        if route != ScriptRoute::Trusted {
-            part.widen(slot).needs_coordinator |= route == ScriptRoute::Coordinator;
+        let route = match self.routes.as_deref() {
+            // Where there are no rounds, a script gains nothing by staying in its slots.
+            Some(routes) if self.has_prepared_rounds && classify::has_one_owner(routes) => None,
+            _ => {
+                Some(self.script_routes.route(ScriptCall::of(slot, command, args, self.has_prepared_rounds)))
+            }
+        };
+        part.roams = !matches!(route, Some(ScriptRoute::Trusted | ScriptRoute::InOrder));
+        part.needs_wave |= route != Some(ScriptRoute::Trusted);
+        let is_confined = self.has_prepared_rounds && !part.roams;
+        self.commands.options.scope =
+            if is_confined { Scope::Declared } else { Scope::Shard { reports_quiet: false } };
+        if route.is_some_and(|route| route != ScriptRoute::Trusted) {
+            part.widen(slot).needs_coordinator |= route == Some(ScriptRoute::Coordinator);
         }
     }
 
@@ -129,7 +163,7 @@ impl Queue {
     }
 
     /// The setting, as it applies to this client.
-    fn cross_slot(&self) -> CrossSlot {
+    pub(super) fn cross_slot(&self) -> CrossSlot {
         let routes = self.routes.as_deref().filter(|_| self.options.may_cross_slots);
         routes.map_or(CrossSlot::No, |routes| routes.cross_slot)
     }
@@ -237,6 +271,7 @@ impl Queue {
         };
         transaction::for_each_command(args, &mut |command, args| {
             part.is_signal |= classify::is_signal(command);
+            part.needs_wave |= command.flags.has(Flags::SEARCHES);
             part.runs_script |= command.flags.has(Flags::RUNS_SCRIPT);
             let needs_all_slots =
                 classify::needs_all_slots(command, db) && self.options.keyless_shard.is_none();
@@ -312,6 +347,12 @@ impl Queue {
         self.request_bytes += merge.size_bytes();
         self.requests.push(Request { command, parts: start..self.parts.len(), merge });
     }
+}
+
+/// Whether the parts of a split command may run in a prepared round. Those of a write must all succeed there.
+fn fits_round(command: &Command, args: Args<'_>) -> bool {
+    (!command.is_write() || command.flags.has(Flags::SPLIT_WRITE))
+        && args.iter().map(|arg| arg.len()).sum::<usize>() <= LARGE_BYTES
 }
 
 /// Whether a blocking read may have a position that depends on when it runs.

@@ -12,6 +12,7 @@ use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Slot, slot_of};
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// What a part needs beyond one slot.
 #[derive(Default)]
@@ -113,26 +114,44 @@ impl Queue {
             })
     }
 
-    /// A leader has returned a batch, because its command at `position` needs the coordinator.
-    pub(super) fn redirect(&mut self, ticket: &Ticket, position: usize, len: usize) {
-        let first = ticket.part(position);
+    /// A leader has returned a batch, because the first of these commands needs more slots than it may use there.
+    pub(super) fn redirect(&mut self, ticket: &Ticket, positions: Range<usize>, was_confined: bool) {
+        let first = ticket.part(positions.start);
         let call = self.script_call(first);
         if ticket.target.is_coordinator || call.is_none() && self.parts[first].span.is_none() {
             return self.complete(first, Reply::unexpected());
         }
         self.has_spans = true;
+        // A script may need only the other slots of its own shard.
+        let needs_coordinator = call.is_none() || !was_confined;
         // Otherwise each similar command would return the rest of the batch once more.
-        for index in (position..len).map(|position| ticket.part(position)) {
+        for index in positions.map(|position| ticket.part(position)) {
             let command = self.commands.get(index);
             let is_similar = self.script_call(index) == call
                 && (call.is_some() || self.parts[index].span.is_some() && command.command.is_write());
             if let Some(slot) = command.slot.filter(|_| index == first || is_similar) {
-                self.parts[index].widen(slot).needs_coordinator = true;
+                let part = &mut self.parts[index];
+                part.roams = part.runs_script;
+                part.needs_wave = true;
+                part.widen(slot).needs_coordinator |= needs_coordinator;
             }
         }
         if let Some(call) = call {
-            self.script_routes.record_crossing(call);
-            self.repeat_reads_behind(self.parts[first].request);
+            if needs_coordinator {
+                self.script_routes.record_crossing(call);
+            } else {
+                self.script_routes.record_roaming(call);
+            }
+            if !self.keeps_order() {
+                self.repeat_reads_behind(self.parts[first].request);
+            }
+        }
+    }
+
+    /// A script has failed in a prepared round, because it has left its declared slots.
+    pub(super) fn record_roaming(&self, index: usize) {
+        if let Some(call) = self.script_call(index) {
+            self.script_routes.record_roaming(call);
         }
     }
 
@@ -151,7 +170,7 @@ impl Queue {
     fn script_call(&self, index: usize) -> Option<ScriptCall> {
         let command = self.commands.get(index);
         let slot = command.slot.filter(|_| self.parts[index].runs_script)?;
-        Some(ScriptCall::of(slot, command.command, &command.args()))
+        Some(ScriptCall::of(slot, command.command, &command.args(), self.has_prepared_rounds))
     }
 
     /// The coordinator could not run the first request of a batch within the hold time. A later one may not need

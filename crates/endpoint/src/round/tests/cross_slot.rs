@@ -1,4 +1,4 @@
-//! Rounds while `cross-slot` is on. The keys `b` and `f` are on shard 0, `c` and `g` on 1, and `a` and `d` on 2.
+//! Rounds while `cross-slot` is on, at level 4 unless a test says otherwise. The keys `b` and `f` are on shard 0, `c` and `g` on 1, and `a` and `d` on 2.
 
 use super::*;
 use crate::Scope;
@@ -7,7 +7,7 @@ use kvorum_cluster::CrossSlot;
 use std::time::Duration;
 
 /// Increments a key that it does not declare.
-const UNDECLARED: &str = "EVAL return~redis.call('incr',ARGV[1]) 1";
+pub(super) const UNDECLARED: &str = "EVAL return~redis.call('incr',ARGV[1]) 1";
 
 pub(super) fn client_of(model: Model) -> Client {
     let mut client = Client::of(model);
@@ -18,22 +18,30 @@ pub(super) fn client_of(model: Model) -> Client {
 pub(super) fn cluster(cross_slot: CrossSlot, seed: u64) -> Client {
     let client = client_of(Model::new(Mode::Cluster, seed));
     client.world().set_cross_slot(cross_slot);
+    client.world().set_level(4);
     client
 }
 
 impl Client {
-    /// The batches in flight, such as `1:2` for two commands to shard 1, with a `c` for the coordinator.
-    fn flights(&mut self) -> String {
+    /// The batches in flight, such as `1:2` for two commands to shard 1, with a `c` for the coordinator, a `v` for
+    /// validated reads, a `p` for a part and a `d` for the decision on so many parts.
+    pub(super) fn flights(&mut self) -> String {
         self.poll();
         let describe = |flight: &model::Flight| {
-            let mark = if flight.batch.options.scope.is_cluster() { "c" } else { "" };
+            let mark = match &flight.role {
+                model::Role::Decision(parts) => return format!("d{}:{}", flight.shard.0, parts.len()),
+                model::Role::Part(_) => "p",
+                model::Role::Batch if flight.batch.options.scope.is_cluster() => "c",
+                model::Role::Batch if flight.batch.options.reports_last_change => "v",
+                model::Role::Batch => "",
+            };
             format!("{mark}{}:{}", flight.shard.0, flight.batch.len())
         };
         self.world().flights.iter().map(describe).collect::<Vec<_>>().join(" ")
     }
 
     /// Sends a pipeline, and returns the batches of each round. The replies stay in `out`.
-    fn rounds_of(&mut self, lines: &[&str]) -> Vec<String> {
+    pub(super) fn rounds_of(&mut self, lines: &[&str]) -> Vec<String> {
         self.out.replies.clear();
         for line in lines {
             self.push(line);
@@ -174,7 +182,7 @@ fn a_trusted_script_keeps_its_order_with_all_that_can_reach_its_shard() {
     assert_eq!(client.rounds_of(&["SET a 1", "RPUSH {g}list 1", &script]), ["2:1", "1:2"]);
 }
 
-fn earn_trust(client: &mut Client) {
+pub(super) fn earn_trust(client: &mut Client) {
     for _ in 0..TRUSTED_AFTER {
         client.call(&format!("{UNDECLARED} g g"));
     }
@@ -259,6 +267,7 @@ async fn several_shards_reply_like_one_server() {
         let mut client = cluster([CrossSlot::Yes, CrossSlot::Atomic][usize::from(seed % 4 == 3)], seed);
         let mut oracle = Client::new(Mode::Standalone, 0);
         client.options.order = [Order::Signals, Order::Strict, Order::Slot][seed as usize % 3];
+        client.world().set_level(4 + seed as u16 % 2);
         client.call(&format!("{UNDECLARED} c known"));
         client.world().is_hostile = true;
         for _ in 0..10 {
@@ -275,6 +284,7 @@ async fn several_shards_reply_like_one_server() {
 async fn split_reads_never_show_part_of_a_transaction() {
     for seed in 0..8 {
         let mut reader = cluster(CrossSlot::Yes, seed);
+        reader.world().set_level(4 + u16::from(seed >= 4));
         let mut writer = client_of(reader.model.clone());
         writer.call("MSET a 0 b 0 c 0");
         reader.world().is_hostile = seed % 2 == 1;

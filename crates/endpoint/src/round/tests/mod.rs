@@ -1,10 +1,11 @@
-//! Tests of rounds. This file has the client, `properties` the seeded tests, `cross_slot` and `blocking`
-//! those across slots, and `cases` the others.
+//! Tests of rounds. This file has the client, `properties` the seeded tests, `order` those of level 5's order,
+//! `cross_slot` and `blocking` those across slots, and `cases` the others.
 
 mod blocking;
 mod cases;
 mod cross_slot;
 mod model;
+mod order;
 mod properties;
 
 use super::*;
@@ -21,6 +22,8 @@ struct Client {
     rounds: Rounds<Model>,
     options: RoundOptions,
     out: Collected,
+    /// Provides the timers of rounds in a test without a runtime.
+    runtime: Option<tokio::runtime::Runtime>,
 }
 
 #[derive(Default)]
@@ -77,7 +80,9 @@ impl Client {
 
     fn of(model: Model) -> Client {
         let rounds = Rounds::new(model.clone(), RoundOptions::default());
-        Client { model, rounds, options: RoundOptions::default(), out: Collected::default() }
+        let new_runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let runtime = tokio::runtime::Handle::try_current().is_err().then(new_runtime);
+        Client { model, rounds, options: RoundOptions::default(), out: Collected::default(), runtime }
     }
 
     fn world(&self) -> parking_lot::MutexGuard<'_, model::World> {
@@ -114,6 +119,7 @@ impl Client {
     }
 
     fn poll(&mut self) -> bool {
+        let _entered = self.runtime.as_ref().map(tokio::runtime::Runtime::enter);
         self.rounds.poll(&mut Context::from_waker(std::task::Waker::noop()), &mut self.out).is_ready()
     }
 

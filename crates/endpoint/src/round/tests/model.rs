@@ -1,15 +1,20 @@
 //! Real keyspaces behind a model of the router: batches run in any order, routes lag, and slots migrate.
 //!
+//! The parts of a prepared round all run when it is decided.
+//!
 //! While `cross-slot` is on, the first keyspace has the data of all shards, so the coordinator needs no protocol.
 
 use crate::round::Shards;
-use crate::{Outcome, Replies, Routes, Scope, ScriptRoutes, ShardBatch};
+use crate::{
+    BatchOptions, Outcome, PartOptions, Positions, Replies, RoundPacing, Routes, Scope, ScriptRoutes,
+    ShardBatch,
+};
 use futures::FutureExt;
-use kvorum_cluster::{CrossSlot, Mode, ShardId, SlotSet};
+use kvorum_cluster::{CrossSlot, Mode, PartId, PartName, ShardId, ShardPosition, SlotSet};
 use kvorum_keyspace::command::routed;
 use kvorum_keyspace::{
-    Context, FEATURE_LEVEL, Flags, Halt, Keyspace, NullSink, Run, SLOTS, Settings, Sink, Slot, SplitMix64,
-    Staging, Supervisor, Surroundings, slot_of,
+    ChangePoint, Context, FEATURE_LEVEL, Flags, Halt, Keyspace, NullSink, Run, SLOTS, Settings, Sink, Slot,
+    SplitMix64, Staging, Supervisor, Surroundings, slot_of,
 };
 use kvorum_resp::RespSink;
 use parking_lot::Mutex;
@@ -28,6 +33,13 @@ pub(super) struct World {
     pub(super) shards: Vec<(Keyspace, SlotSet)>,
     routes: Arc<Routes>,
     pub(super) flights: Vec<Flight>,
+    pub(super) prepared: BTreeMap<PartId, Flight>,
+    /// The outcomes of the next parts instead of being prepared, the last one first.
+    pub(super) refusals: Vec<Outcome>,
+    /// The number of parts so far.
+    parts: u64,
+    /// Changes with the owners of slots.
+    origin: u64,
     migration: Option<Migration>,
     random: SplitMix64,
     /// Enables random migrations, rejections and reply prefixes.
@@ -49,6 +61,13 @@ pub(super) struct Flight {
     pub(super) batch: ShardBatch,
     outcome: oneshot::Sender<(ShardBatch, Outcome)>,
     is_cancelled: Arc<AtomicBool>,
+    pub(super) role: Role,
+}
+
+pub(super) enum Role {
+    Batch,
+    Part(oneshot::Sender<PartId>),
+    Decision(Vec<PartName>),
 }
 
 struct Migration {
@@ -84,10 +103,44 @@ impl Shards for Model {
     }
 
     fn send(&self, shard: ShardId, batch: ShardBatch) -> Pending {
-        let (outcome, receiver) = oneshot::channel();
-        let is_cancelled = Arc::default();
-        self.0.lock().flights.push(Flight { shard, batch, outcome, is_cancelled: Arc::clone(&is_cancelled) });
-        Pending(receiver, is_cancelled, shard)
+        self.submit(shard, batch, Role::Batch)
+    }
+
+    fn prepare(
+        &self,
+        shard: ShardId,
+        batch: ShardBatch,
+        _: PartOptions,
+    ) -> (Pending, oneshot::Receiver<PartId>) {
+        let (prepared, id) = oneshot::channel();
+        (self.submit(shard, batch, Role::Part(prepared)), id)
+    }
+
+    fn decide(&self, coordinator: ShardId, options: BatchOptions, parts: Vec<PartName>) -> Pending {
+        self.submit(coordinator, ShardBatch::new(options), Role::Decision(parts))
+    }
+
+    fn discard(pending: &Pending) {
+        pending.1.store(true, Ordering::Relaxed);
+    }
+
+    fn has_sessions(&self, shards: &[ShardId]) -> bool {
+        !self.0.lock().broken.as_ref().is_some_and(|(broken, _)| shards.contains(&ShardId(*broken)))
+    }
+
+    /// It forgets every failure, because time stands still in these tests.
+    fn pacing(&self) -> Arc<RoundPacing> {
+        Arc::default()
+    }
+
+    fn positions(&self) -> Positions {
+        let world = self.0.lock();
+        let position = |shard: usize| {
+            let data = if world.routes.cross_slot == CrossSlot::No { shard } else { 0 };
+            let point = ChangePoint { sequence: world.shards[data].0.sequence(), clock_ms: 1 };
+            (ShardId(shard as u16), ShardPosition { origin: world.origin, point })
+        };
+        Positions((0..world.shards.len()).map(position).collect())
     }
 
     fn withdraw(_: &Self::Pending) {}
@@ -113,9 +166,13 @@ impl Model {
         };
         let shards: Vec<_> = slots.iter().map(shard).collect();
         Model(Arc::new(Mutex::new(World {
-            routes: routes_of(mode, CrossSlot::No, &shards),
+            routes: routes_of(mode, (FEATURE_LEVEL, CrossSlot::No), &shards),
             shards,
             flights: Vec::new(),
+            prepared: BTreeMap::new(),
+            refusals: Vec::new(),
+            parts: 0,
+            origin: 0,
             migration: None,
             random: SplitMix64::new(seed),
             is_hostile: false,
@@ -128,14 +185,31 @@ impl Model {
         })))
     }
 
+    fn submit(&self, shard: ShardId, batch: ShardBatch, role: Role) -> Pending {
+        let (outcome, receiver) = oneshot::channel();
+        let is_cancelled = Arc::default();
+        self.0.lock().flights.push(Flight {
+            shard,
+            batch,
+            outcome,
+            is_cancelled: Arc::clone(&is_cancelled),
+            role,
+        });
+        Pending(receiver, is_cancelled, shard)
+    }
+
     pub(super) fn below(&self, bound: usize) -> usize {
         self.0.lock().below(bound)
     }
 }
 
-fn routes_of(mode: Mode, cross_slot: CrossSlot, shards: &[(Keyspace, SlotSet)]) -> Arc<Routes> {
+fn routes_of(
+    mode: Mode,
+    (level, cross_slot): (u16, CrossSlot),
+    shards: &[(Keyspace, SlotSet)],
+) -> Arc<Routes> {
     let shards = (0..).map(ShardId).zip(shards.iter().map(|(_, slots)| slots.clone()));
-    let mut routes = Routes::new(mode, 1, FEATURE_LEVEL, shards.collect());
+    let mut routes = Routes::new(mode, 1, level, shards.collect());
     routes.cross_slot = cross_slot;
     Arc::new(routes)
 }
@@ -148,7 +222,11 @@ fn slots_of(item: crate::BatchCommand<'_>) -> BTreeSet<Slot> {
 
 impl World {
     pub(super) fn set_cross_slot(&mut self, cross_slot: CrossSlot) {
-        self.routes = routes_of(self.routes.mode, cross_slot, &self.shards);
+        self.routes = routes_of(self.routes.mode, (self.routes.level, cross_slot), &self.shards);
+    }
+
+    pub(super) fn set_level(&mut self, level: u16) {
+        self.routes = routes_of(self.routes.mode, (level, self.routes.cross_slot), &self.shards);
     }
 
     /// Takes the shards and routes of a cluster, as if they had grown from this one in standalone mode.
@@ -168,7 +246,7 @@ impl World {
 
     /// Runs one random batch.
     pub(super) fn step(&mut self) {
-        if self.misbehaves(12) {
+        if self.misbehaves(12) && !self.has_prepared_part() {
             self.migrate_randomly();
         }
         if self.flights.is_empty() {
@@ -179,12 +257,50 @@ impl World {
     }
 
     pub(super) fn run_flight(&mut self, index: usize) {
-        let flight = self.flights.remove(index);
-        let cancelled = flight.is_cancelled.load(Ordering::Relaxed).then_some(Outcome::Cancelled);
-        match self.run(flight.shard, &flight.batch).or(cancelled) {
+        let mut flight = self.flights.remove(index);
+        let outcome = match std::mem::replace(&mut flight.role, Role::Batch) {
+            Role::Batch => {
+                let cancelled = flight.is_cancelled.load(Ordering::Relaxed).then_some(Outcome::Cancelled);
+                self.run(flight.shard, &flight.batch).or(cancelled)
+            }
+            Role::Part(prepared) => {
+                let refusal = self.refusals.pop().or_else(|| self.refusal(flight.shard, &flight.batch));
+                if refusal.is_none() {
+                    self.parts += 1;
+                    let id = PartId { group: 1, index: self.parts, position: 0, salt: 0 };
+                    let _ = prepared.send(id);
+                    self.prepared.insert(id, flight);
+                    return;
+                }
+                refusal
+            }
+            Role::Decision(_) if self.misbehaves(4) => Some(Outcome::Reroute),
+            Role::Decision(names) => {
+                // A leader that asks about an orphan gets the whole round dropped.
+                let is_fenced = self.misbehaves(6);
+                for name in names {
+                    let part = self.prepared.remove(&name.id).unwrap();
+                    assert!(!part.is_cancelled.load(Ordering::Relaxed), "a decided part was discarded");
+                    let outcome = if is_fenced {
+                        None
+                    } else {
+                        self.execute(part.shard, &part.batch, part.batch.len())
+                    };
+                    let _ = part.outcome.send((part.batch, outcome.unwrap_or(Outcome::Reroute)));
+                }
+                Some(Outcome::Unknown)
+            }
+        };
+        match outcome {
             Some(outcome) => drop(flight.outcome.send((flight.batch, outcome))),
             None => self.flights.push(flight),
         }
+    }
+
+    /// Whether a part waits for its decision. The others must have been discarded.
+    pub(super) fn has_prepared_part(&mut self) -> bool {
+        self.prepared.retain(|_, part| !part.is_cancelled.load(Ordering::Relaxed));
+        !self.prepared.is_empty()
     }
 
     /// `None` if the batch stays pending.
@@ -192,18 +308,22 @@ impl World {
         if let Some((_, outcome)) = self.broken.as_ref().filter(|(broken, _)| *broken == shard.0) {
             return outcome.clone();
         }
-        let is_rejected = self.misbehaves(8);
         let len = if self.misbehaves(3) { 1 + self.below(batch.len()) } else { batch.len() };
         let len = len.min(self.prefixes.pop().unwrap_or(len));
+        self.refusal(shard, batch).or_else(|| self.execute(shard, batch, len))
+    }
+
+    fn refusal(&mut self, shard: ShardId, batch: &ShardBatch) -> Option<Outcome> {
+        let is_rejected = self.misbehaves(8);
         self.sent_commands += batch.len();
-        let is_recovered = batch.options.scope.reports_quiet() && self.misbehaves(3);
         let (keyspace, owned) = &self.shards[usize::from(shard.0)];
         if is_rejected
             || batch.options.is_standalone && self.routes.mode == Mode::Cluster
             || batch.iter().filter_map(|command| command.slot).any(|slot| !owned.contains(slot))
             || batch.options.slots.as_ref().is_some_and(|slots| owned.with(slots) != *owned)
         {
-            self.routes = routes_of(self.routes.mode, self.routes.cross_slot, &self.shards);
+            self.routes =
+                routes_of(self.routes.mode, (self.routes.level, self.routes.cross_slot), &self.shards);
             return Some(Outcome::Reroute);
         }
         if batch.options.checks_scripts
@@ -211,9 +331,13 @@ impl World {
         {
             return Some(Outcome::MissingScript);
         }
-        if let Some(index) = self.first_for_coordinator(shard, batch) {
-            return Some(Outcome::NeedsCoordinator(index));
-        }
+        self.first_for_coordinator(shard, batch).map(Outcome::NeedsCoordinator)
+    }
+
+    fn execute(&mut self, shard: ShardId, batch: &ShardBatch, len: usize) -> Option<Outcome> {
+        let is_recovered =
+            (batch.options.scope.reports_quiet() || batch.options.reports_last_change) && self.misbehaves(3);
+        let mut last_change = ChangePoint::default();
         let mut out = RespSink::new(batch.options.protocol);
         for item in batch.iter().take(len) {
             let args = item.args();
@@ -223,7 +347,9 @@ impl World {
                     Scope::Slot => {
                         assert_eq!(item.slot, (self.routes.mode == Mode::Cluster).then_some(*slot))
                     }
-                    Scope::Shard { .. } => assert!(self.shards[usize::from(shard.0)].1.contains(*slot)),
+                    Scope::Shard { .. } | Scope::Declared => {
+                        assert!(self.shards[usize::from(shard.0)].1.contains(*slot))
+                    }
                     Scope::Cluster { .. } => assert_eq!(item.slot, Slot::new(0)),
                 }
                 if slots.len() > 1 && item.command.is_write() {
@@ -254,11 +380,15 @@ impl World {
             if let Err(error) = result {
                 out.error(error.text());
             }
+            last_change = last_change.joined(keyspace.last_change(1, item.command, 0, &args));
         }
         let mut replies = Replies::parse(out.bytes().to_vec().into()).unwrap();
         if batch.options.scope.reports_quiet() && !is_recovered {
             let last = batch.iter().flat_map(slots_of).filter_map(|slot| self.written.get(&slot)).max();
             replies.quiet_us = last.map_or(u64::MAX, |last| last.elapsed().as_micros() as u64);
+        }
+        if batch.options.reports_last_change && !is_recovered {
+            replies.last_change = Some(Box::new(ShardPosition { origin: self.origin, point: last_change }));
         }
         let mut ran = ShardBatch::new(batch.options.clone());
         for item in batch.iter().take(replies.count) {
@@ -270,14 +400,17 @@ impl World {
 
     /// A script that has `ARGV` in its source uses its last argument as a key.
     fn first_for_coordinator(&mut self, shard: ShardId, batch: &ShardBatch) -> Option<usize> {
-        let Scope::Shard { .. } = batch.options.scope else { return None };
+        let (Scope::Shard { .. } | Scope::Declared) = batch.options.scope else { return None };
         let is_sending_slots = shard.0 == 1 && self.misbehaves(2);
         batch.iter().position(|item| {
             let is_script = item.command.flags.has(Flags::RUNS_SCRIPT);
             let args = item.args();
-            is_script
-                && args[1].windows(4).any(|word| word == b"ARGV")
-                && !self.shards[usize::from(shard.0)].1.contains(slot_of(args[args.len() - 1]))
+            let used = slot_of(args[args.len() - 1]);
+            let may_use = match batch.options.scope {
+                Scope::Declared => slots_of(item).contains(&used),
+                _ => self.shards[usize::from(shard.0)].1.contains(used),
+            };
+            is_script && args[1].windows(4).any(|word| word == b"ARGV") && !may_use
                 || is_sending_slots && item.command.is_write() && slots_of(item).len() > 1
         })
     }
@@ -300,6 +433,7 @@ impl World {
 
     /// Changes the owner of slots, without their data.
     pub(super) fn hand_over(&mut self, from: usize, to: usize, slots: &SlotSet) {
+        self.origin += 1;
         self.shards[from].1 = self.shards[from].1.without(slots);
         self.shards[to].1 = self.shards[to].1.with(slots);
     }

@@ -8,6 +8,7 @@ const ORDERS: [Order; 3] = [Order::Signals, Order::Strict, Order::Slot];
 fn hostile(seed: u64) -> Client {
     let mut client = Client::new(Mode::Cluster, seed);
     client.options.order = ORDERS[seed as usize % 3];
+    client.world().set_level(4 + seed as u16 / 3 % 2);
     client.world().is_hostile = true;
     client
 }
@@ -73,9 +74,10 @@ fn several_shards_reply_like_one_server() {
 }
 
 #[test]
-fn a_signal_runs_after_all_earlier_commands() {
+fn at_level_4_a_signal_runs_after_all_earlier_commands() {
     for seed in 0..6 {
         let mut client = hostile(seed);
+        client.world().set_level(4);
         let line =
             |n: usize| format!("{}{} {n}", ["SET a", "SET b", "LPUSH c"][n % 3], client.model.below(30));
         let lines: Vec<String> = (0..90).map(line).collect();

@@ -5,7 +5,6 @@
 //! - `end`, once all copies have begun, resumes epochs. It fails if the pause has not lasted until then.
 
 use crate::command::{Answer, Call, DONE, DeferredReply, reply};
-use kvorum_cluster::CrossSlot;
 use kvorum_keyspace::{Error, Sink};
 use kvorum_node::Shard;
 use std::time::Duration;
@@ -30,7 +29,7 @@ pub(crate) struct ExportCut(oneshot::Sender<Confirmation>);
 pub(super) fn step(Call { session, context, out, .. }: Call<'_>, step: &[u8]) -> Answer {
     let (confirmation, confirmed) = oneshot::channel();
     match step.to_ascii_lowercase().as_slice() {
-        b"begin" if context.replica.is_none_or(|it| it.view().topology.cross_slot() == CrossSlot::No) => {
+        b"begin" if context.replica.is_none_or(|it| !it.view().topology.has_coordinator()) => {
             out.int(0);
             return DONE;
         }

@@ -70,12 +70,6 @@ pub(in crate::command) const REJECTED_SELECT: Command =
         "7.4.0",
         "Reports a proxy's client whose SELECT was rejected",
     );
-pub(in crate::command) const SLOW_ORDERING: Command =
-    serve("kvorum|slow-ordering", 3, &in_order(slow_ordering)).flags(FLAGS).usage("client").about(
-        "connection",
-        "7.4.0",
-        "Reports a proxy's client whose signals cost many round trips",
-    );
 pub(in crate::command) const REFUSED_ACROSS_SLOTS: Command =
     serve("kvorum|refused-across-slots", 3, &in_order(refused_across_slots))
         .flags(FLAGS)
@@ -324,10 +318,6 @@ pub(super) fn check(Call { session, args, context, out, .. }: Call<'_>) -> Answe
 
 fn rejected_select(call: Call<'_>) -> Answer {
     record_notice(call, Notice::RejectedSelect)
-}
-
-fn slow_ordering(call: Call<'_>) -> Answer {
-    record_notice(call, Notice::SlowOrdering)
 }
 
 fn refused_across_slots(call: Call<'_>) -> Answer {

@@ -23,7 +23,6 @@ static SUBCOMMANDS: &[Command] = &[
     for_proxy::PUBLISHER,
     for_proxy::RUN,
     for_proxy::REFUSED_ACROSS_SLOTS,
-    for_proxy::SLOW_ORDERING,
     for_proxy::STATUS,
     serve("kvorum|help", 2, &at_once(help)).flags("loading stale").about(
         "connection",

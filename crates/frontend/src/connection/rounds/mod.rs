@@ -5,14 +5,12 @@
 //! and unknown outcomes here.
 
 pub(super) mod round;
-mod signal_waits;
 
 use super::request::transaction::has_extra_replies;
 use super::retries::LibraryHold;
 use super::*;
 use crate::command::UNBLOCKED;
 use crate::stats::count_relayed_error;
-use crate::stats::notices::Notice;
 use futures::future::BoxFuture;
 use kvorum_cluster::ShardId;
 use kvorum_config::EndpointOrder;
@@ -22,7 +20,6 @@ use kvorum_keyspace::Watched;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_node::Publication;
 use round::{AwaitedReply, Between, ReplyOrder, Round, RoundState};
-use signal_waits::SignalWaits;
 
 /// With this many replies, their average size replaces the estimate, so that the next round can be full.
 const SAMPLE_REPLIES: usize = 16;
@@ -35,7 +32,6 @@ pub(super) struct Uplink {
     library_hold: Option<LibraryHold>,
     /// The last round, for its buffers.
     spare: Option<Box<Round>>,
-    signal_waits: SignalWaits,
     /// A command of the session has run, which may have changed any of these.
     pub(super) is_stale: bool,
 }
@@ -51,7 +47,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             if tracks {
                 self.shared.port.tracking.change_router(&self.client, &router);
             }
-            let signal_waits = before.as_ref().map(|before| before.signal_waits).unwrap_or_default();
             let same = before.filter(|before| {
                 before.tracks == tracks
                     && before.caller.user == self.client.login().name()
@@ -62,15 +57,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
             let caller = same.map_or_else(|| self.session.batch_options().caller, |same| same.caller);
             let library_hold = self.library_hold();
-            self.uplink = Some(Uplink {
-                router,
-                caller,
-                tracks,
-                library_hold,
-                spare: None,
-                signal_waits,
-                is_stale: false,
-            });
+            self.uplink = Some(Uplink { router, caller, tracks, library_hold, spare: None, is_stale: false });
         }
         self.uplink.as_ref().map(|uplink| &uplink.router)
     }
@@ -150,10 +137,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             slots: None,
             checks_scripts: false,
             is_standalone: false,
+            reports_last_change: false,
             scope: Scope::Slot,
         };
         let order = match self.shared.port.settings.endpoint_order.get() {
-            EndpointOrder::Signals => Order::Signals,
+            EndpointOrder::StrictFromLevel5 => Order::Signals,
             EndpointOrder::Strict => Order::Strict,
             EndpointOrder::Slot => Order::Slot,
         };
@@ -269,12 +257,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     fn end_round(&mut self, mut round: Box<Round>) {
         self.after_forwarding();
-        let waits = round.commands.signal_waits();
-        if waits >= signal_waits::MIN_PER_PIPELINE
-            && self.uplink.as_mut().is_some_and(|uplink| uplink.signal_waits.add(waits, clock::now()))
-        {
-            self.session.report(Notice::SlowOrdering, &self.shared.port);
-        }
         // In a proxy, the router stands for a user, and AUTH may have replaced it during the round.
         if let Some(uplink) = &mut self.uplink
             && uplink.router.id() == round.commands.shards().id()

@@ -21,8 +21,9 @@ use kvorum_config::Settings;
 use kvorum_keyspace::Args;
 use kvorum_node::{ClientUse, NodeConfig, StandaloneFeature};
 use kvorum_tls::Stream;
+use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -88,13 +89,18 @@ impl ServerStatus {
         [connected.list(), self.server.standalone_uses.list()].concat()
     }
 
-    /// The last client of this server's endpoint or proxies whose signals cost many round trips in the last ten
-    /// minutes.
-    pub fn slow_ordering(&self) -> Option<String> {
-        self.server.notices.recent(Notice::SlowOrdering)
+    /// The hosts of the connected proxies that do not follow the rules of level 5.
+    pub fn proxies_below_level_5(&self) -> BTreeSet<IpAddr> {
+        let open = self.server.all_ports.open();
+        let clients = open.iter().flat_map(|open| open.port().clients.all());
+        clients
+            .filter(|client| client.lacks_heartbeats.is_on())
+            .map(|client| client.peer.ip().to_canonical())
+            .collect()
     }
 
-    /// The last such client whose request was refused across slots in the last ten minutes, with its error.
+    /// The last client of this server's endpoint or proxies whose request was refused across slots in the last ten
+    /// minutes, with its error.
     pub fn refused_across_slots(&self) -> Option<String> {
         self.server.notices.recent(Notice::RefusedAcrossSlots)
     }

@@ -9,7 +9,7 @@ use crate::shard::copy::CopyError;
 use crate::shard::epochs::EpochPause;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
-use kvorum_cluster::{CrossSlot, ShardId};
+use kvorum_cluster::ShardId;
 use kvorum_keyspace::Slot;
 use kvorum_proto::admin as rpc;
 use std::time::Duration;
@@ -78,7 +78,7 @@ async fn cut<T>(
 
 /// Only the coordinator pauses, because a participant that refused locks would delay the running epoch.
 async fn pause_epochs(context: &BackupContext, shard: &Shard) -> Option<EpochPause> {
-    let view = context.views.current().filter(|view| view.topology.cross_slot() != CrossSlot::No)?;
+    let view = context.views.current().filter(|view| view.topology.has_coordinator())?;
     view.topology.shard(shard.id()).filter(|it| it.slots.contains(Slot::FIRST))?;
     Some(shard.pause_epochs().await)
 }

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
 use hold_limit::HoldLimit;
-use kvorum_cluster::{CrossSlot, EpochCut, ServerId, ShardId, SlotSet, Topology};
+use kvorum_cluster::{EpochCut, ServerId, ShardId, SlotSet, Topology};
 use kvorum_keyspace::Slot;
 use kvorum_proto::admin as rpc;
 use progress::RunningBackups;
@@ -200,7 +200,7 @@ impl BackupContext {
         let open = |shard| CopySession::open(self, &view, shard, content, limit);
         // Opening the coordinator's shard pauses cross-slot requests, so it must not wait for the others.
         let shards = &view.topology.shards;
-        let has_epochs = view.topology.cross_slot() != CrossSlot::No;
+        let has_epochs = view.topology.has_coordinator();
         let last = shards.iter().position(|shard| has_epochs && shard.slots.contains(Slot::FIRST));
         let others = shards.iter().enumerate().filter(|(position, _)| Some(*position) != last);
         let mut leaders = try_join_all(others.map(|(_, shard)| open(shard))).await?;

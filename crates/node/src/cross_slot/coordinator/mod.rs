@@ -2,10 +2,12 @@
 //! machine: [`Coordinator::on_event`] returns [`Action`]s, and the [task](super::task) reports their results.
 //!
 //! The [`queue`] chooses the requests of each [`epoch`]. Its [`ledger`] has the locks, calls and [`effects`] of each
-//! shard, and [`staging`] sends the effects of a long request ahead of its commit.
+//! shard, and [`staging`] sends the effects of a long request ahead of its commit. Between epochs, it decides
+//! prepared [`rounds`].
 //!
 //! Invariants, each of which is asserted:
 //! - One epoch runs at a time, and a long one has one request.
+//! - No round is decided during an epoch, and an epoch locks no shard that has yet to run a decided round.
 //! - A call runs only on locked slots, and effects go only to the lock that they were tried under.
 //! - A request is refused only before its commit is proposed.
 //! - A long request commits only when each shard with effects has acknowledged its last piece.
@@ -15,18 +17,21 @@ mod effects;
 mod epoch;
 mod ledger;
 mod queue;
+mod rounds;
 mod staging;
 
 use super::executor::{Execution, Resumption, Turn};
-use crate::shard::epochs::QueuedBatch;
+use crate::shard::epochs::{QueuedBatch, QueuedRound};
 use crate::shard::proposer::submission::SubmitError;
 use bytes::Bytes;
 use epoch::Epoch;
-use kvorum_cluster::{Delivery, EpochId, ShardId, SlotSet, Topology};
+use kvorum_cluster::{Delivery, EpochId, PartId, RunQueue, ShardId, SlotSet, Topology};
 use kvorum_keyspace::Slot;
 use kvorum_keyspace::cross_slot::Account;
 use kvorum_proto::admin as rpc;
 use queue::Queue;
+use rounds::Rounds;
+pub(super) use rounds::WaitingRound;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +65,16 @@ pub(super) enum Event {
         shard: ShardId,
         took: Duration,
     },
+    RoundsArrived(Vec<QueuedRound>),
+    /// After [`Action::Decide`]. It has its rounds if the log could not take them, and is empty otherwise.
+    RoundsDecided(Vec<WaitingRound>),
+    /// After [`Action::Run`], whose last part was `last`.
+    Ran {
+        term: u64,
+        shard: ShardId,
+        last: PartId,
+        has_run: bool,
+    },
 }
 
 /// Something that the task has to do. None of them makes it wait before the next.
@@ -91,6 +106,25 @@ pub(super) enum Action {
     Leave(Option<Summary>),
     /// Remove from the outbox what its shards have applied.
     Forget,
+    /// Log a `Decide` for each of these. `version` is that of a topology with all their shards.
+    Decide {
+        version: u64,
+        rounds: Vec<WaitingRound>,
+    },
+    /// Tell a round's endpoint that it will never be decided.
+    Return(QueuedRound),
+    /// Send a shard its queue, once.
+    Run {
+        term: u64,
+        shard: ShardId,
+        version: u64,
+        parts: Vec<PartId>,
+    },
+    /// Note that a shard has run its queue up to this part, which may therefore be forgotten.
+    Delivered {
+        shard: ShardId,
+        last: PartId,
+    },
 }
 
 /// A request to a participant.
@@ -134,6 +168,7 @@ pub(super) trait ReplicaView {
     fn topology(&self) -> Option<Arc<Topology>>;
     fn has_outbox(&self) -> bool;
     fn outbox(&self) -> Vec<Delivery<'static>>;
+    fn run_queues(&self) -> BTreeMap<ShardId, RunQueue>;
     /// The time of the wall clocks of the shard's majority.
     fn wall_ms(&self) -> u64;
     /// A new account in the server's pool.
@@ -166,6 +201,8 @@ struct Term {
     epochs: u64,
     /// The shards that have a `Finish` on its way. No epoch uses them.
     unsettled: BTreeSet<ShardId>,
+    /// The shards that have not run a decided round in time. No epoch uses them either.
+    lagging: BTreeSet<ShardId>,
     /// How long a round may take on the shards whose last deliveries were slow, for example behind long scripts.
     slow_shards: BTreeMap<ShardId, Duration>,
     /// A moving average of the time that locking takes, and about the least of the recent times.
@@ -187,7 +224,8 @@ impl Term {
     /// Whether an epoch may lock a slot.
     fn is_ready(&self, topology: &Topology, slot: Slot) -> bool {
         let is_unowned = self.unowned.as_ref().is_some_and(|(slots, _)| slots.contains(slot));
-        !is_unowned && topology.shard_of_slot(slot).is_some_and(|shard| !self.unsettled.contains(&shard.id))
+        let is_settled = |shard: ShardId| !self.unsettled.contains(&shard) && !self.lagging.contains(&shard);
+        !is_unowned && topology.shard_of_slot(slot).is_some_and(|shard| is_settled(shard.id))
     }
 
     fn record_round(&mut self, took: Duration) {
@@ -220,6 +258,7 @@ enum Activity {
 pub(super) struct Coordinator {
     home: Home,
     queue: Queue,
+    rounds: Rounds,
     /// `None` while the replica does not lead. A running epoch keeps its term.
     term: Option<Term>,
     activity: Activity,
@@ -229,12 +268,24 @@ pub(super) struct Coordinator {
 
 impl Coordinator {
     pub(super) fn new(home: Home) -> Coordinator {
-        Coordinator { home, queue: Queue::default(), term: None, activity: Activity::Idle, idle_at: None }
+        Coordinator {
+            home,
+            queue: Queue::default(),
+            rounds: Rounds::default(),
+            term: None,
+            activity: Activity::Idle,
+            idle_at: None,
+        }
     }
 
     /// The number of further batches that it takes now.
     pub(super) fn room(&self) -> usize {
         self.queue.room()
+    }
+
+    /// The same for rounds.
+    pub(super) fn room_for_rounds(&self) -> usize {
+        self.rounds.room()
     }
 
     /// When it needs [`Event::Woken`].
@@ -244,7 +295,9 @@ impl Coordinator {
             Activity::Entering => None,
             Activity::Idle => self.term.as_ref().and_then(|term| Some(term.unowned.as_ref()?.1)),
         };
-        [own, self.idle_at, self.queue.deadline()].into_iter().flatten().min()
+        let wants_epoch = matches!(self.activity, Activity::Idle) && !self.queue.is_empty();
+        let for_rounds = self.term.as_ref().and_then(|term| self.rounds.deadline(term, wants_epoch));
+        [own, for_rounds, self.idle_at, self.queue.deadline()].into_iter().flatten().min()
     }
 
     pub(super) fn on_event(&mut self, event: Event, now: Instant, view: &dyn ReplicaView) -> Vec<Action> {
@@ -270,6 +323,19 @@ impl Coordinator {
                     current.settle(shard, took);
                 }
             }
+            Event::RoundsArrived(rounds) => self.rounds.add(rounds, now),
+            Event::RoundsDecided(unlogged) => {
+                assert!(
+                    matches!(self.activity, Activity::Idle) || is_seeded_bug(),
+                    "a round was decided during an epoch"
+                );
+                self.rounds.on_decided(unlogged, self.term.is_some(), step);
+            }
+            Event::Ran { term, shard, last, has_run } => {
+                if self.term.as_ref().is_some_and(|current| current.number == term) {
+                    self.rounds.on_ran(shard, last, has_run, step);
+                }
+            }
         }
         self.advance(step);
         std::mem::take(&mut step.actions)
@@ -293,21 +359,30 @@ impl Coordinator {
             if is_over {
                 step.actions.push(Action::Leave(Some(epoch.summary(step.now))));
                 self.activity = Activity::Idle;
+                self.rounds.owe_decisions();
             }
         }
         self.queue.return_overdue(step);
+        if matches!(self.activity, Activity::Idle) {
+            self.follow_term(step);
+        }
+        self.advance_rounds(step);
         if !matches!(self.activity, Activity::Idle) {
             self.idle_at = None;
             return;
         }
-        self.follow_term(step);
-        if let Some(topology) = self.topology_for_batches(step)
-            && let Some(term) = &self.term
-            && self.queue.has_ready(self.home, term, &topology, step.now)
-        {
-            self.activity = Activity::Entering;
-            self.idle_at = None;
-            return step.actions.push(Action::Enter);
+        if let Some(term) = &mut self.term {
+            term.lagging = self.rounds.lagging(term, step.now);
+        }
+        let topology = self.topology_for_batches(step);
+        if let Some(term) = &self.term {
+            let wants_epoch = topology.is_some_and(|it| self.queue.has_ready(self.home, term, &it, step.now));
+            self.rounds.decide(wants_epoch, step);
+            if wants_epoch && !self.rounds.precede_epoch(term) {
+                self.activity = Activity::Entering;
+                self.idle_at = None;
+                return step.actions.push(Action::Enter);
+            }
         }
         if self.idle_at.take_if(|at| *at <= step.now).is_some() && self.term.is_some() {
             step.actions.push(Action::Forget);
@@ -315,10 +390,22 @@ impl Coordinator {
         self.idle_at = step.view.has_outbox().then(|| self.idle_at.unwrap_or(step.now + IDLE_INTERVAL));
     }
 
+    fn advance_rounds(&mut self, step: &mut Step<'_>) {
+        let is_long = matches!(&self.activity, Activity::Running(epoch) if epoch.is_long());
+        if is_long || self.term.is_none() {
+            self.rounds.return_all(step);
+        }
+        if let Some(term) = &self.term {
+            self.rounds.advance(term, step);
+        }
+    }
+
     /// Drops the state of an earlier term. A new term begins with the deliveries that earlier leaders have left.
     fn follow_term(&mut self, step: &mut Step<'_>) {
         let leading = step.view.leading_term();
-        self.term.take_if(|term| Some(term.number) != leading);
+        if self.term.take_if(|term| Some(term.number) != leading).is_some() {
+            self.rounds.end_term();
+        }
         if let Some(term) = &mut self.term {
             term.unowned.take_if(|(_, until)| *until <= step.now);
         } else if let Some(number) = leading.filter(|_| step.view.serves()) {
@@ -326,6 +413,7 @@ impl Coordinator {
                 number,
                 epochs: 0,
                 unsettled: BTreeSet::new(),
+                lagging: BTreeSet::new(),
                 slow_shards: BTreeMap::new(),
                 usual_round: Duration::ZERO,
                 fast_round: Duration::ZERO,
@@ -334,6 +422,7 @@ impl Coordinator {
             for delivery in step.view.outbox() {
                 term.deliver(delivery, step);
             }
+            self.rounds.begin_term(step);
         }
     }
 
@@ -357,6 +446,10 @@ impl Coordinator {
         let (Some(topology), Some(term)) = (topology, &mut self.term) else {
             return step.actions.push(Action::Leave(None));
         };
+        // A new term may have brought queues.
+        if self.rounds.precede_epoch(term) {
+            return step.actions.push(Action::Leave(None));
+        }
         let jobs = self.queue.choose(self.home, term, &topology, step);
         if jobs.is_empty() {
             return step.actions.push(Action::Leave(None));
@@ -365,4 +458,12 @@ impl Coordinator {
         let epoch = Epoch::begin(self.home, term, topology, jobs, has_claim, step);
         self.activity = Activity::Running(Box::new(epoch));
     }
+}
+
+/// Whether the simulation has switched on the bug that the history's check has to find.
+fn is_seeded_bug() -> bool {
+    #[cfg(feature = "bugs")]
+    return kvorum_bugs::has(kvorum_bugs::Bug::EpochOvertakesRounds);
+    #[cfg(not(feature = "bugs"))]
+    false
 }

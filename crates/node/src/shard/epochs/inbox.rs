@@ -1,9 +1,9 @@
-//! The batches that wait for the coordinator.
+//! The batches and rounds that wait for the coordinator.
 
 use super::Shard;
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::proposer::submission::{ReplySender, SubmitError};
-use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_cluster::{Feature, FeatureLevel, PartName, ShardId};
 use kvorum_keyspace::{Slot, slot_of};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -25,16 +25,32 @@ pub(crate) struct QueuedBatch {
     pub(crate) reply: ReplySender,
 }
 
+/// A round whose parts are all prepared.
+pub(crate) struct QueuedRound {
+    pub(crate) parts: Vec<PartName>,
+    /// Told if the round is returned, and therefore never decided. Otherwise it is dropped.
+    pub(crate) returned: oneshot::Sender<()>,
+}
+
 pub(super) struct Inbox {
-    sender: mpsc::Sender<QueuedBatch>,
-    /// Until the coordinator's task takes it.
-    receiver: Mutex<Option<mpsc::Receiver<QueuedBatch>>>,
+    batches: mpsc::Sender<QueuedBatch>,
+    rounds: mpsc::Sender<QueuedRound>,
+    /// Until the coordinator's task takes them.
+    receivers: Mutex<Option<Inboxes>>,
+}
+
+/// The coordinator's end of the inbox.
+pub(crate) struct Inboxes {
+    pub(crate) batches: mpsc::Receiver<QueuedBatch>,
+    pub(crate) rounds: mpsc::Receiver<QueuedRound>,
 }
 
 impl Default for Inbox {
     fn default() -> Inbox {
-        let (sender, receiver) = mpsc::channel(INBOX_BATCHES);
-        Inbox { sender, receiver: Mutex::new(Some(receiver)) }
+        let (batches, batch_receiver) = mpsc::channel(INBOX_BATCHES);
+        let (rounds, round_receiver) = mpsc::channel(INBOX_BATCHES);
+        let receivers = Inboxes { batches: batch_receiver, rounds: round_receiver };
+        Inbox { batches, rounds, receivers: Mutex::new(Some(receivers)) }
     }
 }
 
@@ -74,14 +90,24 @@ impl Shard {
         let (reply, replied) = oneshot::channel();
         let slots = slots.collect();
         let queued = QueuedBatch { slots, batch: Arc::new(batch), watched_on, is_tracking, out, reply };
-        if self.epochs().inbox.sender.try_send(queued).is_err() {
+        if self.epochs().inbox.batches.try_send(queued).is_err() {
             return Err(SubmitError::TimedOut);
         }
         replied.await.unwrap_or(Err(SubmitError::Unknown))
     }
 
+    /// Asks this replica, which must lead the shard of slot 0, to give a round its place in the order. Returns false if
+    /// that will certainly not happen. Otherwise each part reports whether it has run.
+    pub async fn decide_round(&self, parts: Vec<PartName>) -> bool {
+        let (returned, is_returned) = oneshot::channel();
+        let is_supported = self.level().supports(Feature::PreparedRounds) && !parts.is_empty();
+        is_supported
+            && self.epochs().inbox.rounds.try_send(QueuedRound { parts, returned }).is_ok()
+            && is_returned.await.is_err()
+    }
+
     /// Returns `None` after the first call.
-    pub(crate) fn take_inbox(&self) -> Option<mpsc::Receiver<QueuedBatch>> {
-        self.epochs().inbox.receiver.lock().take()
+    pub(crate) fn take_inbox(&self) -> Option<Inboxes> {
+        self.epochs().inbox.receivers.lock().take()
     }
 }

@@ -9,7 +9,7 @@ mod pause;
 mod quiet;
 mod stats;
 
-pub(crate) use inbox::QueuedBatch;
+pub(crate) use inbox::{Inboxes, QueuedBatch, QueuedRound};
 pub(crate) use participant::{Trial, TryError};
 pub use pause::EpochPause;
 pub(crate) use stats::EpochSummary;
@@ -48,9 +48,9 @@ pub(crate) struct LocalEpochs {
     /// Whether the coordinator of the current lock does not answer.
     pub(crate) is_stranded: AtomicBool,
     overlay: Mutex<Option<participant::EpochOverlay>>,
-    /// Read while a new lock is proposed, and written during a pause.
-    locking: Arc<RwLock<()>>,
-    /// The same for each epoch that this replica coordinates.
+    /// Read while a new lock or a part of a round is proposed, and written during a pause.
+    pub(super) locking: Arc<RwLock<()>>,
+    /// The same for each epoch that this replica coordinates, and for its decisions on rounds.
     pub(crate) coordinating: Arc<RwLock<()>>,
     /// The epoch of this coordinator that may still commit.
     pub(crate) undecided: Mutex<Option<EpochId>>,
@@ -157,13 +157,14 @@ impl LocalEpochs {
         if !machine.jointly_changed().is_empty() {
             self.changes.record(machine.jointly_changed(), self.environment.now());
         }
-        if !machine.epochs().is_empty() || self.is_active.load(Ordering::Relaxed) {
-            self.follow(machine.epochs());
+        let is_active = !machine.epochs().is_empty() || machine.has_outbox();
+        if is_active || self.is_active.load(Ordering::Relaxed) {
+            self.is_active.store(is_active, Ordering::Relaxed);
+            self.follow(machine.epochs(), machine.has_outbox());
         }
     }
 
-    fn follow(&self, epochs: &Epochs) {
-        self.is_active.store(!epochs.is_empty(), Ordering::Relaxed);
+    fn follow(&self, epochs: &Epochs, has_outbox: bool) {
         self.has_lock.store(epochs.lock().is_some(), Ordering::SeqCst);
         self.outbox_memory.lock().set(epochs.memory_bytes());
         self.staged_memory.lock().set(epochs.staged().map_or(0, Staged::total_bytes));
@@ -177,7 +178,6 @@ impl LocalEpochs {
             );
         }
         self.applied.send_if_modified(|applied| {
-            let has_outbox = !epochs.outbox().is_empty();
             let is_changed = std::mem::replace(&mut applied.has_outbox, has_outbox) != has_outbox;
             let known = applied.lock.as_ref().map(|lock| (lock.id, lock.grants, lock.is_open));
             if known == epochs.lock().map(|lock| (lock.id, lock.grants.len(), lock.is_open())) {

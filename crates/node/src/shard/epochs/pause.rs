@@ -3,7 +3,7 @@
 //! Only the progress of a migration or backup depends on that: they check the replicated state themselves.
 
 use super::Shard;
-use kvorum_cluster::{EpochPart, ShardMachine};
+use kvorum_cluster::{EpochPart, PartName, RoundPart, ShardMachine};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedRwLockWriteGuard;
@@ -14,7 +14,7 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a pause looks whether the other shards have their effects.
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// While it exists, the shard begins no epoch and takes no new lock.
+/// While it exists, the shard begins no epoch, takes no new lock, and neither prepares nor decides a round.
 #[derive(Default, Debug)]
 pub struct EpochPause {
     guards: Vec<OwnedRwLockWriteGuard<()>>,
@@ -63,6 +63,19 @@ impl Shard {
         if !parts.is_empty() {
             let _ = self.log_epoch_parts(parts.into()).await;
         }
+        let runs = self.delivered_runs();
+        if !runs.is_empty() {
+            let _ = timeout(self.0.write_timeout, self.log_round_steps(runs)).await;
+        }
         !self.epochs().has_outbox()
+    }
+
+    /// The steps that remove from the queues what their shards have run.
+    pub(crate) fn delivered_runs(&self) -> Vec<RoundPart<'static>> {
+        let delivered = self.local_rounds().delivered.lock().clone();
+        let names = delivered.into_iter().map(|(shard, id)| PartName { shard, id });
+        self.0.replica.with(|machine| {
+            names.filter(|name| machine.rounds().is_queued(*name)).map(RoundPart::Forget).collect()
+        })
     }
 }

@@ -1,5 +1,5 @@
-//! When each slot was last changed together with another one. With that, an endpoint proves that the parts of a
-//! split read have seen no part of a transaction.
+//! When each slot was last changed together with another one. With that, an endpoint below level 5 or a proxy of
+//! version 0.4 proves that the parts of a split read have seen no part of a transaction.
 
 use super::{LocalEpochs, Shard};
 use kvorum_keyspace::{SLOTS, Slot};
@@ -32,15 +32,16 @@ impl LocalEpochs {
     pub(crate) fn mark_all_changed(&self) {
         self.changes.known_since.store(self.environment.now().as_nanos() as u64, SeqCst);
     }
+
+    /// See [`ShardPosition::origin`](kvorum_cluster::ShardPosition::origin).
+    pub(crate) fn origin(&self) -> u64 {
+        self.changes.known_since.load(SeqCst)
+    }
 }
 
 impl Shard {
     /// For at least this long, no write has changed one of these slots atomically with another slot.
     pub fn quiet_for(&self, slots: impl Iterator<Item = Slot>) -> Duration {
-        #[cfg(feature = "bugs")]
-        if kvorum_bugs::has(kvorum_bugs::Bug::SplitReadUnvalidated) {
-            return Duration::MAX;
-        }
         let JointChanges { by_slot, known_since } = &self.epochs().changes;
         let changed = slots.filter_map(|slot| Some(by_slot.get()?[slot.index()].load(SeqCst)));
         let last = changed.fold(known_since.load(SeqCst), u64::max);

@@ -1,11 +1,9 @@
 //! Ends [revoked](crate::Revoker) waits ahead of all batches that are not proposed yet.
 
-use super::submission::{LockWait, Submission, SubmitError, Upload};
-use crate::control::cancellation::Cancellation;
+use super::submission::{Submission, SubmitError};
 use crate::shard::batch::{Batch, ReplySink};
 use kvorum_keyspace::NullSink;
 use kvorum_keyspace::command::blocking;
-use std::collections::VecDeque;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 /// Keeps a batch far below the size of an entry.
@@ -28,19 +26,7 @@ impl Revocations {
             }
             let (reply, outcome) = oneshot::channel();
             self.0.push(outcome);
-            let submission = Submission {
-                batch,
-                out: Box::new(NullSink),
-                reply,
-                upload: Upload::NotNeeded,
-                permit: None,
-                cancellation: Cancellation::default(),
-                has_concurrent_writers: false,
-                drafts: VecDeque::new(),
-                admission: None,
-                lock_wait: LockWait::default(),
-            };
-            waiting.insert(0, submission);
+            waiting.insert(0, Submission::new(batch, Box::new(NullSink), reply));
         }
     }
 }

@@ -3,11 +3,13 @@
 //! Steps go through the proposer so that none comes between a script's execution and its entry. The migration
 //! source limits their entries in flight; they do not count against the limit for clients.
 //!
-//! Sessions and the steps of cross-slot requests go the same way, so that this works during a pause and on a full disk.
+//! Sessions and the steps of cross-slot requests and rounds go the same way, so that this works during a pause and on a full disk.
 
 use super::scheduler::Event;
-use super::{OVERHEAD_BYTES, Proposer};
+use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer};
+use crate::shard::rounds::marks::Mark;
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{EntryBuilder, EpochPart, Feature, FeatureLevel, SessionPart, SlotSet, Step};
 use kvorum_raft::FutureSet;
@@ -16,10 +18,15 @@ use std::collections::VecDeque;
 use std::future::pending;
 use tokio::sync::{mpsc, oneshot};
 
+/// The most entries in flight with steps of rounds. Further steps wait, and then share one.
+const ROUND_ENTRIES: usize = 2;
+
 /// A request to the proposer.
 pub(crate) enum Control {
     /// Boxed, because the proposer moves this type whenever it waits.
     Propose(Box<Steps>),
+    /// Shares its entry with others of its kind.
+    Round(RoundSteps),
     Pause(Pause),
     /// Writes wait while the redo stream has reached this offset.
     LimitRedo(Option<u64>),
@@ -41,10 +48,20 @@ pub(crate) struct Steps {
     pub(crate) epoch_parts: Bytes,
     /// What they lock.
     pub(crate) locks: Option<LockedSlots>,
+    pub(crate) rounds: Vec<RoundSteps>,
     pub(crate) steps: Vec<Step>,
     /// The data of the last one.
     pub(crate) piece: Bytes,
     /// Gets the index of the entry, when that is applied.
+    pub(crate) applied: oneshot::Sender<Result<u64, StepError>>,
+}
+
+/// Steps of prepared rounds.
+pub(crate) struct RoundSteps {
+    /// Encoded.
+    pub(crate) parts: Vec<u8>,
+    /// Keeps later writes from being logged without a mark of their own, until the entry is applied.
+    pub(crate) mark: Option<Mark>,
     pub(crate) applied: oneshot::Sender<Result<u64, StepError>>,
 }
 
@@ -62,6 +79,7 @@ impl Steps {
             sessions: Vec::new(),
             epoch_parts: Bytes::new(),
             locks: None,
+            rounds: Vec::new(),
             steps: Vec::new(),
             piece: Bytes::new(),
             applied,
@@ -104,12 +122,44 @@ pub(super) struct Controls {
     requests: mpsc::UnboundedReceiver<Control>,
     pause: Option<Pause>,
     waiting: VecDeque<Box<Steps>>,
-    pub(super) in_flight: FutureSet<BoxFuture<'static, ()>>,
+    rounds: VecDeque<RoundSteps>,
+    /// Each resolves to whether it has steps of rounds.
+    in_flight: FutureSet<BoxFuture<'static, bool>>,
+    round_entries: usize,
 }
 
 impl Controls {
     pub(super) fn new(requests: mpsc::UnboundedReceiver<Control>) -> Controls {
-        Controls { requests, pause: None, waiting: VecDeque::new(), in_flight: FutureSet::default() }
+        Controls {
+            requests,
+            pause: None,
+            waiting: VecDeque::new(),
+            rounds: VecDeque::new(),
+            in_flight: FutureSet::default(),
+            round_entries: 0,
+        }
+    }
+
+    /// Proposes steps. Returns whether they are in flight.
+    pub(super) async fn propose(&mut self, proposer: &Proposer, steps: Steps) -> bool {
+        let has_rounds = !steps.rounds.is_empty();
+        let Some(proposal) = proposer.propose_steps(steps).await else { return false };
+        self.round_entries += usize::from(has_rounds);
+        self.in_flight.push(proposal.map(move |()| has_rounds).boxed());
+        true
+    }
+
+    /// One entry for the waiting steps of rounds.
+    fn take_rounds(&mut self) -> Box<Steps> {
+        let mut steps = Box::new(Steps::new(oneshot::channel().0));
+        let mut bytes = 0;
+        while bytes < ENTRY_BYTES
+            && let Some(round) = self.rounds.pop_front()
+        {
+            bytes += round.parts.len();
+            steps.rounds.push(round);
+        }
+        steps
     }
 
     /// Waits for the next input. With `holds_steps`, steps are queued instead of returned; with `holds_locks`, those
@@ -121,6 +171,14 @@ impl Controls {
                 self.waiting.iter().position(|steps| is_due(steps)).and_then(|n| self.waiting.remove(n))
         {
             return MigrationInput::Steps(steps);
+        }
+        // Requests that have already arrived may join the entry.
+        if !self.rounds.is_empty()
+            && !holds_steps
+            && self.round_entries < ROUND_ENTRIES
+            && self.requests.is_empty()
+        {
+            return MigrationInput::Steps(self.take_rounds());
         }
         let resumed = async {
             match &mut self.pause {
@@ -134,10 +192,17 @@ impl Controls {
                 self.pause = None;
                 Event::Resumed
             }
-            Some(()) = self.in_flight.next() => Event::MigrationEntryCompleted,
+            Some(has_rounds) = self.in_flight.next() => {
+                self.round_entries -= usize::from(has_rounds);
+                Event::MigrationEntryCompleted
+            }
             Some(request) = self.requests.recv() => match request {
                 Control::Propose(steps) => {
                     self.waiting.push_back(steps);
+                    Event::Woken
+                }
+                Control::Round(steps) => {
+                    self.rounds.push_back(steps);
                     Event::Woken
                 }
                 Control::Pause(pause) => {
@@ -160,14 +225,16 @@ impl Controls {
 }
 
 impl Proposer {
-    pub(super) async fn propose_steps(&self, steps: Steps) -> Option<BoxFuture<'static, ()>> {
+    async fn propose_steps(&self, steps: Steps) -> Option<BoxFuture<'static, ()>> {
         let begins_lock = steps.begins_lock();
-        let Steps { sessions, epoch_parts, locks, steps, piece, applied } = steps;
+        let Steps { sessions, epoch_parts, locks, mut rounds, steps, piece, applied } = steps;
         if locks.is_some() && applied.is_closed() {
             return None;
         }
         let header = self.header();
         let feature = epoch_parts.first().copied().and_then(EpochPart::feature_of);
+        let feature = if rounds.is_empty() { feature } else { Some(Feature::PreparedRounds) };
+        let round_bytes: usize = rounds.iter().map(|round| round.parts.len()).sum();
         let is_full = || !self.may_grow() || self.is_out_of_memory(&header);
         let refusal = if !self.replica.is_configured()
             || !self.leads()
@@ -176,20 +243,25 @@ impl Proposer {
         {
             Some(StepError::NotLeader)
         } else {
-            let has_no_space = self.wal.admit(Purpose::Upkeep, piece.len() as u64).is_err();
+            let has_no_space = self.wal.admit(Purpose::Upkeep, (piece.len() + round_bytes) as u64).is_err();
             (has_no_space || !piece.is_empty() && is_full()).then_some(StepError::Full)
         };
         if let Some(error) = refusal {
-            let _ = applied.send(Err(error));
+            report(applied, rounds, Err(error));
             return None;
         }
-        let mut builder =
-            EntryBuilder::with_capacity(header, 4 * OVERHEAD_BYTES + piece.len() + epoch_parts.len());
+        let mut builder = EntryBuilder::with_capacity(
+            header,
+            4 * OVERHEAD_BYTES + piece.len() + epoch_parts.len() + round_bytes,
+        );
         // A locked shard takes no configuration, and locks may follow each other without a gap.
         if let Some(configure) = begins_lock.then(|| self.missing_configuration()).flatten() {
             self.add_configuration(&mut builder, &configure);
         }
         builder.extend(&epoch_parts);
+        for round in &mut rounds {
+            builder.extend(&std::mem::take(&mut round.parts));
+        }
         for part in sessions {
             builder.session(part);
         }
@@ -203,7 +275,19 @@ impl Proposer {
         Some(Box::pin(async move {
             let outcome = async { proposal?.await }.await;
             drop((activations, locks));
-            let _ = applied.send(outcome.map(|position| position.index).map_err(|_| StepError::NotLeader));
+            report(applied, rounds, outcome.map(|position| position.index).map_err(|_| StepError::NotLeader));
         }))
+    }
+}
+
+fn report(
+    applied: oneshot::Sender<Result<u64, StepError>>,
+    rounds: Vec<RoundSteps>,
+    outcome: Result<u64, StepError>,
+) {
+    let _ = applied.send(outcome);
+    for RoundSteps { mark, applied, .. } in rounds {
+        drop(mark);
+        let _ = applied.send(outcome);
     }
 }

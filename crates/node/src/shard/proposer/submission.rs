@@ -3,11 +3,15 @@
 use crate::control::cancellation::Cancellation;
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::admission::UploadPermit;
+use crate::shard::rounds::QueuedRun;
+use crate::shard::rounds::marks::Mark;
 use crate::shard::sessions::BatchLog;
 use crate::shard::state::Draft;
-use kvorum_cluster::{BatchRejection, Feature, FeatureLevel};
-use kvorum_keyspace::Decoded;
+use kvorum_cluster::{BatchRejection, Feature, FeatureLevel, Footprint};
+use kvorum_keyspace::{Command, Decoded};
 use std::collections::VecDeque;
+use std::num::NonZero;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -30,15 +34,27 @@ pub(crate) struct Submission {
     /// Whether its session let the batch run; `None` unless it was logged or rejected as part of one.
     pub(crate) admission: Option<Result<(), BatchRejection>>,
     pub(crate) lock_wait: LockWait,
+    /// Set if the batch is the `Run` of a prepared part.
+    pub(crate) queued_run: Option<Box<QueuedRun>>,
 }
 
-/// How a submission has met the locks of cross-slot requests.
+/// How a submission has met the locks of cross-slot requests, and the marks of prepared rounds.
 #[derive(Default)]
 pub(crate) struct LockWait {
-    /// When it began to wait. From then on it precedes any new lock.
+    /// Its place among the batches that the proposer has seen while there were locks or marks.
+    pub(crate) arrival: Option<NonZero<u64>>,
+    /// When it began to wait.
     pub(crate) since: Option<Duration>,
+    /// The command that waits for the current lock.
+    pub(crate) command: Option<&'static Command>,
+    /// It has waited for a lock, so it precedes any new one.
+    pub(crate) has_met_lock: bool,
     /// The index of a script that cannot run beside the current lock.
     pub(crate) script: Option<usize>,
+    /// Computed when it first meets marks.
+    pub(crate) footprint: Option<Arc<Footprint>>,
+    /// Its own mark, which lasts until it is answered.
+    pub(crate) mark: Option<Mark>,
 }
 
 /// The state of a submission's large write.
@@ -97,6 +113,23 @@ impl std::fmt::Debug for SubmitError {
 }
 
 impl Submission {
+    /// A batch without a large write.
+    pub(crate) fn new(batch: Batch, out: Box<dyn ReplySink>, reply: ReplySender) -> Submission {
+        Submission {
+            batch,
+            out,
+            reply,
+            upload: Upload::NotNeeded,
+            permit: None,
+            cancellation: Cancellation::default(),
+            has_concurrent_writers: false,
+            drafts: VecDeque::new(),
+            admission: None,
+            lock_wait: LockWait::default(),
+            queued_run: None,
+        }
+    }
+
     /// Sends the replies, which are all in `out`. The client may have disconnected; that is no error.
     pub(crate) fn answered(mut self) {
         match self.admission {
@@ -111,6 +144,7 @@ impl Submission {
     pub(crate) fn reject(self, rejection: BatchRejection) {
         let _ = self.reply.send(Err(match rejection {
             BatchRejection::SessionClosed => SubmitError::SessionClosed,
+            BatchRejection::NotDue => SubmitError::TimedOut,
             BatchRejection::TooManyLanes => {
                 SubmitError::Busy("ERR max number of concurrent endpoint requests reached for this shard")
             }
@@ -182,9 +216,9 @@ impl Submission {
         let _ = self.reply.send(Err(SubmitError::Unknown));
     }
 
-    /// Whether the submitter has stopped waiting for the outcome.
+    /// Whether the submitter has stopped waiting for the outcome. A decided part runs anyway.
     pub(crate) fn is_unwanted(&self) -> bool {
-        self.reply.is_closed()
+        self.reply.is_closed() && self.queued_run.is_none()
     }
 
     pub(crate) fn wants_upload(&self) -> bool {

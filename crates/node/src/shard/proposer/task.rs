@@ -22,7 +22,7 @@ use tracing::debug;
 /// How often waiting scripts poll for entries whose completion does not wake this task.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How often batches that wait for a lock are checked. The ticks of an idle shard would return them too late.
+/// How often batches that wait for a lock or a mark are checked. The ticks of an idle shard would return them too late.
 const OVERDUE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The client of a batch with this many commands cares about throughput more than about a short wait.
@@ -135,6 +135,7 @@ impl ProposerTask {
         let may_receive = self.waiting.len() < QUEUE_BATCHES && !self.uploads.has_priority();
         let is_draining = self.scheduler.is_draining();
         let holds_locks = self.lock_queue.precedes_next_lock(&self.waiting);
+        let holds_batches = holds_locks || !self.lock_queue.held().is_empty();
         self.proposer.replica.epochs.set_contended(holds_locks);
         let polls_log = is_draining && self.in_flight.is_empty();
         Some(tokio::select! {
@@ -157,7 +158,7 @@ impl ProposerTask {
             }
             // The async block avoids creating a timer while this branch is disabled.
             () = async { sleep(DRAIN_INTERVAL).await }, if polls_log => Event::Woken,
-            () = async { sleep(OVERDUE_INTERVAL).await }, if holds_locks => Event::Woken,
+            () = async { sleep(OVERDUE_INTERVAL).await }, if holds_batches => Event::Woken,
             () = self.proposer.replica.leads.notified(), if !is_leader => Event::Woken,
             () = self.proposer.replica.tick_wanted.notified(), if may_tick => Event::TickRequested,
             () = async { sleep(WAKE_INTERVAL).await }, if may_tick && self.proposer.replica.has_wakeups() => Event::TickRequested,
@@ -252,9 +253,11 @@ impl ProposerTask {
     }
 
     async fn propose_steps(&mut self, steps: Steps) -> Event {
-        let Some(proposal) = self.proposer.propose_steps(steps).await else { return Event::Woken };
-        self.controls.in_flight.push(proposal);
-        Event::MigrationEntryProposed
+        if self.controls.propose(&self.proposer, steps).await {
+            Event::MigrationEntryProposed
+        } else {
+            Event::Woken
+        }
     }
 
     async fn run_maintenance(&mut self, interval: Duration) -> Event {

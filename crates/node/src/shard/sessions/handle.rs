@@ -7,7 +7,7 @@ use crate::shard::batch::Batch;
 use crate::shard::proposer::steps::{Control, StepError, Steps};
 use crate::shard::state::ShardState;
 use kvorum_cluster::{
-    BatchTag, Feature, FeatureLevel, Mode, SessionKey, SessionPart, SlotSet, needs_upgrade,
+    BatchTag, Feature, FeatureLevel, Mode, PreparedPart, SessionKey, SessionPart, SlotSet, needs_upgrade,
 };
 use kvorum_resp::Protocol;
 use std::collections::BTreeSet;
@@ -18,6 +18,9 @@ use tokio::time::{sleep, timeout};
 
 /// Pause before a failed `Close` is proposed again.
 const CLOSE_RETRY: Duration = Duration::from_millis(100);
+
+/// How long `Open` waits for the prepared parts of the previous session, before its endpoint has to ask again.
+const PARTS_WAIT: Duration = Duration::from_millis(500);
 
 /// A session on its leader. Dropping it closes the session.
 #[derive(Debug)]
@@ -83,6 +86,18 @@ impl Shard {
         #[cfg(feature = "bugs")]
         if let Some(early) = early {
             return Ok((session, early));
+        }
+        // A prepared part can run in a closed session, so its verdict is final only when it has ended.
+        let is_asked_about = |part: &PreparedPart| {
+            previous.is_some_and(|key| key.id == part.tag.session)
+                && unanswered.contains(&(part.tag.lane, part.tag.number))
+        };
+        #[cfg(feature = "bugs")]
+        let is_asked_about = |part: &PreparedPart| {
+            is_asked_about(part) && !kvorum_bugs::has(kvorum_bugs::Bug::PreparedPartNotRun)
+        };
+        if !self.await_no_part(PARTS_WAIT, is_asked_about).await {
+            return Err(SessionError::NotLeader);
         }
         let verdicts = self.verdicts(previous, unanswered);
         // A replica that has begun to load a snapshot knows less than its successor.
@@ -167,9 +182,13 @@ impl ShardSession {
     pub fn tag(&self, batch: &mut Batch, (lane, number): (u32, u64), protocol: Protocol, user: &[u8]) {
         batch.shorten(loggable_len(batch));
         let tag = BatchTag { session: self.id, lane, number, is_resp3: protocol == Protocol::Resp3 };
-        let user = if user == b"default" { 0 } else { crc32c::crc32c(user) };
-        batch.set_session(tag, user, Arc::clone(&self.closure));
+        batch.set_session(tag, user_hash(user), Arc::clone(&self.closure));
     }
+}
+
+/// See [`BatchOptions::user`](kvorum_cluster::BatchOptions::user).
+pub(crate) fn user_hash(name: &[u8]) -> u32 {
+    if name == b"default" { 0 } else { crc32c::crc32c(name) }
 }
 
 /// Opens a session, and closes it when its handle is dropped or was never received.

@@ -1,6 +1,7 @@
 //! Decides what a session's batch adds to the log, so that followers can compute its replies.
 //!
-//! The logged part of a batch ends with its last write. Later reads can simply run again.
+//! The logged part of a batch ends with its last write. Later reads can simply run again, except in the `Run` of a
+//! prepared part, which has a fixed place in the order.
 
 use super::{SinkContents, references};
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
@@ -26,7 +27,8 @@ impl<'a> BatchLog<'a> {
     /// `None` for a batch that has no session or logs no write.
     pub(crate) fn of(batch: &'a Batch) -> Option<BatchLog<'a>> {
         let tag = batch.tag()?;
-        let len = 1 + (0..batch.len()).rfind(|n| batch.logs(*n) && batch.command(*n).is_write())?;
+        let is_write = |n: &usize| batch.logs(*n) && batch.command(*n).is_write();
+        let len = if batch.run().is_some() { batch.len() } else { 1 + (0..batch.len()).rfind(is_write)? };
         Some(BatchLog { batch, tag, len, script_reply_bytes: 0, record: Vec::new() })
     }
 
@@ -63,7 +65,9 @@ impl<'a> BatchLog<'a> {
         let options = match level.supports(Feature::BoundedReplies) {
             // A trial measures the replies itself, because later scripts depend on where the batch ends.
             true => {
-                BatchOptions { user: self.batch.user(), is_metered: self.len > 1 && !self.batch.is_tried() }
+                let run = self.batch.run();
+                let is_metered = self.len > 1 && !self.batch.is_tried() && run.is_none();
+                BatchOptions { user: self.batch.user(), is_metered, run }
             }
             false => BatchOptions::default(),
         };
@@ -115,6 +119,13 @@ pub(super) fn loggable_len(batch: &Batch) -> usize {
         false => is_private_read(&item).then_some(n + 1),
     };
     batch.iter().enumerate().find_map(end).unwrap_or(batch.len())
+}
+
+impl Batch {
+    /// Whether followers can compute all its replies from the log, as they must for a prepared part.
+    pub fn can_be_logged_whole(&self) -> bool {
+        !self.iter().any(|item| runs_alone(&item) || is_private_read(&item))
+    }
 }
 
 /// Whether a write needs a batch of its own: it may be served later, or only the leader knows its reply.

@@ -12,6 +12,7 @@ mod references;
 mod registry;
 
 pub(crate) use cache::{ReplyCache, ReplyCaches};
+pub(crate) use handle::user_hash;
 pub use handle::{BatchVerdict, SessionError, ShardSession};
 pub(crate) use logging::BatchLog;
 pub(crate) use record::CachedPart;

@@ -174,6 +174,7 @@ impl ShardState {
         }
         self.sessions.update(machine.sessions());
         self.epochs.update(&machine);
+        self.rounds.update(&machine);
         let after = After::of(&machine);
         self.copies.after_entry(&machine);
         let garbage = machine.take_garbage();

@@ -43,6 +43,7 @@ impl ShardState {
         self.sessions.update(machine.sessions());
         self.epochs.mark_all_changed();
         self.epochs.update(&machine);
+        self.rounds.update(&machine);
         if let Some(observer) = &self.observer {
             observer.restored(self.id, &machine);
         }

@@ -30,6 +30,7 @@ use crate::shard::load_progress::LoadProgress;
 use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
+use crate::shard::rounds::LocalRounds;
 use crate::shard::scripts::Scripts;
 use crate::shard::sessions::{LocalSessions, ReplyCaches};
 use kvorum_cluster::{
@@ -125,6 +126,7 @@ pub(crate) struct ShardState {
     pub(crate) blocked_clients: BlockedClients,
     pub(crate) sessions: LocalSessions,
     pub(crate) epochs: LocalEpochs,
+    pub(crate) rounds: LocalRounds,
     has_wakeups: AtomicBool,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) change_listener: OnceLock<Arc<dyn ChangeListener>>,
@@ -189,6 +191,7 @@ impl ShardState {
             sessions: LocalSessions::new(local.memory_pool(), reply_caches),
             has_wakeups: AtomicBool::new(false),
             epochs: LocalEpochs::new(platform.environment.clone(), local.memory_pool()),
+            rounds: LocalRounds::new(platform.environment.clone(), local.memory_pool()),
             change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
             wrong: OnceLock::new(),
@@ -237,6 +240,16 @@ impl ShardState {
         look: impl FnOnce(&ShardMachine) -> R,
     ) -> Option<R> {
         self.machine.try_read().or_else(|| self.machine.read_within(timeout)).map(|machine| look(&machine))
+    }
+
+    /// Like [`with`](Self::with), but waits for a write without taking a thread.
+    pub(crate) async fn with_when_free<R>(&self, look: impl FnOnce(&ShardMachine) -> R) -> R {
+        loop {
+            if let Some(machine) = self.machine.try_read() {
+                return look(&machine);
+            }
+            self.machine.unlocked().await;
+        }
     }
 
     /// Commands on this thread reserve their temporary memory until the result is dropped.

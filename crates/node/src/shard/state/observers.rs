@@ -86,7 +86,13 @@ impl<'a, 'm> Replies<'a, 'm> {
     /// The same for the current batch. Returns whether that has ended.
     #[inline]
     fn finish_reads(&mut self, machine: &ShardMachine) -> bool {
-        let Some(Submission { batch, out, .. }) = self.submissions.get_mut(self.batch) else { return false };
+        let Some(Submission { batch, out, admission, .. }) = self.submissions.get_mut(self.batch) else {
+            return false;
+        };
+        // All commands of a `Run` have their place in the log, so none of them runs before it has begun.
+        if batch.run().is_some() && self.session_batch.is_none() && admission.is_none() {
+            return false;
+        }
         while self.command < batch.len() {
             if batch.logs(self.command) {
                 return false;
@@ -129,6 +135,8 @@ pub(super) struct Unanswered<'a, 'm> {
     recorder: Recorder<'a>,
     /// The user of the current command, if that belongs to a session.
     user: Option<u32>,
+    /// Whether the current batch is a `Run`, whose reads cannot be repeated.
+    keeps_reads: bool,
     /// The reply of the current script, if the log has only references.
     referring: Option<ReferringReply>,
 }
@@ -145,6 +153,7 @@ impl<'a, 'm> Unanswered<'a, 'm> {
             null: NullSink,
             recorder: Recorder::new(listener),
             user: None,
+            keeps_reads: false,
             referring: None,
         }
     }
@@ -192,7 +201,7 @@ impl ApplyObserver for Unanswered<'_, '_> {
         if kvorum_bugs::has(kvorum_bugs::Bug::ReadsNotLogged) {
             return None;
         }
-        self.recorder.next_command(false);
+        self.recorder.next_command(self.keeps_reads);
         Some((&mut self.recorder, false))
     }
 
@@ -218,7 +227,12 @@ impl ApplyObserver for Unanswered<'_, '_> {
 
     fn batch_begins(&mut self, tag: BatchTag, user: u32, _: &ShardMachine) {
         self.user = Some(user);
+        self.keeps_reads = false;
         self.recorder.begin(tag, self.post.cache.reply_limit());
+    }
+
+    fn batch_is_run(&mut self) {
+        self.keeps_reads = true;
     }
 
     fn batch_ends(&mut self, tag: BatchTag, end: BatchEnd) {
@@ -266,8 +280,10 @@ impl ApplyObserver for Replies<'_, '_> {
     fn read_sink(&mut self, before: &ShardMachine) -> Option<(&mut dyn Sink, bool)> {
         self.next_command(before);
         let Submission { batch, out, .. } = self.submissions.get_mut(self.batch)?;
-        if let Some((_, part)) = &mut self.session_batch {
-            part.read_begins(|| out.contents());
+        match &mut self.session_batch {
+            Some((_, part)) if batch.run().is_some() => part.write_begins(out.contents()),
+            Some((_, part)) => part.read_begins(|| out.contents()),
+            None => {}
         }
         Some((&mut **out, batch.touches()))
     }

@@ -139,7 +139,12 @@ impl ShardState {
         terms: &Terms,
     ) -> Result<(), (Halt, usize)> {
         let Submission { batch, out, drafts, admission, .. } = submission;
-        *admission = batch.tag().map(|tag| trial.admit(tag)).filter(Result::is_err);
+        let is_run = batch.run().is_some();
+        let admitted = match batch.run() {
+            Some(order) => Some(trial.admit_run(order)),
+            None => batch.tag().map(|tag| trial.admit(tag)),
+        };
+        *admission = admitted.filter(Result::is_err);
         if admission.is_some() {
             return Ok(());
         }
@@ -167,7 +172,7 @@ impl ShardState {
             if n.is_multiple_of(FETCHED) && n + 1 < batch.len() {
                 prefetch_first_keys(trial.machine().keyspace(), batch, n);
             }
-            let is_measured = is_bounded && n < last_logged && !item.refused;
+            let is_measured = is_bounded && !is_run && n < last_logged && !item.refused;
             if !batch.logs(n) {
                 if let Some(part) = log.and_then(|log| log.instead_of(n)) {
                     trial.session(part);
@@ -175,6 +180,10 @@ impl ShardState {
                 if is_measured {
                     reply_bytes += trial.measure_read(item.db, item.packed).unwrap_or(BATCH_REPLY_BYTES);
                 }
+                continue;
+            }
+            if is_run && !item.runs_lua && item.command.flags.has(Flags::SPLIT_WRITE) {
+                trial.split_write(item.db, item.packed);
                 continue;
             }
             if !item.runs_lua {
@@ -214,7 +223,7 @@ impl ShardState {
                     || item.command.flags.has(Flags::RUNS_SCRIPT) && !supervisor.has_written();
                 match log.script_reply((draft.contents(), &sources), changes.1, reply_limit) {
                     // Behind the logged part of its batch, a failover does not lose its reply.
-                    LoggedReply::Withheld if is_bounded && can_run_again => {
+                    LoggedReply::Withheld if is_bounded && !is_run && can_run_again => {
                         trial.session_before_script(SessionPart::End);
                         end = n + 1;
                     }

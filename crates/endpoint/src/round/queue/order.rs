@@ -1,0 +1,414 @@
+//! Chooses the next step of a queue whose commands must take effect in their order, from level 5.
+//!
+//! A step begins when the one before it is answered. It is one of:
+//! - a *wave*: consecutive commands for one shard or for the coordinator;
+//! - [validated reads](super::validation): consecutive reads on several shards;
+//! - a *prepared round*: any consecutive commands, if they would take more than two steps or include a split write.
+
+use super::plan::Draft;
+use super::{LARGE_BYTES, Queue, State, Target, Ticket};
+use crate::round::classify::KEYLESS_SLOT;
+use crate::round::reply::{CLUSTER_DOWN, Reply};
+use crate::round::split::Merge;
+use crate::round::{Output, Shards};
+use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, PartOptions, Scope, ShardBatch};
+use kvorum_cluster::{CrossSlot, ShardId};
+use kvorum_keyspace::Flags;
+use kvorum_keyspace::cross_slot::{self, refusals};
+use std::ops::Range;
+
+/// Up to so many steps take less time than a prepared round.
+const WAVES: usize = 2;
+
+/// What a queue sends next.
+pub(in crate::round) enum Step {
+    /// Ordinary batches. There are none if the first command has got its reply or another form instead.
+    Batches(Vec<(Ticket, ShardBatch)>),
+    Round(Vec<(Ticket, ShardBatch)>, PartOptions),
+}
+
+/// Why a prepared round has not run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::round) enum Setback {
+    /// A shard or the coordinator is down, slow or paused.
+    Unavailable,
+    /// A shard does not take these commands in one part.
+    Declined,
+    /// The commands have to be prepared or routed differently, which the queue has noted.
+    Replanned,
+}
+
+/// Which step a request can share with its neighbours.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// It has its reply.
+    Answered,
+    /// It needs a job first, or has no destination.
+    Blocked,
+    Whole(Target),
+    Split,
+}
+
+impl Queue {
+    /// Whether nothing more may be sent while a batch is in flight.
+    pub(in crate::round) fn awaits_whole_step(&self) -> bool {
+        self.keeps_order() && self.validation.is_none()
+    }
+
+    /// Plans the next step. Nothing may be in flight, except validated reads.
+    pub(in crate::round) fn plan_in_order(&mut self, shards: &impl Shards) -> Step {
+        if self.validation.is_some() {
+            return Step::Batches(self.continue_validation());
+        }
+        let first = self.parts[self.head].request;
+        if self.kind_of(first) == Kind::Blocked {
+            let reply =
+                self.destination(self.head).err().unwrap_or_else(|| Reply::error(crate::round::NOT_SERVED));
+            self.fail_request(first, &reply);
+            return Step::Batches(Vec::new());
+        }
+        let may_prepare = !std::mem::take(&mut self.owes_wave);
+        if may_prepare && let Some(round) = self.plan_round(first, shards) {
+            return round;
+        }
+        let reads = self.reads_from(first);
+        if self.spans_shards(reads.clone()) && (self.may_validate() || !self.has_alternative(first)) {
+            return Step::Batches(self.begin_validation(reads, shards.positions()));
+        }
+        Step::Batches(self.plan_wave(first))
+    }
+
+    /// Whether a read can run as a wave, at its shard or at the coordinator.
+    fn has_alternative(&self, request: usize) -> bool {
+        self.cross_slot() != CrossSlot::No || self.kind_of(request) != Kind::Split
+    }
+
+    fn kind_of(&self, request: usize) -> Kind {
+        let request = &self.requests[request];
+        let mut kind = Kind::Answered;
+        for index in request.parts.clone() {
+            match self.parts[index].state {
+                State::Done(_) | State::Unused => continue,
+                State::Waiting => {}
+                _ => return Kind::Blocked,
+            }
+            let Ok(target) = self.destination(index) else { return Kind::Blocked };
+            kind = if request.merge.is_split() { Kind::Split } else { Kind::Whole(target) };
+        }
+        kind
+    }
+
+    /// Whether a request can be validated instead of being ordered.
+    fn is_plain_read(&self, request: usize) -> bool {
+        match self.kind_of(request) {
+            Kind::Answered => true,
+            Kind::Blocked => false,
+            Kind::Whole(target) if target.is_coordinator => false,
+            Kind::Whole(_) | Kind::Split => {
+                self.is_repeatable(request) && !self.requests[request].command.flags.has(Flags::BLOCKING)
+            }
+        }
+    }
+
+    /// The consecutive plain reads from this request on.
+    fn reads_from(&self, first: usize) -> Range<usize> {
+        first
+            ..(first..self.requests.len())
+                .find(|request| !self.is_plain_read(*request))
+                .unwrap_or(self.requests.len())
+    }
+
+    fn spans_shards(&self, requests: Range<usize>) -> bool {
+        let mut only = None;
+        requests.into_iter().any(|request| match self.kind_of(request) {
+            Kind::Whole(target) => *only.get_or_insert(target) != target,
+            kind => kind == Kind::Split,
+        })
+    }
+
+    /// Whether a request can be part of a prepared round.
+    fn is_preparable(&self, request: usize) -> bool {
+        let first = self.requests[request].parts.start;
+        let part = &self.parts[first];
+        match self.kind_of(request) {
+            Kind::Answered => true,
+            Kind::Blocked => false,
+            Kind::Whole(target) if target.is_coordinator => false,
+            Kind::Whole(_) | Kind::Split => {
+                !part.needs_wave
+                    && !part.covers_all_keys()
+                    && !part.expects_noscript()
+                    && self.commands.get(first).packed.len() <= LARGE_BYTES
+            }
+        }
+    }
+
+    /// Whether these requests would take too many steps without a round, or could not be split.
+    fn need_round(&self, requests: Range<usize>) -> bool {
+        let may_validate = self.may_validate();
+        let mut steps = 0;
+        // The shard of the current step if it has only one, and whether it has only plain reads.
+        let mut shard = None;
+        let mut has_only_reads = false;
+        for request in requests {
+            let target = match self.kind_of(request) {
+                Kind::Whole(target) => Some(target),
+                Kind::Split => None,
+                Kind::Answered | Kind::Blocked => continue,
+            };
+            let is_read = may_validate && self.is_repeatable(request);
+            if target.is_none() && !is_read && !self.requests[request].command.flags.has(Flags::WATCHES) {
+                return true;
+            }
+            if target.is_some() && target == shard {
+                has_only_reads &= is_read;
+            } else if is_read && has_only_reads {
+                shard = None;
+            } else {
+                steps += 1;
+                shard = target;
+                has_only_reads = is_read;
+            }
+            if steps > WAVES {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn plan_round(&mut self, first: usize, shards: &impl Shards) -> Option<Step> {
+        let end = (first..self.requests.len())
+            .find(|request| !self.is_preparable(*request))
+            .unwrap_or(self.requests.len());
+        if !self.need_round(first..end) {
+            return None;
+        }
+        let coordinator = self.routes.as_deref()?.shard_of(KEYLESS_SLOT)?;
+        let patience = shards.pacing().patience()?;
+        let mut drafts: Vec<Draft> = Vec::new();
+        for request in first..end {
+            let parts = self.requests[request].parts.clone();
+            let is_full = |draft: &Draft| {
+                draft.is_closed
+                    || draft.batch.size_bytes() > MAX_BATCH_BYTES / 2
+                    || draft.batch.len() + parts.len() > MAX_BATCH_COMMANDS
+            };
+            if drafts.iter().any(is_full) {
+                break;
+            }
+            self.draft_request(request, &mut drafts);
+        }
+        let needed: Vec<ShardId> =
+            drafts.iter().map(|draft| draft.target.shard).chain([coordinator]).collect();
+        let batches = self.seal(drafts);
+        if shards.has_sessions(&needed) {
+            return Some(Step::Round(batches, PartOptions { coordinator, patience }));
+        }
+        for (ticket, _) in &batches {
+            self.take_back(ticket, false);
+        }
+        None
+    }
+
+    /// Adds the waiting parts of a request to the batches of their shards.
+    fn draft_request(&mut self, request: usize, drafts: &mut Vec<Draft>) {
+        for index in self.requests[request].parts.clone() {
+            if matches!(self.parts[index].state, State::Waiting)
+                && let Ok(target) = self.destination(index)
+            {
+                let draft = self.draft_for(target, drafts);
+                self.add_to(draft, index);
+            }
+        }
+    }
+
+    fn plan_wave(&mut self, first: usize) -> Vec<(Ticket, ShardBatch)> {
+        let mut drafts: Vec<Draft> = Vec::new();
+        if self.kind_of(first) == Kind::Split {
+            // The whole command waits for the next step, because a tracking client has to subscribe first.
+            if !self.unsplit(first) {
+                self.draft_split(first, &mut drafts);
+            }
+            return self.seal(drafts);
+        }
+        let Kind::Whole(target) = self.kind_of(first) else { return Vec::new() };
+        let end = if target.is_coordinator { self.end_of_coordinated(first) } else { self.requests.len() };
+        for request in first..end {
+            if target.is_coordinator && self.kind_of(request) == Kind::Split {
+                self.unsplit(request);
+            }
+            match self.kind_of(request) {
+                Kind::Answered => continue,
+                Kind::Whole(own) if own == target || target.is_coordinator => {}
+                _ => break,
+            }
+            let index = self.requests[request].parts.end - 1;
+            let draft = self.draft_for(target, &mut drafts);
+            self.add_to(draft, index);
+            if draft.is_closed {
+                break;
+            }
+        }
+        self.seal(drafts)
+    }
+
+    /// Sends the parts of a split request as far as their batches have room, without any order among them.
+    pub(super) fn draft_split(&mut self, request: usize, drafts: &mut Vec<Draft>) {
+        for index in self.requests[request].parts.clone() {
+            if !matches!(self.parts[index].state, State::Waiting) {
+                continue;
+            }
+            match self.destination(index) {
+                Ok(target) => {
+                    let draft = self.draft_for(target, drafts);
+                    if !draft.is_closed {
+                        self.add_to(draft, index);
+                    }
+                }
+                Err(reply) => self.complete(index, reply),
+            }
+        }
+    }
+
+    /// Replaces the parts of a split request with its last one, the whole command. Returns whether it has that.
+    fn unsplit(&mut self, request: usize) -> bool {
+        let parts = self.requests[request].parts.clone();
+        let whole = parts.end - 1;
+        if !matches!(self.parts[whole].state, State::Unused) {
+            return false;
+        }
+        for index in parts {
+            self.parts[index].state = if index == whole { State::Waiting } else { State::Unused };
+        }
+        self.requests[request].merge = Merge::Whole;
+        true
+    }
+
+    /// The end of the coordinator's batch. Plain commands between two of its requests join it, because each would
+    /// otherwise cost a wave and an epoch.
+    fn end_of_coordinated(&self, first: usize) -> usize {
+        let mut end = first + 1;
+        for request in first + 1..self.requests.len() {
+            match self.kind_of(request) {
+                Kind::Whole(target) if target.is_coordinator => end = request + 1,
+                Kind::Answered => {}
+                Kind::Whole(_) | Kind::Split if self.may_join_coordinator(request) => {}
+                _ => break,
+            }
+        }
+        end
+    }
+
+    fn may_join_coordinator(&self, request: usize) -> bool {
+        let index = self.requests[request].parts.end - 1;
+        let part = &self.parts[index];
+        let command = self.commands.get(index);
+        let args = command.args();
+        let mut has_keys = false;
+        command.command.for_each_key(&args, &mut |_| has_keys = true);
+        // The others need preparations that depend on their target.
+        has_keys
+            && command.db == 0
+            && !part.runs_script
+            && !part.needs_wave
+            && !part.covers_all_keys()
+            && part.watched_on.is_none()
+            && !self.options.batch.tracking
+            && !command.command.flags.has(Flags::WATCHES)
+            && cross_slot::check(command.command, &args).is_ok()
+    }
+
+    fn fail_request(&mut self, request: usize, reply: &Reply) {
+        for index in self.requests[request].parts.clone() {
+            if matches!(self.parts[index].state, State::Waiting) {
+                self.complete(index, reply.clone());
+            }
+        }
+    }
+
+    /// A write for `target` may still run, so the waiting commands must not, unless the same link keeps them behind it.
+    pub(super) fn fail_behind_unknown(&mut self, target: Option<Target>) {
+        let down = Reply::error(CLUSTER_DOWN);
+        let mut has_failed = false;
+        for index in self.head..self.parts.len() {
+            if matches!(self.parts[index].state, State::Waiting | State::NeedsJob(_)) {
+                has_failed = has_failed || target.is_none() || self.destination(index).ok() != target;
+                if has_failed {
+                    self.complete(index, down.clone());
+                }
+            }
+        }
+    }
+
+    /// The commands of a part that will never run wait again. With `is_too_late`, the other parts of their round already
+    /// have an unknown outcome, so they fail instead.
+    pub(in crate::round) fn take_back(&mut self, ticket: &Ticket, is_too_late: bool) {
+        self.request_bytes -= ticket.bytes;
+        for &index in ticket.parts.iter().flatten() {
+            self.parts[index].state = State::Waiting;
+            if is_too_late {
+                self.complete(index, Reply::error(CLUSTER_DOWN));
+            }
+        }
+    }
+
+    /// Takes the outcome of a part that was not prepared.
+    pub(in crate::round) fn take_refusal(
+        &mut self,
+        ticket: &Ticket,
+        batch: ShardBatch,
+        outcome: Outcome,
+        out: &mut impl Output,
+    ) -> Setback {
+        if matches!(outcome, Outcome::MissingScript | Outcome::NeedsCoordinator(_)) {
+            self.settle(ticket, batch, outcome, out);
+            return Setback::Replanned;
+        }
+        self.take_back(ticket, false);
+        if !matches!(outcome, Outcome::Refused(_)) {
+            return Setback::Unavailable;
+        }
+        self.limit_batches(batch.len() / 4);
+        Setback::Declined
+    }
+
+    /// A round has not run. One wave follows, so that the queue advances whatever the reason is.
+    pub(in crate::round) fn on_setback(&mut self, setback: Setback) {
+        self.owes_wave = setback != Setback::Replanned;
+    }
+
+    /// Takes the outcome of a part that may have been decided. None of its commands is ever sent again.
+    pub(in crate::round) fn settle_part(
+        &mut self,
+        ticket: &Ticket,
+        batch: ShardBatch,
+        outcome: Outcome,
+        out: &mut impl Output,
+    ) {
+        let len = batch.len();
+        let outcome = match outcome {
+            Outcome::Replies(_) | Outcome::TooLarge => outcome,
+            _ => Outcome::Unknown,
+        };
+        let mut answered = len;
+        if let Outcome::Replies(replies) = &outcome {
+            answered = replies.count;
+            if batch.options.scope == Scope::Declared {
+                let is_stray = |offset: usize| {
+                    replies.encoded[offset + 1..].starts_with(refusals::UNDECLARED_KEY.text())
+                };
+                for &(position, _) in
+                    replies.errors.iter().filter(|(position, offset)| *position < len && is_stray(*offset))
+                {
+                    self.record_roaming(ticket.part(position));
+                }
+            }
+        } else {
+            self.fail_behind_unknown(None);
+        }
+        self.settle(ticket, batch, outcome, out);
+        for position in answered..len {
+            self.complete(ticket.part(position), Reply::error(crate::round::UNKNOWN));
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Sends consecutive reads to their shards in parallel, and accepts the replies if they were all current at one moment.
+//!
+//! That moment is when the router's [`Positions`] were taken, just before the first batch was sent. A batch is valid if its
+//! keys had last changed at a position that its shard had reached by then. No clock is involved.
+
+use super::plan::Draft;
+use super::{Queue, State, Ticket};
+use crate::{Outcome, Positions, ShardBatch};
+use std::ops::Range;
+
+/// After this many attempts in vain, the reads of a queue are ordered like writes.
+const ATTEMPTS: u8 = 2;
+
+/// One attempt.
+pub(super) struct Validation {
+    positions: Positions,
+    requests: Range<usize>,
+    /// The first request with an invalid reply. It runs again, and so do the later ones, which must not see older values.
+    invalid_from: Option<usize>,
+}
+
+impl Queue {
+    pub(super) fn may_validate(&self) -> bool {
+        self.failed_validations < ATTEMPTS
+    }
+
+    pub(super) fn begin_validation(
+        &mut self,
+        requests: Range<usize>,
+        positions: Positions,
+    ) -> Vec<(Ticket, ShardBatch)> {
+        self.validation = Some(Box::new(Validation { positions, requests, invalid_from: None }));
+        self.continue_validation()
+    }
+
+    /// Sends the parts that have no reply yet, for example because a leader has answered only a prefix.
+    pub(super) fn continue_validation(&mut self) -> Vec<(Ticket, ShardBatch)> {
+        let end = self.validation.as_ref().map_or(0, |it| it.invalid_from.unwrap_or(it.requests.end));
+        let mut drafts: Vec<Draft> = Vec::new();
+        for request in self.answered..end {
+            let is_done = |index: usize| matches!(self.parts[index].state, State::Done(_));
+            if request > self.answered
+                && self.has_many_waiting_replies()
+                && self.requests[request].parts.clone().any(is_done)
+            {
+                break;
+            }
+            self.draft_split(request, &mut drafts);
+        }
+        for draft in &mut drafts {
+            draft.batch.options.reports_last_change = true;
+        }
+        self.seal(drafts)
+    }
+
+    /// Checks the outcome of a batch, before its replies are taken.
+    pub(super) fn validate(&mut self, ticket: &Ticket, outcome: &Outcome) {
+        if let (Some(validation), Outcome::Replies(replies)) = (&mut self.validation, outcome)
+            && !validation.positions.confirm(ticket.target.shard, replies)
+        {
+            let request = self.parts[ticket.part(0)].request;
+            validation.invalid_from =
+                Some(validation.invalid_from.map_or(request, |earlier| earlier.min(request)));
+        }
+    }
+
+    /// Whether the reply of a request must not reach the client.
+    #[inline]
+    pub(super) fn is_invalid(&self, request: usize) -> bool {
+        self.validation.as_ref().is_some_and(|it| it.invalid_from.is_some_and(|first| request >= first))
+    }
+
+    /// Ends the attempt once its valid replies are delivered. If others are left, their batches in flight must be
+    /// dropped, and this returns true.
+    #[inline]
+    pub(in crate::round) fn end_validation<'a>(
+        &mut self,
+        in_flight: impl Iterator<Item = &'a Ticket>,
+    ) -> bool {
+        let answered = self.answered;
+        let Some(validation) =
+            self.validation.take_if(|it| answered >= it.invalid_from.unwrap_or(it.requests.end))
+        else {
+            return false;
+        };
+        if validation.invalid_from.is_none() {
+            return false;
+        }
+        self.failed_validations = self.failed_validations.saturating_add(1);
+        self.request_bytes -= in_flight.map(|ticket| ticket.bytes).sum::<usize>();
+        self.head = self.requests[answered].parts.start;
+        for index in self.head..self.requests[validation.requests.end - 1].parts.end {
+            // A command that was rejected here keeps its reply.
+            if !self.is_repeatable(self.parts[index].request)
+                || matches!(self.parts[index].state, State::Unused)
+            {
+                continue;
+            }
+            if let State::Done(reply) = std::mem::take(&mut self.parts[index].state) {
+                self.reply_bytes -= reply.encoded.len();
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,115 @@
+//! The order of level 5. The keys `b` and `f` are on shard 0, `c` and `g` on 1, and `a` and `d` on 2.
+
+use super::cross_slot::{UNDECLARED, client_of, cluster, earn_trust};
+use super::*;
+use kvorum_cluster::CrossSlot;
+
+fn ordered() -> Client {
+    let client = cluster(CrossSlot::Yes, 1);
+    client.world().set_level(5);
+    client
+}
+
+#[test]
+fn two_steps_are_waves_and_more_are_one_round() {
+    for (pipeline, steps) in [
+        (&["SET a 1", "SET d 1"][..], &["2:2"][..]),
+        (&["SET a 1", "DEL b"], &["2:1", "0:1"]),
+        (&["SET a 1", "GET b", "GET c"], &["2:1", "v0:1 v1:1"]),
+        (&["GET a", "MGET b c", "GET d"], &["v2:2 v0:1 v1:1"]),
+        (&["SET a 1", "GET b", "SET c 1", "INCR d; GET d"], &["p2:2 p0:1 p1:1", "d0:3"]),
+        (&["MSET a 1 c 1"], &["p1:1 p2:1", "d0:2"]),
+        (&["DEL a d"], &["2:1"]),
+        (&["JSON.MSET a $ 1 c $ 1"], &["c0:1"]),
+        (&["RENAME a c", "SET b 1", "DEL a c", "RENAME b d", "SET g 1"], &["c0:4", "1:1"]),
+    ] {
+        assert_eq!(ordered().rounds_of(pipeline), steps, "{pipeline:?}");
+    }
+}
+
+#[test]
+fn a_large_split_write_goes_to_the_coordinator() {
+    assert_eq!(ordered().rounds_of(&[&format!("MSET a 1 c {}", "x".repeat(300_000))]), ["c0:1"]);
+}
+
+#[test]
+fn slot_order_gives_up_order_but_not_atomicity() {
+    let mut client = ordered();
+    client.options.order = Order::Slot;
+    assert_eq!(client.rounds_of(&["SET a 1", "DEL b", "SET c 1"]), ["2:1 0:1 1:1"]);
+    assert_eq!(client.rounds_of(&["DEL a c"]), ["p1:1 p2:1", "d0:2"]);
+}
+
+#[test]
+fn a_declined_round_is_discarded_and_one_wave_follows() {
+    let mut client = ordered();
+    client.world().refusals.push(Outcome::Refused("ERR no".to_owned()));
+    let steps = client.rounds_of(&["INCR a", "INCR b", "INCR c", "INCR a"]);
+    assert_eq!(steps, ["p2:2 p0:1 p1:1", "2:1", "p0:1 p1:1 p2:1", "d0:3"]);
+    assert_eq!(client.out.replies, [":1", ":1", ":1", ":2"]);
+    assert!(!client.world().has_prepared_part());
+    client.world().refusals.push(Outcome::Reroute);
+    assert_eq!(client.rounds_of(&["DEL a c"]), ["p1:1 p2:1", "c0:1"]);
+}
+
+#[test]
+fn without_the_coordinator_a_pipeline_runs_as_waves() {
+    let mut client = ordered();
+    client.world().broken = Some((0, Some(Outcome::Unavailable)));
+    assert_eq!(client.rounds_of(&["INCR a", "INCR c", "INCR b", "INCR a"]), ["2:1", "1:1", "0:1", "2:1"]);
+    assert_eq!(client.out.replies, [":1", ":1", &format!("-{CLUSTER_DOWN}"), ":2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_gives_up_on_a_slow_shard() {
+    let mut client = ordered();
+    for line in ["INCR a", "INCR b", "INCR c"] {
+        client.push(line);
+    }
+    assert_eq!(client.flights(), "p2:1 p0:1 p1:1");
+    client.world().run_flight(0);
+    tokio::time::advance(Duration::from_millis(60)).await;
+    assert_eq!(client.flights(), "p0:1 p1:1 2:1");
+    assert!(!client.world().has_prepared_part());
+}
+
+#[test]
+fn commands_behind_an_unknown_write_do_not_run() {
+    let mut client = ordered();
+    client.world().broken = Some((2, Some(Outcome::Unknown)));
+    let replies = client.pipeline(&["SET a 1", "DEL b"]);
+    assert_eq!(replies, [format!("-{UNKNOWN}"), format!("-{CLUSTER_DOWN}")]);
+    assert!(client.world().log.is_empty());
+}
+
+#[test]
+fn reads_are_repeated_after_a_change_and_ordered_at_the_third_attempt() {
+    let mut reader = ordered();
+    let mut writer = client_of(reader.model.clone());
+    reader.push("GET b");
+    reader.push("MGET a c");
+    for expected in ["v0:1 v1:1 v2:1", "v1:1 v2:1"] {
+        assert_eq!(reader.flights(), expected);
+        let reads = std::mem::take(&mut reader.world().flights);
+        writer.call("INCR a");
+        let mut world = reader.world();
+        world.flights = reads;
+        while !world.flights.is_empty() {
+            world.run_flight(0);
+        }
+    }
+    assert_eq!(reader.flights(), "p1:1 p2:1");
+    assert_eq!(reader.replies(), ["$-1", "*2 $1 2 $-1"]);
+}
+
+#[test]
+fn a_script_joins_rounds_once_it_has_stayed_in_its_declared_slots() {
+    let mut client = ordered();
+    let pipeline = ["SET a 1", &format!("{UNDECLARED} c c"), "SET b 1"];
+    assert_eq!(client.rounds_of(&pipeline), ["2:1", "1:1", "0:1"]);
+    earn_trust(&mut client);
+    assert_eq!(client.rounds_of(&pipeline), ["p2:1 p1:1 p0:1", "d0:3"]);
+    // Another slot of the same shard needs no coordinator, but costs the trust.
+    assert_eq!(client.rounds_of(&[&format!("{UNDECLARED} c g")]), ["1:1", "1:1"]);
+    assert_eq!(client.rounds_of(&pipeline), ["2:1", "1:1", "0:1"]);
+}
