@@ -45,6 +45,19 @@ async fn random_commands_go_through_an_endpoint_and_the_proxy_across_shards() ->
     compare_at_endpoints(&cluster, 1, Scope::Sharded).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_pipelines_across_shards_fit_an_order_on_redis() -> Result<()> {
+    let cluster = super::with_steady_shards().await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let redis = Redis::reference(&[])?;
+    let (_, seed) = Random::for_run("differential");
+    for ours in [cluster.leader_port(1), proxy.addr()] {
+        let pair = Pair { ours, redis: redis.addr(), scope: Scope::Sharded };
+        tokio::task::block_in_place(|| differential::compare_pipelines(&pair, seed, repetitions(100, 2000)))?;
+    }
+    Ok(())
+}
+
 async fn compare_at_endpoints(cluster: &Cluster, server: u16, scope: Scope) -> Result<()> {
     let count = match std::env::var("KVORUM_COMMANDS") {
         Ok(count) => count.parse()?,

@@ -76,6 +76,7 @@ fn across_shards_requests_are_strictly_serializable() {
         ("cross-watch", "transfer reset reshard", via(Via::Endpoint)),
         ("cross-bank", "kill reshard", via(Via::Proxy)),
         ("cross-scripts", "restart pause reshard", via(Via::Proxy)),
+        ("cross-pipelines", "kill pause reshard", via(Via::Proxy)),
     ]);
 }
 

@@ -16,6 +16,7 @@ mod keys;
 mod limiter;
 mod load;
 mod lock;
+mod pipelines;
 mod pubsub;
 mod queue;
 mod register;

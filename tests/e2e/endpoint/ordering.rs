@@ -1,88 +1,123 @@
-//! The advice to set `endpoint-order slot`. In a new cluster, the keys `b`, `c` and `a` are on shards 0, 1 and 2.
+//! A connection's commands take effect in order across shards. In a new cluster, the keys `b`, `c` and `a` are on shards
+//! 0, 1 and 2.
+
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::wait::{self, TIMEOUT};
-use kvorum_testkit::{Cluster, Connection, Proxy, Shape};
+use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
-use super::{call, start};
+use super::{call, expect, start};
 
-const ADVICE: &str = "set `endpoint-order slot`";
-
-/// Each command needs a round trip of its own.
-const MULTIPLEXED: [&str; 3] = ["RPUSH a x", "ZADD b 1 x", "RPUSH c x"];
-
-async fn three_shards() -> Result<Cluster> {
-    start(Shape { servers: 1, durability: "none", ..Shape::default() }, &[]).await
+async fn three_shards(settings: &[&str]) -> Result<Cluster> {
+    start(Shape { servers: 1, durability: "none", ..Shape::default() }, settings).await
 }
 
-/// Sends pipelines of `depth` times these commands. A command of the session follows each, as a heartbeat would.
-async fn send(client: &mut Connection, commands: &[&str], depth: usize, pipelines: usize) -> Result<()> {
-    let requests: Vec<_> = commands.repeat(depth).into_iter().map(words).collect();
-    for _ in 0..pipelines {
-        let replies = client.pipeline_within(TIMEOUT, &requests).await?;
-        ensure!(replies.iter().all(|reply| reply.error().is_none()), "{replies:?}");
-        call(client, "PING").await?;
-    }
-    Ok(())
+async fn pipeline(client: &mut Connection, commands: &[impl AsRef<str>]) -> Result<Vec<Value>> {
+    let requests: Vec<_> = commands.iter().map(|command| words(command.as_ref())).collect();
+    Ok(client.pipeline_within(TIMEOUT, &requests).await?)
 }
 
-/// Waits until the status has the advice, and returns what it says about the client.
-async fn advised_client(cluster: &Cluster) -> Result<String> {
-    let problem = wait::until("the status has the advice", async || {
-        let status = cluster.status()?;
-        let mut problems = status["problems"].as_array().into_iter().flatten();
-        problems.find(|problem| problem["kind"] == "slow-ordering").cloned().context("no advice")
-    })
-    .await?;
-    assert_eq!(problem["level"], "advice");
-    ensure!(problem["remedies"].to_string().contains("--endpoint-order slot"), "{problem}");
-    Ok(problem["means"].to_string())
+fn numbers(values: &[Value]) -> Vec<u64> {
+    values.iter().map(|value| value.text().and_then(|text| text.parse().ok()).unwrap_or(0)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endpoint_advises_slot_only_for_signals_that_cost_many_round_trips() -> Result<()> {
-    let cluster = three_shards().await?;
-    let exit_code = || {
-        anyhow::Ok(
-            cluster.kvorum(&["cluster", "status", "--server", &cluster.peer_addr(1)]).output()?.status.code(),
-        )
+async fn readers_see_pipelines_in_order_and_msets_whole() -> Result<()> {
+    const ROUNDS: u64 = 150;
+    let cluster = three_shards(&[]).await?;
+    // The Compose file of version 0.4 passes this value.
+    let proxy = Proxy::start(&cluster, &["--endpoint-order=signals"]).await?;
+    let mut writer = proxy.connect().await?;
+    let mut reader = cluster.connect_endpoint(1).await?;
+    let mut neighbour = cluster.connect_endpoint(1).await?;
+    let write = async {
+        for n in 1..=ROUNDS {
+            let sets = ["a", "b", "c"].map(|key| format!("SET {key} {n}"));
+            pipeline(&mut writer, &sets).await?;
+            call(&mut writer, &format!("MSET {{a}}m {n} {{b}}m {n} {{c}}m {n}")).await?;
+        }
+        anyhow::Ok(())
     };
-    let mut client = cluster.connect_endpoint(1).await?;
-    // A notice about this name would suppress the later one.
-    call(&mut client, "CLIENT SETNAME ordinary").await?;
-    send(&mut client, &MULTIPLEXED, 5, 1).await?;
-    send(&mut client, &["SET a 1", "LPUSH {b}jobs a"], 1, 150).await?;
-    send(&mut client, &["INCR {a}n", "INCR {b}n", "INCR {c}n"], 50, 1).await?;
-    call(&mut client, "DEL a").await?;
-    for order in ["slot", "strict"] {
-        call(&mut client, &format!("CONFIG SET endpoint-order {order}")).await?;
-        send(&mut client, &MULTIPLEXED, 50, 1).await?;
-    }
-    call(&mut client, "CONFIG SET endpoint-order signals").await?;
-    let before = exit_code()?;
+    let read = async {
+        loop {
+            let seen = numbers(&pipeline(&mut reader, &["GET c", "GET b", "GET a"]).await?);
+            ensure!(seen.is_sorted(), "a write has overtaken an earlier one: {seen:?}");
+            let reply = call(&mut reader, "MGET {a}m {b}m {c}m").await?;
+            let seen = numbers(reply.items().context("no array")?);
+            ensure!(seen == [seen[0]; 3], "an MSET is torn: {seen:?}");
+            if seen[0] == ROUNDS {
+                return Ok(());
+            }
+        }
+    };
+    // A slow shard lets the commands for the others run ahead, unless something orders them.
+    let delay = async {
+        for _ in 0..20 {
+            neighbour
+                .call_within(
+                    TIMEOUT,
+                    &["EVAL", "redis.call('incr', KEYS[1]) for i = 1, 50000 do end", "1", "{a}n"],
+                )
+                .await?;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        anyhow::Ok(())
+    };
+    tokio::try_join!(write, read, delay).map(drop)
+}
 
-    call(&mut client, "CLIENT SETNAME shop").await?;
-    send(&mut client, &MULTIPLEXED, 10, 12).await?;
-    let means = advised_client(&cluster).await?;
-    ensure!(means.contains("name=shop") && !means.contains("proxy="), "{means}");
-    assert_eq!(cluster.log(1).matches(ADVICE).count(), 1);
-    assert_eq!(exit_code()?, before);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trusted_script_that_leaves_its_slots_in_a_round_changes_nothing() -> Result<()> {
+    const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',ARGV[1]))";
+    let cluster = three_shards(&[]).await?;
+    let mut client = cluster.connect_endpoint(1).await?;
+    call(&mut client, "MSET a 0 b 0 c 0").await?;
+    for _ in 0..16 {
+        call(&mut client, &format!("EVAL {SCRIPT} 1 {{c}}n {{c}}n")).await?;
+    }
+    let strays = ["INCR a".to_owned(), format!("EVAL {SCRIPT} 1 c d"), "INCR b".to_owned()];
+    let replies = pipeline(&mut client, &strays).await?;
+    ensure!(replies[1].error().is_some_and(|error| error.starts_with("TRYAGAIN")), "{replies:?}");
+    expect(&mut client, r#"MGET a b c d => ["1", "1", "0", "#).await?;
+    assert_eq!(pipeline(&mut client, &strays).await?, [2, 1, 2].map(Value::Integer));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_advises_slot_in_its_log_and_in_the_status() -> Result<()> {
-    let cluster = three_shards().await?;
-    let tuned = Proxy::start(&cluster, &["--endpoint-order=slot"]).await?;
-    let proxy = Proxy::start(&cluster, &[]).await?;
-    for (proxy, name) in [(&tuned, "tuned"), (&proxy, "shop")] {
-        let mut client = proxy.connect().await?;
-        call(&mut client, &format!("CLIENT SETNAME {name}")).await?;
-        send(&mut client, &MULTIPLEXED, 50, 2).await?;
+async fn a_full_shard_rejects_an_mset_as_a_whole() -> Result<()> {
+    let cluster = three_shards(&["maxmemory = \"1mb\""]).await?;
+    let mut client = cluster.connect_endpoint(1).await?;
+    let value = "x".repeat(50_000);
+    let mut stored = 0;
+    loop {
+        let reply = call(&mut client, &format!("MSET b {stored} {{a}}{stored} {value}")).await?;
+        if let Some(error) = reply.error() {
+            ensure!(error.starts_with("OOM") && (10..40).contains(&stored), "after {stored}: {error}");
+            break;
+        }
+        stored += 1;
     }
-    let means = advised_client(&cluster).await?;
-    ensure!(means.contains("proxy=127.0.0.1 addr=") && means.contains("name=shop"), "{means}");
-    assert_eq!([&tuned, &proxy].map(|proxy| proxy.log().matches(ADVICE).count()), [0, 1]);
+    assert_eq!(numbers(&[call(&mut client, "GET b").await?]), [stored - 1]);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_names_a_proxy_of_0_4_but_not_a_current_one() -> Result<()> {
+    /// What such a proxy sends first: a link, and the opening of a session without a heartbeat before it.
+    const OPENING: &[u8] = b"*3\r\n$6\r\nKVORUM\r\n$4\r\nLINK\r\n$1\r\n1\r\n$3\r\n\x02\0\0\r\n";
+    let cluster = three_shards(&[]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    call(&mut proxy.connect().await?, "MSET a 1 b 2 c 3").await?;
+    let is_named = || -> Result<bool> {
+        Ok(cluster.status()?["problems"].to_string().contains("At these proxies (127.0.0.1)"))
+    };
+    let mut old = TcpStream::connect(cluster.addr(1, 0)).await?;
+    old.write_all(OPENING).await?;
+    wait::until("the status names the proxy", async || is_named().unwrap_or(false)).await?;
+    drop(old);
+    wait::until("the status names no proxy", async || !is_named().unwrap_or(true)).await
 }

@@ -99,6 +99,8 @@ enum Bench {
     Pinned(scenario::endpoint::Args),
     /// Throughput of transactions and scripts across shards, relative to the same in one slot
     CrossSlot(scenario::endpoint::Args),
+    /// Throughput of pipelines across the shards of five distant servers, relative to `endpoint-order slot`
+    Order(scenario::endpoint::Args),
     /// Large transactions and scripts across the shards of five distant servers, relative to a pinned database
     LongRequests(scenario::endpoint::Args),
     /// Hit rates of a cache before and after a failover, and the cost of eviction, compared with a redis-server in the same run
@@ -207,6 +209,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Growth(args)) => block_on(scenario::growth::run(&args)),
         Task::Bench(Bench::Followers(args)) => block_on(scenario::followers::run(&args)),
         Task::Bench(Bench::Endpoint(args)) => block_on(scenario::endpoint::run(&args)),
+        Task::Bench(Bench::Order(args)) => block_on(scenario::endpoint::order::run(&args)),
         Task::Bench(Bench::CrossSlot(args)) => block_on(scenario::endpoint::cross_slot::run(&args)),
         Task::Bench(Bench::LongRequests(args)) => block_on(scenario::endpoint::long_requests::run(&args)),
         Task::Bench(Bench::Pinned(args)) => block_on(scenario::endpoint::pinned::run(&args)),

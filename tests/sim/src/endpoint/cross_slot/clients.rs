@@ -17,14 +17,16 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The longest pause between two pipelines of a client.
 const PACE: Duration = Duration::from_millis(120);
 /// The machine and the role of each client.
-const CLIENTS: [(u64, Role); 12] = [
+const CLIENTS: [(u64, Role); 14] = [
     (HOME, Role::Mixed),
-    (HOME, Role::Mixed),
+    (HOME, Role::Pipelining),
+    (2, Role::Pipelining),
+    (3, Role::Pipelining),
     (HOME, Role::Direct),
     (HOME, Role::Reading),
     (HOME, Role::Watching),
@@ -38,11 +40,15 @@ const CLIENTS: [(u64, Role); 12] = [
 ];
 /// The error of a script that was rolled back, because slow rounds have used up its time.
 const SCRIPT_LIMIT: &str = "cross-slot-script-limit-ms";
+/// No hold time has expired for a pipeline of this age.
+const BEFORE_ANY_ERROR: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy)]
 enum Role {
     /// Pipelines all kinds of requests.
     Mixed,
+    /// Pipelines requests that become prepared rounds, at a high rate.
+    Pipelining,
     /// Goes on while the coordinator is down.
     Direct,
     /// Sends split reads at a high rate, so that some come between the effects of a transaction.
@@ -183,7 +189,7 @@ impl Client {
             {
                 self.run(requests, &watched).await;
             }
-            let pace = if matches!(role, Role::Reading) { PACE / 3 } else { PACE };
+            let pace = if matches!(role, Role::Reading | Role::Pipelining) { PACE / 3 } else { PACE };
             sleep(self.random.between(pace / 100, pace)).await;
         }
     }
@@ -195,6 +201,7 @@ impl Client {
         match role {
             Role::Watching => return self.watch().await,
             Role::Reading => pipeline.push(Request::plain(Step::Balances)),
+            Role::Pipelining => pipeline = requests::pipeline(random),
             Role::Auditing => pipeline.push(requests::audit(random)),
             Role::Direct => pipeline.push(requests::without_coordinator(random)),
             Role::Blocking if random.chance(50) => pipeline.push(Request::plain(Step::Pop)),
@@ -246,6 +253,7 @@ impl Client {
         let machine = self.machine;
         let mut commands = Vec::new();
         let mut last_commands = Vec::new();
+        let pipeline = self.clients.sent();
         for request in requests {
             let id = self.clients.sent();
             say!(trace, "endpoint {machine}: {id} is {request:?}");
@@ -256,16 +264,22 @@ impl Client {
             history.lock().push(Operation {
                 machine,
                 connection: number,
+                pipeline,
+                is_cut_off: false,
                 request,
                 watched: watched.to_vec(),
                 ending: Ending::Pending,
                 precedes: usize::MAX,
             });
         }
+        let began = Instant::now();
         let snapshots = judge.snapshots_loaded();
         let replies = connection.pipeline_within(TIMEOUT, &commands).await.map_err(|error| error.kind());
         let may_fail = machine != HOME || allows_errors.load(Relaxed);
         let may_be_unknown = may_fail || judge.snapshots_loaded() > snapshots;
+        // Otherwise an error may have been among the lost replies, and later commands run after an error.
+        let is_cut_off =
+            replies.is_err() && !allows_errors.load(Relaxed) && began.elapsed() < BEFORE_ANY_ERROR;
         let mut history = history.lock();
         let mut has_run = true;
         for (id, command) in last_commands {
@@ -291,6 +305,7 @@ impl Client {
             }
             has_run &= matches!(ending, Some(Ending::Returned(_)));
             history[id].ending = ending.unwrap_or(Ending::Unknown);
+            history[id].is_cut_off = is_cut_off;
             history[id].precedes = history.len();
         }
         self.connection = replies.is_ok().then_some((number, connection));

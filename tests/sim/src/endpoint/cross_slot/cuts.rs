@@ -33,7 +33,7 @@ impl Cuts {
         if !self.is_enabled {
             return Ok(());
         }
-        let state = ShardState { balances: balances(machine), epochs: EpochCut::of(shard, machine.epochs()) };
+        let state = ShardState { balances: balances(machine), epochs: EpochCut::of(shard, machine) };
         self.shards.insert(shard, state);
         let balances = || self.shards.values().flat_map(|shard| &shard.balances);
         if self.is_torn() {

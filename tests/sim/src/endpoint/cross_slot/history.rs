@@ -1,4 +1,4 @@
-//! Checks that what clients saw is strictly serializable.
+//! Checks that what clients saw is strictly serializable, in an order that keeps that of each pipeline.
 //!
 //! The final journals tell which operations ran and in which order, and with that every true length and balance.
 //! An operation's ID is its index in the history.
@@ -6,7 +6,7 @@
 use super::requests::{Form, ID_BYTES, JOURNAL_TTL_MS, Request, Step};
 use kvorum_testkit::Value;
 use kvorum_testkit::check::cycles::{Dependencies, Reason};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Ending {
@@ -22,6 +22,10 @@ pub(super) enum Ending {
 pub(super) struct Operation {
     pub(super) machine: u64,
     pub(super) connection: u64,
+    /// The ID of the first operation that was sent together with it.
+    pub(super) pipeline: usize,
+    /// Its endpoint has died during its pipeline, of which a prefix must have run.
+    pub(super) is_cut_off: bool,
     pub(super) request: Request,
     /// Accounts, each with the length of its journal as it was read under WATCH.
     pub(super) watched: Vec<(usize, usize)>,
@@ -59,6 +63,10 @@ struct Check<'a> {
     dependencies: Dependencies,
     /// The last operation of each connection that ran on each account.
     last_on_slot: BTreeMap<(u64, usize), usize>,
+    /// The last operation of each pipeline that ran.
+    last_in_pipeline: BTreeMap<usize, usize>,
+    /// The pipelines that were cut off at an operation that did not run.
+    ended_pipelines: BTreeSet<usize>,
 }
 
 impl<'a> Check<'a> {
@@ -90,11 +98,20 @@ impl<'a> Check<'a> {
                 dependencies.add(pair[0], pair[1], Reason::Ww, false);
             }
         }
-        Ok(Check { history, state, positions, balances, dependencies, last_on_slot: BTreeMap::new() })
+        Ok(Check {
+            history,
+            state,
+            positions,
+            balances,
+            dependencies,
+            last_on_slot: BTreeMap::new(),
+            last_in_pipeline: BTreeMap::new(),
+            ended_pipelines: BTreeSet::new(),
+        })
     }
 
     fn operation(&mut self, id: usize) -> Result<(), &'static str> {
-        let Operation { request, ending, watched, connection, .. } = &self.history[id];
+        let Operation { request, ending, watched, connection, pipeline, is_cut_off, .. } = &self.history[id];
         let has_appended = |step: &Step| match step {
             Step::Append(account) => Some(self.positions.contains_key(&(id, *account))),
             _ => None,
@@ -118,8 +135,17 @@ impl<'a> Check<'a> {
         {
             return Err("the final data agree with the replies");
         }
+        if has_run == Some(false) && *is_cut_off {
+            self.ended_pipelines.insert(*pipeline);
+        }
         if has_run != Some(true) {
             return Ok(());
+        }
+        if self.ended_pipelines.contains(pipeline) {
+            return Err("a prefix of a pipeline runs");
+        }
+        if let Some(earlier) = self.last_in_pipeline.insert(*pipeline, id) {
+            self.dependencies.add(earlier, id, Reason::Time, true);
         }
         // The length of each journal that the operation has seen so far.
         let mut lengths = BTreeMap::new();
@@ -133,7 +159,7 @@ impl<'a> Check<'a> {
                 return Err("replies are true");
             }
         }
-        // An endpoint orders a pipeline by the keys that it knows.
+        // Even after an unknown outcome, an endpoint keeps the order on the keys that it knows.
         let declared = if let Form::Script(declared) = request.form { declared } else { usize::MAX };
         for account in request.steps.iter().take(declared).filter_map(|step| step.account()) {
             if let Some(earlier) = self.last_on_slot.insert((*connection, account), id) {
@@ -192,6 +218,7 @@ impl<'a> Check<'a> {
             Step::Balances => {
                 reply.items().is_some_and(|all| all.iter().map(number_of).sum::<Option<i64>>() == Some(0))
             }
+            Step::Stamps => reply.items().is_some_and(|all| all.iter().all(|stamp| *stamp == all[0])),
             // A higher one was read at an earlier time than that of its write.
             Step::Ttl(_) => reply.integer().is_some_and(|ttl_ms| ttl_ms <= JOURNAL_TTL_MS),
             // The evidence tells whether the token was missing.
@@ -288,6 +315,8 @@ mod tests {
         let operation = |connection, steps: &[Step], replies: &[i64]| Operation {
             machine: 1,
             connection,
+            pipeline: connection as usize,
+            is_cut_off: false,
             request: Request { form: Form::Transaction, steps: steps.to_vec() },
             watched: Vec::new(),
             ending: returned(replies),
@@ -320,6 +349,17 @@ mod tests {
             changed[id].ending = ending;
             assert!(check(&changed, &state).unwrap_err().starts_with(violated), "{id}");
         }
+        let pipelined = [
+            operation(1, &[Append(0)], &[5]),
+            operation(1, &[Append(1)], &[5]),
+            operation(2, &[Length(1), Length(0)], &[5, 0]),
+        ];
+        let both =
+            FinalState { journals: vec![vec![0], vec![1]], balances: vec![0, 0], ..FinalState::default() };
+        assert!(check(&pipelined, &both).unwrap_err().starts_with("the history is strictly serializable"));
+        let lost = pipelined.map(|it| Operation { ending: Ending::Unknown, is_cut_off: true, ..it });
+        let hole = FinalState { journals: vec![vec![], vec![1]], ..both };
+        assert!(check(&lost, &hole).unwrap_err().starts_with("a prefix of a pipeline runs"));
         let twice = FinalState { journals: vec![vec![0, 0], vec![0]], ..state.clone() };
         assert!(check(&history, &twice).unwrap_err().starts_with("no write runs twice"));
         let lost = FinalState { balances: vec![-3, 0], ..state };

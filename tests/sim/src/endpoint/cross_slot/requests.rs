@@ -8,6 +8,8 @@ use kvorum_testkit::random::Random;
 /// One shard begins with five of them, so a script on all of them locks that whole shard.
 pub(super) const ACCOUNTS: usize = 10;
 pub(super) const QUEUES: usize = 4;
+/// Pipelines use only so many accounts, so that they often meet.
+const BUSY_ACCOUNTS: usize = 5;
 pub(super) const ID_BYTES: usize = 5;
 /// The TTL of journals, which outlasts every wrong clock.
 pub(super) const JOURNAL_TTL_MS: i64 = 1_000_000_000;
@@ -32,6 +34,10 @@ pub(super) enum Step {
     Balance(usize),
     /// Returns all balances with MGET.
     Balances,
+    /// Writes its ID to one key in each busy account with MSET.
+    Stamp,
+    /// Returns those keys with MGET.
+    Stamps,
     /// Renews the TTL of a journal.
     Renew(usize),
     /// Returns that TTL.
@@ -74,6 +80,10 @@ pub(super) fn balance_key(account: usize) -> String {
     format!("b{{{account}}}")
 }
 
+fn stamp_key(account: usize) -> String {
+    format!("s{{{account}}}")
+}
+
 pub(super) fn queue_key(queue: usize) -> String {
     format!("q{{{queue}}}")
 }
@@ -98,6 +108,11 @@ impl Step {
             Step::Set { account, to, .. } => format!("SET {} {to}", balance_key(account)),
             Step::Balance(n) => format!("GET {}", balance_key(n)),
             Step::Balances => format!("MGET {}", all(ACCOUNTS, balance_key)),
+            Step::Stamp => format!(
+                "MSET {} {id}",
+                Vec::from_iter((0..BUSY_ACCOUNTS).map(stamp_key)).join(&format!(" {id} "))
+            ),
+            Step::Stamps => format!("MGET {}", all(BUSY_ACCOUNTS, stamp_key)),
             Step::Renew(n) => format!("PEXPIRE {} {JOURNAL_TTL_MS}", journal_key(n)),
             Step::Ttl(n) => format!("PTTL {}", journal_key(n)),
             Step::Push(n) => format!("RPUSH {} {id}", queue_key(n)),
@@ -150,7 +165,11 @@ impl Request {
                 [words("MULTI")].into_iter().chain(commands).chain([words("EXEC")]).collect()
             }
             Form::Script(declared) => {
-                let head = ["EVAL".to_owned(), SCRIPT.to_owned(), declared.to_string()];
+                // Endpoints trust a script only if it never leaves its slots, so such calls get a source of their own.
+                let has_one_slot = self.steps.iter().all(|step| step.account() == self.steps[0].account());
+                let source =
+                    if has_one_slot { format!("{SCRIPT} -- in one slot") } else { SCRIPT.to_owned() };
+                let head = ["EVAL".to_owned(), source, declared.to_string()];
                 let keys = commands.clone().take(declared).map(|mut command| command.swap_remove(1));
                 vec![head.into_iter().chain(keys).chain(commands.map(|command| command.join(","))).collect()]
             }
@@ -208,4 +227,22 @@ pub(super) fn without_coordinator(random: &mut Random) -> Request {
         8 => Request::plain(Push(account % QUEUES)),
         _ => Request::plain(Balances),
     }
+}
+
+/// Requests that each use one slot or are split, and whose order matters.
+pub(super) fn pipeline(random: &mut Random) -> Vec<Request> {
+    use Step::{Append, Length, Stamp, Stamps};
+    let reads_only = random.chance(25);
+    let len = 1 + random.below(6);
+    let request = |_| {
+        let account = random.below(BUSY_ACCOUNTS as u64) as usize;
+        match random.below(if reads_only { 5 } else { 12 }) {
+            0..=3 => Request::plain(Length(account)),
+            4 => Request::plain(Stamps),
+            5 => Request::plain(Stamp),
+            6 | 7 => Request::atomic(vec![Length(account), Append(account)], random),
+            _ => Request::plain(Append(account)),
+        }
+    };
+    (0..len).map(request).collect()
 }

@@ -15,7 +15,7 @@ use crate::harness::figures::{Rounds, digits};
 use crate::harness::report::Table;
 use crate::harness::workload::Subject;
 
-const ONE_WAY: Duration = Duration::from_micros(500);
+pub(super) const ONE_WAY: Duration = Duration::from_micros(500);
 /// The time for the followers to apply what a client has been told.
 const REST: Duration = Duration::from_secs(1);
 /// Database 0 spans the shards, and the other one is pinned.

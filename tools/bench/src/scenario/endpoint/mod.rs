@@ -4,6 +4,7 @@
 
 pub(crate) mod cross_slot;
 pub(crate) mod long_requests;
+pub(crate) mod order;
 mod overheads;
 pub(crate) mod pinned;
 mod proxied;
@@ -42,7 +43,7 @@ const CASES: [Case; 5] = [
     Case { name: "GET and SET, pipeline 16", request: "GET @key: ; SET =key: #3", depth: 8 },
 ];
 
-/// Arguments of `cargo xtask bench endpoint`, `bench pinned`, `bench cross-slot` and `bench long-requests`.
+/// Arguments of `cargo xtask bench endpoint`, `bench pinned`, `bench cross-slot`, `bench order` and `bench long-requests`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Number of rounds; the result is their median
