@@ -1,7 +1,7 @@
 // Counts visits with StackExchange.Redis, with the settings of docs/develop/dotnet.md. CI does not build this program.
 //
 //     kvorum dev --proxy-port 0 &
-//     kvorum proxy --seeds 127.0.0.1 --endpoint-order slot &
+//     kvorum proxy --seeds 127.0.0.1 &
 //     dotnet new console --output visits && cp Program.cs visits && cd visits
 //     dotnet add package StackExchange.Redis && dotnet run
 //
