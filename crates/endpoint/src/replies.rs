@@ -69,6 +69,8 @@ pub struct Message {
     pub message: Bytes,
     /// Whether it came from SPUBLISH.
     pub sharded: bool,
+    /// In the part of a prepared round: a place in [`Replies::encoded`] that belongs to the reply of its command.
+    pub reply_offset: usize,
 }
 
 impl Replies {
@@ -84,6 +86,16 @@ impl Replies {
             replies.count += 1;
         }
         Some(replies)
+    }
+
+    /// Takes the messages, each with the index of its command.
+    pub(crate) fn take_messages(&mut self) -> Vec<(usize, Message)> {
+        if self.messages.is_empty() {
+            return Vec::new();
+        }
+        let ends: Vec<usize> = kvorum_resp::reply_ends(&self.encoded).collect();
+        let index_of = |message: &Message| ends.partition_point(|end| *end <= message.reply_offset);
+        self.messages.drain(..).map(|message| (index_of(&message), message)).collect()
     }
 
     /// The encoded replies, one at a time.

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{call, expect, start};
@@ -88,6 +88,29 @@ async fn a_trusted_script_that_leaves_its_slots_in_a_round_changes_nothing() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_messages_of_a_round_are_published_in_the_order_of_their_commands() -> Result<()> {
+    const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('publish','news',ARGV[1]))";
+    let cluster = three_shards(&[]).await?;
+    let mut subscriber = cluster.connect_endpoint(1).await?;
+    call(&mut subscriber, "SUBSCRIBE news").await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let mut client = proxy.connect().await?;
+    let commands = |n: usize| match (["a", "b", "c"][n % 3], n % 2) {
+        (key, 0) => vec![format!("EVAL {SCRIPT} 1 {key} {n}")],
+        (key, _) => vec!["MULTI".into(), format!("INCR {key}"), format!("PUBLISH news {n}"), "EXEC".into()],
+    };
+    // The first pipeline lets the script earn its trust.
+    for _ in 0..2 {
+        pipeline(&mut client, &Vec::from_iter((0..40).flat_map(commands))).await?;
+        for n in 0..40 {
+            let message = subscriber.receive_within(TIMEOUT).await?.context("no message")?;
+            assert_eq!(numbers(message.items().context("no array")?)[2], n);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_shard_rejects_an_mset_as_a_whole() -> Result<()> {
     let cluster = three_shards(&["maxmemory = \"1mb\""]).await?;
     let mut client = cluster.connect_endpoint(1).await?;
@@ -107,8 +130,8 @@ async fn a_full_shard_rejects_an_mset_as_a_whole() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_names_a_proxy_of_0_4_but_not_a_current_one() -> Result<()> {
-    /// What such a proxy sends first: a link, and the opening of a session without a heartbeat before it.
-    const OPENING: &[u8] = b"*3\r\n$6\r\nKVORUM\r\n$4\r\nLINK\r\n$1\r\n1\r\n$3\r\n\x02\0\0\r\n";
+    /// Such a proxy opens a session on its link without a heartbeat before that.
+    const OPEN: &[u8] = b"$3\r\n\x02\0\0\r\n";
     let cluster = three_shards(&[]).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     call(&mut proxy.connect().await?, "MSET a 1 b 2 c 3").await?;
@@ -116,7 +139,9 @@ async fn the_status_names_a_proxy_of_0_4_but_not_a_current_one() -> Result<()> {
         Ok(cluster.status()?["problems"].to_string().contains("At these proxies (127.0.0.1)"))
     };
     let mut old = TcpStream::connect(cluster.addr(1, 0)).await?;
-    old.write_all(OPENING).await?;
+    old.write_all(b"KVORUM LINK 1\r\n").await?;
+    old.read_exact(&mut [0; b"+OK\r\n".len()]).await?;
+    old.write_all(OPEN).await?;
     wait::until("the status names the proxy", async || is_named().unwrap_or(false)).await?;
     drop(old);
     wait::until("the status names no proxy", async || !is_named().unwrap_or(true)).await

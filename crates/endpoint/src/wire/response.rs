@@ -31,6 +31,7 @@ const TOO_LARGE: u8 = 7;
 const NEEDS_COORDINATOR: u8 = 8;
 const QUIET_REPLIES: u8 = 9;
 const CHECKED_REPLIES: u8 = 10;
+const REPLIES_WITH_OFFSETS: u8 = 11;
 
 /// A message from a leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -156,9 +157,11 @@ impl Status {
     fn encode<'a, 'b>(&self, out: &'a mut Encoder<'b>) -> &'a mut Encoder<'b> {
         match self {
             Status::Done(Outcome::Replies(replies)) => {
+                let offsets = replies.messages.iter().map(|message| message.reply_offset);
                 match (&replies.last_change, replies.quiet_us) {
                     (Some(position), _) => encode_position(out.number(CHECKED_REPLIES), position),
-                    (None, 0) => out.number(REPLIES),
+                    (None, 0) if offsets.clone().all(|offset| offset == 0) => out.number(REPLIES),
+                    (None, 0) => out.number(REPLIES_WITH_OFFSETS).list(offsets, Encoder::size),
                     (None, quiet_us) => out.number(QUIET_REPLIES).number(quiet_us),
                 };
                 out.size(replies.count);
@@ -167,7 +170,7 @@ impl Status {
                 for watched in &replies.watched {
                     watched.pack(out.0);
                 }
-                out.list(replies.messages.iter(), |out, Message { channel, message, sharded }| {
+                out.list(replies.messages.iter(), |out, Message { channel, message, sharded, .. }| {
                     out.bytes(channel).bytes(message).number(*sharded)
                 })
             }
@@ -197,6 +200,14 @@ impl Status {
             QUIET_REPLIES => {
                 let quiet_us = fields.number()?;
                 Outcome::Replies(Replies { quiet_us, ..decode_replies(fields, message)? })
+            }
+            REPLIES_WITH_OFFSETS => {
+                let offsets: Vec<usize> = fields.list(message.len(), Decoder::number)?;
+                let mut replies = decode_replies(fields, message)?;
+                for (message, offset) in replies.messages.iter_mut().zip(offsets) {
+                    message.reply_offset = offset;
+                }
+                Outcome::Replies(replies)
             }
             CHECKED_REPLIES => {
                 let last_change = Some(Box::new(decode_position(fields)?));
@@ -232,6 +243,7 @@ fn decode_replies(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Replies, 
                 channel: Bytes::copy_from_slice(fields.bytes()?),
                 message: Bytes::copy_from_slice(fields.bytes()?),
                 sharded: fields.flag()?,
+                reply_offset: 0,
             })
         })?,
         encoded: message.slice_ref(fields.rest()),

@@ -61,7 +61,12 @@ fn reply(lane: u32, bytes: usize) -> Response {
         count: 2,
         errors: vec![(1, 0)],
         watched: vec![Watched { db: 1, key: b"key".to_vec(), seen: Seen::Absent(9) }],
-        messages: vec![Message { channel: "news".into(), message: "hello".into(), sharded: true }],
+        messages: vec![Message {
+            channel: "news".into(),
+            message: "hello".into(),
+            sharded: true,
+            reply_offset: usize::from(lane % 4 == 0),
+        }],
         quiet_us: u64::from(lane % 2) << 40,
         last_change: (lane % 4 == 2).then(Box::default),
     };
@@ -189,9 +194,8 @@ fn check_released_responses(commit: &str, recorded_kinds: &[u8]) {
     };
     assert!(has(|it| it.errors == [(0, 0)] && it.encoded.starts_with(b"-WRONGTYPE")));
     assert!(has(|it| it.watched.iter().any(|watched| watched.key == b"k")));
-    assert!(has(
-        |it| it.messages == [Message { channel: "news".into(), message: "hello".into(), sharded: false }]
-    ));
+    assert!(has(|it| it.messages
+        == [Message { channel: "news".into(), message: "hello".into(), sharded: false, reply_offset: 0 }]));
 }
 
 #[test]

@@ -129,7 +129,7 @@ pub(super) fn publication(command: &Command, args: Args<'_>) -> Publication {
         channel: bytes(args[1]),
         message: bytes(args[2]),
         sharded: command.flags.has(Flags::SHARDED),
-        id: None,
+        ..Publication::default()
     }
 }
 

@@ -133,8 +133,13 @@ impl Transport for NodeTransport {
     fn publish(&self, messages: Vec<Message>) {
         let Some(endpoint) = self.server.all_ports.endpoint() else { return };
         let backend = endpoint.backend();
-        for Message { channel, message, sharded } in messages {
-            endpoint.context(backend.as_deref()).publish(Publication { channel, message, sharded, id: None });
+        for Message { channel, message, sharded, .. } in messages {
+            endpoint.context(backend.as_deref()).publish(Publication {
+                channel,
+                message,
+                sharded,
+                ..Publication::default()
+            });
         }
     }
 

@@ -111,7 +111,7 @@ impl<'a> Origin<'a> {
             count,
             errors,
             watched: out.take_watched(),
-            messages: messages(publications),
+            messages: messages(publications, self.request.part.is_some()),
             quiet_us: 0,
             last_change: None,
         })
@@ -167,7 +167,13 @@ pub(super) fn charged(port: &Port, encoded: Vec<u8>) -> Bytes {
     metered(encoded, meter)
 }
 
-pub(super) fn messages(publications: Vec<Publication>) -> Vec<Message> {
-    let convert = |Publication { channel, message, sharded, .. }| Message { channel, message, sharded };
+/// Routers of version 0.4 cannot read a message's offset, so it is 0 without `keeps_offsets`.
+pub(super) fn messages(publications: Vec<Publication>, keeps_offsets: bool) -> Vec<Message> {
+    let convert = |Publication { channel, message, sharded, reply_offset, .. }| Message {
+        channel,
+        message,
+        sharded,
+        reply_offset: if keeps_offsets { reply_offset } else { 0 },
+    };
     publications.into_iter().map(convert).collect()
 }

@@ -111,7 +111,7 @@ impl LinkSession {
                     for (tag, verdict) in unanswered.into_iter().zip(verdicts) {
                         // An unknown verdict must not overtake a reply that was too large to cache.
                         if !out.is_sending(tag) {
-                            Response::Reply(tag, status(link, verdict)).encode(out);
+                            Response::Reply(tag, status(link, verdict, self.has_heartbeats)).encode(out);
                         }
                     }
                     Response::Opened(SessionKey { id: session.id(), token }, session.slots().clone())
@@ -189,7 +189,7 @@ fn reserve(
     quota.get_or_insert_with(|| links.quota(link.shard.id(), resource, client.login().name())).raise(amount)
 }
 
-fn status(link: &Link, verdict: BatchVerdict) -> Status {
+fn status(link: &Link, verdict: BatchVerdict, has_level_5: bool) -> Status {
     let recovered = match verdict {
         BatchVerdict::NotRun => return Status::NotRun,
         BatchVerdict::Unknown => return Status::Done(Outcome::Unknown),
@@ -199,7 +199,7 @@ fn status(link: &Link, verdict: BatchVerdict) -> Status {
     Status::Done(replies.map_or(Outcome::Unknown, |replies| {
         Outcome::Replies(Replies {
             watched: recovered.watched,
-            messages: messages(recovered.publications),
+            messages: messages(recovered.publications, has_level_5),
             ..replies
         })
     }))

@@ -67,7 +67,7 @@ pub(super) fn for_each_notification(settings: &Settings, effect: &Effect, send: 
     {
         if wants(settings, letter) {
             let channel = [format!("__key{kind}@{}__:", effect.db).as_bytes(), last].concat().into();
-            send(number, Publication { channel, message: message.clone(), sharded: false, id: None });
+            send(number, Publication { channel, message: message.clone(), ..Publication::default() });
         }
     }
 }

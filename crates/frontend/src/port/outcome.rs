@@ -354,6 +354,7 @@ impl Sink for BatchOutcome {
             message: bytes(message),
             sharded,
             id: None,
+            reply_offset: self.sink.bytes().len(),
         });
     }
 
@@ -570,6 +571,9 @@ impl ReplySink for BatchOutcome {
         let mut draft = own(draft);
         let replies = self.sink.replies();
         self.denials.extend(draft.denials.drain(..).map(|(index, denied)| (replies + index, denied)));
+        for publication in &mut draft.publications {
+            publication.reply_offset += self.sink.bytes().len();
+        }
         self.sink.take_draft(std::mem::take(&mut draft.sink));
         self.take_reply_bytes();
         self.slow.append(&mut draft.slow);

@@ -326,9 +326,9 @@ impl Transport for UserLinks {
     }
 
     fn publish(&self, messages: Vec<Message>) {
-        for Message { channel, message, sharded } in messages {
+        for Message { channel, message, sharded, .. } in messages {
             drop(self.0.publish(
-                Publication { channel, message, sharded, id: None },
+                Publication { channel, message, sharded, ..Publication::default() },
                 MessageOrigin::Committed,
                 None,
             ));

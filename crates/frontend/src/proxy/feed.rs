@@ -384,7 +384,8 @@ impl FeedTask {
                         clients.values().for_each(|client| client.flood());
                         continue;
                     };
-                    let publication = Publication { channel: channel.clone(), message, sharded, id: None };
+                    let publication =
+                        Publication { channel: channel.clone(), message, sharded, ..Publication::default() };
                     send(clients.values(), pattern, &publication, outbox_limit(settings));
                 }
             }

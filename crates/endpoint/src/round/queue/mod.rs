@@ -18,14 +18,15 @@ use super::reply::Reply;
 use super::split::Merge;
 use super::{Order, Output, RoundOptions, Shards, classify};
 use crate::{
-    BatchCommand, BatchOptions, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Replies, Routes, Scope,
-    ScriptRoutes, ShardBatch,
+    BatchCommand, BatchOptions, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Message, Outcome, Replies, Routes,
+    Scope, ScriptRoutes, ShardBatch,
 };
 use kvorum_cluster::{Feature, FeatureLevel, Mode, ShardId};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{ArgVec, Command, argv};
 use smallvec::SmallVec;
 use span::Span;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use validation::Validation;
@@ -68,6 +69,8 @@ pub(super) struct Queue {
     owes_wave: bool,
     validation: Option<Box<Validation>>,
     failed_validations: u8,
+    /// The messages of a prepared round by their requests. They wait like replies, so that they are published in order.
+    held_messages: BTreeMap<usize, Vec<Message>>,
     request_bytes: usize,
     reply_bytes: usize,
 }
@@ -178,6 +181,7 @@ impl Queue {
             owes_wave: false,
             validation: None,
             failed_validations: 0,
+            held_messages: BTreeMap::new(),
             routes,
             script_routes,
             requests: SmallVec::new(),
@@ -389,13 +393,25 @@ impl Queue {
                         && !self.has_spans
                         && !self.is_invalid(self.answered) =>
                 {
-                    out.reply(next.command, reply, true);
+                    let command = next.command;
+                    self.publish_held(out);
+                    out.reply(command, reply, true);
                     self.answered += 1;
                     self.head = index + 1;
                 }
                 Some(reply) => self.complete(index, Reply::new(replies.encoded.slice_ref(reply))),
                 // It has run, so it must not be sent again.
                 None => self.complete(index, Reply::unexpected()),
+            }
+        }
+    }
+
+    /// Publishes the held messages of the request that is answered next.
+    #[inline]
+    fn publish_held(&mut self, out: &mut impl Output) {
+        if !self.held_messages.is_empty() {
+            for message in self.held_messages.remove(&self.answered).unwrap_or_default() {
+                out.publish(message);
             }
         }
     }
@@ -429,6 +445,7 @@ impl Queue {
                 // A read for the coordinator begins with unused parts.
                 return self.deliver(shards, out);
             }
+            self.publish_held(out);
             let request = &self.requests[self.answered];
             let mut replies = SmallVec::<Reply, 1>::new();
             for part in &mut self.parts[request.parts.clone()] {

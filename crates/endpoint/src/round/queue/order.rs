@@ -386,13 +386,17 @@ impl Queue {
         out: &mut impl Output,
     ) {
         let len = batch.len();
-        let outcome = match outcome {
+        let mut outcome = match outcome {
             Outcome::Replies(_) | Outcome::TooLarge => outcome,
             _ => Outcome::Unknown,
         };
         let mut answered = len;
-        if let Outcome::Replies(replies) = &outcome {
+        if let Outcome::Replies(replies) = &mut outcome {
             answered = replies.count;
+            for (position, message) in replies.take_messages() {
+                let request = self.parts[ticket.part(position.min(len - 1))].request;
+                self.held_messages.entry(request).or_default().push(message);
+            }
             if batch.options.scope == Scope::Declared {
                 let is_stray = |offset: usize| {
                     replies.encoded[offset + 1..].starts_with(refusals::UNDECLARED_KEY.text())

@@ -338,7 +338,8 @@ async fn abandoned_batches_still_publish_and_a_dropped_router_releases_its_sessi
     let tag = leader.batch().await;
     drop(sent);
     leader.expect(Request::Abandon(tag)).await;
-    let messages = vec![Message { channel: "news".into(), message: "hello".into(), sharded: false }];
+    let messages =
+        vec![Message { channel: "news".into(), message: "hello".into(), sharded: false, reply_offset: 0 }];
     let replies = Replies { count: 1, messages: messages.clone(), ..Replies::default() };
     leader.send(Response::Reply(tag, Status::Done(Outcome::Replies(replies)))).await;
     sleep(HOLD).await;

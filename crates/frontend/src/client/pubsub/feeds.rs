@@ -141,7 +141,7 @@ impl Channels {
         if feeds.is_empty() {
             return None;
         }
-        let Publication { channel, message, sharded, id } = publication;
+        let Publication { channel, message, sharded, id, .. } = publication;
         let text = Some(&message[..]).filter(|text| text.len() <= message_limit(settings));
         let bytes = channel.len() + text.map_or(0, <[u8]>::len) + 64;
         let mut frame = RespSink::with_capacity(Protocol::Resp2, bytes);

@@ -325,7 +325,7 @@ pub(crate) fn send<'a>(
     publication: &Publication,
     most: usize,
 ) {
-    let Publication { channel, message, sharded, id } = publication;
+    let Publication { channel, message, sharded, id, .. } = publication;
     let parts: &[&[u8]] = match pattern {
         Some(pattern) => &[b"pmessage", pattern, channel, message],
         None => &[if *sharded { b"smessage" } else { b"message" }, channel, message],

@@ -184,7 +184,7 @@ fn a_feed_resumes_at_its_cursor_or_learns_of_a_gap() {
         let mut cursor = order::Cursor::default();
         for (channel, message) in [("news", "seen"), ("news", "missed"), ("other", "unwanted")] {
             let publication =
-                Publication { channel: channel.into(), message: message.into(), sharded: false, id: None };
+                Publication { channel: channel.into(), message: message.into(), ..Publication::default() };
             one.publish_from(Endpoint, publication, settings, |publication| {
                 two.publish(publication, settings)
             });

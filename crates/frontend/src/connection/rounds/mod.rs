@@ -390,8 +390,8 @@ impl<R: Backend, S: Socket> Output for RoundOutput<'_, R, S> {
         self.connection.session.watches.note_on(shard, watched);
     }
 
-    fn publish(&mut self, Message { channel, message, sharded }: Message) {
-        self.connection.publish(Publication { channel, message, sharded, id: None });
+    fn publish(&mut self, Message { channel, message, sharded, .. }: Message) {
+        self.connection.publish(Publication { channel, message, sharded, ..Publication::default() });
     }
 
     fn wrote(&mut self, shard: ShardId) {

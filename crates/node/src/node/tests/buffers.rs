@@ -127,7 +127,7 @@ async fn messages_for_unreachable_servers_stay_within_the_pool() {
     let node = town.node(1);
     town.isolate(1);
     let message =
-        Publication { channel: "c".into(), message: vec![0; 10_000].into(), sharded: false, id: None };
+        Publication { channel: "c".into(), message: vec![0; 10_000].into(), ..Publication::default() };
     while !node.publishing_lags() {
         node.publish(&message);
     }

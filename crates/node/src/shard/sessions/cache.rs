@@ -179,7 +179,7 @@ impl ReplyCache {
         buffer.user = user.unwrap_or(buffer.user);
         buffer.stamp = self.server.next_stamp.fetch_add(1, Relaxed);
         buffer.record.clear();
-        contents.pack(&mut buffer.record);
+        contents.pack_for_cache(&mut buffer.record);
         drop(buffers);
         if is_resized {
             self.enforce_limit();

@@ -3,12 +3,14 @@
 use crate::shard::publication::Publication;
 use bytes::Bytes;
 use kvorum_keyspace::Watched;
-use kvorum_keyspace::argv::{put_text, take_text};
+use kvorum_keyspace::argv::{put_text, put_varint, take_text, take_varint};
 use kvorum_resp::reply_ends;
 
 const MESSAGE: u8 = 0;
 const SHARD_MESSAGE: u8 = 1;
 const WATCHED: u8 = 2;
+/// Only in the cache: the [`reply_offset`](Publication::reply_offset) of each message.
+const OFFSETS: u8 = 3;
 
 /// At least the bytes that frame an item.
 pub(super) const ITEM_BYTES: usize = 20;
@@ -110,6 +112,16 @@ impl<'a> SinkContents<'a> {
             watched.pack(out);
         }
     }
+
+    pub(super) fn pack_for_cache(&self, out: &mut Vec<u8>) {
+        self.pack(out);
+        if !self.publications.is_empty() {
+            out.push(OFFSETS);
+            for publication in self.publications {
+                put_varint(out, publication.reply_offset as u64);
+            }
+        }
+    }
 }
 
 /// Returns the encoded replies of a record, and appends its other items.
@@ -125,8 +137,13 @@ pub(super) fn unpack<'a>(
                 channel: Bytes::copy_from_slice(take_text(&mut record)?),
                 message: Bytes::copy_from_slice(take_text(&mut record)?),
                 sharded: kind == SHARD_MESSAGE,
-                id: None,
+                ..Publication::default()
             }),
+            OFFSETS => {
+                for publication in &mut *publications {
+                    publication.reply_offset = take_varint(&mut record).ok()? as usize;
+                }
+            }
             WATCHED => watched.push(Watched::unpack(&mut record).ok()?),
             _ => return None,
         }
@@ -140,5 +157,21 @@ impl RecoveredReplies {
         let mut replies = RecoveredReplies::default();
         replies.encoded = unpack(record, &mut replies.watched, &mut replies.publications)?.to_vec();
         (reply_ends(&replies.encoded).last() == Some(replies.encoded.len())).then_some(replies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_keeps_the_command_of_each_message() {
+        let publications = [4, 8].map(|reply_offset| Publication { reply_offset, ..Publication::default() });
+        let contents =
+            SinkContents { encoded: b":0\r\n:1\r\n:2\r\n", watched: &[], publications: &publications };
+        let mut record = Vec::new();
+        contents.pack_for_cache(&mut record);
+        assert!(record.len() <= contents.packed_bytes());
+        assert_eq!(RecoveredReplies::of(&record).unwrap().publications, publications);
     }
 }
