@@ -65,7 +65,7 @@ impl Shard {
         replies.0.join(" ")
     }
 
-    fn run(&mut self, command: &str) -> String {
+    pub(crate) fn run(&mut self, command: &str) -> String {
         self.apply(|entry| entry.command(0, &pack(command)))
     }
 

@@ -104,3 +104,31 @@ fn only_a_write_to_a_common_slot_is_a_conflict() {
         !conflicts("GET b", "GET b") && !conflicts("SET b 1", "SET c 1") && !conflicts("KEYS *", "GET b")
     );
 }
+
+#[test]
+fn a_part_with_large_replies_does_not_fit() {
+    let mut shard = Shard::new();
+    let large = "x".repeat(300_000);
+    for line in [format!("SET b {large}"), format!("HSET c small 1 large {large}")] {
+        shard.run(&line);
+    }
+    for (first, repeated, fits) in [
+        ("GET f", "GET b", false),
+        ("GET f", "GETEX b", false),
+        ("GET f", "HGET c large", false),
+        ("GET f", "EVAL script 1 b", false),
+        ("SETRANGE f 300000 x", "GET f", false),
+        (&format!("SET f {large}"), "GET f", false),
+        ("GET b", "HGET c small", true),
+        ("GET b", "GETBIT b 1", true),
+        ("GET b", "SETBIT b 1 1", true),
+        ("GET b", "SET b 1", true),
+        ("GET b", "INCR f", true),
+    ] {
+        let commands = [first].into_iter().chain([repeated; 20]).map(|line| {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            (lookup(args[0]).unwrap(), 0, args)
+        });
+        assert_eq!(shard.machine.fits_part(commands), fits, "{first:.20}; {repeated}");
+    }
+}

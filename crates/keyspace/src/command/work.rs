@@ -13,7 +13,7 @@ use crate::{
 pub const SHORT: usize = 10_000;
 
 /// Copying this many bytes takes about as long as the work on one element.
-pub(super) const BYTES: usize = 256;
+pub const BYTES: usize = 256;
 
 /// The quantity that the time of a command grows with, beside the number of its arguments.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +63,11 @@ fn of_key(reader: &Reader<'_>, key: &[u8], part: impl FnOnce(ValueRef<'_>) -> Op
         Content::Large(large) => large.len().max(1),
     };
     part(record.value).map_or(len, |part| part.min(len)) * (1 + of_bytes / len)
+}
+
+/// About the size of a key's string, or of an average element of its collection.
+pub fn element_bytes(reader: &Reader<'_>, key: &[u8]) -> usize {
+    of_key(reader, key, |_| Some(1)) * BYTES
 }
 
 impl Work {

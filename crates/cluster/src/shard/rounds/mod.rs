@@ -7,6 +7,7 @@
 //! Out of scope: keeping other commands away from the slots of a prepared part, which is the leader's job.
 
 mod apply;
+mod estimate;
 mod footprint;
 mod part;
 mod state;

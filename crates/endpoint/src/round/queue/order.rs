@@ -6,7 +6,7 @@
 //! - a *prepared round*: any consecutive commands, if they would take more than two steps or include a split write.
 
 use super::plan::Draft;
-use super::{LARGE_BYTES, Queue, State, Target, Ticket};
+use super::{LARGE_BYTES, MIN_BATCH_COMMANDS, Queue, State, Target, Ticket};
 use crate::round::classify::KEYLESS_SLOT;
 use crate::round::reply::{CLUSTER_DOWN, Reply};
 use crate::round::split::Merge;
@@ -367,6 +367,11 @@ impl Queue {
         self.take_back(ticket, false);
         if !matches!(outcome, Outcome::Refused(_)) {
             return Setback::Unavailable;
+        }
+        if batch.len() <= MIN_BATCH_COMMANDS {
+            for position in 0..batch.len() {
+                self.parts[ticket.part(position)].needs_wave = true;
+            }
         }
         self.limit_batches(batch.len() / 4);
         Setback::Declined

@@ -21,6 +21,7 @@ fn two_steps_are_waves_and_more_are_one_round() {
         (&["MSET a 1 c 1"], &["p1:1 p2:1", "d0:2"]),
         (&["DEL a d"], &["2:1"]),
         (&["JSON.MSET a $ 1 c $ 1"], &["c0:1"]),
+        (&["MSETEX 2 a 1 c 1 PX 500"], &["c0:1"]),
         (&["RENAME a c", "SET b 1", "DEL a c", "RENAME b d", "SET g 1"], &["c0:4", "1:1"]),
     ] {
         assert_eq!(ordered().rounds_of(pipeline), steps, "{pipeline:?}");
@@ -44,9 +45,9 @@ fn slot_order_gives_up_order_but_not_atomicity() {
 fn a_declined_round_is_discarded_and_one_wave_follows() {
     let mut client = ordered();
     client.world().refusals.push(Outcome::Refused("ERR no".to_owned()));
-    let steps = client.rounds_of(&["INCR a", "INCR b", "INCR c", "INCR a"]);
-    assert_eq!(steps, ["p2:2 p0:1 p1:1", "2:1", "p0:1 p1:1 p2:1", "d0:3"]);
-    assert_eq!(client.out.replies, [":1", ":1", ":1", ":2"]);
+    let steps = client.rounds_of(&["INCR a", "INCR b", "INCR c", "INCR b", "INCR a"]);
+    assert_eq!(steps, ["p2:2 p0:2 p1:1", "2:1", "p0:2 p1:1", "d0:2", "2:1"]);
+    assert_eq!(client.out.replies, [":1", ":1", ":1", ":2", ":2"]);
     assert!(!client.world().has_prepared_part());
     client.world().refusals.push(Outcome::Reroute);
     assert_eq!(client.rounds_of(&["DEL a c"]), ["p1:1 p2:1", "c0:1"]);

@@ -167,7 +167,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key value")
         .about("string", "9.0.0", "Deletes a key if it has the given value"),
     write("msetex", -4, msetex)
-        .flags("denyoom movablekeys split_write")
+        .flags("denyoom movablekeys")
         .across(Across::AllOrNone)
         .keys(&[KeySpec {
             begin: Begin::Index(1),

@@ -8,14 +8,11 @@ use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::proposer::submission::SubmitError;
 use kvorum_cluster::{BatchTag, Feature, FeatureLevel, PartId, RoundPart, ShardId, ShardMachine};
 use kvorum_keyspace::Flags;
-use kvorum_keyspace::command::work;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// A decided part runs whole and in one entry, so this limits its time and its replies: about 10 MiB of strings.
-const PART_WORK: usize = 4 * work::SHORT;
 /// No further part is prepared while those of a shard take this much memory.
 const PREPARED_BYTES: u64 = 64 << 20;
 /// Behind a script that has run this long, a part would only keep the slots of the other shards waiting.
@@ -128,7 +125,7 @@ impl Shard {
             if is_full
                 || keyspace.check_writable().is_err()
                 || prepared_bytes > PREPARED_BYTES
-                || work_of(batch, machine) > PART_WORK
+                || !machine.fits_part(batch.commands())
             {
                 return Err(PartError::Declined);
             }
@@ -136,16 +133,6 @@ impl Shard {
         };
         self.0.replica.with_when_free(check).await
     }
-}
-
-fn work_of(batch: &Batch, machine: &ShardMachine) -> usize {
-    let keyspace = machine.keyspace();
-    let now_ms = machine.clock_ms();
-    let mut work: usize = 0;
-    for (command, db, args) in batch.commands().filter(|(_, db, _)| *db < keyspace.databases()) {
-        work = work.saturating_add(command.estimate(&args, || keyspace.reader(db, now_ms, now_ms)));
-    }
-    work
 }
 
 impl Prepared {
