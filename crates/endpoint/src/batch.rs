@@ -99,7 +99,7 @@ pub struct PartOptions {
     /// The shard that will decide the round.
     pub coordinator: ShardId,
     /// How long the endpoint waits for the other parts.
-    pub patience: Duration,
+    pub prepare_timeout: Duration,
 }
 
 /// Commands for one shard, packed in the format of the log.

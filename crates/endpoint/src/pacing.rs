@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Parts have this long to be prepared, beside eight times their usual time.
-const LEAST_PATIENCE: Duration = Duration::from_millis(50);
-pub(crate) const LONGEST_PATIENCE: Duration = Duration::from_millis(800);
+const MIN_PREPARE_TIMEOUT: Duration = Duration::from_millis(50);
+pub(crate) const MAX_PREPARE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The pause after a failure doubles between these, until a round succeeds.
-const LEAST_PAUSE: Duration = Duration::from_millis(1);
-const LONGEST_PAUSE: Duration = Duration::from_millis(256);
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(256);
 
 /// What the recent rounds of a router have shown.
 #[derive(Debug, Default)]
@@ -27,10 +27,13 @@ struct History {
 
 impl RoundPacing {
     /// How long a round that begins now may wait for its parts; `None` if no round should begin.
-    pub(crate) fn patience(&self) -> Option<Duration> {
+    pub(crate) fn prepare_timeout(&self) -> Option<Duration> {
         let mut history = self.0.lock();
         history.paused_until.take_if(|until| *until <= Instant::now());
-        history.paused_until.is_none().then(|| LONGEST_PATIENCE.min(LEAST_PATIENCE + 8 * history.usual))
+        history
+            .paused_until
+            .is_none()
+            .then(|| MAX_PREPARE_TIMEOUT.min(MIN_PREPARE_TIMEOUT + 8 * history.usual))
     }
 
     /// All parts of a round were prepared in this time, or the round has waited this long in vain.
@@ -49,7 +52,7 @@ impl RoundPacing {
         let mut history = self.0.lock();
         // The rounds of many connections fail together.
         if history.paused_until.is_none() {
-            history.pause = (2 * history.pause).clamp(LEAST_PAUSE, LONGEST_PAUSE);
+            history.pause = (2 * history.pause).clamp(MIN_PAUSE, MAX_PAUSE);
             history.paused_until = Some(Instant::now() + history.pause);
         }
     }
@@ -63,15 +66,15 @@ mod tests {
     async fn repeated_failures_pause_rounds_for_longer_and_slow_shards_get_more_time() {
         let pacing = RoundPacing::default();
         for pause_ms in [1, 2, 4] {
-            assert_eq!(pacing.patience(), Some(LEAST_PATIENCE));
+            assert_eq!(pacing.prepare_timeout(), Some(MIN_PREPARE_TIMEOUT));
             pacing.record_failure();
             pacing.record_failure();
             for _ in 0..pause_ms {
-                assert_eq!(pacing.patience(), None);
-                tokio::time::advance(LEAST_PAUSE).await;
+                assert_eq!(pacing.prepare_timeout(), None);
+                tokio::time::advance(MIN_PAUSE).await;
             }
         }
-        pacing.record_wait(LEAST_PATIENCE);
-        assert_eq!(pacing.patience(), Some(2 * LEAST_PATIENCE));
+        pacing.record_wait(MIN_PREPARE_TIMEOUT);
+        assert_eq!(pacing.prepare_timeout(), Some(2 * MIN_PREPARE_TIMEOUT));
     }
 }

@@ -1,5 +1,5 @@
-//! Learns which scripts stay in the slots of their declared keys, or below level 5 on their shard. Only those may share a round with a pipeline's
-//! commands for other shards, which could otherwise pass them on an undeclared key.
+//! Learns which scripts stay in the slots of their declared keys, or below level 5 on their shard. Only those may share
+//! a round with a pipeline's commands for other shards, which could otherwise pass them on an undeclared key.
 //!
 //! Applications share scripts, and one of them may use hash tags. So a script goes to the coordinator at once only
 //! from a starting slot where it has needed that.

@@ -59,7 +59,7 @@ impl<S: Shards> PreparedRound<S> {
             parts: batches.into_iter().map(send).collect(),
             phase: Phase::Preparing {
                 began,
-                timer: Box::pin(tokio::time::sleep_until(began + options.patience)),
+                timer: Box::pin(tokio::time::sleep_until(began + options.prepare_timeout)),
             },
             is_settling: false,
             pacing: shards.pacing(),
@@ -113,7 +113,7 @@ impl<S: Shards> PreparedRound<S> {
             self.phase =
                 Phase::Deciding(Some(shards.decide(self.options.coordinator, queue.batch_options(), names)));
         } else if timer.poll_unpin(cx).is_ready() {
-            self.pacing.record_wait(self.options.patience);
+            self.pacing.record_wait(self.options.prepare_timeout);
             return Err(Setback::Unavailable);
         }
         Ok(())

@@ -3,7 +3,7 @@
 use super::fields::{Decoder, Encoder};
 use super::{Frame, FrameWriter, LinkError, Tag};
 use crate::batch::{BatchOptions, MAX_BATCH_COMMANDS, PartOptions, Scope};
-use crate::pacing::LONGEST_PATIENCE;
+use crate::pacing::MAX_PREPARE_TIMEOUT;
 use bytes::Bytes;
 use kvorum_cluster::{PartName, SESSION_LANES, SessionKey, ShardId};
 use kvorum_keyspace::{SLOTS, Slot};
@@ -229,7 +229,7 @@ impl<'a> BatchRequest<'a> {
         let scope = ORDERED_SCOPES.iter().position(|scope| *scope == self.scope);
         out.number(ORDERED_BATCH).tag(self.tag).size(scope.expect("such a batch is for one shard"));
         out.number(self.reports_last_change).list(self.part.into_iter(), |out, part| {
-            out.number(part.coordinator.0).number(part.patience.as_millis() as u64)
+            out.number(part.coordinator.0).number(part.prepare_timeout.as_millis() as u64)
         })
     }
 
@@ -270,7 +270,10 @@ impl<'a> BatchRequest<'a> {
 
 fn decode_part(fields: &mut Decoder<'_>) -> Result<PartOptions, LinkError> {
     let coordinator = ShardId(fields.number()?);
-    Ok(PartOptions { coordinator, patience: Duration::from_millis(fields.number()?).min(LONGEST_PATIENCE) })
+    Ok(PartOptions {
+        coordinator,
+        prepare_timeout: Duration::from_millis(fields.number()?).min(MAX_PREPARE_TIMEOUT),
+    })
 }
 
 fn decode_owner(fields: &mut Decoder<'_>) -> Result<(Slot, ShardId), LinkError> {

@@ -33,7 +33,7 @@ fn requests() -> Vec<Request<'static>> {
         Request::Batch(BatchRequest {
             part: Some(crate::PartOptions {
                 coordinator: kvorum_cluster::ShardId(3),
-                patience: std::time::Duration::from_millis(70),
+                prepare_timeout: std::time::Duration::from_millis(70),
             }),
             ..batch.clone()
         }),

@@ -39,8 +39,11 @@ impl Submission for Prepare<'_> {
     async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
         let Prepare { link, request, options, user, mut out } = self;
         out.script_slots = ScriptSlots::DeclaredOrFail;
-        let terms =
-            PartTerms { coordinator: options.coordinator, patience: options.patience, user: user.to_vec() };
+        let terms = PartTerms {
+            coordinator: options.coordinator,
+            prepare_timeout: options.prepare_timeout,
+            user: user.to_vec(),
+        };
         let prepared = link.shard.prepare(std::mem::take(batch), out, terms).await.map_err(failure)?;
         let _ = link.prepared.send((request.tag, prepared.id()));
         let discarded = link.in_flight.cancelled(request.tag, request.session, Cancellation::Discard);

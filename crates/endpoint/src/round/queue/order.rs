@@ -184,7 +184,7 @@ impl Queue {
             return None;
         }
         let coordinator = self.routes.as_deref()?.shard_of(KEYLESS_SLOT)?;
-        let patience = shards.pacing().patience()?;
+        let prepare_timeout = shards.pacing().prepare_timeout()?;
         let mut drafts: Vec<Draft> = Vec::new();
         for request in first..end {
             let parts = self.requests[request].parts.clone();
@@ -202,7 +202,7 @@ impl Queue {
             drafts.iter().map(|draft| draft.target.shard).chain([coordinator]).collect();
         let batches = self.seal(drafts);
         if shards.has_sessions(&needed) {
-            return Some(Step::Round(batches, PartOptions { coordinator, patience }));
+            return Some(Step::Round(batches, PartOptions { coordinator, prepare_timeout }));
         }
         for (ticket, _) in &batches {
             self.take_back(ticket, false);

@@ -24,7 +24,7 @@ pub struct PartTerms {
     /// The shard that will decide it.
     pub coordinator: ShardId,
     /// How long its endpoint waits for the other parts. After twice that time, the part counts as an orphan.
-    pub patience: Duration,
+    pub prepare_timeout: Duration,
     /// The name of its user.
     pub user: Vec<u8>,
 }
@@ -103,7 +103,7 @@ impl Shard {
         let mut parts = self.local_rounds().parts.lock();
         let (id, part) =
             parts.iter_mut().rfind(|(_, part)| part.replicated.tag == tag).ok_or(PartError::NotRun)?;
-        part.overdue_at = self.0.environment.now() + 2 * terms.patience;
+        part.overdue_at = self.0.environment.now() + 2 * terms.prepare_timeout;
         part.waiting = Some(WaitingBatch { batch, out, reply });
         Ok(Prepared { id: *id, tag, shard: self.clone(), replied })
     }
