@@ -65,7 +65,7 @@ fn reply(lane: u32, bytes: usize) -> Response {
             channel: "news".into(),
             message: "hello".into(),
             sharded: true,
-            reply_offset: usize::from(lane % 4 == 0),
+            reply_offset: usize::from(lane.is_multiple_of(4)),
         }],
         quiet_us: u64::from(lane % 2) << 40,
         last_change: (lane % 4 == 2).then(Box::default),

@@ -65,7 +65,7 @@ impl LockQueue {
 
     fn sort_all(&mut self, proposer: &Proposer, locked: Option<&SlotSet>, waiting: &mut Vec<Submission>) {
         let now = proposer.environment.now();
-        let marks = Some(&proposer.replica.rounds.marks).filter(|_| proposer.leads());
+        let marks = proposer.leads().then_some(&proposer.replica.rounds.marks);
         let mut held_sequences = BTreeSet::new();
         self.awaits_lock = false;
         for mut submission in self.take_in_order(waiting) {
