@@ -5,7 +5,7 @@
 //     dotnet new console --output visits && cp Program.cs visits && cd visits
 //     dotnet add package StackExchange.Redis && dotnet run
 //
-// All requests of a multiplexer form one pipeline. Without `slot`, each ZADD or RPUSH in it waits for other shards.
+// All requests of a multiplexer form one pipeline. In database 1, which is pinned to one shard, its order costs nothing.
 
 using StackExchange.Redis;
 
@@ -17,7 +17,7 @@ string address = args.Length > 0 ? args[0] : "127.0.0.1:6379";
 
 // One multiplexer serves the whole application. One for each request is a leak.
 using ConnectionMultiplexer redis = await ConnectionMultiplexer.ConnectAsync(
-    $"{address},name=visits,abortConnect=false,syncTimeout=10000");
+    $"{address},defaultDatabase=1,name=visits,abortConnect=false,syncTimeout=10000");
 IDatabase database = redis.GetDatabase();
 
 while (true)

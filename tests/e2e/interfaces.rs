@@ -31,6 +31,8 @@ const ROUTES: [&str; 17] = [
     "/metrics",
     "/readyz",
 ];
+/// What the changelog lists as removed.
+const REMOVED: [&str; 2] = ["command data kvorum|slow-ordering", "command proxy kvorum|slow-ordering"];
 /// The name under which Prometheus asks in Kubernetes.
 const FOREIGN_HOST: &str = "kvorum-0.kvorum.default.svc";
 /// Some fields appear only after a few seconds, so a recording collects them for this long.
@@ -176,6 +178,7 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
     for commit in releases.into_iter().filter(|_| recorded.is_none()) {
         wanted.extend(std::fs::read_to_string(list(commit))?.lines().map(str::to_owned));
     }
+    wanted.retain(|line| !REMOVED.contains(&line.as_str()));
     let mut found = Found::default();
     found.command_line(&[])?;
     let mut cluster = Cluster::start(Shape::default()).await?;

@@ -236,7 +236,7 @@ impl Client {
         let snapshots = judge.snapshots_loaded();
         let replies = exchange(&mut connection, &lines).await;
         say!(trace, "endpoint {machine}: {last_lines:?} {lines:?}: {replies:?}");
-        let may_fail = machine != HOME || allows_errors.load(Relaxed);
+        let mut may_fail = machine != HOME || allows_errors.load(Relaxed);
         let may_be_unknown = may_fail || judge.snapshots_loaded() > snapshots;
         let mut history = history.lock();
         let mut last = None;
@@ -246,6 +246,8 @@ impl Client {
                 Err(ErrorKind::TimedOut) => None,
                 Err(_) => may_fail.then_some(Ending::Unknown),
                 Ok(Value::Error(error)) if error.starts_with("UNKNOWN") => {
+                    // The later commands of the pipeline must not overtake this one.
+                    may_fail = true;
                     may_be_unknown.then_some(Ending::Unknown)
                 }
                 Ok(Value::Error(error)) => (may_fail

@@ -96,8 +96,9 @@ impl<'a> Recorder<'a> {
         if self.is_lost || self.sink.is_cut() {
             self.replace_lost_reply();
         }
+        // The messages of a logged reply come without an offset.
         for publication in &mut self.publications[self.start.publications..] {
-            publication.reply_offset = self.start.encoded;
+            publication.reply_offset = publication.reply_offset.max(self.start.encoded);
         }
         self.awaits_reply = false;
         self.start = self.contents().map(|contents| contents.extent()).unwrap_or_default();
@@ -227,7 +228,8 @@ impl Sink for Recorder<'_> {
         self.message_bytes += channel.len() + message.len() + ITEM_BYTES;
         if self.sink.admits(self.message_bytes) {
             let [channel, message] = [channel, message].map(Bytes::copy_from_slice);
-            self.publications.push(Publication { channel, message, sharded, ..Publication::default() });
+            let reply_offset = self.sink.bytes().len();
+            self.publications.push(Publication { channel, message, sharded, id: None, reply_offset });
         }
     }
 

@@ -275,7 +275,7 @@ impl Client {
         let began = Instant::now();
         let snapshots = judge.snapshots_loaded();
         let replies = connection.pipeline_within(TIMEOUT, &commands).await.map_err(|error| error.kind());
-        let may_fail = machine != HOME || allows_errors.load(Relaxed);
+        let mut may_fail = machine != HOME || allows_errors.load(Relaxed);
         let may_be_unknown = may_fail || judge.snapshots_loaded() > snapshots;
         // Otherwise an error may have been among the lost replies, and later commands run after an error.
         let is_cut_off =
@@ -290,6 +290,8 @@ impl Client {
                 Err(ErrorKind::TimedOut) => None,
                 Err(_) => may_fail.then_some(Ending::Unknown),
                 Ok(Value::Error(error)) if error.starts_with("UNKNOWN") => {
+                    // The later commands of the pipeline must not overtake this one.
+                    may_fail = true;
                     may_be_unknown.then_some(Ending::Unknown)
                 }
                 Ok(Value::Error(error)) if DEFINITE_ERRORS.iter().any(|code| error.starts_with(code)) => {

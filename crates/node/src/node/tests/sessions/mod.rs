@@ -64,10 +64,10 @@ impl ReplySink for Client {
     }
     fn append_draft(&mut self, draft: Box<dyn ReplySink>) {
         let contents = draft.contents().unwrap();
-        self.encoded(contents.encoded);
         for publication in contents.publications {
             self.publish(&publication.channel, &publication.message, publication.sharded);
         }
+        self.encoded(contents.encoded);
     }
     fn contents(&self) -> Option<SinkContents<'_>> {
         self.sink.contents()
@@ -200,6 +200,7 @@ async fn every_replica_has_the_replies_until_it_loads_a_snapshot() {
     assert_eq!(texts(&verdicts), cases.map(|(_, replies)| replies));
     let [BatchVerdict::Replies(first), BatchVerdict::Replies(second), ..] = &verdicts[..] else { panic!() };
     assert_eq!([first.watched.len(), second.publications.len()], [1, 2]);
+    assert_eq!(&second.encoded[second.publications[1].reply_offset..], b":4\r\n");
     assert_eq!(of_successor, verdicts);
 
     town.restart_all().await;
