@@ -12,9 +12,14 @@ use hunts::SeededRun;
 const SEEDS: u64 = 200;
 /// Bugs that the simulation cannot show: its clients read nothing between a change and the message about it, and send no script that works too
 /// long. Its entries are too small for a learner to lag, and its deposed coordinators soon wait for an entry.
-/// `tests/sim/README.md` tells how they are found.
-const LEFT_OUT: [&str; 4] =
-    ["lagging-learner-promoted", "changes-told-early", "half-script-kept", "read-only-epoch-unconfirmed"];
+/// The race with an unmarked waiter is too rare. `tests/sim/README.md` tells how they are found.
+const LEFT_OUT: [&str; 5] = [
+    "lagging-learner-promoted",
+    "changes-told-early",
+    "half-script-kept",
+    "read-only-epoch-unconfirmed",
+    "waiters-unmarked",
+];
 /// Changes of behaviour that no single version can show. Each comes with the level and the name of the
 /// recording in the corpus that detects it.
 const CHANGES: [(&str, u16, &str); 11] = [
