@@ -25,15 +25,23 @@ struct History {
     paused_until: Option<Instant>,
 }
 
+impl History {
+    fn prepare_timeout(&self) -> Duration {
+        MAX_PREPARE_TIMEOUT.min(MIN_PREPARE_TIMEOUT + 8 * self.usual)
+    }
+}
+
 impl RoundPacing {
     /// How long a round that begins now may wait for its parts; `None` if no round should begin.
     pub(crate) fn prepare_timeout(&self) -> Option<Duration> {
         let mut history = self.0.lock();
         history.paused_until.take_if(|until| *until <= Instant::now());
-        history
-            .paused_until
-            .is_none()
-            .then(|| MAX_PREPARE_TIMEOUT.min(MIN_PREPARE_TIMEOUT + 8 * history.usual))
+        history.paused_until.is_none().then(|| history.prepare_timeout())
+    }
+
+    /// The same for a round that has no alternative, and therefore ignores the pause.
+    pub(crate) fn prepare_timeout_despite_pause(&self) -> Duration {
+        self.0.lock().prepare_timeout()
     }
 
     /// All parts of a round were prepared in this time, or the round has waited this long in vain.

@@ -71,6 +71,34 @@ async fn readers_see_pipelines_in_order_and_msets_whole() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flushes_and_counts_see_msets_whole() -> Result<()> {
+    let cluster = three_shards(&[]).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let mut writer = proxy.connect().await?;
+    let mut client = cluster.connect_endpoint(1).await?;
+    let write = async {
+        for n in 0.. {
+            call(&mut writer, &format!("MSET {{a}}{n} 1 {{b}}{n} 1 {{c}}{n} 1")).await?;
+        }
+        Ok(())
+    };
+    let flush = async {
+        for flush in ["FLUSHALL", "FLUSHDB"].repeat(15) {
+            expect(&mut client, &format!("{flush} => OK")).await?;
+            for _ in 0..2 {
+                let size = call(&mut client, "DBSIZE").await?;
+                ensure!(matches!(size, Value::Integer(keys) if keys % 3 == 0), "after {flush}: {size:?}");
+            }
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = write => ended,
+        ended = flush => ended,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trusted_script_that_leaves_its_slots_in_a_round_changes_nothing() -> Result<()> {
     const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',ARGV[1]))";
     let cluster = three_shards(&[]).await?;

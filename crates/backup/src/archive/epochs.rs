@@ -81,6 +81,10 @@ pub(super) fn stops<'a>(steps: impl Iterator<Item = &'a EpochStep> + Clone) -> S
     for step in steps {
         epochs.entry(*decisions.get(&step.name).unwrap_or(&step.name)).or_default().push(step);
     }
+    // A round that no shard has run, such as the flush itself, must not take earlier rounds with it.
+    epochs.retain(|name, steps| {
+        !matches!(name, Name::Part(_)) || steps.iter().any(|step| step.receivers.is_none())
+    });
     let mut stops = Stops::new();
     // A stop drops the later steps of its shard, which can tear further epochs.
     loop {
@@ -142,6 +146,7 @@ mod tests {
         let mut steps =
             vec![EpochStep { name: name(1), shard: ShardId(0), index: 10, receivers }, run(1, 20)];
         assert_eq!(stops_of(&steps), [(0, 10), (1, 20)]);
+        assert_eq!(stops_of(&steps[..1]), [], "only decided");
         steps.push(run(0, 11));
         assert_eq!(stops_of(&steps), []);
     }

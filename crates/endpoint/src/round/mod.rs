@@ -33,7 +33,7 @@ use kvorum_cluster::{PartId, PartName, ShardId};
 use kvorum_keyspace::command::{blocking, transaction::Transaction};
 use kvorum_keyspace::{Args, Command, Flags, Slot, Watched};
 use kvorum_resp::BufferMeter;
-use prepared::PreparedRound;
+use prepared::{PreparedRound, Progress};
 use queue::{Queue, Step, Ticket};
 use smallvec::SmallVec;
 use std::pin::Pin;
@@ -115,6 +115,8 @@ pub trait Shards: Clone + Send + Sync + 'static {
     fn has_sessions(&self, shards: &[ShardId]) -> bool;
     /// See [`Router::pacing`].
     fn pacing(&self) -> Arc<RoundPacing>;
+    /// See [`Router::hold_time`].
+    fn hold_time(&self) -> Duration;
     /// See [`Router::positions`].
     fn positions(&self) -> Positions;
     /// See [`PendingBatch::cancel`].
@@ -165,6 +167,10 @@ impl Shards for Router {
         Router::pacing(self)
     }
 
+    fn hold_time(&self) -> Duration {
+        Router::hold_time(self)
+    }
+
     fn positions(&self) -> Positions {
         Router::positions(self)
     }
@@ -198,7 +204,7 @@ pub struct Rounds<S: Shards = Router> {
     shards: S,
     queue: Queue,
     flights: SmallVec<(Ticket, S::Pending), 1>,
-    prepared: Option<Box<PreparedRound<S>>>,
+    prepared: Option<Box<PreparedRound<S, Ticket>>>,
     job: Option<RunningJob<S::Pending>>,
     blocked: Option<Blocked>,
     /// See [`Output::track_all_keys`].
@@ -335,7 +341,16 @@ impl<S: Shards> Rounds<S> {
             self.queue.settle(ticket, batch, outcome, out);
             false
         });
-        self.prepared.take_if(|round| round.poll(cx, &self.shards, &mut self.queue, out).is_ready());
+        while let Some(Poll::Ready(progress)) = self.prepared.as_mut().map(|it| it.poll(cx, &self.shards)) {
+            match progress {
+                Progress::Settled(part) => self.queue.settle_part(part, out),
+                Progress::Completed => self.prepared = None,
+                Progress::Failed(failure) => {
+                    self.prepared = None;
+                    self.queue.take_failure(failure, &self.shards.pacing(), out);
+                }
+            }
+        }
         if let Some(Poll::Ready(result)) = self.job.as_mut().map(|job| job.result.poll_unpin(cx)) {
             self.job = None;
             self.queue.finish_job(result, out);
@@ -366,7 +381,9 @@ impl<S: Shards> Rounds<S> {
                 }
             }
             Step::Round(batches, options) => {
-                self.prepared = Some(Box::new(PreparedRound::begin(shards, batches, options)))
+                let parts = batches.into_iter().map(|(ticket, batch)| (ticket.target.shard, ticket, batch));
+                let round = PreparedRound::begin(shards, parts, options, self.queue.batch_options());
+                self.prepared = Some(Box::new(round));
             }
         }
     }

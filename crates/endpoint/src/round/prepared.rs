@@ -3,30 +3,32 @@
 //! Contract: a part is discarded only if its round can never be decided. That is so before `Decide` is sent, after the
 //! coordinator has returned it, and after any part was dropped.
 
-use super::queue::{Queue, Setback, Ticket};
-use super::{Output, Shards};
-use crate::{Outcome, PartOptions, RoundPacing, ShardBatch};
+use super::Shards;
+use crate::{BatchOptions, Outcome, PartOptions, RoundPacing, ShardBatch};
 use futures::FutureExt;
-use kvorum_cluster::{PartId, PartName};
+use kvorum_cluster::{PartId, PartName, ShardId};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
-/// A round whose parts are on their way.
-pub(super) struct PreparedRound<S: Shards> {
+/// A round whose parts are on their way. Its owner knows each part by a ticket of type `T`.
+pub(super) struct PreparedRound<S: Shards, T> {
     options: PartOptions,
+    /// Those of the `Decide`.
+    batch_options: BatchOptions,
     /// Those without an outcome.
-    parts: Vec<Part<S>>,
+    parts: Vec<Part<S, T>>,
     phase: Phase<S>,
     /// Whether a part has an outcome, so that the others cannot run in another round.
     is_settling: bool,
     pacing: Arc<RoundPacing>,
 }
 
-struct Part<S: Shards> {
-    ticket: Ticket,
+struct Part<S: Shards, T> {
+    shard: ShardId,
+    ticket: T,
     pending: S::Pending,
     prepared: oneshot::Receiver<PartId>,
     id: Option<PartId>,
@@ -39,24 +41,50 @@ enum Phase<S: Shards> {
     },
     /// `Decide` was sent. This is its outcome, until that has arrived.
     Deciding(Option<S::Pending>),
-    /// It will never be decided.
-    Failed,
 }
 
-impl<S: Shards> PreparedRound<S> {
+/// A part with its outcome.
+pub(super) struct EndedPart<T> {
+    pub(super) ticket: T,
+    pub(super) batch: ShardBatch,
+    pub(super) outcome: Outcome,
+}
+
+/// What has happened to a round.
+pub(super) enum Progress<T> {
+    /// A part that may have been decided has its outcome. Further progress follows.
+    Settled(EndedPart<T>),
+    /// All parts are settled.
+    Completed,
+    Failed(Failure<T>),
+}
+
+/// The end of a round that will never be decided.
+pub(super) struct Failure<T> {
+    /// The part that its shard has not prepared, if that is the cause.
+    pub(super) refused: Option<EndedPart<T>>,
+    /// The other parts that were not settled.
+    pub(super) discarded: Vec<T>,
+    /// Whether a part was settled with an unknown outcome, so that the discarded ones must not run again.
+    pub(super) is_too_late: bool,
+}
+
+impl<S: Shards, T> PreparedRound<S, T> {
     pub(super) fn begin(
         shards: &S,
-        batches: Vec<(Ticket, ShardBatch)>,
+        batches: impl Iterator<Item = (ShardId, T, ShardBatch)>,
         options: PartOptions,
-    ) -> PreparedRound<S> {
-        let send = |(ticket, batch): (Ticket, ShardBatch)| {
-            let (pending, prepared) = shards.prepare(ticket.target.shard, batch, options);
-            Part { ticket, pending, prepared, id: None }
+        batch_options: BatchOptions,
+    ) -> Self {
+        let send = |(shard, ticket, batch)| {
+            let (pending, prepared) = shards.prepare(shard, batch, options);
+            Part { shard, ticket, pending, prepared, id: None }
         };
         let began = Instant::now();
         PreparedRound {
             options,
-            parts: batches.into_iter().map(send).collect(),
+            batch_options,
+            parts: batches.map(send).collect(),
             phase: Phase::Preparing {
                 began,
                 timer: Box::pin(tokio::time::sleep_until(began + options.prepare_timeout)),
@@ -66,39 +94,14 @@ impl<S: Shards> PreparedRound<S> {
         }
     }
 
-    /// Passes the outcomes to the queue. Ready when every part has run or waits again.
-    pub(super) fn poll(
-        &mut self,
-        cx: &mut Context<'_>,
-        shards: &S,
-        queue: &mut Queue,
-        out: &mut impl Output,
-    ) -> Poll<()> {
-        let mut progress = self.poll_prepared(cx, shards, queue, out);
-        if progress.is_ok() && matches!(self.phase, Phase::Deciding(_)) {
-            progress = self.poll_decided(cx, queue, out);
-        }
-        match progress {
-            Ok(()) if self.parts.is_empty() => self.pacing.record_success(),
-            Ok(()) => return Poll::Pending,
-            Err(setback) => self.fail(setback, queue),
-        }
-        Poll::Ready(())
-    }
-
-    fn poll_prepared(
-        &mut self,
-        cx: &mut Context<'_>,
-        shards: &S,
-        queue: &mut Queue,
-        out: &mut impl Output,
-    ) -> Result<(), Setback> {
-        let Phase::Preparing { began, timer } = &mut self.phase else { return Ok(()) };
+    /// Must not be called again after the round has completed or failed.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, shards: &S) -> Poll<Progress<T>> {
+        let Phase::Preparing { began, timer } = &mut self.phase else { return self.poll_decided(cx) };
         for index in 0..self.parts.len() {
             let part = &mut self.parts[index];
             if let Poll::Ready((batch, outcome)) = part.pending.poll_unpin(cx) {
-                let part = self.parts.swap_remove(index);
-                return Err(queue.take_refusal(&part.ticket, batch, outcome, out));
+                let ticket = self.parts.swap_remove(index).ticket;
+                return Poll::Ready(self.fail(Some(EndedPart { ticket, batch, outcome })));
             }
             if !part.prepared.is_terminated()
                 && let Poll::Ready(id) = part.prepared.poll_unpin(cx)
@@ -106,64 +109,57 @@ impl<S: Shards> PreparedRound<S> {
                 part.id = id.ok();
             }
         }
-        let name = |part: &Part<S>| Some(PartName { shard: part.ticket.target.shard, id: part.id? });
         if self.parts.iter().all(|part| part.id.is_some()) {
             self.pacing.record_wait(began.elapsed());
+            let name = |part: &Part<S, T>| Some(PartName { shard: part.shard, id: part.id? });
             let names = self.parts.iter().filter_map(name).collect();
-            self.phase =
-                Phase::Deciding(Some(shards.decide(self.options.coordinator, queue.batch_options(), names)));
-        } else if timer.poll_unpin(cx).is_ready() {
-            self.pacing.record_wait(self.options.prepare_timeout);
-            return Err(Setback::Unavailable);
+            let decision = shards.decide(self.options.coordinator, self.batch_options.clone(), names);
+            self.phase = Phase::Deciding(Some(decision));
+            return self.poll_decided(cx);
         }
-        Ok(())
+        if timer.poll_unpin(cx).is_pending() {
+            return Poll::Pending;
+        }
+        self.pacing.record_wait(self.options.prepare_timeout);
+        Poll::Ready(self.fail(None))
     }
 
-    fn poll_decided(
-        &mut self,
-        cx: &mut Context<'_>,
-        queue: &mut Queue,
-        out: &mut impl Output,
-    ) -> Result<(), Setback> {
+    fn poll_decided(&mut self, cx: &mut Context<'_>) -> Poll<Progress<T>> {
         if let Phase::Deciding(decision @ Some(_)) = &mut self.phase
             && let Some(Poll::Ready((_, outcome))) = decision.as_mut().map(|pending| pending.poll_unpin(cx))
         {
             *decision = None;
             if outcome != Outcome::Unknown {
-                return Err(Setback::Unavailable);
+                return Poll::Ready(self.fail(None));
             }
         }
-        let mut index = 0;
-        while let Some(part) = self.parts.get_mut(index) {
-            let Poll::Ready((batch, outcome)) = part.pending.poll_unpin(cx) else {
-                index += 1;
-                continue;
-            };
-            let part = self.parts.swap_remove(index);
+        if self.parts.is_empty() {
+            self.pacing.record_success();
+            return Poll::Ready(Progress::Completed);
+        }
+        for index in 0..self.parts.len() {
+            let Poll::Ready((batch, outcome)) = self.parts[index].pending.poll_unpin(cx) else { continue };
             if outcome == Outcome::Reroute {
-                queue.take_back(&part.ticket, self.is_settling);
-                return Err(Setback::Unavailable);
+                return Poll::Ready(self.fail(None));
             }
             self.is_settling = true;
-            queue.settle_part(&part.ticket, batch, outcome, out);
+            let ticket = self.parts.swap_remove(index).ticket;
+            return Poll::Ready(Progress::Settled(EndedPart { ticket, batch, outcome }));
         }
-        Ok(())
+        Poll::Pending
     }
 
-    fn fail(&mut self, setback: Setback, queue: &mut Queue) {
-        self.phase = Phase::Failed;
-        for part in self.parts.drain(..) {
+    fn fail(&mut self, refused: Option<EndedPart<T>>) -> Progress<T> {
+        let discard = |part: Part<S, T>| {
             S::discard(&part.pending);
-            queue.take_back(&part.ticket, self.is_settling);
-        }
-        if setback == Setback::Unavailable {
-            self.pacing.record_failure();
-        }
-        queue.on_setback(setback);
+            part.ticket
+        };
+        let discarded = self.parts.drain(..).map(discard).collect();
+        Progress::Failed(Failure { refused, discarded, is_too_late: self.is_settling })
     }
 }
 
-impl<S: Shards> Drop for PreparedRound<S> {
+impl<S: Shards, T> Drop for PreparedRound<S, T> {
     fn drop(&mut self) {
         if matches!(self.phase, Phase::Preparing { .. }) {
             for part in &self.parts {

@@ -88,6 +88,11 @@ impl Router {
         Arc::clone(&self.0.pacing)
     }
 
+    /// How long a batch waits for a leader.
+    pub fn hold_time(&self) -> std::time::Duration {
+        self.0.shared.transport.hold_time()
+    }
+
     /// A position that each shard has reached by now, as far as one is known.
     pub fn positions(&self) -> Positions {
         let shared = &self.0.shared;

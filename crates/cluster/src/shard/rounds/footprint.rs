@@ -7,18 +7,19 @@ use kvorum_keyspace::argv::put_varint;
 use kvorum_keyspace::{Args, Command, DATABASES, SLOTS, Slot, home_slot};
 use std::cell::RefCell;
 
+/// The unit that stands for all slots of database 0.
+const ALL_SLOTS: u16 = SLOTS;
+
 /// The slots and pinned databases that a batch uses.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Footprint {
     /// Ascending, with one entry for each unit.
     units: Vec<UnitUse>,
-    /// Set if it may use any slot.
-    all_slots: Option<Access>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct UnitUse {
-    /// A slot, or [`SLOTS`] plus the number of a pinned database.
+    /// A slot, [`ALL_SLOTS`], or [`SLOTS`] plus the number of a pinned database.
     unit: u16,
     access: Access,
 }
@@ -70,7 +71,7 @@ impl Footprint {
             false
         };
         if command.meets_lock(0, args, &add_slot) || scripts_roam && command.runs_lua(args) {
-            self.all_slots = Some(self.all_slots.map_or(access, |earlier| earlier.min(access)));
+            self.units.push(UnitUse { unit: ALL_SLOTS, access });
         }
     }
 
@@ -81,23 +82,25 @@ impl Footprint {
         let through_marked_slots =
             |access: Access| self.slot_access().is_some_and(|it| it.conflicts_with(access));
         let through_unit = |used: &UnitUse| {
-            let found = marked.units.binary_search_by_key(&used.unit, |other| other.unit);
-            found.is_ok_and(|index| used.access.conflicts_with(marked.units[index].access))
+            marked.access_to(used.unit).is_some_and(|access| used.access.conflicts_with(access))
         };
-        self.all_slots.is_some_and(through_all_slots)
-            || marked.all_slots.is_some_and(through_marked_slots)
+        self.access_to(ALL_SLOTS).is_some_and(through_all_slots)
+            || marked.access_to(ALL_SLOTS).is_some_and(through_marked_slots)
             || self.units.iter().any(through_unit)
+    }
+
+    fn access_to(&self, unit: u16) -> Option<Access> {
+        let index = self.units.binary_search_by_key(&unit, |used| used.unit).ok()?;
+        Some(self.units[index].access)
     }
 
     /// The strongest access to any slot of database 0.
     fn slot_access(&self) -> Option<Access> {
-        let slots = self.units.iter().filter(|used| used.unit < SLOTS);
-        slots.map(|used| used.access).chain(self.all_slots).min()
+        self.units.iter().filter(|used| used.unit <= ALL_SLOTS).map(|used| used.access).min()
     }
 
-    /// Whether it may use any slot of database 0.
-    pub fn has_all_slots(&self) -> bool {
-        self.all_slots.is_some()
+    fn has_all_slots(&self) -> bool {
+        self.access_to(ALL_SLOTS).is_some()
     }
 
     /// Whether it has at most one slot or pinned database.
@@ -108,12 +111,11 @@ impl Footprint {
     /// Whether a migration of these slots would take away anything that it names.
     pub fn meets(&self, slots: &SlotSet) -> bool {
         let slot_of = |unit: u16| Slot::new(unit).or_else(|| home_slot(unit - SLOTS));
-        self.units.iter().filter_map(|used| slot_of(used.unit)).any(|slot| slots.contains(slot))
+        self.has_all_slots()
+            || self.units.iter().filter_map(|used| slot_of(used.unit)).any(|slot| slots.contains(slot))
     }
 
-    /// Only a prepared part's footprint is stored, and that never has all slots.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        assert!(!self.has_all_slots(), "a prepared part would use slots that it does not name");
         put_list(out, &self.units, |used, out| {
             put_varint(out, 2 * u64::from(used.unit) + u64::from(used.access == Access::Write));
         });
@@ -125,6 +127,6 @@ impl Footprint {
             let access = if number % 2 == 1 { Access::Write } else { Access::Read };
             Some(UnitUse { unit: number / 2, access }).filter(|used| used.unit < SLOTS + DATABASES)
         })?;
-        units.is_sorted_by(|a, b| a.unit < b.unit).then_some(Footprint { units, all_slots: None })
+        units.is_sorted_by(|a, b| a.unit < b.unit).then_some(Footprint { units })
     }
 }

@@ -51,8 +51,9 @@ impl<P: Future + Unpin> Flights<P> {
         self.cancellation.get().copied()
     }
 
-    /// Whether all batches pass the check.
+    /// Whether there are batches, and all of them pass the check.
     pub(in crate::round) fn all(&self, check: impl Fn(&P) -> bool) -> bool {
-        self.batches.lock().iter().filter_map(Weak::upgrade).all(|pending| check(&pending.lock()))
+        let batches: Vec<_> = self.batches.lock().iter().filter_map(Weak::upgrade).collect();
+        !batches.is_empty() && batches.iter().all(|pending| check(&pending.lock()))
     }
 }

@@ -15,7 +15,7 @@ const MAX_SCANNED_RANGES: usize = 16;
 const DEFAULT_COUNT: u64 = 10;
 
 impl<S: Shards> Job<S> {
-    /// Runs a command once for each slot, and merges the replies.
+    /// Runs a command once for each slot, at different moments, and merges the replies.
     pub(super) async fn on_all_slots(
         &self,
         routed: &'static RoutedCommand,
@@ -28,6 +28,15 @@ impl<S: Shards> Job<S> {
             return Reply::too_large();
         }
         reply::combine(&replies, routed.row.is_write(), merge)
+    }
+
+    /// A key has existed when its shard was read. Only the answer that there is none needs one moment for all shards.
+    pub(super) async fn random_key(&self, args: Args<'_>) -> Reply {
+        let reply = self.on_all_slots(&routed::RANDOMKEY, args, choose).await;
+        if reply.is_error() || reply::bulk(&reply.encoded).is_some() {
+            return reply;
+        }
+        self.in_one_step(&routed::RANDOMKEY, args, choose).await
     }
 
     /// Scans the range of the cursor's slot. It continues with the next ranges while it has fewer than COUNT
@@ -82,7 +91,7 @@ fn scan_count(args: Args<'_>) -> Option<u64> {
 }
 
 /// Chooses one of the shards' random keys, in proportion to their numbers of keys.
-pub(super) fn choose(parts: &[Reply]) -> Option<Reply> {
+fn choose(parts: &[Reply]) -> Option<Reply> {
     let mut candidates = Vec::new();
     let mut total = 0u64;
     let mut random = 0;

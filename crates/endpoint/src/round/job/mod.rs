@@ -4,6 +4,7 @@
 mod blocking;
 mod flights;
 mod keys;
+mod one_step;
 mod scripts;
 
 pub(super) use flights::{Cancellation, Flights};
@@ -128,16 +129,16 @@ impl<S: Shards> Job<S> {
     pub(super) async fn run(self, kind: JobKind) -> JobResult {
         let args = &self.command().args()[..];
         JobResult::Done(match kind {
-            JobKind::DbSize => self.on_all_slots(&routed::DBSIZE, args, reply::sum).await,
+            JobKind::DbSize => self.in_one_step(&routed::DBSIZE, args, reply::sum).await,
             JobKind::Keys => {
                 self.on_all_slots(&routed::KEYS, args, |parts| {
                     reply::concatenate(parts, b"", self.shards.meter())
                 })
                 .await
             }
-            JobKind::RandomKey => self.on_all_slots(&routed::RANDOMKEY, args, keys::choose).await,
-            JobKind::FlushDb => self.on_all_slots(&routed::FLUSHDB, args, reply::first).await,
-            JobKind::FlushAll => self.on_all_slots(&routed::FLUSHALL, args, reply::first).await,
+            JobKind::RandomKey => self.random_key(args).await,
+            JobKind::FlushDb => self.in_one_step(&routed::FLUSHDB, args, reply::first).await,
+            JobKind::FlushAll => self.in_one_step(&routed::FLUSHALL, args, reply::first).await,
             JobKind::Scan => self.scan(args).await.unwrap_or_else(Reply::unexpected),
             JobKind::LoadScript => self.load_script(args).await,
             JobKind::ScriptsExist => self.scripts_exist(args).await,

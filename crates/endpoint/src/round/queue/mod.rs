@@ -2,16 +2,18 @@
 //!
 //! A command consists of one or more parts. A part waits, is sent, and then either has a reply or waits again.
 //! `push` adds parts, and this file takes their outcomes and delivers the replies. `order` and `validation` send them so
-//! that they take effect in order; `plan` and `repeat` do so only per slot. `span` has what cross-slot requests need.
+//! that they take effect in order; `plan` and `repeat` do so only per slot. `parts` takes the outcomes of a
+//! prepared round, and `span` has what cross-slot requests need.
 
 mod order;
+mod parts;
 mod plan;
 mod push;
 mod repeat;
 mod span;
 mod validation;
 
-pub(super) use order::{Setback, Step};
+pub(super) use order::Step;
 
 use super::job::{JobKind, JobResult};
 use super::reply::Reply;
@@ -402,16 +404,6 @@ impl Queue {
                 Some(reply) => self.complete(index, Reply::new(replies.encoded.slice_ref(reply))),
                 // It has run, so it must not be sent again.
                 None => self.complete(index, Reply::unexpected()),
-            }
-        }
-    }
-
-    /// Publishes the held messages of the request that is answered next.
-    #[inline]
-    fn publish_held(&mut self, out: &mut impl Output) {
-        if !self.held_messages.is_empty() {
-            for message in self.held_messages.remove(&self.answered).unwrap_or_default() {
-                out.publish(message);
             }
         }
     }

@@ -6,15 +6,15 @@
 //! - a *prepared round*: any consecutive commands, if they would take more than two steps or include a split write.
 
 use super::plan::Draft;
-use super::{LARGE_BYTES, MIN_BATCH_COMMANDS, Queue, State, Target, Ticket};
+use super::{LARGE_BYTES, Queue, State, Target, Ticket};
+use crate::round::Shards;
 use crate::round::classify::KEYLESS_SLOT;
 use crate::round::reply::{CLUSTER_DOWN, Reply};
 use crate::round::split::Merge;
-use crate::round::{Output, Shards};
-use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, PartOptions, Scope, ShardBatch};
+use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, PartOptions, ShardBatch};
 use kvorum_cluster::{CrossSlot, ShardId};
 use kvorum_keyspace::Flags;
-use kvorum_keyspace::cross_slot::{self, refusals};
+use kvorum_keyspace::cross_slot;
 use std::ops::Range;
 
 /// Up to so many steps take less time than a prepared round.
@@ -25,17 +25,6 @@ pub(in crate::round) enum Step {
     /// Ordinary batches. There are none if the first command has got its reply or another form instead.
     Batches(Vec<(Ticket, ShardBatch)>),
     Round(Vec<(Ticket, ShardBatch)>, PartOptions),
-}
-
-/// Why a prepared round has not run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::round) enum Setback {
-    /// A shard or the coordinator is down, slow or paused.
-    Unavailable,
-    /// A shard does not take these commands in one part.
-    Declined,
-    /// The commands have to be prepared or routed differently, which the queue has noted.
-    Replanned,
 }
 
 /// Which step a request can share with its neighbours.
@@ -337,87 +326,6 @@ impl Queue {
                     self.complete(index, down.clone());
                 }
             }
-        }
-    }
-
-    /// The commands of a part that will never run wait again. With `is_too_late`, the other parts of their round already
-    /// have an unknown outcome, so they fail instead.
-    pub(in crate::round) fn take_back(&mut self, ticket: &Ticket, is_too_late: bool) {
-        self.request_bytes -= ticket.bytes;
-        for &index in ticket.parts.iter().flatten() {
-            self.parts[index].state = State::Waiting;
-            if is_too_late {
-                self.complete(index, Reply::error(CLUSTER_DOWN));
-            }
-        }
-    }
-
-    /// Takes the outcome of a part that was not prepared.
-    pub(in crate::round) fn take_refusal(
-        &mut self,
-        ticket: &Ticket,
-        batch: ShardBatch,
-        outcome: Outcome,
-        out: &mut impl Output,
-    ) -> Setback {
-        if matches!(outcome, Outcome::MissingScript | Outcome::NeedsCoordinator(_)) {
-            self.settle(ticket, batch, outcome, out);
-            return Setback::Replanned;
-        }
-        self.take_back(ticket, false);
-        if !matches!(outcome, Outcome::Refused(_)) {
-            return Setback::Unavailable;
-        }
-        if batch.len() <= MIN_BATCH_COMMANDS {
-            for position in 0..batch.len() {
-                self.parts[ticket.part(position)].needs_wave = true;
-            }
-        }
-        self.limit_batches(batch.len() / 4);
-        Setback::Declined
-    }
-
-    /// A round has not run. One wave follows, so that the queue advances whatever the reason is.
-    pub(in crate::round) fn on_setback(&mut self, setback: Setback) {
-        self.owes_wave = setback != Setback::Replanned;
-    }
-
-    /// Takes the outcome of a part that may have been decided. None of its commands is ever sent again.
-    pub(in crate::round) fn settle_part(
-        &mut self,
-        ticket: &Ticket,
-        batch: ShardBatch,
-        outcome: Outcome,
-        out: &mut impl Output,
-    ) {
-        let len = batch.len();
-        let mut outcome = match outcome {
-            Outcome::Replies(_) | Outcome::TooLarge => outcome,
-            _ => Outcome::Unknown,
-        };
-        let mut answered = len;
-        if let Outcome::Replies(replies) = &mut outcome {
-            answered = replies.count;
-            for (position, message) in replies.take_messages() {
-                let request = self.parts[ticket.part(position.min(len - 1))].request;
-                self.held_messages.entry(request).or_default().push(message);
-            }
-            if batch.options.scope == Scope::Declared {
-                let is_stray = |offset: usize| {
-                    replies.encoded[offset + 1..].starts_with(refusals::UNDECLARED_KEY.text())
-                };
-                for &(position, _) in
-                    replies.errors.iter().filter(|(position, offset)| *position < len && is_stray(*offset))
-                {
-                    self.record_roaming(ticket.part(position));
-                }
-            }
-        } else {
-            self.fail_behind_unknown(None);
-        }
-        self.settle(ticket, batch, outcome, out);
-        for position in answered..len {
-            self.complete(ticket.part(position), Reply::error(crate::round::UNKNOWN));
         }
     }
 }

@@ -133,6 +133,10 @@ impl Shards for Model {
         Arc::default()
     }
 
+    fn hold_time(&self) -> std::time::Duration {
+        std::time::Duration::from_secs(5)
+    }
+
     fn positions(&self) -> Positions {
         let world = self.0.lock();
         let position = |shard: usize| {

@@ -104,6 +104,46 @@ fn reads_are_repeated_after_a_change_and_ordered_at_the_third_attempt() {
 }
 
 #[test]
+fn a_flush_is_one_round_that_is_repeated_once_all_shards_take_writes() {
+    let mut client = ordered();
+    assert_eq!(client.rounds_of(&["FLUSHALL"]), ["p0:1 p1:1 p2:1", "d0:3"]);
+    client.world().refusals.push(Outcome::Reroute);
+    assert_eq!(client.rounds_of(&["FLUSHDB"]), ["p0:1 p1:1 p2:1", "0:1 1:1 2:1", "p0:1 p1:1 p2:1", "d0:3"]);
+    assert_eq!(client.out.replies, ["+OK"]);
+    assert!(!client.world().has_prepared_part());
+}
+
+#[test]
+fn a_flush_deletes_nothing_while_a_shard_is_down() {
+    let mut client = ordered();
+    client.call("SET b 1");
+    for outcome in [Outcome::Unavailable, Outcome::Unknown] {
+        client.world().broken = Some((2, Some(outcome)));
+        assert_eq!(client.call("FLUSHALL"), format!("-{CLUSTER_DOWN}"));
+        assert_eq!(client.call("GET b"), "$1 1");
+    }
+}
+
+#[test]
+fn a_count_is_validated_and_otherwise_ordered() {
+    let mut reader = ordered();
+    assert_eq!(reader.rounds_of(&["DBSIZE"]), ["v0:1 v1:1 v2:1"]);
+    assert_eq!(reader.rounds_of(&["RANDOMKEY"]), ["0:1 1:1 2:1", "v0:1 v1:1 v2:1"]);
+    reader.out.replies.clear();
+    reader.push("DBSIZE");
+    assert_eq!(reader.flights(), "v0:1 v1:1 v2:1");
+    let reads = std::mem::take(&mut reader.world().flights);
+    client_of(reader.model.clone()).call("SET b 1");
+    reader.world().flights = reads;
+    for _ in 0..3 {
+        reader.world().run_flight(0);
+    }
+    assert_eq!(reader.flights(), "p0:1 p1:1 p2:1");
+    assert_eq!(reader.replies(), [":1"]);
+    assert_eq!(reader.rounds_of(&["RANDOMKEY"]), ["0:1 1:1 2:1"]);
+}
+
+#[test]
 fn a_script_joins_rounds_once_it_has_stayed_in_its_declared_slots() {
     let mut client = ordered();
     let pipeline = ["SET a 1", &format!("{UNDECLARED} c c"), "SET b 1"];

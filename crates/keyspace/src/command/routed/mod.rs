@@ -52,6 +52,16 @@ pub static FLUSHDB: RoutedCommand =
 /// FLUSHALL for the slots of the parameter.
 pub static FLUSHALL: RoutedCommand =
     routed("flushall-slots", &["flushall"], write("flushall", -3, slots::flushall).flags("audited"));
+/// Is logged like a flush and gets the same errors, but changes nothing.
+pub static CHECK_FLUSH: RoutedCommand = RoutedCommand {
+    name: "check-flush",
+    serves: &["flushdb", "flushall"],
+    row: Command::new("check-flush", -3, Run::Write(slots::check_flush))
+        .flags("routed write")
+        .work(Work::Constant)
+        .requires(Feature::PreparedRounds)
+        .internal(),
+};
 /// Replies with the arguments of a blocking read, with positions such as `$` replaced by their current values.
 pub static RESOLVE_IDS: RoutedCommand =
     routed("resolve-ids", &["xread", "ts.read"], read("resolve-ids", -5, resolve_ids).internal());
@@ -98,13 +108,14 @@ pub static AWAIT_KEY: RoutedCommand = RoutedCommand {
         .internal(),
 };
 
-static ALL: [&RoutedCommand; 11] = [
+static ALL: [&RoutedCommand; 12] = [
     &DBSIZE,
     &KEYS,
     &SCAN,
     &RANDOMKEY,
     &FLUSHDB,
     &FLUSHALL,
+    &CHECK_FLUSH,
     &RESOLVE_IDS,
     &EXPORT_SCRIPT,
     &IMPORT_SCRIPT,

@@ -134,8 +134,10 @@ fn meets_lock(proposer: &Proposer, submission: &mut Submission, locked: Option<&
     if lock_wait.command.is_none() {
         // The level rises when the lock has ended.
         let awaits_level = (batch.level() > proposer.replica.proposed_level()).then_some(0);
-        lock_wait.command =
-            script.or_else(|| first_locked(batch, locked)).or(awaits_level).map(|n| batch.command(n));
+        lock_wait.command = script
+            .or_else(|| first_locked(proposer, batch, locked))
+            .or(awaits_level)
+            .map(|n| batch.command(n));
     }
     lock_wait.has_met_lock |= lock_wait.command.is_some();
     lock_wait.command.is_some()
@@ -147,13 +149,13 @@ fn end_lock_wait(proposer: &Proposer, submission: &mut Submission) {
     }
 }
 
-fn first_locked(batch: &Batch, locked: &SlotSet) -> Option<usize> {
+fn first_locked(proposer: &Proposer, batch: &Batch, locked: &SlotSet) -> Option<usize> {
     #[cfg(feature = "bugs")]
     if kvorum_bugs::has(kvorum_bugs::Bug::WritesIgnoreLocks) {
         return None;
     }
-    // A prepared part has no command over all keys.
-    if locked.is_empty() && batch.run().is_some() {
+    // Decisions claim the proposer without a gap, so a flush that waited for them would starve.
+    if locked.is_empty() && !proposer.replica.epochs.ends_in_lock() {
         return None;
     }
     batch

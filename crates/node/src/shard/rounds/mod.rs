@@ -64,7 +64,7 @@ struct LocalPart {
     _mark: Mark,
 }
 
-/// The commands of a part, and the way back to its endpoint.
+/// The commands of a part, and the reply channel to its endpoint.
 struct WaitingBatch {
     batch: Batch,
     out: Box<dyn ReplySink>,

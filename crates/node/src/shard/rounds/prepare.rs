@@ -77,10 +77,10 @@ impl Shard {
         {
             return Err(PartError::NotRun);
         }
-        let footprint = batch.footprint(&*out);
-        if footprint.has_all_slots() || batch.may_wait() || batch.large(self.0.chunk_bytes).is_some() {
+        if batch.may_wait() || batch.large(self.0.chunk_bytes).is_some() {
             return Err(PartError::Declined);
         }
+        let footprint = batch.footprint(&*out);
         let client =
             PartClient { user: terms.user, is_resp3: tag.is_resp3, crosses_slots: out.crosses_slots() };
         let logged = async {

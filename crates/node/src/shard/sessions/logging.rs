@@ -124,7 +124,10 @@ pub(super) fn loggable_len(batch: &Batch) -> usize {
 impl Batch {
     /// Whether followers can compute all its replies from the log, as they must for a prepared part.
     pub fn can_be_logged_whole(&self) -> bool {
-        !self.iter().any(|item| runs_alone(&item) || is_private_read(&item))
+        // Unlike the auxiliary steps of endpoints, their reads of some slots use only replicated state.
+        let reads_slots =
+            |item: &BatchItem<'_>| item.command.flags.has(Flags::ROUTED) && !item.command.internal;
+        !self.iter().any(|item| runs_alone(&item) || is_private_read(&item) && !reads_slots(&item))
     }
 }
 
