@@ -51,7 +51,7 @@ impl<S: Shards> Job<S> {
         let deadline = self.options().deadline.map_or(held_until, |own| own.min(held_until));
         let mut pause = Duration::ZERO;
         loop {
-            if let Some(replies) = self.attempt(routed, args).await? {
+            if let Some(replies) = self.attempt_step(routed, args).await? {
                 return Ok(replies);
             }
             if !pause.is_zero() {
@@ -68,7 +68,7 @@ impl<S: Shards> Job<S> {
     }
 
     /// `None` if the command has to run again.
-    async fn attempt(
+    async fn attempt_step(
         &self,
         routed: &'static RoutedCommand,
         args: Args<'_>,
