@@ -345,7 +345,14 @@ pub(in crate::shard) fn take_list<'a, T>(
     rest: &mut &'a [u8],
     take: impl Fn(&mut &'a [u8]) -> Option<T>,
 ) -> Option<Vec<T>> {
-    (0..take_number::<usize>(rest)?).map(|_| take(rest)).collect()
+    /// A damaged count must not allocate much.
+    const RESERVED: usize = 256;
+    let count = take_number::<usize>(rest)?;
+    let mut list = Vec::with_capacity(count.min(RESERVED));
+    for _ in 0..count {
+        list.push(take(rest)?);
+    }
+    Some(list)
 }
 
 pub(super) fn put_slots(out: &mut Vec<u8>, slots: &SlotSet) {

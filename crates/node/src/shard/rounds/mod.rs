@@ -25,7 +25,7 @@ use kvorum_keyspace::ChangePoint;
 use kvorum_raft::Environment;
 use marks::{Holder, Mark, Marks};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -101,16 +101,18 @@ impl LocalRounds {
         self.has_parts.store(!prepared.is_empty(), Ordering::Relaxed);
         self.memory.lock().set(machine.rounds().memory_bytes());
         let mut parts = self.parts.lock();
-        let mut ended = std::mem::take(&mut *parts);
         for part in prepared {
-            let local = ended.remove(&part.id).unwrap_or_else(|| LocalPart {
+            parts.entry(part.id).or_insert_with(|| LocalPart {
                 replicated: Arc::clone(part),
                 waiting: None,
                 is_queued: false,
                 overdue_at: self.environment.now() + DEFAULT_WAIT,
                 _mark: self.marks.add(Arc::clone(&part.footprint), Holder::Part),
             });
-            parts.insert(part.id, local);
+        }
+        if parts.len() > prepared.len() {
+            let ids: BTreeSet<PartId> = prepared.iter().map(|part| part.id).collect();
+            parts.retain(|id, _| ids.contains(id));
         }
     }
 
