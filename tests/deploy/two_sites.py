@@ -41,6 +41,7 @@ def main():
         follow("switch over")
         wait("site B", lambda: advance(2))
         follow("make standby")
+        sh("docker compose up --detach")
         wait("the new standby", lambda: sh("docker compose exec a-1 kvorum standby status"))
         follow("switch back")
         wait("site A again", lambda: advance(3))
@@ -49,6 +50,7 @@ def main():
         raise
     finally:
         sh("docker compose down --volumes --timeout 1")
+        sh("rm -f deploy/docker/site-a.env")
 
 
 if __name__ == "__main__":

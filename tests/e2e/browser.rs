@@ -101,6 +101,19 @@ async fn the_page_names_each_fault_until_it_is_over() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_page_of_a_standby_shows_its_servers_and_its_lag() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let [_primary, mut standby] = super::standby::start_sites(archive.path(), [1, 3]).await?;
+    let mut page = open(&standby, 1)?;
+    let text = |id: &str| format!("document.getElementById('{id}').innerText");
+    names(&mut page, "behind its primary").await?;
+    views::shows(&mut page, &text("standby"), r"(following\s+[\d.]+ s[^]*){3}").await?;
+    views::shows(&mut page, &text("figures"), "Lag of this server[^]*Free disk space").await?;
+    standby.kill(3)?;
+    views::shows(&mut page, &text("standby"), "unreachable").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_shows_nine_servers_with_64_shards() -> Result<()> {
     let shape = Shape { servers: 9, shards: 64, ..Shape::default() };
     let mut cluster = Cluster::prepare(kvorum_testkit::os::binary::kvorum(), shape)?;

@@ -68,6 +68,7 @@ mod secure;
 mod sentinel;
 mod series;
 mod shutdown;
+mod sites;
 mod stalls;
 mod standalone;
 mod standby;

@@ -111,7 +111,8 @@ class Request(BaseHTTPRequestHandler):
         objects = self.server.objects.copy()
         directories = set(self.server.directories or ()) - {prefix} if "delimiter" in self.query else set()
         names = sorted({found[0] for name in [*objects, *directories] if (found := re.match(pattern, name))})
-        names = [name for name in names if name >= self.query.get(token, "")]
+        first = max(self.query.get(token, ""), self.query.get("startFrom", ""))
+        names = [name for name in names if name >= first and name > self.query.get("start-after", "")]
         entries = [file.format(name, len(objects[name])) if name in objects else folder.format(name) for name in names]
         return "".join(entries[:PAGE_ENTRIES]), "".join(names[PAGE_ENTRIES:][:1])
 

@@ -57,7 +57,7 @@ pub enum CatalogError {
     #[error("{0} is a single backup; specify its parent directory")]
     SingleBackup(String),
     #[error(
-        "cluster {0} is demoted, or belongs to a promoted standby at another site, so a restore could give two \
+        "cluster {0} is demoted, or may belong to a promoted standby at another site, so a restore could give two \
          clusters that accept writes. Set `standby = true`, and continue with `kvorum standby promote`"
     )]
     HandedOver(String),
@@ -178,7 +178,7 @@ impl<'a> Catalog<'a> {
             doubt,
             clusters: self.lines(),
         };
-        let heir = active.iter().copied().find(|heir| active.iter().all(|other| heir.is_or_follows(other)));
+        let heir = active.iter().copied().find(|heir| active.iter().all(|other| heir.continues(other.id())));
         let heir = heir.ok_or_else(|| unclear("none descends from all the others".to_owned()))?;
         for ancestor in active.iter().filter(|other| other.id() != heir.id()) {
             if Some(ancestor.end_ms()?) > heir.manifest().lineage.inherited_until_ms(ancestor.id()) {
@@ -199,20 +199,61 @@ impl<'a> Catalog<'a> {
     /// # Errors
     /// When it is demoted, or it or its predecessor was replaced by a standby on other servers.
     pub fn check_not_handed_over(&self, cluster: &ClusterBackups<'_>, peers: &[String]) -> Result<()> {
-        let runs_elsewhere = !peers.iter().any(|peer| cluster.manifest().placement.contains_key(peer));
-        let mut is_handed_over = false;
-        for other in self.clusters.iter().filter(|other| cluster.is_or_follows(other)) {
-            if runs_elsewhere || other.id() == cluster.id() {
-                is_handed_over |= Decisions::of(self.store, other.id()).promotion()?.is_some();
-            }
+        let mut is_handed_over = Decisions::of(self.store, cluster.id()).promotion()?.is_some();
+        if let Some(replaced) = self.last_replaced_ancestor(cluster)? {
+            // Both sites may use the same names, so an address that the old site had proves nothing.
+            let is_own_site = |peer: &String| {
+                cluster.manifest().placement.contains_key(peer)
+                    && !replaced.manifest().placement.contains_key(peer)
+            };
+            is_handed_over |= !peers.iter().any(is_own_site);
         }
         // The restore reports a mark that cannot be read.
-        let newest = archive::newest_mark(self.store, cluster.id(), None)?;
+        let newest = archive::newest_mark(self.store, cluster.id())?;
         let mark = newest.and_then(|id| read_mark(self.store, &id, FEATURE_LEVEL).ok());
         if is_handed_over || mark.is_some_and(|mark| mark.topology.demotion().is_active()) {
             return Err(CatalogError::HandedOver(cluster.id().to_owned()).into());
         }
         Ok(())
+    }
+
+    /// The latest ancestor of a cluster that a standby has replaced.
+    fn last_replaced_ancestor(&self, cluster: &ClusterBackups<'_>) -> Result<Option<&ClusterBackups<'a>>> {
+        let inherited_ms =
+            |other: &ClusterBackups<'_>| cluster.manifest().lineage.inherited_until_ms(other.id());
+        let mut ancestors =
+            Vec::from_iter(self.clusters.iter().filter(|other| inherited_ms(other).is_some()));
+        ancestors.sort_by_key(|ancestor| inherited_ms(ancestor));
+        while let Some(ancestor) = ancestors.pop() {
+            if Decisions::of(self.store, ancestor.id()).promotion()?.is_some() {
+                return Ok(Some(ancestor));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A cluster that is not retired, and that had a standby or descends from one that had. `own` and its successors do
+    /// not count.
+    pub(crate) fn cluster_with_sites(store: &Store, own: Option<&str>) -> Result<Option<String>> {
+        let mut with_sites = Vec::new();
+        for id in archive::archived_clusters(store)? {
+            if Some(id.as_str()) != own && Decisions::of(store, &id).exist()? {
+                with_sites.push(id);
+            }
+        }
+        if with_sites.is_empty() {
+            return Ok(None);
+        }
+        let catalog = match Catalog::read(store) {
+            Err(error) if matches!(error.downcast_ref(), Some(CatalogError::Empty(_))) => return Ok(None),
+            outcome => outcome?,
+        };
+        let counts = |cluster: &&ClusterBackups<'_>| {
+            !cluster.is_retired
+                && with_sites.iter().any(|id| cluster.continues(id))
+                && !own.is_some_and(|own| cluster.continues(own))
+        };
+        Ok(catalog.clusters.iter().rfind(counts).map(|cluster| cluster.id().to_owned()))
     }
 
     fn lines(&self) -> String {
@@ -239,8 +280,9 @@ impl<'a> ClusterBackups<'a> {
         &self.newest().manifest
     }
 
-    fn is_or_follows(&self, other: &ClusterBackups<'_>) -> bool {
-        self.id() == other.id() || self.manifest().lineage.inherited_until_ms(other.id()).is_some()
+    /// Whether it is this cluster, or descends from it.
+    fn continues(&self, id: &str) -> bool {
+        self.id() == id || self.manifest().lineage.inherited_until_ms(id).is_some()
     }
 
     /// The time of its latest data in the store.
@@ -338,6 +380,36 @@ mod tests {
         assert!(after_a(&[b, moved], "db").contains("none descends"));
         assert!(after_a(&[(2, "empty", "db", &[])], "db").contains("none descends"));
         assert!(after_a(&[b, (2, "a", "db", &[])], "db").contains("a has later data than b"));
+    }
+
+    #[test]
+    fn an_address_proves_the_site_only_if_the_replaced_cluster_lacked_it() {
+        for (second_site, peer, may_restore) in [("dr", "dr", true), ("dr", "db", false), ("db", "db", false)]
+        {
+            let (_dir, store) = store_with(&[(1, "a", "db", &[]), (3, "b", second_site, &[("a", 1)])]);
+            let mark = kvorum_node::MarkId { cluster_id: "a".to_owned(), history_ms: 0, at_ms: 1 };
+            let promotion =
+                kvorum_node::Promotion { mark, servers: [].into(), successor: None, locations: vec![] };
+            Decisions::of(&store, "a").decide(0, &archive::decisions::Decision::Promoted(promotion)).unwrap();
+            let catalog = Catalog::read(&store).unwrap();
+            let checked = catalog.check_not_handed_over(&catalog.clusters[1], &[peer.to_owned()]);
+            assert_eq!(checked.is_ok(), may_restore, "{second_site} {peer}");
+        }
+    }
+
+    #[test]
+    fn only_a_living_lineage_with_a_standby_guards_its_store() {
+        let (_dir, store) =
+            store_with(&[(1, "a", "db", &[]), (2, "plain", "db", &[]), (3, "b", "db", &[("a", 1)])]);
+        let guard = |own| Catalog::cluster_with_sites(&store, own).unwrap();
+        assert_eq!(guard(None), None);
+        Decisions::of(&store, "a").probe(&archive::decisions::ProbeName::of("seed", "")).unwrap();
+        assert_eq!([guard(None), guard(Some("a"))], [Some("b".to_owned()), None]);
+        for cluster in Catalog::read(&store).unwrap().clusters.iter().filter(|it| it.id() != "plain") {
+            assert!(guard(Some("plain")).is_some());
+            cluster.retire().unwrap();
+        }
+        assert_eq!(guard(None), None);
     }
 
     #[test]

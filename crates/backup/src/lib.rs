@@ -25,7 +25,6 @@ mod store;
 mod take;
 mod visit;
 
-pub use archive::decisions::Promotion;
 pub use archive::{FlushId, ParseTargetError, RecoveryTarget, TORN_TRANSACTIONS, Timeline};
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
@@ -35,7 +34,10 @@ pub use retention::{ExpiredBackups, remove_old};
 pub use schedule::Schedule;
 pub use select::{BackupSelector, SelectedBackup, holds_backups, temporary_dir};
 pub use shard_data::ShardData;
-pub use site::{Claim, PromotionOrder, Role, SeedReport, Site, SiteClient, SiteError, Standby};
+pub use site::{
+    BootstrapGuard, Claim, ClaimStep, Role, RunningStandby, SeedReport, Site, SiteClient, SiteError, Standby,
+    StandbyConfig, Survey, seed_rows,
+};
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, take};
 pub use visit::VisitError;

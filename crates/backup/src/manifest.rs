@@ -190,7 +190,11 @@ impl Manifest {
 impl ShardFile {
     /// The file's name.
     pub(crate) fn name(&self) -> String {
-        format!("shard-{}.snapshot", self.shard)
+        ShardFile::name_of(self.shard)
+    }
+
+    pub(crate) fn name_of(shard: u16) -> String {
+        format!("shard-{shard}.snapshot")
     }
 
     /// Notes the next bytes of the file.

@@ -1,7 +1,7 @@
 //! Deletes old backups, the remains of incomplete ones, and archived logs that no backup needs.
 
 use crate::archive::History;
-use crate::archive::decisions::{Decisions, Promotion};
+use crate::archive::decisions::Decisions;
 use crate::archiver::Cursor;
 use crate::manifest::{MANIFEST, formatted};
 use crate::order::sort_by_position;
@@ -11,6 +11,7 @@ use crate::store::Store;
 use crate::store::unless_immutable;
 use crate::take::{CompletedBackup, Origin, TIME, folder_name};
 use anyhow::Result;
+use kvorum_node::Promotion;
 
 /// An incomplete backup counts as abandoned when its cut is a day old.
 pub(crate) const ABANDONED_MS: u64 = 86_400_000;

@@ -28,6 +28,11 @@ impl ClusterOrigin {
         format!("{}{}{at_ms:011x}", &random[..RANDOM_DIGITS], self.mark())
     }
 
+    /// Whether the cluster with this ID began in this way.
+    pub fn is_origin_of(self, cluster_id: &str) -> bool {
+        self.began_ms(cluster_id).is_some()
+    }
+
     fn began_ms(self, cluster_id: &str) -> Option<u64> {
         u64::from_str_radix(cluster_id.get(RANDOM_DIGITS..)?.strip_prefix(self.mark())?, 16).ok()
     }

@@ -143,6 +143,8 @@ pub enum Feature {
     FewWakeups,
     /// Shards prepare the parts of a pipeline, and run them in the order that the coordinator has logged.
     PreparedRounds,
+    /// A primary answers the probes of its standbys, which proves that both sites share one store.
+    ProbeEcho,
 }
 
 impl Feature {
@@ -213,7 +215,8 @@ impl Feature {
             | Feature::ScanCountsExpired
             | Feature::LongRequests
             | Feature::FewWakeups
-            | Feature::PreparedRounds => 5,
+            | Feature::PreparedRounds
+            | Feature::ProbeEcho => 5,
         }
     }
 }

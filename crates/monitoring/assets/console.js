@@ -10,6 +10,7 @@ import { publishOverview } from "./lib/overview.js"
 import { backupAge, backupProgress, migrationProgress } from "./lib/progress.js"
 import { showDatabases } from "./databases.js"
 import { showShards } from "./shards.js"
+import { showStandby } from "./standby.js"
 
 const MINUTES = 10
 const SHOWN_MOVES = 3
@@ -100,7 +101,12 @@ function showFigures() {
 }
 
 function showOverview() {
-  if (!now || !isOverviewOpen()) return
+  if (!now) return
+  document.body.dataset.role = now.standby ? "standby" : "member"
+  // The other views have nothing to show on a standby.
+  if (now.standby && !isOverviewOpen()) location.hash = "#overview"
+  if (!isOverviewOpen()) return
+  if (now.standby) return showStandby(now.standby, grid)
   showShards(now)
   showDatabases(now)
   showFigures()
@@ -179,7 +185,7 @@ async function askHistory() {
   const asked = chosen_span
   const answer = asked === "minutes" ? null : await fetch(`/console/history?span=${asked}`, { signal: AbortSignal.timeout(5000) })
   const found = answer?.ok ? await answer.json() : null
-  if (asked !== chosen_span || !now) return
+  if (asked !== chosen_span || !now || now.standby) return
   past = found
   showFigures()
   showEvents()

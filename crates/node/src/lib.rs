@@ -69,7 +69,9 @@ pub use data_dir::old_formats::OldData;
 pub use data_dir::running::RunningError;
 pub use data_dir::staged::StagedRestore;
 pub use data_dir::topology::saved_topology;
-pub use health::backups::{BackupListing, BackupStatus, MarkId, StandbyStatus, StoredBackup};
+pub use health::backups::{BackupListing, BackupStatus, StoredBackup};
+pub use health::site::{Explanation, Promotion, SiteFacts, SiteRole, SiteState, WayOut};
+pub use health::standby::{MarkId, SeedRow, StandbyOverview, StandbySample, StandbyStatus};
 pub use kvorum_raft::metrics::{Buckets, Metrics};
 pub use kvorum_raft::wal::WalConfig;
 pub use kvorum_raft::{

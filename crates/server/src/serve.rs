@@ -2,7 +2,7 @@
 
 use crate::forming;
 use futures::future::BoxFuture;
-use kvorum_backup::{Schedule, Site, Standby};
+use kvorum_backup::{Schedule, Site};
 use kvorum_config::Config;
 use kvorum_frontend::{Frontend, ServeError};
 use kvorum_monitoring::{Console, HttpServer, serve_http};
@@ -39,17 +39,9 @@ async fn run(
     forming::stand_alone(&node, config).await.map_err(ServeError::Standalone)?;
     // Dropping the set aborts its tasks.
     let mut tasks = JoinSet::new();
-    let standby = config.standby.then(|| {
-        Standby::new(
-            node.clone(),
-            config.restore_from.clone(),
-            forming::seeds(config),
-            config.cluster.by_name().clone(),
-        )
-    });
+    let standby = forming::standby::of(&node, config);
     let following = forming::follow_seeds(node.clone(), config.clone(), standby.clone());
-    let archive = (config.backup_log && !config.backup_to.is_empty()).then(|| config.backup_to.clone());
-    tasks.spawn(Site { node: node.clone(), archive, standby }.serve());
+    tasks.spawn(Site::new(node.clone(), &config.backup_to, config.backup_log, standby).serve());
     if let Some(awaiting) = forming::restore::await_replicas(node.clone()) {
         tasks.spawn(awaiting);
     }

@@ -1,5 +1,6 @@
 //! Two sites that share a log archive: losses of the primary, switchovers, and what an operator can get wrong.
 
+mod clients;
 mod following;
 mod load;
 mod promotion;
@@ -49,7 +50,7 @@ async fn make_standby(site: &mut Cluster, archive: &Path) -> Result<()> {
 }
 
 /// A primary with three shards, and its standby.
-async fn start_sites(archive: &Path, servers: [u16; 2]) -> Result<[Cluster; 2]> {
+pub(super) async fn start_sites(archive: &Path, servers: [u16; 2]) -> Result<[Cluster; 2]> {
     let primary = Cluster::start(shape(archive, servers[0])).await?;
     let mut standby = prepare(shape(archive, servers[1]))?;
     make_standby(&mut standby, archive).await?;

@@ -1,16 +1,23 @@
 //! Demotions and promotions that meet each other, or are interrupted.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, wait};
 
 use super::{ask, assert_fails, await_status, catch_up, make_standby, say, shape, start_sites};
 use crate::suite::backup::{prepare, whole};
 use crate::suite::reshard::{is_shown, operate};
 
-async fn await_reply(site: &Cluster, lines: &str, part: &str) -> Result<()> {
+fn copy_tree(from: &Path, to: &Path) -> Result<()> {
+    succeed(Command::new("cp").arg("-a").arg(from.join(".")).arg(to)).map(drop)
+}
+
+pub(super) async fn await_reply(site: &Cluster, lines: &str, part: &str) -> Result<()> {
     wait::until(part, async || {
         let reply = say(site, lines).await?;
         ensure!(reply.contains(part), "{lines}: {reply}");
@@ -92,7 +99,7 @@ async fn a_returning_primary_stops_its_writes_and_a_second_standby_is_not_promot
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Result<()> {
+async fn a_failed_promotion_is_repeated_with_a_majority_of_the_seeds() -> Result<()> {
     let archive = tempfile::tempdir()?;
     let [mut primary, mut standby] = start_sites(archive.path(), [1, 3]).await?;
     say(&primary, "MSET a 1 b 2 c 3").await?;
@@ -113,10 +120,10 @@ async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Re
     await_status(&mut standby, "the seeds agree", |row| row["mark"].is_object() && row["failure"].is_null())
         .await?;
 
-    // Server 3 cannot write its replicas, after the promotion is recorded and the others have written theirs.
+    // Server 3 cannot write its replicas, after the others have written theirs.
     let obstacle = standby.server_dir(3).join("staged-restore");
     std::fs::write(&obstacle, "")?;
-    assert_fails(ask(&standby, "promote --accept-data-loss"), "repeat the command");
+    assert_fails(ask(&standby, "promote --accept-data-loss"), "no changes made");
     standby.kill_together(&[2, 3])?;
     std::fs::remove_file(obstacle)?;
     standby.spawn(2)?;
@@ -124,9 +131,10 @@ async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Re
 
     assert_fails(ask(&standby, "promote"), "name the others with --servers");
     assert_fails(ask(&standby, &format!("promote --servers {}", standby.peer_addr(1))), "majority");
-    let promote = format!("promote --servers {},{}", standby.peer_addr(1), standby.peer_addr(2));
+    let promote =
+        format!("promote --accept-data-loss --servers {},{}", standby.peer_addr(1), standby.peer_addr(2));
     let said = ask(&standby, &promote)?;
-    assert!(said.ends_with(&ask(&standby, &promote)?), "{said}");
+    assert_eq!(said.lines().last(), ask(&standby, &promote)?.lines().last());
     assert_eq!(say(&standby, "INCR a; MGET a b c").await?, r#"["2", "2", "3"]"#);
 
     standby.spawn(3)?;
@@ -138,7 +146,7 @@ async fn an_interrupted_promotion_continues_with_a_majority_of_the_seeds() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retention() -> Result<()> {
+async fn a_promotion_keeps_the_current_users_and_completes_despite_retention() -> Result<()> {
     let archive = tempfile::tempdir()?;
     let mut shape = shape(archive.path(), 1);
     let mut primary = Cluster::start(shape.clone()).await?;
@@ -153,11 +161,18 @@ async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retenti
     assert_eq!(say(&primary, "SET a 1; CONFIG SET requirepass new").await?, "OK");
     operate(&primary, "demote --pass new")?;
 
-    let obstacle = standby.server_dir(1).join("staged-restore");
-    std::fs::write(&obstacle, "")?;
-    assert_fails(ask(&standby, "promote"), "repeat the command");
+    // The seed is rolled back to a moment after the decision: it has its identity, and has not started.
+    let before = tempfile::tempdir()?;
+    standby.stop(1).await?;
+    copy_tree(&standby.server_dir(1), before.path())?;
+    let config = standby.server_dir(1).join("kvorum.toml");
+    std::fs::write(&config, std::fs::read_to_string(&config)?.replace("\nbackup-", "\n# backup-"))?;
+    standby.spawn_founders().await?;
+    let said = ask(&standby, "promote")?;
+    assert!(said.contains("promoted: cluster"), "{said}");
     standby.kill(1)?;
-    std::fs::remove_file(obstacle)?;
+    standby.wipe(1)?;
+    copy_tree(before.path(), &standby.server_dir(1))?;
     // Before the promotion, such a short retention could delete segments that the standby has not read.
     primary.stop(1).await?;
     primary.configure(1, &retention)?;
@@ -170,8 +185,6 @@ async fn a_promotion_keeps_the_current_users_and_can_be_repeated_despite_retenti
     })
     .await?;
     standby.spawn_founders().await?;
-    let said = ask(&standby, "promote")?;
-    assert!(said.contains("Continuing an earlier promotion") && said.contains("promoted: cluster"), "{said}");
 
     // The second start shows that the configured users were not merely late.
     for _ in 0..2 {

@@ -26,9 +26,17 @@ const HOUR: &str = "%Y%m%dT%H";
 /// The largest object that is read. Large writes are in the log as chunks, so objects are far smaller.
 const OBJECT_BYTES: u64 = 256 << 20;
 
+const FOLDER_PREFIX: &str = "log-";
+
 /// The folder of a cluster's archive.
 pub(crate) fn folder(cluster_id: &str) -> String {
-    format!("log-{cluster_id}")
+    format!("{FOLDER_PREFIX}{cluster_id}")
+}
+
+/// The IDs of the clusters that have an archive.
+pub(crate) fn archived_clusters(store: &Store) -> Result<Vec<String>> {
+    let folders = store.folders_in("")?;
+    Ok(folders.iter().filter_map(|name| Some(name.strip_prefix(FOLDER_PREFIX)?.to_owned())).collect())
 }
 
 /// A warning line if the newest history has no base, as when the cluster was lost before its backup finished.
@@ -43,17 +51,14 @@ pub(crate) fn unusable_end(store: &Store, cluster_id: &str) -> Result<Option<Str
 
 /// The time of a cluster's newest mark or base, by their names.
 pub(crate) fn end_ms(store: &Store, cluster_id: &str) -> Result<Option<u64>> {
-    Ok(newest_mark(store, cluster_id, None)?.map(|mark| mark.at_ms))
+    Ok(newest_mark(store, cluster_id)?.map(|mark| mark.at_ms))
 }
 
-/// The newest mark that has a base. `known` is an earlier one, which shortens the listing.
-pub(crate) fn newest_mark(store: &Store, cluster_id: &str, known: Option<&MarkId>) -> Result<Option<MarkId>> {
+/// The newest mark that has a base.
+pub(crate) fn newest_mark(store: &Store, cluster_id: &str) -> Result<Option<MarkId>> {
     for history in History::all(store, cluster_id)?.iter().rev() {
         if let Some(base_ms) = history.bases()?.pop() {
-            let known =
-                known.filter(|known| known.cluster_id == cluster_id && known.history_ms == history.id_ms);
-            let from_ms = known.map_or(base_ms, |known| known.at_ms.max(base_ms));
-            let at_ms = history.marks(from_ms..=u64::MAX)?.0.pop().unwrap_or(from_ms);
+            let at_ms = history.marks_after(base_ms)?.pop().unwrap_or(base_ms);
             return Ok(Some(MarkId { cluster_id: cluster_id.to_owned(), history_ms: history.id_ms, at_ms }));
         }
     }
@@ -142,6 +147,13 @@ impl<'a> History<'a> {
             }
         }
         Ok((within, None))
+    }
+
+    /// The times of the later marks, ascending. It takes one listing.
+    pub(super) fn marks_after(&self, at_ms: u64) -> Result<Vec<u64>> {
+        let after = format!("{}/{}", formatted(at_ms, HOUR), formatted(at_ms, TIME));
+        let files = self.store.list_after(&self.name("marks"), &after)?;
+        Ok(files.iter().filter_map(|file| parse_time(file.name.split_once('/')?.1)).collect())
     }
 
     pub(super) fn mark(&self, at_ms: u64) -> Result<Mark, ArchiveError> {

@@ -3,7 +3,8 @@
 //! An archive consists of [histories](History). Each has the shards' committed entries in segments, the
 //! backups that they can be replayed on ([`Base`]), and consistent cuts across all shards ([`Mark`]).
 //!
-//! Contract: a mark is stored after all segments that lead to it, so a missing segment is always a fault. A
+//! Contract: a mark is stored after all segments that lead to it, so a missing segment is a fault, unless
+//! the store delivers its objects late, as a replica does. A
 //! replayed shard is accepted only if it has the checksum that its leader had at the mark.
 //!
 //! Left out: when objects are written and removed.
@@ -17,6 +18,7 @@ mod flushes;
 pub(crate) mod follower;
 mod history;
 mod plan;
+pub(crate) mod pursuit;
 mod reader;
 mod record;
 mod replay;
@@ -30,7 +32,7 @@ mod undo;
 
 pub(crate) use end::{check_end, default_target};
 pub(crate) use error::ArchiveError;
-pub(crate) use history::{History, end_ms, folder, newest_mark, supersedes, unusable_end};
+pub(crate) use history::{History, archived_clusters, end_ms, folder, newest_mark, supersedes, unusable_end};
 pub(crate) use record::{Base, Gap, Mark, ShardMark};
 pub use replay::TORN_TRANSACTIONS;
 pub(crate) use replay::materialize;

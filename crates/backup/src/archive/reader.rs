@@ -26,11 +26,7 @@ impl<'a> SegmentReader<'a> {
     /// An intact segment with the entry `index`, for a replay up to `end`. Segments can overlap, so there may
     /// be several to try.
     pub(super) fn read(&mut self, index: u64, end: u64) -> Result<(Span, Vec<u8>), ArchiveError> {
-        for first in [index, index.saturating_sub(SEGMENT_ENTRIES)] {
-            if !self.listed.keys().any(|span| span.contains(index)) {
-                self.listed = self.history.segments_near(self.group, first)?;
-            }
-        }
+        self.list_around(index)?;
         let candidates: Vec<_> = self.listed.keys().copied().filter(|span| span.contains(index)).collect();
         let mut failure = None;
         for span in candidates.into_iter().rev() {
@@ -43,6 +39,41 @@ impl<'a> SegmentReader<'a> {
             Some(error) => error,
             None => self.history.missing_segment(self.group, index, &self.history.segments(self.group)?, end),
         })
+    }
+
+    /// Checks that the store lists all entries from `index` to `end`. Returns the size of their segments.
+    pub(super) fn check(&mut self, mut index: u64, end: u64) -> Result<u64, ArchiveError> {
+        let mut total_bytes = 0;
+        while index <= end {
+            self.list_around(index)?;
+            let Some((span, bytes)) = self.listed.iter().rfind(|(span, _)| span.contains(index)) else {
+                let folder =
+                    self.history.store.location(&self.history.name(&format!("segments/{}", self.group)));
+                return Err(ArchiveError::Missing(format!("entry {index} of {folder}")));
+            };
+            total_bytes += bytes;
+            index = span.last + 1;
+        }
+        Ok(total_bytes)
+    }
+
+    /// Downloads the first batch of a replay from `index` to `end`.
+    pub(super) fn prefetch(&mut self, index: u64, end: u64) -> Result<(), ArchiveError> {
+        if index <= end {
+            let (span, content) = self.read(index, end)?;
+            self.downloaded.insert(span, Ok(content));
+        }
+        Ok(())
+    }
+
+    /// A segment with an entry begins in the folder of that entry, or in the one before it.
+    fn list_around(&mut self, index: u64) -> Result<(), ArchiveError> {
+        for first in [Some(index), index.checked_sub(SEGMENT_ENTRIES)].into_iter().flatten() {
+            if !self.listed.keys().any(|span| span.contains(index)) {
+                self.listed = self.history.segments_near(self.group, first)?;
+            }
+        }
+        Ok(())
     }
 
     fn take(&mut self, span: Span, end: u64) -> Result<Vec<u8>, ArchiveError> {

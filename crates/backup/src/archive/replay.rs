@@ -176,7 +176,7 @@ fn replay_shards(
 ) -> Result<Vec<ReplayedShard>, Fault> {
     let mut shards = Vec::new();
     for shard in wanted {
-        let machine = load_base(plan, shard, Purpose::Load)
+        let machine = load_base(plan.history.store, &plan.base, shard, Purpose::Load)
             .map_err(|error| ArchiveError::Backup(error).since(plan.base.mark.at_ms))?;
         let mut replay = ShardReplay::new(&plan.history, shard, machine);
         let outcome = replay_shard(plan, shard, &mut replay, into);
@@ -187,16 +187,16 @@ fn replay_shards(
 
 /// The shard in the base backup. One that was added later starts empty.
 pub(super) fn load_base(
-    plan: &ReplayPlan<'_>,
+    store: &Store,
+    base: &super::Base,
     shard: &Shard,
     purpose: Purpose<'_>,
 ) -> anyhow::Result<ShardMachine> {
-    if plan.base.mark.position_of(shard.group).is_none() {
+    if base.mark.position_of(shard.group).is_none() {
         return Ok(ShardMachine::new());
     }
-    let store = plan.history.store;
-    let manifest = store.location(&format!("{}/{MANIFEST}", plan.base.folder));
-    let backup = Backup::open(store, format!("{}/", plan.base.folder))?;
+    let manifest = store.location(&format!("{}/{MANIFEST}", base.folder));
+    let backup = Backup::open(store, format!("{}/", base.folder))?;
     let backup = backup.with_context(|| format!("{manifest} is missing"))?;
     let file = backup.manifest.shards.iter().find(|file| file.shard == shard.id.0);
     backup.load_for(file.with_context(|| format!("{manifest} lacks shard {}", shard.id))?, purpose)

@@ -16,7 +16,7 @@ pub(super) struct ShardReplay<'a> {
     history: &'a History<'a>,
     shard: &'a Shard,
     pub(super) machine: ShardMachine,
-    segments: SegmentReader<'a>,
+    pub(super) segments: SegmentReader<'a>,
     pub(super) defragmenter: ReplayDefragmenter,
     /// The most that [`memory_bytes`] may be.
     pub(super) room_bytes: u64,

@@ -1,6 +1,6 @@
 //! Replays of archives that a scripted cluster writes.
 
-use super::follower::{Follower, read_mark};
+use super::follower::{Follower, NamedMark, OnHole, read_mark};
 use super::replay::empty_file;
 use super::target::Timestamp;
 use super::*;
@@ -15,6 +15,7 @@ use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Budget, argv, lookup, slot_of};
 use kvorum_raft::wal::Position;
 use serde_json::json;
+use std::sync::Arc;
 use tempfile::TempDir;
 
 const CLUSTER: &str = "test";
@@ -306,10 +307,13 @@ fn a_wrong_checksum_fails_the_replay() {
 
 /// Brings these shards to the newest mark, and returns their keys.
 fn follow(cluster: &Cluster, follower: &mut Follower, shards: &[u16]) -> Result<u64, String> {
-    let id = newest_mark(&cluster.store, CLUSTER, None).unwrap().unwrap();
+    let id = newest_mark(&cluster.store, CLUSTER).unwrap().unwrap();
     let mark = read_mark(&cluster.store, &id, 3).unwrap();
     let wanted = shards.iter().copied().map(ShardId).collect();
-    follower.reach(&cluster.store, (&id, &mark), &wanted).map_err(|error| error.to_string())?;
+    let target = NamedMark { id, mark: Arc::new(mark) };
+    follower
+        .reach(&cluster.store, &target, &wanted, OnHole::TryLaterBase)
+        .map_err(|error| error.to_string())?;
     Ok(follower.keys())
 }
 

@@ -21,7 +21,6 @@ mod protocol;
 mod sampler;
 mod segments;
 mod sources;
-mod succession;
 mod uploader;
 mod workers;
 
@@ -65,7 +64,6 @@ async fn coordinate_while_leading(node: &Node, location: &str, bases: &BaseBacku
             () = sampler.run() => {}
             () = coordinator.run() => {}
             () = progress::announce(node, &progress, &sampler, bases) => {}
-            () = succession::demote_after_promotion(node, &store) => {}
             () = leadership_lost(node) => {}
         }
         bases.reset();

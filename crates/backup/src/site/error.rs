@@ -17,13 +17,25 @@ pub enum SiteError {
     NoMark,
     #[error("the mark records no demotion, or that was undone, so the primary may have later writes")]
     MayLoseWrites,
+    #[error("the newest mark of the log archive is {age_s} s old; see `kvorum cluster status`")]
+    OldMark { age_s: u64 },
     #[error(
-        "the standby at {} was promoted with the data of {}; its cluster replaces this one",
+        "the primary has not answered this standby's probe, so the sites may use different buckets, and the primary \
+         may have later writes"
+    )]
+    NotShared,
+    #[error(
+        "this cluster was promoted with --without-archive, and has not recorded that yet; repair the backup location"
+    )]
+    Unrecorded,
+    #[error("the demotion was undone meanwhile")]
+    Undone,
+    #[error(
+        "the standby at {} was promoted with the data of {}, and that cannot be withdrawn. If it is lost for good, see \
+         \"The successor is lost\" in docs/recover/sites.md",
         .servers.join(", "), Timestamp(*.at_ms)
     )]
     AlreadyPromoted { servers: Vec<String>, at_ms: u64 },
-    #[error("the log archive records no promotion to this mark")]
-    NotClaimed,
     /// An error of the store or of the cluster.
     #[error("{0}")]
     Failed(String),
@@ -34,6 +46,6 @@ pub enum SiteError {
 
 impl From<anyhow::Error> for SiteError {
     fn from(error: anyhow::Error) -> SiteError {
-        SiteError::Failed(format!("{error:#}"))
+        error.downcast_ref().cloned().unwrap_or_else(|| SiteError::Failed(format!("{error:#}")))
     }
 }

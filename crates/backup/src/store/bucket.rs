@@ -1,7 +1,7 @@
 //! Files under a prefix of an S3 bucket or an Azure container.
 
 use super::error::StoreError;
-use super::retry::RetryPolicy;
+use super::retry::{Attempts, RetryPolicy};
 use super::variables::Variables;
 use super::{Files, NewFile, StoredFile, azure, concurrent, s3};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -53,8 +53,25 @@ impl Client {
 pub(super) struct Bucket {
     client: Arc<Client>,
     pub(super) prefix: Path,
-    runtime: Arc<Runtime>,
+    runtime: Arc<OwnRuntime>,
     part_bytes: usize,
+}
+
+/// A runtime that a task may drop. Tokio's own `drop` waits for threads, and panics there.
+struct OwnRuntime(Option<Runtime>);
+
+impl OwnRuntime {
+    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.0.as_ref().expect("it is taken only by `drop`").block_on(future)
+    }
+}
+
+impl Drop for OwnRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 pub(super) struct Upload {
@@ -67,7 +84,7 @@ pub(super) struct Upload {
 
 impl Bucket {
     /// Opens `s3://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`, without sending a request.
-    pub(super) fn open(url: &str, variables: &Variables) -> Result<Bucket> {
+    pub(super) fn open(url: &str, variables: &Variables, attempts: Attempts) -> Result<Bucket> {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let client = match scheme {
             "s3" => s3::client,
@@ -80,7 +97,7 @@ impl Bucket {
         let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:$".contains(&byte);
         ensure!(!name.is_empty() && name.bytes().all(is_valid), StoreError::BucketName);
         kvorum_tls::install_provider();
-        Bucket::of(client(name, variables).with_context(|| url.to_owned())?, prefix)
+        Bucket::of(client(name, variables, attempts).with_context(|| url.to_owned())?, prefix)
     }
 
     pub(super) fn of(client: Client, prefix: &str) -> Result<Bucket> {
@@ -91,7 +108,7 @@ impl Bucket {
         Ok(Bucket {
             client: Arc::new(client),
             prefix: Path::parse(prefix)?,
-            runtime: Arc::new(runtime),
+            runtime: Arc::new(OwnRuntime(Some(runtime))),
             part_bytes: PART_BYTES,
         })
     }
@@ -229,13 +246,22 @@ impl Files for Bucket {
         Ok(Some(listed.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect()))
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<StoredFile>> {
+    fn list(&self, folder: &str, after: &str) -> Result<Vec<StoredFile>> {
+        let offset = format!("{folder}/{after}");
         let folder = self.path(folder)?;
+        let objects = if after.is_empty() {
+            self.objects_under(&folder)?
+        } else {
+            let offset = &self.path(&offset)?;
+            let request =
+                || self.client.objects.list_with_offset(Some(&folder), offset).try_collect::<Vec<_>>();
+            self.send(request).map_err(flatten)?
+        };
         let relative = |object: &ObjectMeta| {
             let name: Path = object.location.prefix_match(&folder)?.collect();
             (!name.is_root()).then(|| StoredFile { name: name.into(), bytes: object.size })
         };
-        Ok(self.objects_under(&folder)?.iter().filter_map(relative).collect())
+        Ok(objects.iter().filter_map(relative).collect())
     }
 
     fn remove(&self, name: &str) -> Result<()> {
@@ -345,7 +371,7 @@ mod tests {
     #[test]
     fn an_upload_buffers_one_small_part_in_blocks() {
         let objects = Box::new(object_store::memory::InMemory::new());
-        let retry = RetryPolicy { timeout: std::time::Duration::ZERO };
+        let retry = RetryPolicy { timeout: std::time::Duration::ZERO, attempts: Attempts::One };
         let mut bucket =
             Bucket::of(Client { objects, blob_deletion: None, checksums: None, retry }, "prefix").unwrap();
         bucket.use_small_parts();

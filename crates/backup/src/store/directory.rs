@@ -131,13 +131,16 @@ impl Files for Directory {
         ))
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<StoredFile>> {
+    fn list(&self, folder: &str, after: &str) -> Result<Vec<StoredFile>> {
         let mut files = Vec::new();
         let mut prefixes = vec![String::new()];
         while let Some(prefix) = prefixes.pop() {
             for (name, metadata) in self.entries(&format!("./{folder}/{prefix}"))?.unwrap_or_default() {
                 if metadata.is_dir() {
-                    prefixes.push(format!("{prefix}{name}/"));
+                    let subfolder = format!("{prefix}{name}/");
+                    if subfolder.as_str() > after || after.starts_with(&subfolder) {
+                        prefixes.push(subfolder);
+                    }
                 } else if !name.ends_with(DRAFT_SUFFIX) {
                     files.push(StoredFile { name: format!("{prefix}{name}"), bytes: metadata.len() });
                 }

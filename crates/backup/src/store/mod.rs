@@ -21,6 +21,7 @@ use error::StoreError;
 use kvorum_progress::ByteCounter;
 use mount::MountPin;
 use object_store::PutPayload;
+use retry::Attempts;
 use std::fmt;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -56,7 +57,8 @@ trait Files: Send + Sync {
     fn read_all(&self, name: &str, limit_bytes: u64) -> Result<Option<Vec<u8>>>;
     /// `None` when there is no such directory.
     fn folders(&self, folder: &str) -> Result<Option<Vec<String>>>;
-    fn list(&self, folder: &str) -> Result<Vec<StoredFile>>;
+    /// It may leave out the names up to `after`.
+    fn list(&self, folder: &str, after: &str) -> Result<Vec<StoredFile>>;
     /// Removes a file, if it exists.
     fn remove(&self, name: &str) -> Result<()>;
     fn remove_folder(&self, name: &str) -> Result<()>;
@@ -75,13 +77,30 @@ impl Store {
     /// # Errors
     /// When the location has another scheme, or the variables name no credentials.
     pub fn open(location: &str) -> Result<Store> {
+        Store::open_with(location, Attempts::Several)
+    }
+
+    /// A store that retries no request, so that its errors show at once.
+    pub(crate) fn open_without_retries(location: &str) -> Result<Store> {
+        Store::open_with(location, Attempts::One)
+    }
+
+    fn open_with(location: &str, attempts: Attempts) -> Result<Store> {
         ensure!(!location.is_empty(), StoreError::EmptyLocation);
-        let files: Box<dyn Files> = if location.contains("://") {
-            Box::new(Bucket::open(location, &Variables::of_process())?)
-        } else {
-            Box::new(Directory { root: location.into(), pin: OnceLock::new() })
-        };
-        Ok(Store { files, shown: location.trim_end_matches('/').to_owned(), reads: ByteCounter::default() })
+        let mut store = Store::in_directory(location.as_ref());
+        if location.contains("://") {
+            store.files = Box::new(Bucket::open(location, &Variables::of_process(), attempts)?);
+        }
+        Ok(store)
+    }
+
+    /// The files under a path.
+    pub(crate) fn in_directory(root: &Path) -> Store {
+        Store {
+            files: Box::new(Directory { root: root.to_owned(), pin: OnceLock::new() }),
+            shown: root.display().to_string().trim_end_matches('/').to_owned(),
+            reads: ByteCounter::default(),
+        }
     }
 
     /// The store that a server writes to. A directory is created only once, and its mount point is recorded in
@@ -152,7 +171,13 @@ impl Store {
     /// # Errors
     /// Those of the file system or the service.
     pub fn list(&self, folder: &str) -> Result<Vec<StoredFile>> {
-        let mut files = self.files.list(folder).with_context(|| self.location(folder))?;
+        self.list_after(folder, "")
+    }
+
+    /// The same, but only the files whose relative names sort behind `after`.
+    pub(crate) fn list_after(&self, folder: &str, after: &str) -> Result<Vec<StoredFile>> {
+        let mut files = self.files.list(folder, after).with_context(|| self.location(folder))?;
+        files.retain(|file| file.name.as_str() > after);
         files.sort();
         Ok(files)
     }
@@ -231,7 +256,7 @@ pub(crate) mod tests {
             objects: Box::new(object_store::memory::InMemory::new()),
             blob_deletion: None,
             checksums: None,
-            retry: retry::RetryPolicy { timeout: std::time::Duration::ZERO },
+            retry: retry::RetryPolicy { timeout: std::time::Duration::ZERO, attempts: Attempts::One },
         };
         let in_memory = Bucket::of(client, "a/b").unwrap();
         [

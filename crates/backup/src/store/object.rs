@@ -105,7 +105,8 @@ impl Write for ObjectWriter {
 
 /// A bucket whose prefix is the name of the object.
 fn open_bucket(url: &str) -> io::Result<Bucket> {
-    let bucket = Bucket::open(url, &Variables::of_process()).map_err(to_io)?;
+    let bucket =
+        Bucket::open(url, &Variables::of_process(), super::retry::Attempts::Several).map_err(to_io)?;
     if bucket.prefix.is_root() || url.ends_with('/') {
         return Err(io::Error::new(ErrorKind::NotFound, StoreError::ObjectName));
     }

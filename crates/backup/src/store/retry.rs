@@ -15,24 +15,38 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
+/// How often a request is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempts {
+    One,
+    Several,
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct RetryPolicy {
     /// The limit of one attempt, including the transfer of its body.
     pub(super) timeout: Duration,
+    pub(super) attempts: Attempts,
 }
 
 impl RetryPolicy {
     /// Takes the timeout from the variable `name`.
-    pub(super) fn read(variables: &Variables, name: &'static str) -> Result<RetryPolicy, StoreError> {
+    pub(super) fn read(
+        variables: &Variables,
+        name: &'static str,
+        attempts: Attempts,
+    ) -> Result<RetryPolicy, StoreError> {
         match variables.get(name).map_or(Ok(DEFAULT_TIMEOUT), humantime::parse_duration) {
-            Ok(timeout) if !timeout.is_zero() && timeout <= MAX_TIMEOUT => Ok(RetryPolicy { timeout }),
+            Ok(timeout) if !timeout.is_zero() && timeout <= MAX_TIMEOUT => {
+                Ok(RetryPolicy { timeout, attempts })
+            }
             _ => Err(StoreError::Invalid { name, expected: "a duration of at most 1h, such as 90s" }),
         }
     }
 
     /// An attempt that fails within this time after the start of the first one is retried.
     fn window(self) -> Duration {
-        2 * self.timeout
+        if self.attempts == Attempts::One { Duration::ZERO } else { 2 * self.timeout }
     }
 
     pub(super) fn config(self) -> RetryConfig {
@@ -69,7 +83,7 @@ mod tests {
     use super::*;
 
     fn policy(timeout: &str) -> Result<RetryPolicy, StoreError> {
-        RetryPolicy::read(&Variables::from_iter([("TIMEOUT", timeout)]), "TIMEOUT")
+        RetryPolicy::read(&Variables::from_iter([("TIMEOUT", timeout)]), "TIMEOUT", Attempts::Several)
     }
 
     #[test]

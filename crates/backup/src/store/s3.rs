@@ -2,7 +2,7 @@
 
 use super::bucket::Client;
 use super::error::StoreError;
-use super::retry::RetryPolicy;
+use super::retry::{Attempts, RetryPolicy};
 use super::variables::{Variables, parse_endpoint};
 use anyhow::Result;
 use object_store::ObjectStore;
@@ -21,9 +21,9 @@ const CREDENTIALS: [&[&str]; 5] = [
 /// In order of precedence.
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 
-pub(super) fn client(bucket: &str, variables: &Variables) -> Result<Client> {
+pub(super) fn client(bucket: &str, variables: &Variables, attempts: Attempts) -> Result<Client> {
     check_credentials(variables)?;
-    let retry = RetryPolicy::read(variables, "AWS_TIMEOUT")?;
+    let retry = RetryPolicy::read(variables, "AWS_TIMEOUT", attempts)?;
     let endpoint = ENDPOINTS.into_iter().find_map(|name| Some(parse_endpoint(name, variables.get(name)?)));
     let options = variables.client_options("AWS_", endpoint.transpose()?.as_ref());
     let mut builder = AmazonS3Builder::new()

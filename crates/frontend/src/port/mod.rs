@@ -21,6 +21,7 @@ pub(crate) mod role;
 pub(crate) mod routers;
 mod saves;
 pub(crate) mod server;
+pub(crate) mod site;
 pub(crate) mod state;
 pub(crate) mod tie_breaker;
 pub(crate) mod upstream;

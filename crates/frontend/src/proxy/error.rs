@@ -28,6 +28,12 @@ pub(super) enum UpstreamError {
     NeedsUpgrade(String),
     #[error("the server belongs to a different cluster, {0}")]
     OtherCluster(String),
+    #[error("the cluster was replaced by its standby; add the other site to --seeds")]
+    Replaced,
+    #[error(
+        "cluster {0} accepts writes, but so does another one at the seeds; stop one of them, or remove its seeds"
+    )]
+    Ambiguous(String),
     #[error("the proxy has switched to its successor")]
     Retired,
     #[error("the server is partitioned from its cluster or lags behind it")]

@@ -259,6 +259,8 @@ async fn observe(
     loop {
         let status = &connection.status;
         shared.record_features(status);
+        // Another server of a demoted cluster may not have read the decision yet.
+        shared.port.set_replaced(status.is_replaced || status.is_demoted && shared.port.shows_replacement());
         shared.layout.get_or_init(|| (status.mode, status.databases));
         let is_current = shared.servers.view().is_none_or(|view| status.version >= view.version);
         if !status.needs_login && is_current && shared.accounts.get(DEFAULT).is_none() {

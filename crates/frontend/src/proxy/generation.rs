@@ -54,7 +54,7 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    /// Without an ID, the first server that answers determines the cluster.
+    /// Without an ID, the seeds determine the cluster.
     pub(super) fn start(blueprint: &Blueprint, cluster_id: Option<String>) -> Generation {
         let shares = shares(blueprint.clients.maxmemory_clients, false);
         let pool = MemoryPool::new(PoolLimits { shared: shares.spare_bytes, ..PoolLimits::NONE });

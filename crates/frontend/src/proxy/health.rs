@@ -78,6 +78,7 @@ impl ProxyStatus {
         let contact = shared.contact.lock().clone();
         match contact {
             Err(failures) => failures.lines(),
+            Ok(_) if shared.port.shows_replacement() => vec![UpstreamError::Replaced.to_string()],
             Ok(status) if status.is_partitioned => {
                 vec!["no reachable server is part of a majority".to_owned()]
             }

@@ -12,6 +12,7 @@ mod accounts;
 mod dial;
 mod error;
 mod feed;
+mod first_choice;
 mod follow;
 mod generation;
 mod health;

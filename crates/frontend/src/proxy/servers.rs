@@ -74,7 +74,7 @@ impl From<Failures> for UpstreamError {
 }
 
 impl Servers {
-    /// Without an ID, the first server that answers determines the cluster.
+    /// Without an ID, the seeds [determine](super::first_choice) the cluster.
     pub(super) fn new(seeds: Arc<Seeds>, cluster_id: Option<String>, allowance: Arc<Allowance>) -> Servers {
         Servers {
             seeds,
@@ -168,6 +168,10 @@ impl Servers {
         &self,
         is_suitable: impl Fn(&Status) -> bool,
     ) -> Result<ServerConnection, Failures> {
+        if self.cluster_id().is_none() {
+            let chosen = super::first_choice::ask_seeds(self).await?;
+            self.cluster_id.get_or_init(|| chosen);
+        }
         let mut candidates = self.candidates().into_iter();
         let mut attempts = FuturesUnordered::new();
         let mut failures = Failures::default();

@@ -26,9 +26,9 @@ pub(crate) struct SentinelView {
 }
 
 impl SentinelView {
-    /// The current state; `None` while the node belongs to no cluster.
+    /// The current state; `None` while the node belongs to no cluster, or to one that its standby has replaced.
     pub(crate) fn of(node: &Node) -> Option<SentinelView> {
-        let view = node.view()?;
+        let view = node.view().filter(|_| !node.is_replaced())?;
         let me = node.server().server_id?;
         let mut offsets = BTreeMap::new();
         for shard in node.shards_here() {

@@ -23,7 +23,7 @@ use crate::port::backend::vacancy::PortBackend;
 use crate::port::role::PortRole;
 use crate::port::server::shutdown::Control;
 use crate::port::state::{OpenPorts, PortState};
-use crate::port::{CommandSet, Port, ServerContext, tie_breaker};
+use crate::port::{CommandSet, Port, ServerContext, site, tie_breaker};
 use crate::sentinel::{self, SentinelPort};
 use crate::serve::status::ServerStatus;
 use crate::stats::CommandIndex;
@@ -121,6 +121,7 @@ impl Frontend {
         endpoint::use_links(&endpoint, links);
         tasks.spawn(presence::start(node, &server));
         tasks.spawn(tie_breaker::run(Arc::clone(&endpoint.port), node.clone()));
+        tasks.spawn(site::follow_replacement(Arc::clone(&endpoint.port), node.clone()));
         Frontend {
             node: node.clone(),
             data_ports: DataPorts::new(node, &endpoint, &open_ports),
@@ -145,6 +146,7 @@ impl Frontend {
     /// # Errors
     /// When one of them cannot be opened.
     pub fn open(&mut self) -> Result<(), ServeError> {
+        self.endpoint.port.set_replaced(self.node.is_replaced());
         self.sentinel = open_sentinel(&self.node, &self.server)?;
         for exposure in self.server.users.exposures(self.node.config()) {
             warn!("{exposure}");

@@ -91,6 +91,7 @@ impl LiveSettings {
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,
             is_restoring: Flag::default(),
+            is_replaced: Flag::default(),
             stalls: Arc::clone(&self.stalls),
             is_cut_off: Arc::default(),
             users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),

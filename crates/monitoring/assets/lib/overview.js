@@ -44,6 +44,23 @@
  * @property {number | null} duration_ms
  */
 /**
+ * @typedef {object} Seed
+ * @property {string} peer
+ * @property {string} state
+ * @property {number} started_ms Zero if it has not answered.
+ * @property {number | null} lag_ms
+ * @property {number} keys
+ * @property {number} memory_bytes
+ * @property {number} memory_limit_bytes
+ * @property {number} disk_free_bytes
+ * @property {number} disk_needed_bytes
+ * @property {string | null} failure
+ * @property {string | null} start_failure
+ * @property {string | null} missing
+ * @property {string[]} obstacles
+ */
+/** @typedef {{ servers: Seed[], history: { at_ms: number, lag_ms: number, memory_bytes: number, disk_free_bytes: number }[] }} Standby */
+/**
  * @typedef {object} Overview
  * @property {number} now_ms
  * @property {{ id: string } | null} cluster
@@ -55,6 +72,8 @@
  * @property {Migration[]} migrations
  * @property {(Progress & { server: number, shards: number, finished_shards: number })[]} running_backups
  * @property {number | null} backup_ms
+ * @property {number | null} recoverable_ms
+ * @property {Standby | null} standby
  */
 
 /** @type {Overview | null} */

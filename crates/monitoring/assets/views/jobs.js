@@ -69,6 +69,11 @@ function describeStores(stores) {
   ]
 }
 
+/** @param {import("../lib/overview.js").Overview} overview */
+const describeArchive = ({ now_ms, recoverable_ms }) => h("p.soft", null, recoverable_ms
+  ? `The log archive can restore up to ${dateTime(recoverable_ms)} UTC, ${span(now_ms - recoverable_ms)} ago.`
+  : ["No log is archived. ", command("backup-log"), " enables point-in-time recovery and standbys."])
+
 /** @param {HTMLElement} root */
 export function mount(root) {
   /** @type {Table<Migration>} */
@@ -99,7 +104,7 @@ export function mount(root) {
       clusterId = overview.cluster?.id
       update(migrating, migrationProgress(overview) ?? h("p.soft", null, "No slot migration is in progress."))
       migrations.show(MIGRATION_COLUMNS, overview.migrations)
-      update(backingUp, backupProgress(overview), backupAge(overview))
+      update(backingUp, backupProgress(overview), backupAge(overview), describeArchive(overview))
     }),
     feed(() => "/console/backups", notice, showBackups, "Log in with a database user to list the backups."),
   ]

@@ -18,7 +18,7 @@ use crate::samples::databases::DatabaseSize;
 use bytes::Bytes;
 use kvorum_cluster::{ServerId, View};
 use kvorum_frontend::process_start;
-use kvorum_node::Databases;
+use kvorum_node::{Databases, SiteState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -136,7 +136,7 @@ impl Console {
         .concat();
         let missing = self.node.shortages();
         let shortages = &[
-            Vec::from_iter(standby::demoted(&view.topology, &peer)),
+            Vec::from_iter(standby::of_member(&self.node.site_state(), &peer)),
             redundancy::problems(&missing, &servers, &peer),
             redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
             Vec::from_iter(crate::health::placement::too_few_shards(&view.topology, &peer)),
@@ -202,6 +202,8 @@ impl Console {
             running_backups: Vec::new(),
             upgrade: self.node.upgrade_notice(),
             backup_ms: Some(topology.backups.last_ms).filter(|at_ms| *at_ms > 0),
+            recoverable_ms: self.node.backup_status().borrow().recoverable_ms,
+            standby: None,
             events: Vec::new(),
             columns: samples::COLUMNS.map(String::from).into(),
             rows: Vec::new(),
@@ -296,18 +298,27 @@ impl Console {
                 create_or_join(&peer, &self.status.settings().start.seeds()),
             ),
         };
-        let mut problem = match &self.node.backup_status().borrow().standby {
-            Some(status) => standby::describe(status, now_ms, &peer),
-            None => problems::Problem {
+        let state = self.node.site_state();
+        let backups = self.node.backup_status().borrow().clone();
+        let since_ms = millis(process_start());
+        let mut problems = match (&backups.standby, &state) {
+            (Some(status), _) => standby::describe(&state, status, now_ms, &peer),
+            (None, SiteState::Blocked(_)) => {
+                let blocked =
+                    standby::problem(ProblemKind::NoCluster, problems::Level::Bad, state.explain(&peer));
+                vec![problems::Problem { since_ms, ..blocked }]
+            }
+            (None, _) => vec![problems::Problem {
                 kind: ProblemKind::NoCluster,
                 level: problems::Level::Bad,
                 title,
-                since_ms: millis(process_start()),
+                since_ms,
                 means,
                 remedies: vec![remedy],
-            },
+            }],
         };
-        for command in problem.remedies.iter_mut().filter_map(|remedy| remedy.command.as_mut()) {
+        let remedies = problems.iter_mut().flat_map(|problem| &mut problem.remedies);
+        for command in remedies.filter_map(|remedy| remedy.command.as_mut()) {
             launcher::run_in_container(command, &self.start_command, &self.node.config().peer_host);
         }
         Overview {
@@ -315,7 +326,8 @@ impl Console {
             server: 0,
             cluster: None,
             well_since_ms: None,
-            problems: vec![problem],
+            problems,
+            standby: backups.standby.is_some().then_some(backups.standby_overview),
             servers: Vec::new(),
             shards: Vec::new(),
             databases: Databases::default(),
@@ -326,6 +338,7 @@ impl Console {
             running_backups: Vec::new(),
             upgrade: None,
             backup_ms: None,
+            recoverable_ms: None,
             events: Vec::new(),
             columns: samples::COLUMNS.map(String::from).into(),
             rows: Vec::new(),

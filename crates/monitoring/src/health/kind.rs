@@ -29,6 +29,10 @@ kinds! {
     Standby = "standby",
     /// A standby has no data, cannot follow, or is more than 30 seconds behind.
     StandbyBehind = "standby-behind",
+    /// A promotion of a standby would fail, or would need consent.
+    StandbyObstacle = "standby-obstacle",
+    /// Another cluster continues the same data, or uses this cluster's backup location for its standby.
+    TwoSitesWritable = "two-sites-writable",
     /// The cluster rejects writes, because it was demoted or its standby was promoted.
     Demoted = "demoted",
     /// A shard has no leader.

@@ -213,6 +213,10 @@ pub struct Overview {
     pub upgrade: Option<String>,
     /// The cut of the last whole backup; `null` when none is recorded.
     pub backup_ms: Option<u64>,
+    /// The latest time that the log archive can restore; `null` without one.
+    pub(crate) recoverable_ms: Option<u64>,
+    /// The seeds and the recent past of a standby; `null` on any other server.
+    pub(crate) standby: Option<kvorum_node::StandbyOverview>,
     /// Events, the newest first.
     pub events: Vec<Incident>,
     /// Names of the columns of `rows`.

@@ -1,53 +1,80 @@
-//! The state of a standby server, and of a primary that has given way to its standby.
+//! Shows a server's [state in a pair of sites](SiteState) as problems.
 
 use super::kind::ProblemKind;
-use super::problems::{Found, Level, Problem, found, remedy};
-use kvorum_cluster::Topology;
-use kvorum_node::StandbyStatus;
+use super::problems::{Found, Level, Problem, Remedy, remedy};
+use kvorum_node::{Explanation, SiteState, StandbyStatus};
 
-/// What a standby shows in place of a cluster.
-pub(crate) fn describe(status: &StandbyStatus, now_ms: u64, peer: &str) -> Problem {
-    let lag_s = status.lag_ms(now_ms) / 1000;
-    let (title, mut means) = match &status.mark {
-        Some(mark) => (
-            format!("This server is a standby, {lag_s} s behind its primary"),
-            format!(
-                "It has {} keys of cluster {}, and serves no data until it is promoted.",
-                status.keys, mark.cluster_id
-            ),
-        ),
-        None => {
-            ("This server is a standby without data".to_owned(), "It has not reached a mark yet.".to_owned())
+/// What a standby shows in place of a cluster, the worst first.
+pub(crate) fn describe(state: &SiteState, status: &StandbyStatus, now_ms: u64, peer: &str) -> Vec<Problem> {
+    let mut own = problem(ProblemKind::Standby, Level::Advice, state.explain(peer));
+    match &status.mark {
+        Some(mark) => {
+            own.title.push_str(&format!(", {} s behind its primary", status.lag_ms(now_ms) / 1000));
+            own.means.push_str(&format!(" It has {} keys of cluster {}.", status.keys, mark.cluster_id));
         }
-    };
-    if status.is_demoted {
-        means.push_str(" The primary is demoted.");
+        None => own.title.push_str(", without data so far"),
     }
-    let mut remedies =
-        vec![remedy("To continue at this site:", Some(format!("kvorum standby promote --server {peer}")))];
-    let (kind, level) = if status.is_behind(now_ms) {
-        let cause = match (&status.failure, &status.mark) {
-            (Some(why), _) => format!("It cannot follow the log archive: {why}"),
-            (None, Some(_)) => {
-                "Check that the primary is up, and that its status reports no failing archive.".to_owned()
-            }
-            (None, None) => "Wait until it has loaded the newest backup and replayed the log.".to_owned(),
-        };
-        remedies.insert(0, remedy(cause, None));
-        (ProblemKind::StandbyBehind, Level::Risk)
-    } else {
-        (ProblemKind::Standby, Level::Advice)
-    };
-    Problem { kind, level, title, since_ms: status.started_ms, means, remedies }
+    if status.is_demoted {
+        own.means.push_str(" The primary is demoted.");
+    }
+    if status.is_behind(now_ms) {
+        own.kind = ProblemKind::StandbyBehind;
+        own.level = Level::Risk;
+        own.remedies.insert(0, remedy(cause_of_lag(status), None));
+    }
+    let mut problems = Vec::from_iter(obstacles(status, peer));
+    problems.push(own);
+    for problem in &mut problems {
+        problem.since_ms = status.started_ms;
+    }
+    problems
 }
 
-pub(crate) fn demoted(topology: &Topology, peer: &str) -> Option<Found> {
-    topology.demotion().is_active().then(|| {
-        let means = "It rejects all writes, because an operator demoted it or its standby was promoted. It keeps its data.";
-        let remedies = vec![
-            remedy("If the standby was promoted, stop these servers, or make them its standby.", None),
-            remedy("Otherwise promote it, or continue here:", Some(format!("kvorum cluster demote --undo --server {peer}"))),
-        ];
-        found(ProblemKind::Demoted, Level::Bad, "The cluster is demoted".to_owned(), None, means, remedies)
+fn cause_of_lag(status: &StandbyStatus) -> String {
+    match status {
+        StandbyStatus { failure: Some(why), .. } => format!("It cannot follow the log archive: {why}"),
+        StandbyStatus { missing: Some(object), .. } => {
+            format!("It waits for {object}, or for the primary's next backup.")
+        }
+        StandbyStatus { mark: None, .. } => {
+            "Wait until it has loaded the newest backup and replayed the log.".to_owned()
+        }
+        _ => "Check that the primary is up, and that its status reports no failing archive.".to_owned(),
+    }
+}
+
+fn obstacles(status: &StandbyStatus, peer: &str) -> Option<Problem> {
+    let causes = status.start_failure.iter().chain(&status.obstacles);
+    let mut remedies = Vec::from_iter(causes.map(|why| remedy(format!("Obstacle: {why}."), None)));
+    if remedies.is_empty() {
+        return None;
+    }
+    let rehearsal = format!("kvorum standby promote --dry-run --server {peer}");
+    remedies.push(remedy("After the repair, rehearse:", Some(rehearsal)));
+    Some(Problem {
+        kind: ProblemKind::StandbyObstacle,
+        level: Level::Risk,
+        title: "A promotion of this standby could fail".to_owned(),
+        since_ms: 0,
+        means: "It may not be able to take over when the primary is lost.".to_owned(),
+        remedies,
     })
+}
+
+/// The problem of a cluster that is not the only writable one of its sites.
+pub(crate) fn of_member(state: &SiteState, peer: &str) -> Option<Found> {
+    let kind = match state {
+        SiteState::Demoted | SiteState::Replaced(_) => ProblemKind::Demoted,
+        SiteState::Rivalled(_) => ProblemKind::TwoSitesWritable,
+        _ => return None,
+    };
+    Some((problem(kind, Level::Bad, state.explain(peer)), None))
+}
+
+/// A problem that has no time yet.
+pub(crate) fn problem(kind: ProblemKind, level: Level, explanation: Explanation) -> Problem {
+    let Explanation { title, means, ways_out } = explanation;
+    let remedies =
+        ways_out.into_iter().map(|way| Remedy { text: way.text.to_owned(), command: way.command }).collect();
+    Problem { kind, level, title: title.to_owned(), since_ms: 0, means, remedies }
 }

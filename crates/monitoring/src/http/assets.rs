@@ -23,6 +23,7 @@ const ASSETS: &[(&str, &str)] = &[
     asset!("/lib/table.js"),
     asset!("/shards.js"),
     asset!("/shell.js"),
+    asset!("/standby.js"),
     asset!("/views/commands.js"),
     asset!("/views/connect.js"),
     asset!("/views/connect/snippets.js"),

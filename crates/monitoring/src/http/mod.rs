@@ -259,10 +259,7 @@ async fn respond(
     }
     match path {
         "/healthz" => text(StatusCode::OK, PLAIN, "ok\n"),
-        "/readyz" if admits_standby && console.node.backup_status().borrow().standby.is_some() => {
-            readiness(&[])
-        }
-        "/readyz" => readiness(&console.node.unready()),
+        "/readyz" => readiness(&unready(&console.node, admits_standby)),
         "/events" => text(StatusCode::OK, JSON, console.node.timeline_json() + "\n"),
         _ => {
             // When all places for waiting requests are taken, the last reports have to do.
@@ -275,6 +272,19 @@ async fn respond(
             text(StatusCode::OK, PROMETHEUS, body)
         }
     }
+}
+
+/// Why the server should get no clients. With `admits_standby`, the probe only asks whether the server does its job.
+fn unready(node: &kvorum_node::Node, admits_standby: bool) -> Vec<String> {
+    let is_standby = node.backup_status().borrow().standby.as_ref().is_some_and(|it| it.knows_no_cluster);
+    if admits_standby && is_standby {
+        return Vec::new();
+    }
+    let mut reasons = node.unready();
+    if !admits_standby && node.is_replaced() {
+        reasons.push("the cluster was replaced by its standby".to_owned());
+    }
+    reasons
 }
 
 async fn respond_with_overview(

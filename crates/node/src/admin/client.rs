@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
 /// Most bytes of the first part of a backup. JSON takes up to six for each byte of the users' rules.
@@ -43,6 +43,7 @@ const PLAINTEXT_HINT: &str =
 pub struct AdminClient {
     addr: String,
     client: admin_client::AdminClient<InterceptedService<Channel, Prover>>,
+    prover: Prover,
     has_tls: bool,
 }
 
@@ -76,14 +77,34 @@ impl AdminClient {
     }
 
     async fn open(connector: Connector, addr: &str, proof: Proof) -> Result<AdminClient, AdminError> {
-        let channel =
-            endpoint(addr)?.timeout(CALL_TIMEOUT).connect_with_connector(connector.clone()).await.map_err(
-                |error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) },
-            )?;
+        let endpoint = endpoint(addr)?.timeout(CALL_TIMEOUT);
+        AdminClient::open_at(endpoint, addr, Prover { proof, connector }).await
+    }
+
+    async fn open_at(endpoint: Endpoint, addr: &str, prover: Prover) -> Result<AdminClient, AdminError> {
+        let channel = endpoint
+            .connect_with_connector(prover.connector.clone())
+            .await
+            .map_err(|error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) })?;
         Ok(AdminClient {
             addr: addr.to_owned(),
-            has_tls: connector.has_tls(),
-            client: admin_client::AdminClient::with_interceptor(channel, Prover { proof, connector }),
+            has_tls: prover.connector.has_tls(),
+            client: admin_client::AdminClient::with_interceptor(channel, prover.clone()),
+            prover,
+        })
+    }
+
+    /// Another connection to the same server. Its requests wait for as long as the server answers keepalives.
+    ///
+    /// # Errors
+    /// [`AdminError::Unreachable`].
+    pub fn without_timeout(&self) -> BoxFuture<'_, Result<AdminClient, AdminError>> {
+        const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+        Box::pin(async move {
+            let endpoint = endpoint(&self.addr)?
+                .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+                .keep_alive_timeout(CALL_TIMEOUT);
+            AdminClient::open_at(endpoint, &self.addr, self.prover.clone()).await
         })
     }
 

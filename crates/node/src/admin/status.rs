@@ -57,6 +57,21 @@ pub struct Description {
 }
 
 impl Description {
+    /// The addresses and the zone that the server announces.
+    ///
+    /// # Errors
+    /// When its peer address is malformed.
+    pub fn location(&self) -> Result<kvorum_cluster::Location, kvorum_cluster::ParseAddressError> {
+        Ok(kvorum_cluster::Location {
+            host: self.host.clone(),
+            base_port: self.base_port,
+            peer: self.peer.parse()?,
+            zone: self.zone.clone(),
+        })
+    }
+}
+
+impl Description {
     pub(crate) fn member_port(&self) -> MemberPort {
         MemberPort { addr: self.peer.clone(), port: self.peer_port }
     }

@@ -6,3 +6,5 @@ pub(crate) mod metrics;
 pub(crate) mod placement;
 pub(crate) mod ready;
 pub(crate) mod redundancy;
+pub(crate) mod site;
+pub(crate) mod standby;

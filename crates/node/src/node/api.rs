@@ -6,6 +6,7 @@ use crate::control::version::Build;
 use crate::control::{ControlError, LeaderTransferError};
 use crate::data_dir::layout::META_GROUP;
 use crate::health::backups::BackupStatus;
+use crate::health::site::{SiteRole, SiteState};
 use crate::health::{metrics, redundancy};
 use crate::leadership::timeline::{Peer, TimelineEvent};
 use crate::leadership::transfer::TransferReason;
@@ -235,6 +236,24 @@ impl Node {
     /// The state of scheduled backups and of the log archive, which their tasks keep current.
     pub fn backup_status(&self) -> &watch::Sender<BackupStatus> {
         &self.0.backup_status
+    }
+
+    /// Its state in a pair of sites.
+    pub fn site_state(&self) -> SiteState {
+        let identity = self.server().server_hex;
+        let view = self.view();
+        let status = self.0.backup_status.borrow();
+        let role = match view {
+            Some(view) => SiteRole::Member(view.topology.demotion()),
+            None if status.standby.is_some() => SiteRole::Standby(&identity),
+            None => SiteRole::Empty,
+        };
+        SiteState::of(role, &status.site)
+    }
+
+    /// Whether a standby has replaced its cluster, so that clients should leave.
+    pub fn is_replaced(&self) -> bool {
+        self.0.backup_status.borrow().site.replaced_by.is_some()
     }
 
     /// The backups that are being taken through this server.

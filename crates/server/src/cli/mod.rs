@@ -23,6 +23,7 @@ mod proxy;
 mod redact;
 mod secret;
 mod server;
+mod sites;
 mod standby;
 mod terminal;
 mod top;
@@ -32,7 +33,6 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use kvorum_backup::SiteError;
 use kvorum_config::Source;
 use kvorum_node::AdminError;
 use kvorum_progress::show_during;
@@ -220,12 +220,19 @@ fn suggest_cluster_command(mut error: clap::Error) -> clap::Error {
         let suggestion = ContextValue::String(format!("kvorum cluster {name}"));
         error.insert(ContextKind::SuggestedSubcommand, suggestion);
     }
+    if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
+        && ["promote", "switchover"].contains(&name.as_str())
+    {
+        let advice =
+            "to switch over, run 'kvorum cluster demote' at the primary, and then 'kvorum standby promote'";
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
+    }
     error
 }
 
 fn has_unknown_outcome(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(AdminError::Indefinite { .. }))
-        || matches!(error.downcast_ref(), Some(SiteError::Indefinite(_)))
 }
 
 /// The text of an error and of its causes. Many errors already quote their cause; it is not repeated.

@@ -4,14 +4,15 @@
 //! server at an address that the cluster knows is left to the cluster, which takes it in for the server that lost its data.
 //! Before it creates a cluster, a server listens for one that knows its address ([`Node::may_found_cluster`]).
 //! If any seed has `restore-from`, none creates an empty cluster: see [`restore`]. A standby restores only when it is promoted.
+//! No server creates a cluster that could compete with another site: see [`BootstrapGuard`].
 
 pub(crate) mod restore;
-mod standby;
+pub(crate) mod standby;
 
 use self::restore::SeedRestore;
 use self::standby::StandbySeed;
 use futures::future::join_all;
-use kvorum_backup::Standby;
+use kvorum_backup::{BootstrapGuard, Standby};
 use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_config::{Bootstrap, Config};
 use kvorum_node::{
@@ -60,6 +61,13 @@ fn is_new(node: &Node) -> bool {
     node.server().cluster_id.is_none() && node.describe().was.is_none()
 }
 
+/// Whether a seed has answered that it has nothing to do with any cluster.
+fn is_empty((_, answer): &Answer<'_>) -> bool {
+    answer
+        .as_ref()
+        .is_ok_and(|seed| seed.cluster_id.is_none() && seed.was.is_none() && seed.claimed_by.is_none())
+}
+
 /// Creates a cluster of this server alone, if it is new and was told to stand alone. Waits for its election.
 pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), String> {
     if !config.standalone || node.config().restores {
@@ -67,6 +75,10 @@ pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), Stri
     }
     let mut created = Ok(());
     if node.may_found_cluster().await {
+        if let Some(objection) = BootstrapGuard::new(node.clone(), &config.backup_to).objection().await {
+            warn!("{objection}");
+            return Ok(());
+        }
         let own = config.local_peer();
         created = create(node, config, &own, vec![own.clone()]).await;
     }
@@ -94,7 +106,7 @@ pub(crate) fn seeds(config: &Config) -> Vec<String> {
 /// Asks the seeds until this server has a cluster, or restarts with a restored one. Fails if a restore does.
 pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Standby>) -> anyhow::Result<()> {
     let restores_alone = config.standalone && node.config().restores;
-    let mut seeds = seeds(&config);
+    let seeds = seeds(&config);
     let bootstrap = if standby.is_some() { Bootstrap::Cluster } else { config.bootstrap };
     // The missing secret must not show only when the standby is promoted.
     if standby.is_some() && is_new(&node) && seeds.len() > 1 {
@@ -103,6 +115,7 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
         anyhow::ensure!(!is_open, Rejection::NeedsSecret { addr: own.peer });
     }
     let mut standby = standby.filter(|_| is_new(&node)).map(StandbySeed::start).transpose()?;
+    let mut guard = BootstrapGuard::new(node.clone(), &config.backup_to);
     let began = Instant::now();
     let mut reported = String::new();
     let mut restore = SeedRestore::resume(&node, &config)?;
@@ -110,12 +123,6 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
         info!("{NO_CLUSTER_ADVICE}");
     }
     while !seeds.is_empty() && is_new(&node) {
-        if let Some(standby) = &mut standby
-            && standby.take_new_order()
-        {
-            seeds = standby.order().map_or_else(|| self::seeds(&config), |order| order.seeds.clone());
-            restore.begin_again(standby.promotion());
-        }
         let asking = seeds.iter().map(async |seed| {
             let described =
                 async { connect(&node, seed).await?.describe().await.map_err(|error| error.to_string()) };
@@ -127,36 +134,43 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
             )
         });
         let answers = join_all(asking).await;
-        if restore.has_started(&answers) {
+        if let Some(standby) = &mut standby {
+            if standby.learn(&answers).await {
+                return Ok(());
+            }
+        } else if restore.has_started(&answers) {
             return Ok(node.restart_with_staged_restore()?);
         }
-        if let Some(standby) = &mut standby {
-            standby.learn(&answers);
-        }
-        let is_following = standby.as_ref().is_some_and(|standby| standby.order().is_none());
         let own = node.server().server_hex;
         let step = if restores_alone {
             decide(&answers, &own, Bootstrap::Standalone, ONLY_SEED_WAITS)
         } else {
             decide(&answers, &own, bootstrap, began.elapsed())
         };
-        let done = match step {
+        let may_bootstrap = bootstrap != Bootstrap::Off && !node.config().restores;
+        let objection = match step {
+            Step::Create(_) | Step::Wait(_) if may_bootstrap && answers.iter().all(is_empty) => {
+                guard.objection().await
+            }
+            _ => {
+                guard.withdraw_objection();
+                None
+            }
+        };
+        let done = match objection.map_or(step, Step::Wait) {
             Step::Join(seed) => join(&node, &config, seed).await,
             Step::Create(own) => match check_names(&answers).await {
                 // All seeds listen meanwhile. The creation fails if a cluster has contacted any of them.
                 Ok(()) if node.may_found_cluster().await => create(&node, &config, own, seeds.clone()).await,
                 checked => checked,
             },
-            Step::Restore if is_following => Err("it is a standby".to_owned()),
+            Step::Restore if standby.is_some() => Err("it is a standby".to_owned()),
             Step::Restore => match check_names(&answers).await {
                 Err(reason) if !restores_alone => Err(reason),
                 _ => match restore.advance(&answers).await {
                     Ok(Some(reason)) => Err(reason),
                     Ok(None) => return Ok(node.restart_with_staged_restore()?),
-                    Err(error) if is_new(&node) => match &standby {
-                        Some(standby) => Err(standby.abandon_promotion(&error)),
-                        None => return Err(error),
-                    },
+                    Err(error) if is_new(&node) => return Err(error),
                     // Its former cluster has taken it in meanwhile.
                     Err(_) => Ok(()),
                 },
@@ -170,10 +184,7 @@ pub(crate) async fn follow_seeds(node: Node, config: Config, standby: Option<Sta
             info!(reason, "this server has no cluster yet");
             reported = reason;
         }
-        match &standby {
-            Some(standby) => standby.pause(TURN).await,
-            None => sleep(TURN).await,
-        }
+        sleep(TURN).await;
     }
     drop(standby);
     if let Ok(Err(error)) =

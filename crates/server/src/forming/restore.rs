@@ -22,9 +22,6 @@ use tracing::{info, warn};
 const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(2);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(600);
 
-/// Longer than [`Node::may_found_cluster`] listens.
-const LISTENED_AFTER: Duration = Duration::from_secs(3);
-
 /// Exists in the data directory while a restored cluster waits for replicas on servers that are no seeds.
 const AWAITING_REPLICAS: &str = "awaiting-replicas";
 
@@ -37,37 +34,21 @@ pub(super) struct SeedRestore<'a> {
     /// `None` until this process has staged data. That of an earlier process may come from other settings.
     retry_at: Option<Instant>,
     retry_pause: Duration,
-    promoting: Option<Promoting>,
-    started: Instant,
 }
 
-/// A standby, whose shards take the place of a backup.
-#[derive(Clone)]
-pub(super) struct Promoting {
-    pub(super) standby: Standby,
-    pub(super) mark: MarkId,
+/// Where the data of a new cluster comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    /// The latest data in `restore-from`.
+    Store,
+    /// The shards of a standby at this mark.
+    Standby(&'a Standby, &'a MarkId),
 }
 
 impl<'a> SeedRestore<'a> {
     pub(super) fn resume(node: &'a Node, config: &'a Config) -> Result<SeedRestore<'a>> {
         let staged = StagedRestore::of(&config.dir).prepared().context("reading staged-restore")?;
-        Ok(SeedRestore {
-            node,
-            config,
-            staged,
-            retry_at: None,
-            retry_pause: FIRST_RETRY_PAUSE,
-            promoting: None,
-            started: Instant::now(),
-        })
-    }
-
-    /// Stages the data again with the next step, because the promotion has changed.
-    pub(super) fn begin_again(&mut self, promoting: Option<Promoting>) {
-        self.node.announce_staged_cluster(None);
-        self.retry_at = None;
-        self.retry_pause = FIRST_RETRY_PAUSE;
-        self.promoting = promoting;
+        Ok(SeedRestore { node, config, staged, retry_at: None, retry_pause: FIRST_RETRY_PAUSE })
     }
 
     /// Whether another seed has started the staged cluster.
@@ -97,9 +78,7 @@ impl<'a> SeedRestore<'a> {
                 )));
             }
         }
-        // A standby has been listening for a cluster that knows its address since it started.
-        let has_listened = self.promoting.is_some() && self.started.elapsed() >= LISTENED_AFTER;
-        if has_listened || self.node.may_found_cluster().await {
+        if self.node.may_found_cluster().await {
             self.stage(seeds).await?;
         }
         Ok(Some("checking the other seeds".to_owned()))
@@ -108,10 +87,11 @@ impl<'a> SeedRestore<'a> {
     async fn stage(&mut self, seeds: Vec<Description>) -> Result<()> {
         self.node.announce_staged_cluster(None);
         let config = self.config.clone();
-        let promoting = self.promoting.clone();
+        let locations = seeds.iter().map(Description::location).collect::<Result<Vec<_>, _>>()?;
+        let identities = Vec::from_iter(seeds.into_iter().map(|seed| seed.server_hex));
         let (done, outcome) = oneshot::channel();
         // Unlike a blocking task, a thread does not delay the end of the process.
-        let work = move || drop(done.send(write_staged(&config, &seeds, promoting)));
+        let work = move || drop(done.send(write_staged(&config, &locations, &identities, Source::Store)));
         std::thread::Builder::new().name("restore".to_owned()).spawn(work)?;
         self.staged = Some(outcome.await.context("the restore thread exited unexpectedly")??);
         self.node.announce_staged_cluster(self.staged.clone());
@@ -121,8 +101,14 @@ impl<'a> SeedRestore<'a> {
     }
 }
 
-/// Stages this server's share of the latest data, or of the promoted mark. Returns the ID of the new cluster.
-fn write_staged(config: &Config, seeds: &[Description], promoting: Option<Promoting>) -> Result<String> {
+/// Stages this server's share of the data. The seeds and their identities are in the order of their peer addresses. Returns
+/// the ID of the new cluster.
+pub(super) fn write_staged(
+    config: &Config,
+    seeds: &[Location],
+    identities: &[String],
+    source: Source<'_>,
+) -> Result<String> {
     let staging = StagedRestore::of(&config.dir);
     let work_dir = staging.begin().context("creating staged-restore")?;
     let dir = staging.data_dir();
@@ -135,17 +121,17 @@ fn write_staged(config: &Config, seeds: &[Description], promoting: Option<Promot
         let settings;
         (withheld, settings) = configured.into_iter().partition(|(name, _)| old.settings.contains_key(name));
         had_more_servers = old.placement.is_empty() || old.placement.len() > seeds.len();
-        let identities = seeds.iter().flat_map(|seed| seed.server_hex.bytes());
+        let identities = identities.iter().flat_map(|identity| identity.bytes());
         Ok(Shape {
-            servers: seeds.iter().map(location).collect::<Result<_>>()?,
+            servers: seeds.to_vec(),
             settings,
             seed: Some(identities.fold(0, |hash, byte| SplitMix64::new(hash ^ u64::from(byte)).draw())),
             ..Shape::default()
         })
     };
-    let topology = match promoting {
-        Some(Promoting { standby, mark }) => standby.write(&mark, &target, shape_for)?,
-        None => restore_latest(&config.restore_from, seeds, work_dir, target, shape_for)?,
+    let topology = match source {
+        Source::Standby(standby, mark) => standby.write(mark, &target, shape_for)?,
+        Source::Store => restore_latest(&config.restore_from, seeds, work_dir, target, shape_for)?,
     };
     // A standby's own password and ACL file may be older than its primary's users.
     if !config.standby
@@ -166,12 +152,12 @@ fn write_staged(config: &Config, seeds: &[Description], promoting: Option<Promot
 /// Writes the directory of `target` from the latest data in the store.
 fn restore_latest(
     from: &str,
-    seeds: &[Description],
+    seeds: &[Location],
     work_dir: &Path,
     target: NodeConfig,
     shape_for: impl FnOnce(&Manifest) -> Result<Shape>,
 ) -> Result<Topology> {
-    let peers: Vec<String> = seeds.iter().map(|seed| seed.peer.clone()).collect();
+    let peers: Vec<String> = seeds.iter().map(|seed| seed.peer.to_string()).collect();
     let store = Store::open(from)?;
     let catalog = Catalog::read(&store)?;
     let latest = catalog.latest_successor(&peers)?;
@@ -196,15 +182,6 @@ fn restore_latest(
     }
     restoration.write()?;
     Ok(restoration.topology)
-}
-
-pub(super) fn location(seed: &Description) -> Result<Location> {
-    Ok(Location {
-        host: seed.host.clone(),
-        base_port: seed.base_port,
-        peer: seed.peer.parse()?,
-        zone: seed.zone.clone(),
-    })
 }
 
 fn is_replicated(topology: &Topology) -> bool {

@@ -324,6 +324,17 @@ pub(super) const SUITES: &[Suite] = &[
         &[DATA, REPLICATION, CLIENTS, SERVER, BACKUP, "crates/monitoring/"],
     ),
     suite(
+        "sites",
+        Concurrent,
+        GateExcept(
+            15,
+            &["a_killed", "a_replica", "a_successor", "an_idle", "both_sites", "empty_", "the_runbook"],
+        ),
+        90,
+        &[Python],
+        &[SERVER, BACKUP, "docs/recover/sites.md tests/transfer/"],
+    ),
+    suite(
         "point_in_time",
         Concurrent,
         Gate,

@@ -3,7 +3,7 @@
 mod account;
 
 use super::bucket::Client;
-use super::retry::RetryPolicy;
+use super::retry::{Attempts, RetryPolicy};
 use super::variables::Variables;
 use account::StorageAccount;
 use anyhow::Result;
@@ -15,9 +15,9 @@ use object_store::path::Path;
 use reqwest::{Method, StatusCode, Url};
 use std::sync::Arc;
 
-pub(super) fn client(container: &str, variables: &Variables) -> Result<Client> {
+pub(super) fn client(container: &str, variables: &Variables, attempts: Attempts) -> Result<Client> {
     let account = StorageAccount::read(variables)?;
-    let retry = RetryPolicy::read(variables, "AZURE_TIMEOUT")?;
+    let retry = RetryPolicy::read(variables, "AZURE_TIMEOUT", attempts)?;
     let options = variables.client_options("AZURE_", Some(&account.endpoint)).with_timeout(retry.timeout);
     let mut builder = MicrosoftAzureBuilder::new()
         .with_account(&account.name)

@@ -116,7 +116,7 @@ fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         Mode::Cluster => "cluster",
         Mode::Standalone => "standalone",
     };
-    let role = if context.is_master() { "master" } else { "replica" };
+    let role = if context.is_master() && !context.port.shows_replacement() { "master" } else { "replica" };
     session.greet(args, context.port, context.level(), (mode, Some(role)), out)?;
     DONE
 }

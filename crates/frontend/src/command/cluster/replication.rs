@@ -42,9 +42,21 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .about("generic", "7.2.0", "Waits until the connection's writes are on disk"),
 ];
 
+/// The host of a replaced cluster's master. Clients must not follow it, because only their own settings name the other site.
+pub(in crate::command) const UNKNOWN_MASTER: &str = "?";
+
 /// ROLE: the role of the replica, and the addresses of the others.
 fn role(Call { session, context, out, .. }: Call<'_>) -> Answer {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+    if context.port.shows_replacement() {
+        out.array(5);
+        out.bulk(b"slave");
+        out.bulk(UNKNOWN_MASTER.as_bytes());
+        out.int(0);
+        out.bulk(b"connect");
+        out.int(-1);
+        return DONE;
+    }
     let Some(replica) = context.shown_replica().filter(|replica| !replica.view().is_empty_node(replica.id()))
     else {
         out.array(3);

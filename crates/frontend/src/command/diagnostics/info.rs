@@ -549,6 +549,14 @@ fn replication(facts: &Facts<'_>) -> String {
     let view = facts.context.replica.map(|replica| (replica.view(), replica.id()));
     let role = view.as_ref().and_then(|(view, me)| Some((view, *me, view.shown_role(*me)?)));
     match role {
+        _ if facts.context.port.shows_replacement() => {
+            field("role", &"slave");
+            field("master_host", &crate::command::cluster::replication::UNKNOWN_MASTER);
+            field("master_port", &0);
+            field("master_link_status", &"down");
+            field("slave_read_only", &1);
+            field("connected_slaves", &0);
+        }
         None => {
             field("role", &"master");
             field("connected_slaves", &0);

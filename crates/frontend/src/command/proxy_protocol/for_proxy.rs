@@ -120,6 +120,9 @@ pub(crate) struct Status {
     pub(crate) is_converted: bool,
     #[serde(default)]
     pub(crate) is_demoted: bool,
+    /// The server knows that the cluster's standby was promoted.
+    #[serde(default)]
+    pub(crate) is_replaced: bool,
     pub(crate) needs_login: bool,
     /// The server reaches no majority, or has left the cluster.
     pub(crate) is_partitioned: bool,
@@ -169,6 +172,7 @@ impl Status {
             has_pinned_databases: shown.has_pinned_databases,
             is_converted: topology.is_converted(),
             is_demoted: topology.demotion().is_active(),
+            is_replaced: node.is_replaced(),
             needs_login,
             is_partitioned: !is_member || !view.hears_majority(),
             lacks_leader: serving

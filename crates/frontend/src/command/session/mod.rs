@@ -15,7 +15,9 @@ use crate::client::auth::login;
 use crate::client::watches::Watches;
 use crate::command::role::Role;
 use crate::command::scripting::script_debug::{self, Debugging};
-use crate::command::{self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers};
+use crate::command::{
+    self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, ProxyStep, Timing, not_for_subscribers,
+};
 use crate::executor::ReadTracker;
 use crate::port::pause::WriteFilter;
 use crate::port::upstream::RunContext;
@@ -289,6 +291,8 @@ impl Session {
         })?;
         let error = match command.check_arity(args) {
             Err(error) => error,
+            // Health checks count NOAUTH as a success.
+            Ok(()) if let Some(error) = self.ping_error(command, port) => error,
             Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => {
                 if port.server.users.are_unknown() { USERS_UNKNOWN } else { NO_AUTH }
             }
@@ -316,6 +320,14 @@ impl Session {
             },
         };
         Err(Action::Refuse { command: Some(command), error })
+    }
+
+    /// The error of a health check, at a site that cannot serve the client.
+    #[inline]
+    fn ping_error(&self, command: &Command, port: &Port) -> Option<Error> {
+        let is_ping = command.flags.has(Flags::FOR_SUBSCRIBERS)
+            && command::proxy_step(command) == Some(ProxyStep::Ping);
+        if is_ping && self.multi.is_none() { port.ping_error(&self.client) } else { None }
     }
 
     /// Whether a request is that of `adaptations::CLUSTER_PROBE`.

@@ -50,6 +50,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && self.shared.node().is_some()
             && matches!(self.session.role, Role::Endpoint(EndpointRole { via_base_port: false, .. }))
             && !client.is_subscriber()
+            && self.shared.port.ping_error(client).is_none()
             && !self.view.as_deref().map_or(self.session.role.checks_slots(), View::reaches_leader)
     }
 
@@ -104,7 +105,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return None;
         }
         // The view of this turn may be older than the election that the command has waited for.
-        let view = self.shared.node()?.view()?;
+        let view = self.shared.node().filter(|node| !node.is_replaced())?.view()?;
         let address = tie_breaker.answer(self.client.id, arrived, &view)?.to_string();
         Some(format!("${}\r\n{address}\r\n", address.len()).into_bytes())
     }

@@ -59,6 +59,8 @@ pub(crate) struct ServerContext {
     pub(crate) commit: String,
     /// Whether the server has `restore-from`, and no cluster yet.
     pub(crate) is_restoring: Flag,
+    /// Whether a standby has replaced the cluster.
+    pub(crate) is_replaced: Flag,
     pub(crate) stalls: Arc<StallGuard>,
     /// Whether the server has disconnected its clients because of a partition that still lasts.
     pub(crate) is_cut_off: Arc<Flag>,

@@ -12,14 +12,15 @@ use super::health::{self, Health};
 use super::overview::Overview;
 use crate::cli::access::Admin;
 use crate::cli::output::{columns, databases, print};
-use crate::cli::standby;
+use crate::cli::{sites, standby};
 
 pub(super) async fn run(admin: &Admin, args: &StatusArgs) -> Result<()> {
     let status = match admin.connect(&args.server).await?.status_with_problems().await {
         Err(_) if standby::status::is_standby(admin, &args.server).await => {
             return standby::status::run(admin, &args.server, args.json).await;
         }
-        outcome => outcome?,
+        Err(error) => return Err(sites::if_blocked(admin, &args.server).await.unwrap_or(error.into())),
+        Ok(status) => status,
     };
     let overview = Overview::from(status);
     if args.json {

@@ -1,5 +1,6 @@
 //! `kvorum standby`: shows and promotes the servers of a standby.
 
+mod participants;
 mod promote;
 mod seeds;
 pub(super) mod status;
@@ -13,7 +14,7 @@ use super::process;
 /// The subcommands of `kvorum standby`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Show how far each server has followed the primary; exits with 4 if one is behind or does not respond
+    /// Show how far each server has followed the primary; exits with 4 if one is behind, does not respond or could not be promoted
     Status(status::Args),
     /// Turn the standby into a cluster that accepts writes
     Promote(promote::Args),

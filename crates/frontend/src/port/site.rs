@@ -1,0 +1,62 @@
+//! Sends the clients of an endpoint or proxy away from a site that cannot serve them: a standby, or a cluster that its standby
+//! has replaced. Libraries and load balancers choose a site by PING and ROLE.
+//!
+//! Contract: data ports never change, and neither does a cluster that is only demoted, because it may resume.
+
+use super::Port;
+use crate::client::Client;
+use kvorum_keyspace::Error;
+use kvorum_node::Node;
+use std::sync::Arc;
+
+const REPLACED: Error = Error::new(
+    "MASTERDOWN This cluster was replaced by its standby, and its data is outdated. Connect to the other site",
+);
+
+impl Port {
+    /// Whether this is an endpoint that shows itself as a replica without a master.
+    pub(crate) fn shows_replacement(&self) -> bool {
+        self.role.is_endpoint() && self.server.is_replaced.is_on()
+    }
+
+    /// The reply to PING, if the client should choose another site.
+    #[inline]
+    pub(crate) fn ping_error(&self, client: &Client) -> Option<Error> {
+        let error = if self.server.is_replaced.is_on() {
+            REPLACED
+        } else if self.server.is_restoring.is_on() {
+            Error::new(crate::route::LOADING)
+        } else {
+            return None;
+        };
+        (self.role.is_endpoint() && is_application(client)).then_some(error)
+    }
+
+    /// Records whether the cluster of this endpoint is replaced. When it becomes so, the clients are disconnected once, so
+    /// that they look at the site again.
+    pub(crate) fn set_replaced(&self, is_replaced: bool) {
+        let was_replaced = self.server.is_replaced.is_on();
+        self.server.is_replaced.set(is_replaced);
+        if is_replaced && !was_replaced {
+            for client in self.clients.all().iter().filter(|client| is_application(client)) {
+                client.kill();
+            }
+        }
+    }
+}
+
+/// Liveness checks and proxies connect to base ports.
+fn is_application(client: &Client) -> bool {
+    !client.uses_base_port.is_on() && !client.is_internal.is_on()
+}
+
+/// Keeps the endpoint of a server current, until the future is dropped.
+pub(crate) async fn follow_replacement(endpoint: Arc<Port>, node: Node) {
+    let mut changes = node.backup_status().subscribe();
+    loop {
+        endpoint.set_replaced(node.is_replaced());
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
