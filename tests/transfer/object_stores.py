@@ -201,7 +201,8 @@ class Azure(Request):
         standard += " if-modified-since if-match if-none-match if-unmodified-since range"
         lines = [self.command, *(headers.get(name, "") for name in standard.split())]
         lines += [f"{name}:{value}" for name, value in sorted(headers.items()) if name.startswith("x-ms-")]
-        lines += ["/account" + urlparse(self.path).path, *(f"{name}:{value}" for name, value in sorted(self.query.items()))]
+        lines += ["/account" + urlparse(self.path).path]
+        lines += [f"{name.lower()}:{value}" for name, value in sorted(self.query.items())]
         signature = base64.b64encode(hmac.digest(base64.b64decode(SECRET), "\n".join(lines).encode(), "sha256")).decode()
         accepted = [f"SharedKey account:{signature}", f"Bearer {SECRET}"]
         return headers.get("authorization") in accepted or self.query.get("sig") == SECRET

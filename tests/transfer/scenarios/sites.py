@@ -56,7 +56,7 @@ class Site:
         def has_text() -> bool:
             command = self.run(words)
             command.child.wait()
-            return text in command.output()
+            return text in " ".join(command.output().split())
 
         wait(f"{text!r} in `{words}`", has_text)
 

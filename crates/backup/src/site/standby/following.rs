@@ -25,6 +25,8 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// How often a round is a search, and how often while the primary is demoted or silent.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 const URGENT_SEARCH_INTERVAL: Duration = Duration::from_secs(3);
+/// A lasting failure is logged at most this often. The errors of a bucket differ each time, because they name a duration.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Even an idle primary stores a mark within this time.
 const SILENCE_MS: u64 = 12_000;
 
@@ -46,6 +48,7 @@ struct Shortfall {
 impl Standby {
     pub(super) fn follow_archive(&self) {
         let mut last_search: Option<Instant> = None;
+        let mut last_logged = Instant::now();
         let mut pause = POLL_INTERVAL;
         while let Some(round) = self.await_round(pause) {
             let before = &round.before;
@@ -66,8 +69,10 @@ impl Standby {
                 Ok(Shortfall { missing, doubt }) => (missing, doubt),
                 Err(error) => (None, Some(format!("{:#}", anyhow::Error::from(error)))),
             };
-            if let Some(why) = failure.as_ref().filter(|_| failure != before.failure) {
+            let may_log = before.failure.is_none() || last_logged.elapsed() >= LOG_INTERVAL;
+            if let Some(why) = failure.as_ref().filter(|_| may_log && failure != before.failure) {
                 error!(why, "the standby cannot follow the log archive");
+                last_logged = Instant::now();
             }
             self.change(|state| {
                 state.status.missing = missing;
