@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// Once a seed has answered, the others have until this long after the start.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a server says about its cluster, the best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,7 +43,7 @@ impl Standing {
 
 /// Returns the ID of the cluster.
 pub(super) async fn ask_seeds(servers: &Servers) -> Result<String, Failures> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
     let ask = async |address: Address| (address.clone(), servers.open(address).await);
     let mut asked = FuturesUnordered::from_iter(servers.candidates().into_iter().map(ask));
     let mut answers = Vec::new();

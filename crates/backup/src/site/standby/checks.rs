@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often it checks whether the followed cluster has changed.
 const CLUSTER_INTERVAL: Duration = Duration::from_millis(250);
 /// A probe that takes longer is an obstacle until it ends.
-const PROBE_PATIENCE: Duration = Duration::from_secs(10);
+const SLOW_PROBE: Duration = Duration::from_secs(10);
 /// A primary that shares the store answers a probe within this time.
 pub(super) const ECHO_TIME: Duration = Duration::from_secs(10);
 
@@ -49,10 +49,10 @@ impl Standby {
         let name = self.probe_name();
         let mut probing =
             Box::pin(self.0.store.with_decisions(cluster_id, move |decisions| decisions.probe(&name)));
-        let outcome = match timeout(PROBE_PATIENCE, &mut probing).await {
+        let outcome = match timeout(SLOW_PROBE, &mut probing).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                let why = format!("the store has not answered a test upload within {PROBE_PATIENCE:?}");
+                let why = format!("the store has not answered a test upload within {SLOW_PROBE:?}");
                 self.change(|state| _ = state.store_obstacle.get_or_insert(why));
                 probing.await
             }
@@ -110,7 +110,8 @@ impl State {
         let mut obstacles = Vec::from_iter(self.staging_obstacle());
         obstacles.extend(self.store_obstacle.clone());
         obstacles.extend(self.echo_obstacle.clone());
-        let (free, needed) = (self.status.disk_free_bytes, self.status.disk_needed_bytes);
+        let free = self.status.disk_free_bytes;
+        let needed = self.status.disk_needed_bytes;
         if free < needed {
             obstacles.push(format!(
                 "not enough disk space for a promotion: {free} bytes available, {needed} required"
