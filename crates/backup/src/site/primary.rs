@@ -71,7 +71,7 @@ impl Primary {
         let probe = ProbeName::of(&self.node.server().server_hex, self.store.location());
         self.store.with_decisions(cluster_id, move |decisions| decisions.probe(&probe)).await?;
         let mut last = self.store.ledger(cluster_id).await?.last;
-        if let PrimaryStep::RecordUndo(round) = succession::primary_step(&last, current) {
+        while let PrimaryStep::RecordUndo(round) = succession::primary_step(&last, current) {
             let decided = self.store.decide(cluster_id, round, Decision::Undone).await;
             last = Some((round, decided.map_err(|error| SiteError::Failed(error.to_string()))?));
         }

@@ -67,7 +67,12 @@ pub(super) enum SeedStep<'a> {
 
 /// The first round without a decision, for a cluster that has reached this one.
 pub(super) fn open_round(last: &LastDecision, reached: Demotion) -> u64 {
-    last.as_ref().map_or(0, |(ended, _)| ended + 1).max(reached.round())
+    next_round(last).max(reached.round())
+}
+
+/// An undo never skips this round, because it would hide a promotion that is recorded there meanwhile.
+fn next_round(last: &LastDecision) -> u64 {
+    last.as_ref().map_or(0, |(ended, _)| ended + 1)
 }
 
 pub(super) fn claim_step(
@@ -129,7 +134,7 @@ pub(super) fn undo_step(last: &LastDecision, current: Demotion) -> Result<UndoSt
         Some((round, Decision::Undone)) if *round >= current.round() => {
             Ok(UndoStep::Resume(resumed(current)))
         }
-        _ => Ok(UndoStep::Decide(current.round())),
+        _ => Ok(UndoStep::Decide(next_round(last))),
     }
 }
 
@@ -145,9 +150,7 @@ pub(super) fn primary_step(last: &LastDecision, current: Demotion) -> PrimarySte
         Some((round, Decision::Undone)) if current == Demotion::in_round(*round, true) => {
             PrimaryStep::Resume(resumed(current))
         }
-        _ if open_round(last, Demotion::default()) < current.round() => {
-            PrimaryStep::RecordUndo(current.round() - 1)
-        }
+        _ if next_round(last) < current.round() => PrimaryStep::RecordUndo(next_round(last)),
         _ => PrimaryStep::Stay,
     }
 }
