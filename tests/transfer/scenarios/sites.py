@@ -295,9 +295,12 @@ def empty_servers(world: World) -> None:
     standby.process.kill()
     standby.start(archives=False)
     standby.run("cluster status").finish("belonged to a standby", "standby = true", code=1)
+    world.kvorum("cluster", "create", "--servers", f"127.0.0.1:{standby.port + 98}", "--shards", 1).finish()
+    wait("a PING that succeeds", lambda: standby.reply("PING") == b"PONG")
     primary.wipe()
     primary.start()
-    primary.run("cluster status").finish("will not create a cluster", code=1)
+    primary.says("cluster status", "will not create a cluster")
+    wait("a failing PING", lambda: "will not create one" in str(primary.reply("PING")))
 
     primary.process.kill()
     primary.store.fault = lambda _: 403
@@ -312,9 +315,11 @@ def lost_successor(world: World) -> None:
     primary, standby = start_sites(world, archives=False)
     primary.reply("INCR", "a")
     primary.run("cluster demote").finish()
+    standby.run("cluster demote").finish("This server is a standby", code=1)
     standby.run("standby promote").finish()
     standby.wipe()
     primary.says("cluster status", "The successor is lost")
+    primary.run("cluster demote").finish("Its standby is already promoted")
 
     manual = (MANUAL / "recover/sites.md").read_text()
     command = manual.split("<!-- restore the newest data -->")[1].split("kvorum restore")[1].split("```")[0]

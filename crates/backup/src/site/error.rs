@@ -15,7 +15,7 @@ pub enum SiteError {
     NoArchive,
     #[error("the log archive is unavailable, or has no mark yet; see `kvorum cluster status`")]
     NoMark,
-    #[error("the mark records no demotion, or that was undone, so the primary may have later writes")]
+    #[error("the log archive does not show the primary as demoted, so the primary may have later writes")]
     MayLoseWrites,
     #[error("the newest mark of the log archive is {age_s} s old; see `kvorum cluster status`")]
     OldMark { age_s: u64 },

@@ -1,16 +1,19 @@
-//! Sends the clients of an endpoint or proxy away from a site that cannot serve them: a standby, or a cluster that its standby
-//! has replaced. Libraries and load balancers choose a site by PING and ROLE.
+//! Sends the clients of an endpoint or proxy away from a site that cannot serve them: a standby, a cluster that its standby
+//! has replaced, or servers that will not create one. Libraries and load balancers choose a site by PING and ROLE.
 //!
 //! Contract: data ports never change, and neither does a cluster that is only demoted, because it may resume.
 
 use super::Port;
 use crate::client::Client;
 use kvorum_keyspace::Error;
-use kvorum_node::Node;
+use kvorum_node::{Node, SiteState};
 use std::sync::Arc;
 
 const REPLACED: Error = Error::new(
     "MASTERDOWN This cluster was replaced by its standby, and its data is outdated. Connect to the other site",
+);
+const BLOCKED: Error = Error::new(
+    "CLUSTERDOWN This server has no cluster, and will not create one; see `kvorum cluster status`",
 );
 
 impl Port {
@@ -26,6 +29,8 @@ impl Port {
             REPLACED
         } else if self.server.is_restoring.is_on() {
             Error::new(crate::route::LOADING)
+        } else if self.server.is_blocked.is_on() {
+            BLOCKED
         } else {
             return None;
         };
@@ -51,11 +56,17 @@ fn is_application(client: &Client) -> bool {
 }
 
 /// Keeps the endpoint of a server current, until the future is dropped.
-pub(crate) async fn follow_replacement(endpoint: Arc<Port>, node: Node) {
+pub(crate) async fn follow_site(endpoint: Arc<Port>, node: Node) {
     let mut changes = node.backup_status().subscribe();
+    let mut views = node.views();
     loop {
         endpoint.set_replaced(node.is_replaced());
-        if changes.changed().await.is_err() {
+        endpoint.server.is_blocked.set(matches!(node.site_state(), SiteState::Blocked(_)));
+        let changed = tokio::select! {
+            changed = changes.changed() => changed,
+            changed = views.changed() => changed,
+        };
+        if changed.is_err() {
             return;
         }
     }

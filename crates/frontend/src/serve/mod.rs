@@ -121,7 +121,7 @@ impl Frontend {
         endpoint::use_links(&endpoint, links);
         tasks.spawn(presence::start(node, &server));
         tasks.spawn(tie_breaker::run(Arc::clone(&endpoint.port), node.clone()));
-        tasks.spawn(site::follow_replacement(Arc::clone(&endpoint.port), node.clone()));
+        tasks.spawn(site::follow_site(Arc::clone(&endpoint.port), node.clone()));
         Frontend {
             node: node.clone(),
             data_ports: DataPorts::new(node, &endpoint, &open_ports),

@@ -92,6 +92,7 @@ impl LiveSettings {
             commands: &COMMANDS,
             is_restoring: Flag::default(),
             is_replaced: Flag::default(),
+            is_blocked: Flag::default(),
             stalls: Arc::clone(&self.stalls),
             is_cut_off: Arc::default(),
             users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),

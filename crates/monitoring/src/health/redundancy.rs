@@ -94,8 +94,8 @@ fn remedies(cause: ShortageCause, accept: String) -> Vec<Remedy> {
         ShortageCause::NoServer => {
             vec![
                 remedy(
-                    "The cluster has too few servers. Add one with `kvorum cluster join`, and redundancy is \
-                     restored automatically.",
+                    "The cluster has too few servers. Start a missing seed or add a server with `kvorum cluster \
+                     join`, and redundancy is restored automatically.",
                     None,
                 ),
                 remedy("Only if less redundancy is intended:", Some(accept)),

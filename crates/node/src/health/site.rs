@@ -192,7 +192,8 @@ impl SiteState {
             ],
             SiteState::Replaced(_) => vec![
                 tell(
-                    "Stop these servers, move their data directories away, and start them with `standby = true`.",
+                    "Stop these servers, move their data directories away, and start them with `standby = true` and \
+                     `restore-from`.",
                 ),
                 tell(
                     "If the successor is lost for good, restore the data as a new cluster. See \"The successor is \
@@ -200,12 +201,13 @@ impl SiteState {
                 ),
             ],
             SiteState::Following | SiteState::Prepared => vec![
-                run("To continue at this site, demote the primary, and then run:", "standby promote"),
+                run("To continue at this site once the primary is demoted:", "standby promote"),
                 run("If the primary is lost:", "standby promote --accept-data-loss"),
                 run(
                     "If the backup location is down too:",
                     "standby promote --accept-data-loss --without-archive",
                 ),
+                tell("If a seed is down, add `--servers` with the others, which must be a majority."),
             ],
             SiteState::Chosen => {
                 vec![run(

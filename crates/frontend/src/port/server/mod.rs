@@ -61,6 +61,8 @@ pub(crate) struct ServerContext {
     pub(crate) is_restoring: Flag,
     /// Whether a standby has replaced the cluster.
     pub(crate) is_replaced: Flag,
+    /// Whether the server refuses to create a cluster beside another site.
+    pub(crate) is_blocked: Flag,
     pub(crate) stalls: Arc<StallGuard>,
     /// Whether the server has disconnected its clients because of a partition that still lasts.
     pub(crate) is_cut_off: Arc<Flag>,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use kvorum_backup::{RecoveryTarget, SiteClient, SiteError};
-use kvorum_node::{AdminClient, FailoverClient};
+use kvorum_node::{AdminClient, FailoverClient, SiteState};
 use tokio::time::{Instant, sleep};
 
 use super::args::ServerArgs;
@@ -37,8 +37,8 @@ pub(crate) struct Args {
 
 pub(super) async fn run(admin: &Admin, args: &Args) -> Result<()> {
     let peer = &args.cluster.server;
-    let mut client = admin.connect_with_failover(peer).await?;
     let command = async {
+        let mut client = admin.connect_with_failover(peer).await?;
         if args.undo {
             undo(&mut client, args.without_archive).await
         } else if args.dry_run {
@@ -67,11 +67,11 @@ async fn demote(client: &mut FailoverClient) -> Result<()> {
     SiteClient(client.current()).demote().await.map_err(with_outcome)?;
     print("demoted: the cluster rejects writes\n")?;
     let at_ms = await_mark(client).await?;
-    print(&format!(
-        "Its log archive has all earlier writes as of {}.\n\
-         Unless its standby is already promoted, run `kvorum standby promote` at the other site.\n",
-        RecoveryTarget::Time(at_ms)
-    ))
+    print(&format!("Its log archive has all earlier writes as of {}.\n", RecoveryTarget::Time(at_ms)))?;
+    print(match SiteClient(client.current()).state().await {
+        Ok(SiteState::Replaced(_)) => "Its standby is already promoted; see `kvorum cluster status`.\n",
+        _ => "Run `kvorum standby promote` at the other site.\n",
+    })
 }
 
 async fn await_mark(client: &mut FailoverClient) -> Result<u64> {

@@ -21,6 +21,8 @@ use crate::cli::terminal::sanitized;
 const POLL: Duration = Duration::from_millis(50);
 /// How long a server may be silent while it restarts with its replicas.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);
+/// The same once the other seeds have started the cluster.
+const STRAGGLER_LIMIT: Duration = Duration::from_secs(10);
 /// How long the command waits for a store that is said to be down, or for the effect of a request whose reply was lost.
 const SHORT_WAIT: Duration = Duration::from_secs(5);
 const NO_CHANGES: &str = "no changes made";
@@ -70,7 +72,7 @@ impl Promoter<'_> {
             Ok(Some(claim)) if self.args.dry_run => {
                 self.discard(&asked).await;
                 return print(&format!(
-                    "dry run: the standby could be promoted; {NO_CHANGES}\n{}",
+                    "dry run: the standby could be promoted, and has deleted these replicas again; {NO_CHANGES}\n{}",
                     consent_note(&claim)
                 ));
             }
@@ -270,6 +272,7 @@ impl Promoter<'_> {
             }
             let mut cluster = None;
             let mut is_late = false;
+            let mut silent = Vec::new();
             let mut state = "is ready";
             for (peer, answer) in self.peers.iter().zip(answers) {
                 if let Some(cluster_id) = locked_cluster(self.admin, peer, &answer).await {
@@ -289,10 +292,17 @@ impl Promoter<'_> {
                     Err(error) if all_answered.elapsed() > SILENCE_LIMIT => {
                         return Err(error.context(UNFINISHED));
                     }
-                    _ => is_late = true,
+                    Err(_) => silent.push(peer),
+                    Ok(_) => is_late = true,
                 }
             }
-            if !is_late {
+            let is_settled = silent.is_empty() || all_answered.elapsed() > STRAGGLER_LIMIT;
+            if !is_late && is_settled && silent.len() * 2 < self.peers.len() {
+                for peer in silent {
+                    print(&format!(
+                        "Warning: {peer} does not answer. It joins the cluster when it runs again.\n"
+                    ))?;
+                }
                 return print(&format!("promoted: cluster {} {state}\n", cluster.unwrap_or_default()));
             }
             sleep(POLL).await;

@@ -10,7 +10,9 @@ use crate::cli::access::Admin;
 pub(super) async fn ask(admin: &Admin, peer: &str, wakes: bool) -> Result<Role> {
     let role = SiteClient(&mut admin.connect(peer).await?).role(wakes).await;
     match role.with_context(|| peer.to_owned())? {
-        Role::Other => bail!("{peer} is not a standby: it does not have the setting `standby`"),
+        Role::Other => bail!(
+            "{peer} is not a standby: it does not have the setting `standby`; see `kvorum cluster status`"
+        ),
         role => Ok(role),
     }
 }

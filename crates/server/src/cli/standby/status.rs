@@ -67,7 +67,8 @@ fn table(rows: &[SeedRow]) -> String {
     let cells = rows.iter().map(|SeedRow { peer, state, lag_ms, status }| {
         let lag = lag_ms.map_or("-".to_owned(), |ms| format!("{:.1} s", ms as f64 / 1000.0));
         let shards = Vec::from_iter(status.shards.iter().map(u16::to_string)).join(",");
-        vec![peer.clone(), state.clone(), lag, shards, status.keys.to_string()]
+        let keys = if status.mark.is_some() { status.keys.to_string() } else { "-".to_owned() };
+        vec![peer.clone(), state.clone(), lag, shards, keys]
     });
     columns(&mut text, &["server", "state", "lag", "shards", "keys"], cells.collect());
     for row in rows {
