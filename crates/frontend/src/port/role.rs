@@ -73,6 +73,16 @@ impl Port {
         if is_proxied { Rules::untrusted(&self.settings) } else { Rules::of(&self.settings) }
     }
 
+    /// Whether this is an endpoint that shows itself as a replica without a master.
+    pub(crate) fn shows_replacement(&self) -> bool {
+        self.role.is_endpoint() && self.server.is_replaced.is_on()
+    }
+
+    /// Whether a client is an application's. Liveness checks and proxies connect to base ports, and have to stay.
+    pub(super) fn may_send_to_other_site(&self, client: &Client) -> bool {
+        self.role.is_endpoint() && !client.uses_base_port.is_on() && !client.is_internal.is_on()
+    }
+
     /// Selects the subscribers that this port reports.
     pub(crate) fn count_scope(&self) -> CountScope {
         if self.role.is_endpoint() { CountScope::Endpoint } else { CountScope::DataPort(self.number) }

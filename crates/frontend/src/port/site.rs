@@ -17,11 +17,6 @@ const BLOCKED: Error = Error::new(
 );
 
 impl Port {
-    /// Whether this is an endpoint that shows itself as a replica without a master.
-    pub(crate) fn shows_replacement(&self) -> bool {
-        self.role.is_endpoint() && self.server.is_replaced.is_on()
-    }
-
     /// The reply to PING, if the client should choose another site.
     #[inline]
     pub(crate) fn ping_error(&self, client: &Client) -> Option<Error> {
@@ -34,7 +29,7 @@ impl Port {
         } else {
             return None;
         };
-        (self.role.is_endpoint() && is_application(client)).then_some(error)
+        self.may_send_to_other_site(client).then_some(error)
     }
 
     /// Records whether the cluster of this endpoint is replaced. When it becomes so, the clients are disconnected once, so
@@ -43,16 +38,11 @@ impl Port {
         let was_replaced = self.server.is_replaced.is_on();
         self.server.is_replaced.set(is_replaced);
         if is_replaced && !was_replaced {
-            for client in self.clients.all().iter().filter(|client| is_application(client)) {
+            for client in self.clients.all().iter().filter(|client| self.may_send_to_other_site(client)) {
                 client.kill();
             }
         }
     }
-}
-
-/// Liveness checks and proxies connect to base ports.
-fn is_application(client: &Client) -> bool {
-    !client.uses_base_port.is_on() && !client.is_internal.is_on()
 }
 
 /// Keeps the endpoint of a server current, until the future is dropped.

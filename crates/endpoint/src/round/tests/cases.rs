@@ -59,7 +59,8 @@ fn a_partly_executed_write_is_unknown() {
     let replies =
         client.pipeline(&["MSET a 1 b 2", "MSET b 1 f 2", "MGET a b", "INCR a", "DBSIZE", "FLUSHALL"]);
     let codes: Vec<_> = replies.iter().filter_map(|reply| reply.split(' ').next()).collect();
-    assert_eq!(codes, ["-UNKNOWN", "-CLUSTERDOWN", "-CLUSTERDOWN", ":2", "-CLUSTERDOWN", "-UNKNOWN"]);
+    assert_eq!(codes, ["-UNKNOWN", "-CLUSTERDOWN", "-CLUSTERDOWN", ":2", "-CLUSTERDOWN", "-CLUSTERDOWN"]);
+    assert_eq!(client.call("GET a"), "$1 2", "a flush that fails has run nowhere");
 }
 
 #[test]
@@ -138,8 +139,9 @@ fn a_migration_aborts_a_watched_transaction() {
 }
 
 #[test]
-fn a_flush_covers_a_migrating_slot_only_once() {
+fn at_level_4_a_flush_covers_a_migrating_slot_only_once() {
     let mut client = cluster();
+    client.world().set_level(4);
     client.call("MSET b old c old");
     client.world().broken = Some((1, None));
     assert_eq!(client.call("FLUSHALL"), "");

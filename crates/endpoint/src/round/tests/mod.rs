@@ -149,9 +149,22 @@ impl Client {
                 assert_eq!(self.rounds.reply_bytes(), 0);
                 break;
             }
+            if self.rounds.job.is_some() && self.world().flights.is_empty() {
+                self.pass_time();
+            }
             self.world().step();
         }
         std::mem::take(&mut self.out.replies)
+    }
+
+    /// Shortens the pause of a job between two attempts.
+    fn pass_time(&self) {
+        let Some(runtime) = &self.runtime else { return };
+        runtime.block_on(async {
+            tokio::time::pause();
+            tokio::time::sleep(Duration::from_millis(32)).await;
+            tokio::time::resume();
+        });
     }
 
     /// The reply to one command; empty if none arrives.
