@@ -1,9 +1,12 @@
 //! What clients and load balancers see of a standby, of a demoted cluster, and of a replaced one.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http;
 use kvorum_testkit::cluster::proxy::Proxy;
+use kvorum_testkit::os::binary;
 use kvorum_testkit::{Cluster, Connection, wait};
 
 use super::promotion::await_reply;
@@ -69,6 +72,13 @@ async fn only_a_replaced_site_sends_its_clients_away() -> Result<()> {
     assert!(!sentinel_names_a_master(&primary).await?);
     assert_eq!(call(&mut primary.connect(1, 0).await?, "PING").await?, "PONG");
     is_shown(&mut primary, "was promoted to cluster").await?;
+    for address in [primary.leader_port(1), pinned.addr()] {
+        let file = tempfile::tempdir()?;
+        let mut export = Command::new(binary::kvorum());
+        let output =
+            export.args(["export", "--from", &address, "--to"]).arg(file.path().join("rdb")).output()?;
+        assert!(output.status.success(), "{address}: {output:?}");
+    }
 
     let proxy = Proxy::start_with_seeds(&primary, &[primary.addr(1, 0), standby.addr(1, 0)], &[]).await?;
     assert_eq!(call(&mut proxy.connect().await?, "GET a").await?, r#""new""#);

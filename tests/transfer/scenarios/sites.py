@@ -320,6 +320,7 @@ def lost_successor(world: World) -> None:
     standby.wipe()
     primary.says("cluster status", "The successor is lost")
     primary.run("cluster demote").finish("Its standby is already promoted")
+    world.kvorum("export", "--from", f"127.0.0.1:{primary.endpoint}", "--to", world.path("rdb")).finish("Wrote 2 keys")
 
     manual = (MANUAL / "recover/sites.md").read_text()
     command = manual.split("<!-- restore the newest data -->")[1].split("kvorum restore")[1].split("```")[0]

@@ -70,7 +70,11 @@ impl Target {
                 connection = connection.or_else(|_| Connection::open(seed, &access));
             }
             // An election is worth waiting for; a wrong address or a missing --tls is not.
-            let connection = connection.and_then(|mut open| open.call(&["PING"]).map(|_| open));
+            let connection = connection.and_then(|mut open| match open.call(&["PING"]) {
+                // A cluster that its standby has replaced can still be exported.
+                Err(error) if error.code() != Some(ErrorCode::MasterDown) => Err(error),
+                _ => Ok(open),
+            });
             let read = match connection {
                 Err(error) if error.reply().is_none() => return Err(error),
                 connection => connection.and_then(|open| Slots::read(&mut endpoint::bypass(open, &access)?)),
@@ -82,13 +86,9 @@ impl Target {
         };
         if !slots.is_cluster {
             // Each later client can then find the leader, also when the first one has died.
-            let mut leader = Leader {
-                access: access.clone(),
-                nodes: seeds.to_vec(),
-                lookup: None,
-                db: 0,
-                connection: None,
-            };
+            let asked = slots.nodes[0][0].clone();
+            let nodes = if seeds.contains(&asked) { seeds.to_vec() } else { vec![asked] };
+            let mut leader = Leader { access: access.clone(), nodes, lookup: None, db: 0, connection: None };
             leader.run(|_| Ok(()))?;
             slots.nodes = vec![leader.nodes];
         }

@@ -4,11 +4,12 @@ use super::access::{Access, Address};
 use super::connection::Connection;
 use crate::error::{Error, Result, ServerError};
 
-/// Replaces a connection to a cluster-mode endpoint with one to a base port. Any other is returned as it is.
+/// Replaces a connection to an endpoint with one to a base port, in cluster mode or if a standby has replaced the cluster.
+/// Any other is returned as it is.
 pub(crate) fn bypass(mut connection: Connection, access: &Access) -> Result<Connection> {
     let info =
         connection.call_if_allowed(&["INFO", "cluster"])?.map(|reply| reply.text()).unwrap_or_default();
-    if !info.lines().any(|line| line == "kvorum_mode:cluster") {
+    if !info.lines().any(|line| line == "kvorum_mode:cluster" || base_port(line).is_some()) {
         return Ok(connection);
     }
     let cluster_id = connection.info("server", "kvorum_cluster_id")?;

@@ -689,9 +689,8 @@ fn cluster(facts: &Facts<'_>) -> String {
 /// One line for each server that is up, so that import and export can find the shards behind an endpoint.
 fn base_ports(facts: &Facts<'_>) -> String {
     let mut text = String::new();
-    let Some(replica) = facts.context.replica.filter(|_| facts.context.mode() == Mode::Cluster) else {
-        return text;
-    };
+    let needs_bypass = facts.context.mode() == Mode::Cluster || facts.context.port.shows_replacement();
+    let Some(replica) = facts.context.replica.filter(|_| needs_bypass) else { return text };
     for server in replica.view().topology.servers.values().filter(|server| server.up) {
         let (host, port) = facts.addressing.server(server);
         write!(text, "kvorum_server{}:host={host},port={port}\r\n", server.id)
