@@ -175,7 +175,7 @@ pub enum Bug {
     PieceStagedTwice,
     /// A request completes although some of its calls were only predicted.
     PredictionsUnverified,
-    /// A cross-slot request keeps its order in a pipeline only on its first slot.
+    /// A wave passes the earlier commands of its pipeline that are for other shards.
     OrderIgnoresOtherSlots,
     /// A process keeps its clients and their requests through a long pause.
     PauseUnnoticed,

@@ -70,11 +70,7 @@ impl Target {
                 connection = connection.or_else(|_| Connection::open(seed, &access));
             }
             // An election is worth waiting for; a wrong address or a missing --tls is not.
-            let connection = connection.and_then(|mut open| match open.call(&["PING"]) {
-                // A cluster that its standby has replaced can still be exported.
-                Err(error) if error.code() != Some(ErrorCode::MasterDown) => Err(error),
-                _ => Ok(open),
-            });
+            let connection = connection.and_then(|open| endpoint::check(open, &access));
             let read = match connection {
                 Err(error) if error.reply().is_none() => return Err(error),
                 connection => connection.and_then(|open| Slots::read(&mut endpoint::bypass(open, &access)?)),

@@ -1,8 +1,26 @@
 //! Finds a data port behind a cluster-mode endpoint or proxy, which hides the shards that a transfer works on.
 
+use kvorum_resp::client::ErrorCode;
+
 use super::access::{Access, Address};
 use super::connection::Connection;
 use crate::error::{Error, Result, ServerError};
+
+/// Fails while the server does not serve. A cluster that its standby has replaced can still be read.
+pub(crate) fn check(mut connection: Connection, access: &Access) -> Result<Connection> {
+    let Err(error) = connection.call(&["PING"]) else { return Ok(connection) };
+    match error.code() {
+        Some(ErrorCode::MasterDown) => Ok(connection),
+        Some(ErrorCode::Loading | ErrorCode::ClusterDown) => {
+            // A server without a cluster is not worth waiting for.
+            if let Err(no_cluster @ Error::NoCluster(_)) = bypass(connection, access) {
+                return Err(no_cluster);
+            }
+            Err(error)
+        }
+        _ => Err(error),
+    }
+}
 
 /// Replaces a connection to an endpoint with one to a base port, in cluster mode or if a standby has replaced the cluster.
 /// Any other is returned as it is.

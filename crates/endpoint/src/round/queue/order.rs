@@ -229,6 +229,8 @@ impl Queue {
             match self.kind_of(request) {
                 Kind::Answered => continue,
                 Kind::Whole(own) if own == target || target.is_coordinator => {}
+                #[cfg(feature = "bugs")]
+                Kind::Whole(_) if kvorum_bugs::has(kvorum_bugs::Bug::OrderIgnoresOtherSlots) => continue,
                 _ => break,
             }
             let index = self.requests[request].parts.end - 1;

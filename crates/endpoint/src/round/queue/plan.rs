@@ -291,14 +291,7 @@ impl CrossSlotOrder {
         let may_use_unvalidated = || {
             part.runs_script || part.covers_all_keys() || self.unvalidated.contains_any(queue.slots(index))
         };
-        let slots = queue.slots(index);
-        #[cfg(feature = "bugs")]
-        let slots = slots.take(if kvorum_bugs::has(kvorum_bugs::Bug::OrderIgnoresOtherSlots) {
-            1
-        } else {
-            usize::MAX
-        });
-        elsewhere.contains_any(slots)
+        elsewhere.contains_any(queue.slots(index))
             || self.script_in.is_some_and(|batch| batch != target)
             || if target.is_coordinator {
                 self.has_script
