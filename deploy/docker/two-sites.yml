@@ -24,9 +24,6 @@ x-site-a: &site-a
   KVORUM_SEEDS: a-1,a-2,a-3
   KVORUM_BOOTSTRAP: cluster
 
-# The failback creates this file, which makes site A a standby for every later `docker compose up`.
-x-site-a-file: &site-a-file [{path: site-a.env, required: false}]
-
 x-site-b: &site-b
   <<: *settings
   KVORUM_SEEDS: b-1,b-2,b-3
@@ -46,21 +43,21 @@ services:
   a-1:
     <<: *server
     environment: {<<: *site-a, KVORUM_ANNOUNCE_HOST: a-1}
-    env_file: *site-a-file
+    env_file: site-a.env
     networks: [site-a]
     volumes: ["a-1:/data", "archive:/backups", "secret:/etc/kvorum:ro"]
 
   a-2:
     <<: *server
     environment: {<<: *site-a, KVORUM_ANNOUNCE_HOST: a-2}
-    env_file: *site-a-file
+    env_file: site-a.env
     networks: [site-a]
     volumes: ["a-2:/data", "archive:/backups", "secret:/etc/kvorum:ro"]
 
   a-3:
     <<: *server
     environment: {<<: *site-a, KVORUM_ANNOUNCE_HOST: a-3}
-    env_file: *site-a-file
+    env_file: site-a.env
     networks: [site-a]
     volumes: ["a-3:/data", "archive:/backups", "secret:/etc/kvorum:ro"]
 

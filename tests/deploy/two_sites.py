@@ -50,7 +50,7 @@ def main():
         raise
     finally:
         sh("docker compose down --volumes --timeout 1")
-        sh("rm -f deploy/docker/site-a.env")
+        sh("sed -i /^KVORUM_/d deploy/docker/site-a.env")
 
 
 if __name__ == "__main__":
