@@ -133,8 +133,9 @@ impl Shards for Model {
         Arc::default()
     }
 
+    /// A hostile world fails most rounds, so a command may need more attempts than a real hold time allows.
     fn hold_time(&self) -> std::time::Duration {
-        std::time::Duration::from_secs(5)
+        std::time::Duration::from_secs(if self.0.lock().is_hostile { 3600 } else { 5 })
     }
 
     fn positions(&self) -> Positions {
