@@ -99,6 +99,25 @@ async fn flushes_and_counts_see_msets_whole() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_shards_change_a_library_at_one_moment() -> Result<()> {
+    let cluster = three_shards(&[]).await?;
+    let load = async |client: &mut Connection, version: usize| {
+        let source = format!("#!lua name=lib\nredis.register_function('version', function() return {version} end)");
+        let reply = client.call_within(TIMEOUT, &["FUNCTION", "LOAD", "REPLACE", &source]).await?;
+        ensure!(reply.error().is_none(), "{reply:?}");
+        Ok(())
+    };
+    let mut first = cluster.connect_endpoint(1).await?;
+    let mut second = cluster.connect_endpoint(2).await?;
+    for round in 0..25 {
+        tokio::try_join!(load(&mut first, 2 * round), load(&mut second, 2 * round + 1))?;
+        let versions = pipeline(&mut first, &["a", "b", "c"].map(|key| format!("FCALL version 1 {key}"))).await?;
+        ensure!(versions.iter().all(|version| *version == versions[0]), "round {round}: {versions:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trusted_script_that_leaves_its_slots_in_a_round_changes_nothing() -> Result<()> {
     const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',ARGV[1]))";
     let cluster = three_shards(&[]).await?;

@@ -535,6 +535,11 @@ impl Command {
         self.group == "scripting"
     }
 
+    /// Whether the command reads or changes the function libraries, which all databases share.
+    pub fn uses_libraries(&self) -> bool {
+        self.is_scripting() && self.container() == "function" && !self.flags.has(Flags::ALLOW_BUSY)
+    }
+
     /// Whether the command, or one in the transaction, runs or compiles Lua. From level 2 on, a log holds only the effects of such a command.
     #[inline]
     pub fn runs_lua(&self, args: Args<'_>) -> bool {

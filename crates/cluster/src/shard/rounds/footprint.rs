@@ -58,9 +58,10 @@ impl Footprint {
 
     fn add(&mut self, command: &Command, db: u16, args: Args<'_>, scripts_roam: bool) {
         let access = if command.is_write() { Access::Write } else { Access::Read };
-        // From a pinned database, only FLUSHALL meets the slots of database 0.
-        let flushes_all = command.is_write() && command.meets_lock(1, args, &|_| false);
-        if flushes_all {
+        // From a pinned database, only FLUSHALL and a change of libraries meet the slots of database 0.
+        let uses_libraries = command.uses_libraries();
+        let changes_all = command.is_write() && (uses_libraries || command.meets_lock(1, args, &|_| false));
+        if changes_all {
             self.units.extend((1..DATABASES).map(|db| UnitUse { unit: SLOTS + db, access }));
         } else if db != 0 {
             return self.units.push(UnitUse { unit: SLOTS + db, access });
@@ -70,7 +71,7 @@ impl Footprint {
             units.borrow_mut().push(UnitUse { unit: slot.number(), access });
             false
         };
-        if command.meets_lock(0, args, &add_slot) || scripts_roam && command.runs_lua(args) {
+        if uses_libraries || command.meets_lock(0, args, &add_slot) || scripts_roam && command.runs_lua(args) {
             self.units.push(UnitUse { unit: ALL_SLOTS, access });
         }
     }

@@ -1,4 +1,4 @@
-//! Runs a command on all keys as one step of the serial order: DBSIZE, RANDOMKEY and the flushes.
+//! Runs a command on all shards as one step of the serial order: DBSIZE, RANDOMKEY, the flushes and changes of libraries.
 //!
 //! Such a command is a prepared round whose parts mark all slots. A read first tries to do without that, by validation.
 //! No wave can replace a round that has failed, so it is repeated. Ordinary batches precede each repetition: they wait
@@ -10,7 +10,7 @@ use crate::round::classify::KEYLESS_SLOT;
 use crate::round::prepared::{PreparedRound, Progress};
 use crate::round::reply::{self, CLUSTER_DOWN, NOT_SERVED, Reply};
 use crate::{Outcome, PartOptions, ShardBatch};
-use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_cluster::{Feature, FeatureLevel, ShardId, SlotSet};
 use kvorum_keyspace::Args;
 use kvorum_keyspace::command::routed::{self, RoutedCommand};
 use std::future::poll_fn;
@@ -24,6 +24,22 @@ const MAX_PAUSE: Duration = Duration::from_millis(512);
 /// One batch for each shard that owns slots.
 type Shares = Vec<(ShardId, ShardBatch)>;
 
+/// When the next round may begin, and when the last one.
+struct AttemptPacing {
+    deadline: Instant,
+    pause: Duration,
+}
+
+/// The end of one attempt.
+enum Attempt {
+    /// The replies of the shards, or one error if the command has run nowhere.
+    Ended(Vec<Reply>),
+    /// It has run nowhere, and a shard does not take it in a round.
+    Declined,
+    /// It has run nowhere, and may succeed later.
+    Failed,
+}
+
 impl<S: Shards> Job<S> {
     /// Runs a command once for each slot, all at the same moment, and merges the replies.
     pub(super) async fn in_one_step(
@@ -32,73 +48,90 @@ impl<S: Shards> Job<S> {
         args: Args<'_>,
         merge: impl FnOnce(&[Reply]) -> Option<Reply>,
     ) -> Reply {
-        if !self.shards.routes().is_some_and(|routes| routes.level.supports(Feature::PreparedRounds)) {
+        if !self.has_rounds() {
             return self.on_all_slots(routed, args, merge).await;
         }
-        match self.repeat_attempts(routed, args).await {
-            Ok(replies) => reply::combine(&replies, routed.row.is_write(), merge),
-            Err(error) => error,
-        }
+        let mut pacing = self.begin_attempts();
+        let replies = loop {
+            if let Attempt::Ended(replies) = self.attempt_on_slots(routed, args).await {
+                break replies;
+            }
+            if let Err(error) = self.await_next_attempt(&mut pacing, args).await {
+                return error;
+            }
+        };
+        reply::combine(&replies, routed.row.is_write(), merge)
     }
 
-    /// After an error, the command has not run anywhere.
-    async fn repeat_attempts(
-        &self,
-        routed: &'static RoutedCommand,
-        args: Args<'_>,
-    ) -> Result<Vec<Reply>, Reply> {
+    /// Runs the client's command on all shards at the same moment. `None` if it has run nowhere, because no round takes it.
+    pub(super) async fn on_all_shards_at_once(&self, args: Args<'_>) -> Option<Vec<Reply>> {
+        let mut pacing = self.begin_attempts();
+        while self.has_rounds() {
+            let shares = self.shares_of(&Remaining::all_shards(), |_| self.batch(args));
+            match self.run_round(shares.filter(|shares| shares.len() > 1)?).await {
+                Attempt::Ended(replies) => return Some(replies),
+                Attempt::Declined => break,
+                Attempt::Failed => {}
+            }
+            if let Err(error) = self.await_next_attempt(&mut pacing, args).await {
+                return Some(vec![error]);
+            }
+        }
+        None
+    }
+
+    fn has_rounds(&self) -> bool {
+        self.shards.routes().is_some_and(|routes| routes.level.supports(Feature::PreparedRounds))
+    }
+
+    fn begin_attempts(&self) -> AttemptPacing {
         let held_until = Instant::now() + self.shards.hold_time();
         let deadline = self.options().deadline.map_or(held_until, |own| own.min(held_until));
-        let mut pause = Duration::ZERO;
-        loop {
-            if let Some(replies) = self.attempt_step(routed, args).await? {
-                return Ok(replies);
-            }
-            if !pause.is_zero() {
-                if Instant::now() + pause >= deadline {
-                    return Err(Reply::error(CLUSTER_DOWN));
-                }
-                tokio::time::sleep(pause).await;
-            }
-            pause = (2 * pause).clamp(MIN_PAUSE, MAX_PAUSE);
-            if routed.row.is_write() {
-                self.check_flush(args).await?;
-            }
-        }
+        AttemptPacing { deadline, pause: Duration::ZERO }
     }
 
-    /// `None` if the command has to run again.
-    async fn attempt_step(
-        &self,
-        routed: &'static RoutedCommand,
-        args: Args<'_>,
-    ) -> Result<Option<Vec<Reply>>, Reply> {
-        let shares = self.shares_of(routed, args)?;
+    /// The error is the reply to a command that has run nowhere.
+    async fn await_next_attempt(&self, pacing: &mut AttemptPacing, args: Args<'_>) -> Result<(), Reply> {
+        if !pacing.pause.is_zero() {
+            if Instant::now() + pacing.pause >= pacing.deadline {
+                return Err(Reply::error(CLUSTER_DOWN));
+            }
+            tokio::time::sleep(pacing.pause).await;
+        }
+        pacing.pause = (2 * pacing.pause).clamp(MIN_PAUSE, MAX_PAUSE);
+        if self.command().command.is_write() { self.check_write(args).await } else { Ok(()) }
+    }
+
+    async fn attempt_on_slots(&self, routed: &'static RoutedCommand, args: Args<'_>) -> Attempt {
+        let batch = |slots: &SlotSet| self.routed_batch(routed, slots.to_string().as_bytes(), args);
+        let Some(shares) = self.shares_of(&Remaining::all_slots(), batch) else {
+            return Attempt::Ended(vec![Reply::error(NOT_SERVED)]);
+        };
         if let [(shard, batch)] = &shares[..] {
             let reply = self.send(*shard, batch.options.slots.as_deref().cloned(), batch.clone()).await;
-            return Ok(reply.map(|reply| vec![reply]));
+            return reply.map_or(Attempt::Failed, |reply| Attempt::Ended(vec![reply]));
         }
         if !routed.row.is_write()
-            && let Some(replies) = self.read_validated(shares.clone()).await?
+            && let Some(replies) = self.read_validated(shares.clone()).await
         {
-            return Ok(Some(replies));
+            return Attempt::Ended(replies);
         }
-        Ok(self.run_round(shares).await)
+        self.run_round(shares).await
     }
 
-    fn shares_of(&self, routed: &'static RoutedCommand, args: Args<'_>) -> Result<Shares, Reply> {
-        let shares = self.shards.routes().and_then(|routes| Remaining::all_slots().shares(&routes));
+    /// `None` if a slot has no owner.
+    fn shares_of(&self, covered: &Remaining, batch_for: impl Fn(&SlotSet) -> ShardBatch) -> Option<Shares> {
         let mut batches = Vec::new();
-        for (shard, slots) in shares.ok_or_else(|| Reply::error(NOT_SERVED))? {
-            let mut batch = self.routed_batch(routed, slots.to_string().as_bytes(), args);
+        for (shard, slots) in covered.shares(&*self.shards.routes()?)? {
+            let mut batch = batch_for(&slots);
             batch.options.slots = Some(Box::new(slots));
             batches.push((shard, batch));
         }
-        Ok(batches)
+        Some(batches)
     }
 
     /// The replies of all shards, unless one of them has changed since the router has last heard from it.
-    async fn read_validated(&self, shares: Shares) -> Result<Option<Vec<Reply>>, Reply> {
+    async fn read_validated(&self, shares: Shares) -> Option<Vec<Reply>> {
         let positions = self.shards.positions();
         let mut flights = Vec::new();
         for (shard, mut batch) in shares {
@@ -112,16 +145,15 @@ impl<S: Shards> Job<S> {
             is_valid &= matches!(&outcome, Outcome::Replies(replies) if positions.confirm(shard, replies));
             replies.extend(Reply::of(outcome, self.options().protocol));
         }
-        match replies.iter().find(|reply| reply.is_error()) {
-            Some(error) => Err(error.clone()),
-            None => Ok(is_valid.then_some(replies)),
-        }
+        (is_valid || replies.iter().any(Reply::is_error)).then_some(replies)
     }
 
-    /// Waits until every shard has logged a write that meets the same obstacles as the flush, but changes nothing.
-    async fn check_flush(&self, args: Args<'_>) -> Result<(), Reply> {
-        let batch = |_: &_| self.routed_batch(&routed::CHECK_FLUSH, b"", args);
-        let replies = self.cover(Remaining::all_slots(), batch).await;
+    /// Waits until every shard has logged a write that meets the same obstacles as the command, but changes nothing.
+    async fn check_write(&self, args: Args<'_>) -> Result<(), Reply> {
+        let batch = |_: &_| self.routed_batch(&routed::CHECK_WRITE, b"", args);
+        let uses_libraries = self.command().command.uses_libraries();
+        let covered = if uses_libraries { Remaining::all_shards() } else { Remaining::all_slots() };
+        let replies = self.cover(covered, batch).await;
         match replies.into_iter().find(Reply::is_error) {
             Some(error) if error.fails_with("UNKNOWN") => Err(Reply::error(CLUSTER_DOWN)),
             Some(error) => Err(error),
@@ -129,13 +161,12 @@ impl<S: Shards> Job<S> {
         }
     }
 
-    /// The replies of the parts; `None` if none of them has run.
-    async fn run_round(&self, shares: Shares) -> Option<Vec<Reply>> {
-        let coordinator = self.shards.routes()?.shard_of(KEYLESS_SLOT)?;
+    async fn run_round(&self, shares: Shares) -> Attempt {
+        let coordinator = self.shards.routes().and_then(|routes| routes.shard_of(KEYLESS_SLOT));
         let needed: Vec<ShardId> = shares.iter().map(|(shard, _)| *shard).collect();
-        if !self.shards.has_sessions(&needed) {
-            return None;
-        }
+        let Some(coordinator) = coordinator.filter(|_| self.shards.has_sessions(&needed)) else {
+            return Attempt::Failed;
+        };
         let prepare_timeout = self.shards.pacing().prepare_timeout_despite_pause();
         let options = PartOptions { coordinator, prepare_timeout };
         let parts = shares.into_iter().map(|(shard, batch)| (shard, (), batch));
@@ -150,10 +181,14 @@ impl<S: Shards> Job<S> {
                 Progress::Completed => {
                     // A read whose reply was lost may run again.
                     let is_lost = replies.iter().any(|reply| reply.fails_with("UNKNOWN"));
-                    return (self.command().command.is_write() || !is_lost).then_some(replies);
+                    let runs_again = is_lost && !self.command().command.is_write();
+                    return if runs_again { Attempt::Failed } else { Attempt::Ended(replies) };
                 }
                 // The round was dropped on one shard, so it has not run on any.
-                Progress::Failed(_) => return None,
+                Progress::Failed(failure) => {
+                    let is_declined = failure.refused.is_some_and(|part| matches!(part.outcome, Outcome::Refused(_)));
+                    return if is_declined { Attempt::Declined } else { Attempt::Failed };
+                }
             }
         }
     }

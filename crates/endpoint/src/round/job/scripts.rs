@@ -45,9 +45,31 @@ impl<S: Shards> Job<S> {
         reply::combine(&replies, true, reply::first)
     }
 
-    /// FUNCTION LOAD and RESTORE. The owner of slot 0 decides whether the command succeeds. The other shards
-    /// replace their version, which a migration may have brought there in the meantime.
+    /// FUNCTION LOAD and RESTORE. A library that only some shards have does not count as existing.
     pub(super) async fn add_libraries(&self, args: Args<'_>) -> Reply {
+        let Some(mut replies) = self.on_all_shards_at_once(args).await else {
+            return self.add_libraries_in_turn(args).await;
+        };
+        let has_met_library = replies.iter().any(|reply| reply.fails_with("ERR Library "));
+        if has_met_library && !replies.iter().all(Reply::is_error) {
+            replies = self.on_all_shards(&self.replacing(args)).await;
+        }
+        reply::combine(&replies, true, reply::first)
+    }
+
+    /// The same arguments with a policy that never fails because a library exists.
+    fn replacing<'a>(&self, args: Args<'a>) -> [&'a [u8]; 4] {
+        let last = args[args.len() - 1];
+        match self.command().command.subname() {
+            "load" => [args[0], args[1], b"REPLACE", last],
+            _ if last.eq_ignore_ascii_case(b"flush") => [args[0], args[1], args[2], last],
+            _ => [args[0], args[1], args[2], b"REPLACE"],
+        }
+    }
+
+    /// Without a round, the owner of slot 0 decides whether the command succeeds. The other shards replace their version,
+    /// which a migration may have brought there in the meantime.
+    async fn add_libraries_in_turn(&self, args: Args<'_>) -> Reply {
         let (remaining, decision) = loop {
             let routes = self.shards.routes();
             let is_first = |slots: &SlotSet| slots.contains(crate::round::classify::KEYLESS_SLOT);
@@ -69,11 +91,7 @@ impl<S: Shards> Job<S> {
             let has_failed = |reply: &Reply| reply.is_error() && reply.encoded != decision.encoded;
             return replies.into_iter().find(has_failed).unwrap_or(decision);
         }
-        let replacing: [&[u8]; 4] = match self.command().command.subname() {
-            "load" => [args[0], args[1], b"REPLACE", last],
-            _ if last.eq_ignore_ascii_case(b"flush") => [args[0], args[1], args[2], last],
-            _ => [args[0], args[1], args[2], b"REPLACE"],
-        };
+        let replacing = self.replacing(args);
         let mut replies = self.cover(remaining, |_| self.batch(&replacing)).await;
         replies.push(decision);
         reply::combine(&replies, true, reply::first)
@@ -91,8 +109,11 @@ impl<S: Shards> Job<S> {
 
     /// FUNCTION DELETE and FLUSH.
     pub(super) async fn remove_libraries(&self, args: Args<'_>) -> Reply {
-        let replies =
-            preferring(self.on_all_shards(args).await, |reply| !reply.fails_with("ERR Library not found"));
+        let replies = match self.on_all_shards_at_once(args).await {
+            Some(replies) => replies,
+            None => self.on_all_shards(args).await,
+        };
+        let replies = preferring(replies, |reply| !reply.fails_with("ERR Library not found"));
         reply::combine(&replies, true, reply::first)
     }
 

@@ -206,11 +206,12 @@ fn a_script_exists_only_while_every_shard_can_fetch_it() {
 }
 
 #[test]
-fn loading_the_same_library_again_completes_a_partial_load() {
+fn at_level_4_loading_the_same_library_again_completes_a_partial_load() {
     let load = |result: u8| {
         format!("FUNCTION LOAD #!lua~name=lib\nredis.register_function('f',function()return~{result}~end)")
     };
     let mut client = cluster();
+    client.world().set_level(4);
     client.world().broken = Some((2, Some(Outcome::Unavailable)));
     assert!(client.call(&load(1)).starts_with("-UNKNOWN"));
     assert!(client.call(&load(1)).starts_with("-CLUSTERDOWN"));

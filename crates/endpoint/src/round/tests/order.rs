@@ -114,6 +114,24 @@ fn a_flush_is_one_round_that_is_repeated_once_all_shards_take_writes() {
 }
 
 #[test]
+fn a_change_of_libraries_is_one_round_that_evens_out_the_shards() {
+    let load = |n: u8| format!("FUNCTION LOAD #!lua~name=lib\nredis.register_function('f',function()return~{n}~end)");
+    let mut client = cluster();
+    client.world().broken = Some((2, Some(Outcome::Unavailable)));
+    assert_eq!(client.call(&load(1)), format!("-{CLUSTER_DOWN}"));
+    assert_eq!(client.call("FCALL f 1 b"), "-ERR Function not found");
+    client.world().set_level(4);
+    assert!(client.call(&load(1)).starts_with("-UNKNOWN"));
+
+    client.world().set_level(5);
+    client.world().broken = None;
+    assert_eq!(client.call(&load(2)), "$3 lib");
+    assert_eq!(client.pipeline(&["FCALL f 1 a", "FCALL f 1 b"]), [":2", ":2"]);
+    assert_eq!(client.call(&load(3)), "-ERR Library 'lib' already exists");
+    assert_eq!(client.rounds_of(&["FUNCTION DELETE lib"]), ["p0:1 p1:1 p2:1 p3:1", "d0:4"]);
+}
+
+#[test]
 fn a_flush_deletes_nothing_while_a_shard_is_down() {
     let mut client = ordered();
     client.call("SET b 1");

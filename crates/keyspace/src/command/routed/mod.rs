@@ -10,7 +10,7 @@ mod slots;
 mod waits;
 
 use super::{Command, Flags, Run, Work, key, read, series, stream, write};
-use crate::{ArgVec, Args, Error, Feature, Outcome, Reader, Sink};
+use crate::{ArgVec, Args, Error, Feature, Outcome, Reader, Sink, Writer};
 pub use scripts::{cache_local_script, for_each_local_script, for_each_sha, lacks_script, script_sha};
 pub(super) use slots::SlotFilter;
 pub use waits::single_key_forms;
@@ -52,11 +52,11 @@ pub static FLUSHDB: RoutedCommand =
 /// FLUSHALL for the slots of the parameter.
 pub static FLUSHALL: RoutedCommand =
     routed("flushall-slots", &["flushall"], write("flushall", -3, slots::flushall).flags("audited"));
-/// Is logged like a flush and gets the same errors, but changes nothing.
-pub static CHECK_FLUSH: RoutedCommand = RoutedCommand {
-    name: "check-flush",
-    serves: &["flushdb", "flushall"],
-    row: Command::new("check-flush", -3, Run::Write(slots::check_flush))
+/// Is logged like its inner command and meets the same obstacles, but changes nothing.
+pub static CHECK_WRITE: RoutedCommand = RoutedCommand {
+    name: "check-write",
+    serves: &["flushdb", "flushall", "function|load", "function|restore", "function|delete", "function|flush"],
+    row: Command::new("check-write", -3, Run::Write(check_write))
         .flags("routed write")
         .work(Work::Constant)
         .requires(Feature::PreparedRounds)
@@ -115,7 +115,7 @@ static ALL: [&RoutedCommand; 12] = [
     &RANDOMKEY,
     &FLUSHDB,
     &FLUSHALL,
-    &CHECK_FLUSH,
+    &CHECK_WRITE,
     &RESOLVE_IDS,
     &EXPORT_SCRIPT,
     &IMPORT_SCRIPT,
@@ -183,6 +183,12 @@ pub fn shown<'a>(command: &Command, args: Args<'a>) -> Option<Args<'a>> {
 /// The inner command, which was authorized in place of the internal one and therefore has to match it.
 fn checked_inner(args: Args<'_>) -> Result<Args<'_>, Error> {
     row(args[0]).and_then(|row| inner(row, args)).ok_or(Error::SYNTAX)
+}
+
+fn check_write(_: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    checked_inner(args)?;
+    out.ok();
+    Ok(())
 }
 
 fn resolve_ids(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

@@ -77,12 +77,6 @@ pub(super) fn flushall(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Si
     flush(writer, 0..databases, args, out)
 }
 
-pub(super) fn check_flush(_: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    check_flush_mode(checked_inner(args)?)?;
-    out.ok();
-    Ok(())
-}
-
 fn flush(writer: &mut Writer<'_>, databases: Range<u16>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     check_flush_mode(checked_inner(args)?)?;
     let filter = SlotFilter::parse(args[1])?;
