@@ -2,6 +2,8 @@
 //! compared with those of a real Redis Sentinel. Leaders are killed or transfer their leadership, and clients
 //! must be notified.
 
+mod leaving;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Instant;

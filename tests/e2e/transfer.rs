@@ -422,3 +422,28 @@ fn retention_works_in_a_protected_container() -> Result<()> {
 fn one_script_restores_many_slots() -> Result<()> {
     run("from_backup.few_scripts")
 }
+
+#[test]
+fn a_failover_by_sentinels_just_before_the_cutover_loses_nothing() -> Result<()> {
+    run("sentinel.late_failover_with_psync")
+}
+
+#[test]
+fn with_sentinels_a_scan_follows_a_late_failover() -> Result<()> {
+    run("sentinel.late_failover_with_scan")
+}
+
+#[test]
+fn with_sentinels_an_import_follows_two_failovers() -> Result<()> {
+    run("sentinel.crashes")
+}
+
+#[test]
+fn with_sentinels_each_mistake_names_its_remedy() -> Result<()> {
+    run("sentinel.names_and_passwords")
+}
+
+#[test]
+fn a_master_that_was_replaced_never_matches() -> Result<()> {
+    run("sentinel.replaced_master")
+}

@@ -103,6 +103,8 @@ pub(crate) enum ServerError {
     Synchronizing(Address),
     #[error("the source failed over during the comparison")]
     FailedOver,
+    #[error("the source's Sentinels are in the middle of a failover, or most of them do not answer")]
+    SentinelsUnsettled,
     #[error("not every slot has exactly one master")]
     SlotsNotCovered,
     #[error("{0} is an endpoint or proxy, which hides the cluster's shards; use a server's base port")]
@@ -164,6 +166,22 @@ pub(crate) enum SourceError {
          too small"
     )]
     BacklogLost(Address),
+    /// The import goes on by copying keys.
+    #[error("the new master {0} cannot continue the replication stream of the old one")]
+    Diverged(Address),
+    #[error(
+        "{successor} has replaced {address} as the master, and the target lacks its writes. Start over with the \
+         address of a Sentinel or of the new master. If {successor} is only a detached copy, just rerun the command"
+    )]
+    Replaced { address: Address, successor: Address },
+    #[error("{0} is not a Sentinel; give a Sentinel's address, or leave the master's name out")]
+    NoSentinel(Address),
+    #[error(
+        "cannot log in to the Sentinel {0}; set KVORUM_SOURCE_SENTINEL_PASSWORD, and --sentinel-user if it has users"
+    )]
+    SentinelLogin(Address),
+    #[error("{sentinel} is a Sentinel of the masters {names:?}; choose one with --sentinel-master")]
+    SentinelMaster { sentinel: Address, names: Vec<String> },
     /// A key may have moved between two streams or snapshots, which are not ordered relative to each other.
     #[error("slot migration detected on the source; wait for it to finish, then start over")]
     SlotMigration,

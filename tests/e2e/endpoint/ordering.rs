@@ -102,7 +102,8 @@ async fn flushes_and_counts_see_msets_whole() -> Result<()> {
 async fn all_shards_change_a_library_at_one_moment() -> Result<()> {
     let cluster = three_shards(&[]).await?;
     let load = async |client: &mut Connection, version: usize| {
-        let source = format!("#!lua name=lib\nredis.register_function('version', function() return {version} end)");
+        let source =
+            format!("#!lua name=lib\nredis.register_function('version', function() return {version} end)");
         let reply = client.call_within(TIMEOUT, &["FUNCTION", "LOAD", "REPLACE", &source]).await?;
         ensure!(reply.error().is_none(), "{reply:?}");
         Ok(())
@@ -111,7 +112,8 @@ async fn all_shards_change_a_library_at_one_moment() -> Result<()> {
     let mut second = cluster.connect_endpoint(2).await?;
     for round in 0..25 {
         tokio::try_join!(load(&mut first, 2 * round), load(&mut second, 2 * round + 1))?;
-        let versions = pipeline(&mut first, &["a", "b", "c"].map(|key| format!("FCALL version 1 {key}"))).await?;
+        let versions =
+            pipeline(&mut first, &["a", "b", "c"].map(|key| format!("FCALL version 1 {key}"))).await?;
         ensure!(versions.iter().all(|version| *version == versions[0]), "round {round}: {versions:?}");
     }
     Ok(())

@@ -10,7 +10,7 @@ use crate::error::ConfigError;
 use crate::settings::name::Setting;
 use crate::settings::{Config, ROWS};
 use crate::values::spelling::{Form, flag, items};
-use crate::values::{HTTP_PORT_OFFSET, HttpPort, PeerAddresses};
+use crate::values::{HTTP_PORT_OFFSET, HttpPort, PeerAddresses, SentinelPort};
 use clap::{Arg, ArgAction, ArgMatches};
 use kvorum_cluster::{Address, is_host};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,12 +18,18 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 /// Name, value name and description of the flags that a server lacks or defines differently.
-const OWN: [(&str, &str, &str); 14] = [
+const OWN: [(&str, &str, &str); 16] = [
     ("seeds", "HOST:PORT,...", "Base ports of one or more servers; the port defaults to 7100"),
     ("follow-successor", "yes|no", "Switch to a restored or recovered cluster at the seeds [default: yes]"),
     ("port", "PORT", "Port for clients; 0 disables it [default: 6379]"),
     ("bind", "ADDRESS", "Listen address [default: 127.0.0.1]"),
     ("unixsocket", "PATH", "Unix socket for clients"),
+    (
+        "sentinel-port",
+        "PORT",
+        "Port on which the proxy answers as a Sentinel, and names itself [default: none]",
+    ),
+    ("sentinel-names", "NAME,...", "Further master names to list there, which redis-py needs"),
     ("http-port", "PORT", "Port for health checks and metrics; 0 disables it [default: port + 99]"),
     ("protected-mode", "yes|no", "Refuse remote clients while the cluster has no password [default: yes]"),
     ("threads", "N", "Number of threads for clients [default: 1]"),
@@ -86,6 +92,8 @@ pub struct ProxyConfig {
     pub own_settings: BTreeSet<String>,
     /// Client ports through which the proxy finds the cluster.
     pub seeds: Vec<Address>,
+    /// What its Sentinel port lists beside the servers' `sentinel-master-name`.
+    pub sentinel_names: Vec<String>,
     /// Whether the proxy switches to a cluster that was restored or recovered from its own.
     pub follows_successor: bool,
     /// Replacements for the base ports that servers announce.
@@ -142,6 +150,10 @@ impl ProxyConfig {
             clients: ProxyConfig::client_settings(env, flags)?,
             own_settings: own_settings(env, flags),
             seeds: seeds.filter(|seeds: &Vec<Address>| !seeds.is_empty()).ok_or_else(missing)?,
+            sentinel_names: parsed(flags.get("sentinel-names", env), |text| {
+                Ok(items(text).map(str::to_owned).collect())
+            })?
+            .unwrap_or_default(),
             follows_successor: parsed(flags.get("follow-successor", env), parse_flag)?.unwrap_or(true),
             addresses: parsed(flags.get("upstream-addresses", env), str::parse)?.unwrap_or_default(),
             tls: upstream_tls(env, flags)?,
@@ -169,15 +181,37 @@ impl ProxyConfig {
         if port > 0 && port == http {
             return Err(ConfigError(format!("http-port: {http} conflicts with --port")));
         }
+        let sentinel = config.sentinel_port.0.unwrap_or(0);
+        if sentinel > 0 && port == 0 {
+            return Err(ConfigError("sentinel-port: requires a --port that it can name".to_owned()));
+        }
+        if sentinel > 0 && [port, http].contains(&sentinel) {
+            return Err(ConfigError(format!(
+                "sentinel-port: {sentinel} conflicts with --port or --http-port"
+            )));
+        }
         // The proxy's ports cannot conflict with those that only a server opens.
-        let checked = Config { endpoint_port: 0, http_port: HttpPort(Some(0)), ..config }.checked()?;
-        Ok(Config { endpoint_port: port, http_port: HttpPort(Some(http)), ..checked })
+        let portless = Config {
+            endpoint_port: 0,
+            http_port: HttpPort(Some(0)),
+            sentinel_port: SentinelPort(Some(0)),
+            ..config
+        };
+        Ok(Config {
+            endpoint_port: port,
+            http_port: HttpPort(Some(http)),
+            sentinel_port: SentinelPort(Some(sentinel)),
+            ..portless.checked()?
+        })
     }
 }
 
 fn own_settings(env: Env<'_>, flags: &ProxyFlags) -> BTreeSet<String> {
     let is_own = |name: &String| match Setting::named(name) {
-        Some(Setting::Own(row)) => !row.is_client_limit() || flags.get(name, env).is_some(),
+        Some(Setting::Own(row)) => {
+            let is_followed = row.is_client_limit() || name == "endpoint-topology";
+            !is_followed || flags.get(name, env).is_some()
+        }
         _ => false,
     };
     FLAGS.iter().map(|(name, ..)| name.clone()).filter(is_own).collect()
@@ -283,6 +317,7 @@ mod tests {
         let ProxyConfig { clients, seeds, tls, .. } = load(&variables, "--seeds a,[::1]:7200").unwrap();
         assert!(clients.bind.is_loopback() && clients.protected_mode && tls.is_none());
         assert_eq!((clients.endpoint_port, clients.http()), (6379, "127.0.0.1:6478".parse().ok()));
+        assert_eq!(clients.sentinel(), None);
         assert_eq!(seeds, [Address::new("a", 7100), Address::new("::1", 7200)]);
     }
 
@@ -314,6 +349,8 @@ mod tests {
             ("--seeds a --port 0", "requires --unixsocket"),
             ("--seeds a --port 70000", "out of range"),
             ("--seeds a --http-port 6379", "conflicts"),
+            ("--seeds a --sentinel-port 6379", "conflicts"),
+            ("--seeds a --port 0 --unixsocket s --sentinel-port 26379", "requires a --port"),
             ("--seeds a --maxclients 0", "maxclients: 0 is out of range"),
             ("--seeds a --upstream-key k", "require each other"),
             ("--seeds a --cluster-secret-file s", "unexpected argument"),

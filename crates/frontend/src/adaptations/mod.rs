@@ -82,6 +82,13 @@ adaptations! {
         setting: Some("endpoint-topology"),
         scope: Scope::Named(&["SE.Redis", "NRedisStack"]),
     }
+    OWN_FULL_TOPOLOGY {
+        libraries: "StackExchange.Redis, NRedisStack, rueidis",
+        behaviour: "A proxy shows them `full` only if that is its own setting, and not that of its servers.",
+        reason: "With `full`, they act as cluster clients, and reject commands across slots by themselves.",
+        setting: Some("endpoint-topology"),
+        scope: Scope::Named(&["SE.Redis", "NRedisStack", "rueidis"]),
+    }
     SLOTS_BEFORE_PERMISSIONS {
         libraries: "Redisson",
         behaviour: "At an endpoint or proxy, a restricted user gets `CROSSSLOT` instead of `NOPERM` if both apply.",

@@ -167,7 +167,7 @@ impl Port {
 
     /// Whether `protected-mode` admits only local clients.
     pub(crate) fn is_protected(&self) -> bool {
-        self.settings.protected_mode.get() && !self.server.users.needs_login()
+        self.settings.protected_mode.get() && !self.server.users.needs_login() && !self.role.is_public()
     }
 
     /// Like [`Port::admit`], with these rules.

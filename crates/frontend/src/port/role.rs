@@ -18,6 +18,8 @@ pub(crate) enum PortRole {
     /// One replica, which clients see as one node.
     Data,
     Sentinel,
+    /// The Sentinel port of a proxy.
+    ProxySentinel,
     /// All shards as one Redis, on a server.
     Endpoint,
     /// The same in a process without a node. The cluster behind it needs the port, so it is set afterwards.
@@ -36,7 +38,17 @@ impl PortRole {
     }
 
     pub(crate) fn is_sentinel(&self) -> bool {
-        matches!(self, PortRole::Sentinel)
+        matches!(self, PortRole::Sentinel | PortRole::ProxySentinel)
+    }
+
+    /// Whether its clients can change data.
+    pub(crate) fn serves_data(&self) -> bool {
+        !self.is_sentinel()
+    }
+
+    /// Whether it shows so little that it admits everybody, with any password or none.
+    pub(crate) fn is_public(&self) -> bool {
+        matches!(self, PortRole::ProxySentinel)
     }
 
     /// Must precede the first client of a proxy.

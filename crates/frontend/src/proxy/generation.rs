@@ -83,6 +83,8 @@ impl Generation {
             has_pinned_databases: Flag::default(),
             is_converted: Flag::default(),
             resends: Flag::default(),
+            master_name: Mutex::default(),
+            level: kvorum_cluster::BASE_LEVEL.into(),
             own_settings: blueprint.own_settings.clone(),
             followed_limits: Mutex::default(),
             counters: Counters::default(),

@@ -20,6 +20,7 @@ mod limits;
 mod monitor;
 mod publish;
 mod report;
+mod sentinel;
 mod servers;
 mod subscriptions;
 mod successor;
@@ -42,6 +43,7 @@ use crate::client::{Client, Flag};
 use crate::command::proxy_protocol::for_proxy::Status;
 use crate::connection::accept::listener;
 use crate::port::Port;
+use crate::sentinel::SentinelPort;
 use crate::serve::ServeError;
 use crate::serve::endpoint::open_listeners;
 use crate::serve::reload::LiveSettings;
@@ -53,6 +55,7 @@ use kvorum_config::{ClientLimitValues, ConfigError, Password, ProxyConfig};
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -84,6 +87,7 @@ pub struct Proxy {
     /// Dropping it closes the listeners.
     stop: watch::Sender<()>,
     listener: JoinHandle<Generation>,
+    sentinel: Option<SentinelPort>,
     tasks: JoinSet<()>,
     watchdog: WatchdogThread,
 }
@@ -99,6 +103,7 @@ impl Proxy {
         if connections < config.clients.maxclients {
             warn!(connections, "the open file limit allows fewer clients than maxclients");
         }
+        let sentinel_names = config.sentinel_names.clone();
         let blueprint = Blueprint {
             clients: config.clients.clone(),
             settings: LiveSettings::new(config.clients.clone(), None)?,
@@ -117,9 +122,10 @@ impl Proxy {
         let mut tasks = JoinSet::new();
         tasks.spawn(crate::serve::certificates::watch_files(Arc::clone(server), None));
         let (switched, current) = watch::channel(Arc::clone(&first.shared));
+        let sentinel = sentinel::open(&blueprint, sentinel_names, current.clone())?;
         let (stop, stopped) = watch::channel(());
         let listener = tokio::spawn(first.serve(blueprint, sockets, switched, stopped));
-        Ok(Proxy { current, stop, listener, tasks, watchdog })
+        Ok(Proxy { current, stop, listener, sentinel, tasks, watchdog })
     }
 
     /// A handle through which monitoring observes the proxy.
@@ -130,9 +136,12 @@ impl Proxy {
     /// Stops accepting connections, and finishes the requests received so far.
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Proxy { current, stop, listener, tasks: _tasks, watchdog: _watchdog } = self;
+            let Proxy { current, stop, listener, sentinel, tasks: _tasks, watchdog: _watchdog } = self;
             current.borrow().stopping.cancel();
             drop(stop);
+            if let Some(sentinel) = sentinel {
+                sentinel.close().await;
+            }
             let Ok(last) = listener.await else { return };
             listener::drain(&last.endpoint).await;
             let deadline = Instant::now() + FLUSH_TIMEOUT;
@@ -167,6 +176,9 @@ struct Shared {
     is_converted: Flag,
     /// Whether a server has reported a feature level that has feeds and resends messages.
     resends: Flag,
+    /// The `sentinel-master-name` and the feature level that a server has last reported.
+    master_name: Mutex<Option<String>>,
+    level: AtomicU16,
     /// See [`ProxyConfig::own_settings`].
     own_settings: BTreeSet<String>,
     /// The servers' limits that were applied last.
@@ -206,6 +218,11 @@ impl Shared {
     }
 
     fn record_features(&self, status: &Status) {
+        if let Some(topology) = status.endpoint_topology.as_ref().and_then(|value| value.parse().ok()) {
+            *self.port.server.followed_topology.lock() = topology;
+        }
+        self.master_name.lock().clone_from(&status.master_name);
+        self.level.fetch_max(status.level, Ordering::Relaxed);
         if status.is_converted {
             self.is_converted.set(true);
         }

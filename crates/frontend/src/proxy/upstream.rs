@@ -178,7 +178,8 @@ impl Upstream for ClusterUpstream {
     }
 
     fn report(&self, client: &Arc<Client>, notice: Notice, description: &[u8]) {
-        let request = [notice.subcommand(), description].map(<[u8]>::to_vec);
+        let Some(subcommand) = notice.subcommand() else { return };
+        let request = [subcommand, description].map(<[u8]>::to_vec);
         let shared = Arc::clone(&self.shared);
         let client = Arc::clone(client);
         // Servers before version 0.4 reject the request, and only the proxy's log has the client.

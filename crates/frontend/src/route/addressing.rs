@@ -3,7 +3,7 @@
 //! Contract: the choice depends only on the client's IP address and `internal-clients`. A forwarded command
 //! therefore gets the same addresses from every server.
 
-use kvorum_cluster::{ReplicaId, Server, Topology, View};
+use kvorum_cluster::{Address, ReplicaId, Server, Topology, View};
 use kvorum_config::{PEER_PORT_OFFSET, Settings};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,6 +32,24 @@ impl Addressing {
             (Addressing::Internal, Some(peer)) => (peer.host(), peer.port().saturating_sub(PEER_PORT_OFFSET)),
             _ => (&server.host, server.base_port),
         }
+    }
+
+    /// The address of the endpoint or proxy with the port `number`, for a client that has connected to `local`. That is
+    /// `endpoint-announce`, or for internal clients `peer-host`, or else `local`.
+    pub(crate) fn endpoint(self, settings: &Settings, number: u16, local: SocketAddr) -> Address {
+        let peer_host = &settings.start.peer_host;
+        let configured = match self {
+            Addressing::Announced => settings.endpoint_announce.get().0,
+            Addressing::Internal => {
+                (!peer_host.is_empty() && number > 0).then(|| Address::new(peer_host, number))
+            }
+        };
+        configured.unwrap_or_else(|| {
+            let ip = local.ip().to_canonical();
+            // Scripts and clients of the Unix socket have no such address.
+            let host = if ip.is_unspecified() { "127.0.0.1".to_owned() } else { ip.to_string() };
+            Address::new(host, if local.port() == 0 { number } else { local.port() })
+        })
     }
 
     /// The host and client port of a replica.

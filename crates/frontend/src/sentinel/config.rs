@@ -1,6 +1,6 @@
 //! SENTINEL CONFIG. The values come from the server's configuration, so SET accepts only the current ones.
 
-use super::session::Surroundings;
+use super::shards::Surroundings;
 use crate::command::integer;
 use kvorum_keyspace::{Args, Error, Outcome, Sink, glob};
 

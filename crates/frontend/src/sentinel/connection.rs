@@ -2,8 +2,10 @@
 //!
 //! It shares the listener, the [`Wire`], the limits and the admission of requests with the data ports.
 
+use super::proxy::{ProxyFacts, ProxyMaster};
 use super::scene::{SentinelView, Tunables};
-use super::session::{Session, Step, Surroundings};
+use super::session::{Session, Step};
+use super::shards::Surroundings;
 use crate::acl;
 use crate::client::Client;
 use crate::client::auth::Author;
@@ -20,6 +22,7 @@ use kvorum_node::{LeaderTransferError, Node, TimelineEvent};
 use kvorum_resp::RespSink;
 use std::future::{pending, poll_fn};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -33,24 +36,40 @@ const UNSENT_BYTES: usize = 1 << 20;
 /// State that all connections of the port share.
 pub(crate) struct SentinelState {
     pub(crate) port: Arc<Port>,
-    /// The port number that clients know, if it is a different one.
-    pub(super) announced: Option<u16>,
-    pub(super) node: Node,
-    pub(super) tunables: Tunables,
+    pub(super) monitored: Monitored,
     pub(super) draining: AtomicBool,
 }
 
-impl SentinelState {
-    /// The port that this server listens on, if it announces another.
-    fn listening_port(&self) -> Option<u16> {
-        self.announced.map(|_| self.port.number)
-    }
+/// Where the answers of a port come from.
+pub(crate) enum Monitored {
+    Shards(Shards),
+    Proxy(Box<dyn Fn() -> ProxyFacts + Send + Sync>),
+}
 
+/// The part of a server's port that a proxy's lacks.
+pub(crate) struct Shards {
+    node: Node,
+    /// The port number that clients know, if it is a different one.
+    announced: Option<u16>,
+    /// The port that the server then listens on.
+    listening_port: Option<u16>,
+    tunables: Tunables,
+}
+
+impl Monitored {
+    /// For a server that listens on the port `number`. `announced` is the one that clients know, if it is a different one.
+    pub(crate) fn shards(node: Node, number: u16, announced: Option<u16>) -> Monitored {
+        let listening_port = announced.map(|_| number);
+        Monitored::Shards(Shards { node, announced, listening_port, tunables: Tunables::default() })
+    }
+}
+
+impl Shards {
     fn scene(&self, addressing: Addressing) -> Option<SentinelView> {
         let scene = SentinelView::of(&self.node)?;
         Some(match addressing {
             Addressing::Announced => scene,
-            Addressing::Internal => scene.into_internal(self.listening_port()),
+            Addressing::Internal => scene.into_internal(self.listening_port),
         })
     }
 }
@@ -169,9 +188,10 @@ impl<S: Socket> Connection<S> {
     fn on_event(&mut self, event: &TimelineEvent) {
         if self.addressing == Addressing::Internal
             && self.session.is_subscribed_to(event.event.as_bytes())
-            && let Some(scene) = SentinelView::of(&self.shared.node)
+            && let Monitored::Shards(shards) = &self.shared.monitored
+            && let Some(scene) = SentinelView::of(&shards.node)
         {
-            let payload = scene.internal_payload(&event.payload, self.shared.listening_port());
+            let payload = scene.internal_payload(&event.payload, shards.listening_port);
             self.session.on_event(&TimelineEvent { payload, ..event.clone() }, &mut self.out);
         } else {
             self.session.on_event(event, &mut self.out);
@@ -192,33 +212,47 @@ impl<S: Socket> Connection<S> {
     /// Answers the requests received so far.
     fn turn(&mut self) {
         let shared = Arc::clone(&self.shared);
-        // Opened before the requests run, so that a new subscriber misses no event.
-        let feed = self.feed.take().unwrap_or_else(|| shared.node.timeline_feed());
-        let id = shared.node.server().server_hex;
-        let around = Surroundings {
-            port: &shared.port,
-            id: &id,
-            announced_port: shared.announced,
-            tunables: &shared.tunables,
-            scene: &|| shared.scene(self.addressing),
-            publish: &|master, event, payload| {
-                let payload = master.announced_payload(&shared.node, payload);
-                shared.node.notify_listeners(master.shard.id, master.name(), event, payload);
-            },
-        };
-        self.step = self.session.turn(&around, &mut self.out);
+        match &shared.monitored {
+            Monitored::Shards(shards) => self.turn_on_server(&shared.port, shards),
+            Monitored::Proxy(facts) => {
+                let facts = facts();
+                let local = SocketAddr::new(self.client.local.ip(), facts.port);
+                let address = self.addressing.endpoint(&shared.port.settings, facts.port, local);
+                self.step =
+                    self.session.turn(&ProxyMaster { port: &shared.port, facts, address }, &mut self.out);
+            }
+        }
         let commands = self.session.take_commands();
         shared.port.stats.commands_processed.fetch_add(commands, Ordering::Relaxed);
         self.count_errors();
+    }
+
+    fn turn_on_server(&mut self, port: &Port, shards: &Shards) {
+        let node = &shards.node;
+        // Opened before the requests run, so that a new subscriber misses no event.
+        let feed = self.feed.take().unwrap_or_else(|| node.timeline_feed());
+        let id = node.server().server_hex;
+        let around = Surroundings {
+            port,
+            id: &id,
+            announced_port: shards.announced,
+            tunables: &shards.tunables,
+            scene: &|| shards.scene(self.addressing),
+            publish: &|master, event, payload| {
+                let payload = master.announced_payload(node, payload);
+                node.notify_listeners(master.shard.id, master.name(), event, payload);
+            },
+        };
+        self.step = self.session.turn(&around, &mut self.out);
         if self.session.is_subscriber() {
             self.feed = Some(feed);
         }
         match self.step {
             Step::Failover(shard) => {
-                self.work = Some(Box::pin(fail_over(shared.node.clone(), Arc::clone(&self.client), shard)));
+                self.work = Some(Box::pin(fail_over(node.clone(), Arc::clone(&self.client), shard)));
             }
             Step::Shutdown => {
-                let control = shared.port.server.control.clone();
+                let control = port.server.control.clone();
                 let withdrawal = async move {
                     control.withdrawn().await;
                     Outcome::Withdrawn

@@ -1,10 +1,8 @@
 //! The listener of the Sentinel port.
 
-use super::connection::{self, SentinelState};
-use super::scene::Tunables;
+use super::connection::{self, Monitored, SentinelState};
 use crate::connection::accept::listener::accept_until;
 use crate::port::Port;
-use kvorum_node::Node;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::net::TcpListener;
@@ -19,15 +17,10 @@ pub(crate) struct SentinelPort {
     task: JoinHandle<()>,
 }
 
-/// Serves clients of this listener. `announced` is the port number that clients know, if it is a different one.
-pub(crate) fn open(listener: TcpListener, port: Port, announced: Option<u16>, node: Node) -> SentinelPort {
-    let shared = Arc::new(SentinelState {
-        port: Arc::new(port),
-        announced,
-        node,
-        tunables: Tunables::default(),
-        draining: AtomicBool::new(false),
-    });
+/// Serves clients of this listener.
+pub(crate) fn open(listener: TcpListener, port: Port, monitored: Monitored) -> SentinelPort {
+    let shared =
+        Arc::new(SentinelState { port: Arc::new(port), monitored, draining: AtomicBool::new(false) });
     let (stop, stopped) = watch::channel(());
     shared.port.server.all_ports.set_sentinel(&shared.port);
     let listening = async move {

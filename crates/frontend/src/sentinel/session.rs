@@ -1,16 +1,16 @@
 //! One client of the Sentinel port, without IO: bytes of requests in, replies and events out.
 //!
 //! The data port's [`crate::command::session::Session`] handles commands about the connection (AUTH, HELLO, CLIENT …), and keeps
-//! the protocol and the name. This module handles subscriptions and SENTINEL.
+//! the protocol and the name. This module handles subscriptions, and leaves SENTINEL to the [`Masters`].
 
-use super::replies;
-use super::scene::{Master, SentinelView, Tunables};
+use super::replies::{self, Summary};
 use super::table::table;
 use crate::client::Client;
 use crate::command::diagnostics::info;
 use crate::command::session::{self, Action};
-use crate::command::{Next, integer, not_for_subscribers};
+use crate::command::{Next, not_for_subscribers};
 use crate::port::{Port, PortContext};
+use crate::stats::notices::Notice;
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{help, introspect};
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob};
@@ -31,26 +31,22 @@ const SUBSCRIPTION_BYTES: usize = 256 * 1024;
 /// The only channel that clients may publish to. Redis Sentinels announce themselves there.
 const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
-const NO_SUCH_MASTER: Error = Error::new("ERR No such master with that name");
+pub(super) const NO_SUCH_MASTER: Error = Error::new("ERR No such master with that name");
 
-/// The state that a session reads to answer requests.
-pub(super) struct Surroundings<'a> {
-    pub(super) port: &'a Port,
-    /// The 40 hex digits that identify this server.
-    pub(super) id: &'a str,
-    /// The port number that clients know, if it is a different one.
-    pub(super) announced_port: Option<u16>,
-    pub(super) tunables: &'a Tunables,
-    /// This server's current view of the cluster; `None` while it belongs to no cluster.
-    pub(super) scene: &'a dyn Fn() -> Option<SentinelView>,
-    /// Sends an event about a client's change to the subscribers of this server: the master, the event's name, and its payload.
-    pub(super) publish: &'a dyn Fn(Master<'_>, &str, String),
-}
+/// What a port without a password has beside SENTINEL and COMMAND. None of these shows or disturbs another client.
+const PUBLIC_COMMANDS: &str = "auth hello info ping quit reset role subscribe psubscribe unsubscribe punsubscribe \
+    client|caching client|getname client|id client|no-evict client|no-touch client|setinfo client|setname client|tracking";
 
-impl Surroundings<'_> {
-    fn level(&self) -> u16 {
-        (self.scene)().map_or(kvorum_cluster::BASE_LEVEL, |scene| scene.view.topology.level)
-    }
+/// What a Sentinel port monitors: the shards of a server, or a proxy itself.
+pub(super) trait Masters {
+    fn port(&self) -> &Port;
+    /// The feature level of the cluster.
+    fn level(&self) -> u16;
+    fn summaries(&self) -> Vec<Summary>;
+    /// Whether there are masters, and none has this name.
+    fn is_misnamed(&self, name: &[u8]) -> bool;
+    /// Runs a subcommand of SENTINEL.
+    fn run(&self, command: &Command, args: Args<'_>, out: &mut RespSink) -> Result<Step, Error>;
 }
 
 /// How a connection continues.
@@ -128,7 +124,7 @@ impl Session {
     }
 
     /// Answers the complete requests in the buffer.
-    pub(super) fn turn(&mut self, around: &Surroundings<'_>, out: &mut RespSink) -> Step {
+    pub(super) fn turn(&mut self, around: &dyn Masters, out: &mut RespSink) -> Step {
         if self.finished {
             return Step::Close;
         }
@@ -137,7 +133,7 @@ impl Session {
         for _ in 0..TURN_REQUESTS {
             let limits = RequestLimits {
                 bulk_bytes: REQUEST_BYTES as u64,
-                unauthenticated: self.inner.lacks_password(around.port),
+                unauthenticated: self.inner.lacks_password(around.port()),
             };
             step = match decoder.next(limits) {
                 Ok(Some(args)) => {
@@ -164,9 +160,9 @@ impl Session {
         step
     }
 
-    fn on_request(&mut self, args: Args<'_>, around: &Surroundings<'_>, out: &mut RespSink) -> Step {
+    fn on_request(&mut self, args: Args<'_>, around: &dyn Masters, out: &mut RespSink) -> Step {
         out.set_protocol(self.client.protocol());
-        let command = match self.inner.admit(table(), args, around.port) {
+        let command = match self.inner.admit(table(), args, around.port()) {
             Ok(command) => Ok(command),
             Err(Action::Refuse { error, .. }) => Err(error),
             Err(_) => return Step::Close,
@@ -174,9 +170,31 @@ impl Session {
         match command.and_then(|command| self.run(command, args, around, out)) {
             Ok(step) => step,
             Err(error) => {
+                self.report_failed_login(args, &error, around.port());
                 out.error(error.text());
                 Step::Again
             }
+        }
+    }
+
+    /// Libraries only say that no Sentinel is reachable. Health checks and probes get such errors too, but not for these commands.
+    fn report_failed_login(&self, args: Args<'_>, error: &Error, port: &Port) {
+        const COMMANDS: [&[u8]; 5] = [b"auth", b"hello", b"sentinel", b"subscribe", b"psubscribe"];
+        const CODES: [&[u8]; 4] = [b"NOAUTH", b"WRONGPASS", b"NOPERM", b"ERR AUTH"];
+        if COMMANDS.iter().any(|name| name.eq_ignore_ascii_case(args[0]))
+            && let Some(code) = CODES.into_iter().find(|code| error.text().starts_with(code))
+        {
+            self.inner.report_with(Notice::SentinelLogin, &[b" error=", code].concat(), port);
+        }
+    }
+
+    fn report_unknown_master(&self, command: &Command, args: Args<'_>, around: &dyn Masters) {
+        let discovers = matches!(
+            command.subname(),
+            "get-master-addr-by-name" | "master" | "replicas" | "sentinels" | "slaves"
+        );
+        if discovers && around.is_misnamed(args[2]) {
+            self.inner.report_with(Notice::SentinelName, &[b" master=", args[2]].concat(), around.port());
         }
     }
 
@@ -184,7 +202,7 @@ impl Session {
         &mut self,
         command: &'static Command,
         args: Args<'_>,
-        around: &Surroundings<'_>,
+        around: &dyn Masters,
         out: &mut RespSink,
     ) -> Result<Step, Error> {
         self.client.update(|profile| profile.command = command.name);
@@ -192,8 +210,16 @@ impl Session {
         if silenced && !command.flags.has(Flags::FOR_SUBSCRIBERS) {
             return Err(not_for_subscribers(command));
         }
+        let is_public = around.port().role.is_public();
+        if is_public
+            && !matches!(command.container(), "sentinel" | "command")
+            && !PUBLIC_COMMANDS.split(' ').any(|name| name == command.name)
+        {
+            return Err(Error::new("ERR The Sentinel port of a proxy does not have this command"));
+        }
         self.commands += 1;
         match command.name {
+            "auth" if is_public => out.ok(),
             "ping" if silenced => {
                 if args.len() > 2 {
                     return Err(Error::wrong_arity("ping"));
@@ -202,17 +228,20 @@ impl Session {
                 out.bulk(b"pong");
                 out.bulk(args.get(1).copied().unwrap_or_default());
             }
-            "hello" => self.inner.greet(args, around.port, around.level(), ("sentinel", None), out)?,
-            "info" => {
-                let own = replies::info((around.scene)().as_ref());
-                out.bulk(info::of_sentinel(args, around.port, around.level(), &own).as_bytes());
+            "hello" => {
+                let args = if is_public { without_login(args) } else { args.to_vec() };
+                self.inner.greet(&args, around.port(), around.level(), ("sentinel", None), out)?;
             }
-            "role" => role((around.scene)().as_ref(), out),
+            "info" => {
+                let own = replies::info(&around.summaries());
+                out.bulk(info::of_sentinel(args, around.port(), around.level(), &own).as_bytes());
+            }
+            "role" => role(&around.summaries(), out),
             "reset" => {
                 self.channels.clear();
                 self.patterns.clear();
                 self.record_subscriptions();
-                self.inner.reset(around.port);
+                self.inner.reset(around.port());
                 out.set_protocol(Protocol::Resp2);
                 out.simple("RESET");
             }
@@ -229,15 +258,21 @@ impl Session {
             }
             "acl|whoami" => out.bulk(self.client.login().name()),
             "acl|users" => {
-                let users = around.port.server.users.all();
+                let users = around.port().server.users.all();
                 out.array(users.len());
                 users.keys().for_each(|name| out.bulk(name));
             }
             _ if command.container() == "acl" => return Err(Error::SYNTAX),
             _ if command.container() == "command" => introspect::command(table(), args, out)?,
+            "sentinel|help" => {
+                table().lookup(args[0]).into_iter().for_each(|container| help::write(container, out))
+            }
             _ if command.container() == "sentinel" => {
-                crate::executor::audit(&self.client, command, args);
-                return self.sentinel(command, args, around, out);
+                if !is_public {
+                    crate::executor::audit(&self.client, command, args);
+                }
+                self.report_unknown_master(command, args, around);
+                return around.run(command, args, out);
             }
             // There are no keys to track, but see `adaptations::TRACKING_ON_SENTINEL`.
             "client|tracking" | "client|caching" => out.ok(),
@@ -247,7 +282,7 @@ impl Session {
                 return Err(Error::owned(format!("ERR CLIENT {name} is not supported by a Sentinel")));
             }
             _ => {
-                let context = PortContext { port: around.port, replica: None, node: None };
+                let context = PortContext { port: around.port(), replica: None, node: None };
                 return Ok(match self.inner.serve(command, args, context, out) {
                     Next::Close => Step::Close,
                     Next::Later(_) => Step::Shutdown,
@@ -366,97 +401,6 @@ impl Session {
             }
         }
     }
-
-    fn sentinel(
-        &mut self,
-        command: &Command,
-        args: Args<'_>,
-        around: &Surroundings<'_>,
-        out: &mut RespSink,
-    ) -> Result<Step, Error> {
-        let scene = (around.scene)();
-        let scene = scene.as_ref();
-        let master = |name: &[u8]| scene.and_then(|scene| scene.master(name)).ok_or(NO_SUCH_MASTER);
-        let tunables = around.tunables;
-        match command.subname() {
-            "masters" => {
-                let masters: Vec<Master<'_>> =
-                    scene.map(|scene| scene.masters().collect()).unwrap_or_default();
-                out.array(masters.len());
-                masters.into_iter().for_each(|master| replies::master(master, tunables, out));
-            }
-            "master" => replies::master(master(args[2])?, tunables, out),
-            "replicas" | "slaves" => {
-                let master = master(args[2])?;
-                out.array(master.slaves().count());
-                master.slaves().for_each(|replica| replies::replica(master, replica, tunables, out));
-            }
-            "sentinels" => {
-                let master = master(args[2])?;
-                let others: Vec<_> = master.scene.other_sentinels().collect();
-                out.array(others.len());
-                for (server, peer) in others {
-                    replies::sentinel(master, server, peer, tunables, out);
-                }
-            }
-            "get-master-addr-by-name" => {
-                match master(args[2]).ok().and_then(|master| master.reliable_address()) {
-                    Some((host, port)) => {
-                        out.array(2);
-                        out.bulk(host.as_bytes());
-                        out.bulk(port.to_string().as_bytes());
-                    }
-                    None => out.null_array(),
-                }
-            }
-            "is-master-down-by-addr" => is_master_down(args, scene, out)?,
-            "ckquorum" => check_quorum(master(args[2])?, out)?,
-            "failover" => {
-                let master = master(args[2])?;
-                if master.scene.transferred.contains(&master.shard.id) {
-                    return Err(Error::new("INPROG Failover already in progress"));
-                }
-                return Ok(Step::Failover(master.shard.id));
-            }
-            "monitor" => return monitor(args, scene),
-            "remove" => {
-                let name = master(args[2])?.name();
-                return Err(Error::owned(format!(
-                    "ERR SENTINEL REMOVE is not supported: {name} is a shard of this cluster and always monitored"
-                )));
-            }
-            "set" => {
-                let master = master(args[2])?;
-                let mut changes = Changes::default();
-                let outcome = set(args, master, tunables, &mut changes);
-                // If an option is refused, the ones before it still take effect.
-                for (option, value) in changes.0 {
-                    let (host, port) = master.address();
-                    let payload = format!("master {} {host} {port} {option} {value}", master.name());
-                    (around.publish)(master, "+set", payload);
-                }
-                outcome?;
-                out.ok();
-            }
-            "reset" => {
-                let masters = scene.into_iter().flat_map(SentinelView::masters);
-                let matching =
-                    masters.filter(|master| glob::matches(args[2], master.name().as_bytes(), true));
-                out.count(matching.count());
-            }
-            "config" => super::config::run(args, around, out)?,
-            // There is no separate configuration file for Sentinel.
-            "flushconfig" => out.ok(),
-            "info-cache" => info_cache(args, scene, out),
-            "myid" => out.bulk(around.id.as_bytes()),
-            "pending-scripts" => out.array(0),
-            "simulate-failure" => simulate_failure(args, out)?,
-            "debug" => debug(args, scene, out)?,
-            "help" => table().lookup(args[0]).into_iter().for_each(|container| help::write(container, out)),
-            _ => return Err(Error::unknown_subcommand("sentinel", args[1])),
-        }
-        Ok(Step::Again)
-    }
 }
 
 #[derive(Clone, Copy)]
@@ -481,193 +425,27 @@ impl Kind {
     }
 }
 
-fn role(scene: Option<&SentinelView>, out: &mut RespSink) {
-    let names: Vec<String> =
-        scene.into_iter().flat_map(SentinelView::masters).map(|master| master.name()).collect();
+/// The arguments of HELLO without its option AUTH.
+fn without_login<'a>(args: Args<'a>) -> Vec<&'a [u8]> {
+    let (head, mut options) = args.split_at(args.len().min(2));
+    let mut kept = head.to_vec();
+    loop {
+        match options {
+            [option, _, _, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => options = rest,
+            [option, value, rest @ ..] => {
+                kept.extend([option, value]);
+                options = rest;
+            }
+            rest => return [&kept, rest].concat(),
+        }
+    }
+}
+
+fn role(masters: &[Summary], out: &mut RespSink) {
     out.array(2);
     out.bulk(b"sentinel");
-    out.array(names.len());
-    names.iter().for_each(|name| out.bulk(name.as_bytes()));
-}
-
-/// SENTINEL IS-MASTER-DOWN-BY-ADDR ip port epoch runid. Raft elects the leaders, so this never returns a vote.
-fn is_master_down(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) -> Outcome {
-    let (port, _epoch) = (integer(args[3])?, integer(args[4])?);
-    let is_there = |master: &Master<'_>| {
-        let (host, its_port) = master.address();
-        host.as_bytes() == args[2] && i64::from(its_port) == port
-    };
-    let found = scene.into_iter().flat_map(SentinelView::masters).find(is_there);
-    out.array(3);
-    out.int(i64::from(found.is_some_and(|master| master.is_subjectively_down())));
-    out.bulk(b"*");
-    out.int(0);
-    Ok(())
-}
-
-fn check_quorum(master: Master<'_>, out: &mut RespSink) -> Outcome {
-    let (usable, quorum) = (master.scene.usable(), master.scene.quorum());
-    if usable < quorum {
-        // The quorum is the majority, so it is not reached either.
-        return Err(Error::owned(format!(
-            "NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the specified quorum for this master. \
-             Not enough available Sentinels to reach the majority and authorize a failover"
-        )));
-    }
-    out.simple(&format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached"));
-    Ok(())
-}
-
-/// SENTINEL MONITOR name ip port quorum: makes Redis's checks, then refuses.
-fn monitor(args: Args<'_>, scene: Option<&SentinelView>) -> Result<Step, Error> {
-    let number = |text: &[u8]| integer(text).ok();
-    let quorum = number(args[5]).ok_or(Error::new("ERR Invalid quorum"))?;
-    let port = number(args[4]).ok_or(Error::new("ERR Invalid port"))?;
-    if quorum <= 0 {
-        return Err(Error::new("ERR Quorum must be 1 or greater."));
-    }
-    if !(0..=65535).contains(&port) {
-        return Err(Error::new("ERR Invalid port number"));
-    }
-    if scene.is_some_and(|scene| scene.master(args[2]).is_some()) {
-        return Err(Error::new("ERR Duplicate master name."));
-    }
-    Err(Error::new(
-        "ERR SENTINEL MONITOR is not supported: the masters are the shards of this cluster and always monitored",
-    ))
-}
-
-/// The options that a SENTINEL SET changed, as the client wrote them, with their values. Each option is kept once, with
-/// its last value. Otherwise a long request could create so many events that the subscribers' feed overflows.
-#[derive(Default)]
-struct Changes(Vec<(String, String)>);
-
-impl Changes {
-    fn note(&mut self, option: &[u8], value: &[u8]) {
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        self.0.retain(|(known, _)| !known.as_bytes().eq_ignore_ascii_case(option));
-        let value = if option.eq_ignore_ascii_case(b"auth-pass") { "******".to_owned() } else { text(value) };
-        self.0.push((text(option), value));
-    }
-}
-
-/// SENTINEL SET name option value …
-fn set(args: Args<'_>, master: Master<'_>, tunables: &Tunables, changes: &mut Changes) -> Outcome {
-    let shard = master.shard.id;
-    let mut options = &args[3..];
-    while let [option, rest @ ..] = options {
-        let name = option.to_ascii_lowercase();
-        let unknown =
-            || Error::quoting("ERR Unknown option or number of arguments for SENTINEL SET '", option, "'");
-        let [value, more @ ..] = rest else { return Err(unknown()) };
-        let invalid = || {
-            let after = format!("' for SENTINEL SET '{}'", String::from_utf8_lossy(option));
-            Error::quoting("ERR Invalid argument '", value, &after)
-        };
-        let number = || {
-            let number = integer(value).ok().and_then(|number| u64::try_from(number).ok());
-            number.filter(|number| *number > 0).ok_or_else(invalid)
-        };
-        match name.as_slice() {
-            b"down-after-milliseconds" => {
-                let number = number()?;
-                tunables.set(shard, |tuned| tuned.down_after_ms = Some(number));
-            }
-            b"failover-timeout" => {
-                let number = number()?;
-                tunables.set(shard, |tuned| tuned.failover_timeout_ms = Some(number));
-            }
-            b"parallel-syncs" => {
-                let number = number()?;
-                tunables.set(shard, |tuned| tuned.parallel_syncs = Some(number));
-            }
-            b"quorum" => {
-                let quorum = master.scene.quorum();
-                if number()? != quorum as u64 {
-                    return Err(Error::owned(format!(
-                        "ERR the quorum is the majority of the servers, {quorum}, and cannot be changed"
-                    )));
-                }
-            }
-            b"notification-script" | b"client-reconfig-script" => {
-                return Err(Error::new(
-                    "ERR Reconfiguration of scripts path is denied for security reasons. Check the deny-scripts-reconfig \
-                     configuration directive in your Sentinel configuration",
-                ));
-            }
-            // Servers watch each other over their peer ports, which need no client password.
-            b"auth-pass" | b"auth-user" => {}
-            _ => return Err(unknown()),
-        }
-        changes.note(option, value);
-        options = more;
-    }
-    Ok(())
-}
-
-/// SENTINEL INFO-CACHE name …: the cache is empty, because servers do not ask each other for INFO.
-fn info_cache(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) {
-    let masters: Vec<Master<'_>> =
-        args[2..].iter().filter_map(|name| scene.and_then(|scene| scene.master(name))).collect();
-    out.map(masters.len());
+    out.array(masters.len());
     for master in masters {
-        out.bulk(master.name().as_bytes());
-        out.array(1 + master.slaves().count());
-        for replica in std::iter::once(master.replica).chain(master.slaves()) {
-            out.array(2);
-            out.int(i64::try_from(master.scene.heard_ms(replica.server)).unwrap_or(i64::MAX));
-            out.null();
-        }
+        out.bulk(master.name.as_bytes());
     }
-}
-
-/// SENTINEL SIMULATE-FAILURE flag …
-fn simulate_failure(args: Args<'_>, out: &mut RespSink) -> Outcome {
-    // Only the first flag is read: each possible value ends the command.
-    match args[2].to_ascii_lowercase().as_slice() {
-        b"help" => {
-            out.array(2);
-            out.bulk(b"crash-after-election");
-            out.bulk(b"crash-after-promotion");
-            Ok(())
-        }
-        b"crash-after-election" | b"crash-after-promotion" => Err(Error::new(
-            "ERR SENTINEL SIMULATE-FAILURE is not supported: kill the process to test a failure",
-        )),
-        _ => Err(Error::new("ERR Unknown failure simulation specified")),
-    }
-}
-
-/// SENTINEL DEBUG: Redis Sentinel's timers, with values where this server has something similar.
-fn debug(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) -> Outcome {
-    if let Some(option) = args.get(2) {
-        return Err(Error::quoting(
-            "ERR Unknown option or number of arguments for SENTINEL DEBUG '",
-            option,
-            "'",
-        ));
-    }
-    const SIGN_OF_LIFE_MS: u64 = 200;
-    let silent_after_ms = scene.map_or(0, |scene| super::scene::millis(scene.silent_after));
-    let rows = [
-        ("INFO-PERIOD", SIGN_OF_LIFE_MS),
-        ("PING-PERIOD", SIGN_OF_LIFE_MS),
-        ("ASK-PERIOD", SIGN_OF_LIFE_MS),
-        ("PUBLISH-PERIOD", SIGN_OF_LIFE_MS),
-        ("DEFAULT-DOWN-AFTER", silent_after_ms),
-        ("DEFAULT-FAILOVER-TIMEOUT", 180_000),
-        ("TILT-TRIGGER", 0),
-        ("TILT-PERIOD", 0),
-        ("SLAVE-RECONF-TIMEOUT", 0),
-        ("MIN-LINK-RECONNECT-PERIOD", 0),
-        ("ELECTION-TIMEOUT", silent_after_ms),
-        ("SCRIPT-MAX-RUNTIME", 0),
-        ("SCRIPT-RETRY-DELAY", 0),
-    ];
-    out.map(rows.len());
-    for (name, value) in rows {
-        out.bulk(name.as_bytes());
-        out.bulk(value.to_string().as_bytes());
-    }
-    Ok(())
 }

@@ -1,7 +1,8 @@
 //! A session of the Sentinel port without a server, for tests and fuzzers.
 
 use super::scene::{SentinelView, Tunables};
-use super::session::{Session, Step, Surroundings};
+use super::session::{Session, Step};
+use super::shards::Surroundings;
 use crate::port::backend::Backend;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{MasterNames, Mode, ReplicaId, SentinelId, ServerId, ShardId};

@@ -2,7 +2,8 @@
 //! those of a Redis Sentinel 8.6 to the same requests.
 
 use super::scene::{SentinelView, Tunables};
-use super::session::{Session, Step, Surroundings};
+use super::session::{Session, Step};
+use super::shards::Surroundings;
 use super::testing::scene;
 use crate::port::Port;
 use crate::testing::{Scripted, port};

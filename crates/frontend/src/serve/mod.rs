@@ -24,7 +24,7 @@ use crate::port::role::PortRole;
 use crate::port::server::shutdown::Control;
 use crate::port::state::{OpenPorts, PortState};
 use crate::port::{CommandSet, Port, ServerContext, site, tie_breaker};
-use crate::sentinel::{self, SentinelPort};
+use crate::sentinel::{self, Monitored, SentinelPort};
 use crate::serve::status::ServerStatus;
 use crate::stats::CommandIndex;
 use crate::stats::clock::process_start;
@@ -245,5 +245,5 @@ fn open_sentinel(node: &Node, server: &Arc<ServerContext>) -> Result<Option<Sent
     port.role = PortRole::Sentinel;
     node.announce_sentinel(announced.unwrap_or(address.port()));
     info!(%address, "serving clients on the Sentinel port");
-    Ok(Some(sentinel::open(listener, port, announced, node.clone())))
+    Ok(Some(sentinel::open(listener, port, Monitored::shards(node.clone(), address.port(), announced))))
 }

@@ -93,6 +93,7 @@ impl LiveSettings {
             is_restoring: Flag::default(),
             is_replaced: Flag::default(),
             is_blocked: Flag::default(),
+            followed_topology: kvorum_config::EndpointTopology::Auto.into(),
             stalls: Arc::clone(&self.stalls),
             is_cut_off: Arc::default(),
             users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),

@@ -1,4 +1,4 @@
-//! Remembers the last client of an endpoint or proxy that needs an operator's attention, for the log and for
+//! Remembers the last client that needs an operator's attention, for the log and for
 //! `cluster status`. The client itself gets no error, or may have ignored it.
 
 use super::clock;
@@ -26,14 +26,19 @@ pub(crate) enum Notice {
     RejectedSelect,
     /// Its request has failed only because its keys are on several shards.
     RefusedAcrossSlots,
+    /// The Sentinel port has rejected its password, or the lack of one.
+    SentinelLogin,
+    /// It has asked the Sentinel port for a master that does not exist.
+    SentinelName,
 }
 
 impl Notice {
-    /// The subcommand of KVORUM with which a proxy reports it.
-    pub(crate) fn subcommand(self) -> &'static [u8] {
+    /// The subcommand of KVORUM with which a proxy reports it. A proxy's Sentinel port rejects nobody.
+    pub(crate) fn subcommand(self) -> Option<&'static [u8]> {
         match self {
-            Notice::RejectedSelect => b"REJECTED-SELECT",
-            Notice::RefusedAcrossSlots => b"REFUSED-ACROSS-SLOTS",
+            Notice::RejectedSelect => Some(b"REJECTED-SELECT"),
+            Notice::RefusedAcrossSlots => Some(b"REFUSED-ACROSS-SLOTS"),
+            Notice::SentinelLogin | Notice::SentinelName => None,
         }
     }
 
@@ -46,6 +51,16 @@ impl Notice {
             Notice::RefusedAcrossSlots => {
                 warn!(client, "refused a request across slots; the error names the remedy")
             }
+            Notice::SentinelLogin => warn!(
+                client,
+                "rejected a Sentinel client; set its Sentinel user and password to those of the data, or point it \
+                 at a proxy's --sentinel-port"
+            ),
+            Notice::SentinelName => warn!(
+                client,
+                "a Sentinel client has asked for an unknown master; set sentinel-master-name to that name, or point \
+                 it at a proxy's --sentinel-port"
+            ),
         }
     }
 }
@@ -53,7 +68,7 @@ impl Notice {
 /// The time and the client of the last notice of each kind.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    last: [Mutex<Option<(Instant, String)>>; 2],
+    last: [Mutex<Option<(Instant, String)>>; 4],
     /// The distinct clients whose SELECT was rejected, oldest first. They never expire, because a connection selects
     /// only once.
     selecting: Mutex<VecDeque<String>>,

@@ -82,7 +82,13 @@ impl Console {
         let (me, now_ms) = (self.me(), wall_ms());
         let mut reports = self.reports();
         for report in reports.values_mut().filter(|_| clients == Clients::Hidden) {
-            for client in report.rejected_select.iter_mut().chain(&mut report.refused_across_slots) {
+            let noticed = [
+                &mut report.rejected_select,
+                &mut report.refused_across_slots,
+                &mut report.sentinel_login_failure,
+                &mut report.sentinel_name_failure,
+            ];
+            for client in noticed.into_iter().flatten() {
                 "see the log, or `kvorum cluster status`".clone_into(client);
             }
             report.unordered_proxies.fill("see `kvorum cluster status`".to_owned());
@@ -131,6 +137,7 @@ impl Console {
             balance::uneven(&view.topology, shares, &peer),
             databases::outgrowing(&pinned, &servers, &shards, &peer),
             databases::clients(&view.topology, &reports, &peer),
+            crate::health::sentinel::rejected_clients(&view.topology, &reports),
             crate::health::cross_slot::problems(&reports, &shards),
         ]
         .concat();

@@ -93,6 +93,8 @@ impl Console {
             has_cross_slot_errors: own.has_cross_slot_errors,
             cross_slot: own.cross_slot.clone(),
             loading: description.loading.into_keys().collect(),
+            sentinel_login_failure: self.status.sentinel_login_failure(),
+            sentinel_name_failure: self.status.sentinel_name_failure(),
             refused_across_slots: self.status.refused_across_slots(),
             unordered_proxies: unordered_proxies.map(|host| host.to_string()).collect(),
             tiebreaker_address: self

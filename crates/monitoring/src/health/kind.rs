@@ -87,6 +87,10 @@ kinds! {
     ConnectionLeak = "connection-leak",
     /// A server or proxy rejected a SELECT in the last ten minutes.
     SelectRejected = "select-rejected",
+    /// A Sentinel port rejected a client's login in the last ten minutes.
+    SentinelLogin = "sentinel-login",
+    /// A client asked a Sentinel port for an unknown master in the last ten minutes.
+    SentinelName = "sentinel-name",
     /// An endpoint or proxy returned CROSSSLOT in the last ten minutes.
     CrossSlot = "cross-slot",
     /// The coordinator of cross-slot requests was nearly always busy, in the last ten minutes.

@@ -22,5 +22,6 @@ pub(crate) mod proofs;
 pub(crate) mod quorum;
 pub(crate) mod redundancy;
 pub(crate) mod rejections;
+pub(crate) mod sentinel;
 pub(crate) mod standby;
 pub(crate) mod trust;

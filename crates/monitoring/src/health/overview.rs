@@ -58,6 +58,10 @@ pub(crate) struct Report {
     pub(crate) loading: Vec<u16>,
     /// A client whose request was refused across slots lately, with its error.
     pub(crate) refused_across_slots: Option<String>,
+    /// A client whose login its Sentinel port has rejected lately.
+    pub(crate) sentinel_login_failure: Option<String>,
+    /// A client that has asked that port for an unknown master lately.
+    pub(crate) sentinel_name_failure: Option<String>,
     /// The hosts of proxies of version 0.4, once the cluster could keep the order across shards.
     pub(crate) unordered_proxies: Vec<String>,
     /// Its `tiebreaker-address`.

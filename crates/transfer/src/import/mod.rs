@@ -34,7 +34,7 @@ use findings::Findings;
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {
     /// RDB files or an AOF (path, directory, s3://, az://, or - for standard input), a Kvorum backup, or a live
-    /// server: redis[s]://USER:PASSWORD@HOST:PORT or a .NET connection string. The password defaults to
+    /// server or its Sentinel: redis[s]://USER:PASSWORD@HOST:PORT or a .NET connection string. The password defaults to
     /// KVORUM_SOURCE_PASSWORD in the environment
     #[arg(long, value_name = "SOURCE", num_args = 1.., required_unless_present = "abandon")]
     from: Vec<Secret>,
@@ -69,6 +69,8 @@ pub struct Args {
     credentials: KvorumArgs,
     #[command(flatten)]
     source_credentials: SourceArgs,
+    #[command(flatten)]
+    sentinel: live::SentinelArgs,
 }
 
 impl Args {

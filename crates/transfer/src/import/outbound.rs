@@ -23,7 +23,7 @@ use crate::report::say;
 pub(crate) fn export(url: &Url, options: &export::Args) -> Result<()> {
     let args = import_args(url, options);
     options.discover_source()?;
-    live::run(&options.from, options.credentials.load()?, plan(url, options, &args)?)?;
+    live::run(&options.from, options.credentials.load()?, None, plan(url, options, &args)?)?;
     if !options.dry_run {
         say("The cutover is done. Start the writers on the target.");
     }

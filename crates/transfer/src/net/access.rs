@@ -81,7 +81,12 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(super) fn current_password(&self) -> Option<Secret> {
+    /// The same TLS settings with another user and password.
+    pub(crate) fn with_login(&self, user: Option<String>, password: Option<Secret>) -> Access {
+        Access { user, password, password_file: None, ..self.clone() }
+    }
+
+    pub(crate) fn current_password(&self) -> Option<Secret> {
         self.password_file.as_ref().map(|file| file.current()).or_else(|| self.password.clone())
     }
 
@@ -181,6 +186,9 @@ pub(crate) struct TargetArgs {
 
 impl TargetArgs {
     pub(crate) fn load(&self, url: &Url) -> Result<Access> {
+        if url.master_name.is_some() {
+            return Err(UrlError::Sentinel.into());
+        }
         let identity = self.target_cert.as_deref().zip(self.target_key.as_deref());
         Access::of_url(
             url,

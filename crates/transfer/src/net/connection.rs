@@ -31,6 +31,11 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects and authenticates.
     pub(crate) fn open(address: &Address, access: &Access) -> Result<Connection> {
+        Connection::open_within(address, access, TIMEOUT)
+    }
+
+    /// The same with a shorter time for connecting, and for each reply.
+    pub(crate) fn open_within(address: &Address, access: &Access, timeout: Duration) -> Result<Connection> {
         let dial = async {
             let tcp = TcpStream::connect((address.host.as_str(), address.port)).await?;
             tcp.set_nodelay(true)?;
@@ -42,10 +47,10 @@ impl Connection {
         let runtime = runtime()?;
         let limits = ClientLimits {
             reply_bytes: MAX_REPLY_BYTES,
-            io_timeout: Some(TIMEOUT),
+            io_timeout: Some(timeout),
             ..ClientLimits::default()
         };
-        let connect = Client::connect(dial, Some(CONNECT_TIMEOUT), limits);
+        let connect = Client::connect(dial, Some(CONNECT_TIMEOUT.min(timeout)), limits);
         let mut client = runtime.block_on(connect).on_server("request", address)?;
         let password = access.current_password();
         let text = password.as_ref().map(|password| password.0.as_str());

@@ -7,6 +7,7 @@ use std::path::Path;
 use super::access::{Address, AddressError, Secret};
 
 const DEFAULT_PORT: u16 = 6379;
+const SENTINEL_PORT: u16 = 26379;
 /// The default of StackExchange.Redis with `ssl=True`.
 const DEFAULT_TLS_PORT: u16 = 6380;
 /// StackExchange.Redis enables TLS for these domains by default.
@@ -22,6 +23,10 @@ const IGNORED_OPTIONS: &str = "abortconnect allowadmin channelprefix checkcertif
 #[derive(Debug)]
 pub(crate) struct Url {
     pub(crate) address: Address,
+    /// The further Sentinels of a connection string.
+    pub(crate) other_addresses: Vec<Address>,
+    /// `serviceName`, which makes the addresses those of Sentinels.
+    pub(crate) master_name: Option<String>,
     pub(crate) has_tls: bool,
     /// The name in the server's certificate, if it differs from the host.
     pub(crate) tls_name: Option<String>,
@@ -47,7 +52,7 @@ pub(crate) enum UrlError {
     Option(usize),
     #[error("ssl must be True or False")]
     TlsFlag,
-    #[error("Sentinel is not supported; use the master's address")]
+    #[error("the target of an export cannot be a Sentinel; use the master's address")]
     Sentinel,
     #[error(transparent)]
     Address(#[from] AddressError),
@@ -94,22 +99,28 @@ impl Url {
         Ok(options.into_url(address, has_tls))
     }
 
-    /// Of several endpoints, the first is used.
+    /// Of several endpoints, only the first is used, unless they are Sentinels.
     fn from_connection_string(text: &str) -> Result<Url, UrlError> {
         let mut options = Options::default();
-        let mut endpoint = None;
+        let mut endpoints = Vec::new();
         let mut position = 0;
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             // After the password, a bare word may be the rest of a password with a comma.
             let may_omit_port = options.password.is_empty() && !part.contains('=');
             if may_omit_port || part.parse::<Address>().is_ok() {
-                endpoint.get_or_insert(part);
+                endpoints.push(part);
             } else {
                 position += 1;
                 options.set(position, part)?;
             }
         }
-        let endpoint = endpoint.ok_or(AddressError::Syntax)?;
+        let (endpoint, others) = endpoints.split_first().ok_or(AddressError::Syntax)?;
+        if options.master_name.is_some() {
+            let sentinel = |endpoint: &&str| with_default_port(endpoint, SENTINEL_PORT);
+            let other_addresses = others.iter().map(sentinel).collect::<Result<_, _>>()?;
+            let has_tls = options.has_tls == Some(true);
+            return Ok(Url { other_addresses, ..options.into_url(sentinel(endpoint)?, has_tls) });
+        }
         let with_tls = with_default_port(endpoint, DEFAULT_TLS_PORT)?;
         let is_azure = AZURE_DOMAINS.iter().any(|domain| with_tls.host.ends_with(domain));
         let has_tls = options.has_tls.unwrap_or(is_azure && with_tls.port != DEFAULT_PORT);
@@ -124,6 +135,7 @@ struct Options {
     password: String,
     has_tls: Option<bool>,
     tls_name: Option<String>,
+    master_name: Option<String>,
 }
 
 impl Options {
@@ -140,7 +152,7 @@ impl Options {
             "sslhost" if value.is_empty() => {}
             "sslhost" => self.tls_name = Some(with_default_port(value, DEFAULT_TLS_PORT)?.host),
             "db" | "database" | "defaultdatabase" => check_database(value)?,
-            "servicename" => return Err(UrlError::Sentinel),
+            "servicename" => self.master_name = Some(value.to_owned()),
             // `$NAME=` disables a command in StackExchange.Redis.
             name if name.starts_with('$') || name.ends_with("timeout") => {}
             name if IGNORED_OPTIONS.split(' ').any(|ignored| ignored == name) => {}
@@ -151,7 +163,15 @@ impl Options {
 
     fn into_url(self, address: Address, has_tls: bool) -> Url {
         let user = Some(self.user).filter(|user| !user.is_empty());
-        Url { address, has_tls, tls_name: self.tls_name, user, password: Some(Secret(self.password)) }
+        Url {
+            address,
+            other_addresses: Vec::new(),
+            master_name: self.master_name,
+            has_tls,
+            tls_name: self.tls_name,
+            user,
+            password: Some(Secret(self.password)),
+        }
     }
 }
 
@@ -229,6 +249,13 @@ mod tests {
         assert_eq!(read("password=k,a:1,b:2,defaultDatabase=0,$CONFIG=,syncTimeout=9"), "a:1  k false");
         assert_eq!(read("c.redis.cache.windows.net,password=k"), "c.redis.cache.windows.net:6380  k true");
         assert_eq!(read("c.redis.cache.windows.net:6379"), "c.redis.cache.windows.net:6379   false");
+    }
+
+    #[test]
+    fn a_service_name_makes_all_hosts_sentinels() {
+        let url = Url::parse("a,b:5000,serviceName=orders,password=k").unwrap().unwrap();
+        assert_eq!(url.master_name.as_deref(), Some("orders"));
+        assert_eq!([url.address.to_string(), url.other_addresses[0].to_string()], ["a:26379", "b:5000"]);
     }
 
     #[test]

@@ -94,6 +94,7 @@ pub(super) const SUITES: &[Suite] = &[
                 "reading_a_nearly_full",
                 "several_live_databases",
                 "the_export_of_a_full",
+                "with_sentinels_",
             ],
         ),
         280,

@@ -71,7 +71,8 @@ impl Footprint {
             units.borrow_mut().push(UnitUse { unit: slot.number(), access });
             false
         };
-        if uses_libraries || command.meets_lock(0, args, &add_slot) || scripts_roam && command.runs_lua(args) {
+        if uses_libraries || command.meets_lock(0, args, &add_slot) || scripts_roam && command.runs_lua(args)
+        {
             self.units.push(UnitUse { unit: ALL_SLOTS, access });
         }
     }

@@ -186,7 +186,8 @@ impl<S: Shards> Job<S> {
                 }
                 // The round was dropped on one shard, so it has not run on any.
                 Progress::Failed(failure) => {
-                    let is_declined = failure.refused.is_some_and(|part| matches!(part.outcome, Outcome::Refused(_)));
+                    let is_declined =
+                        failure.refused.is_some_and(|part| matches!(part.outcome, Outcome::Refused(_)));
                     return if is_declined { Attempt::Declined } else { Attempt::Failed };
                 }
             }

@@ -115,8 +115,10 @@ fn a_flush_is_one_round_that_is_repeated_once_all_shards_take_writes() {
 
 #[test]
 fn a_change_of_libraries_is_one_round_that_evens_out_the_shards() {
-    let load = |n: u8| format!("FUNCTION LOAD #!lua~name=lib\nredis.register_function('f',function()return~{n}~end)");
-    let mut client = cluster();
+    let load = |n: u8| {
+        format!("FUNCTION LOAD #!lua~name=lib\nredis.register_function('f',function()return~{n}~end)")
+    };
+    let mut client = ordered();
     client.world().broken = Some((2, Some(Outcome::Unavailable)));
     assert_eq!(client.call(&load(1)), format!("-{CLUSTER_DOWN}"));
     assert_eq!(client.call("FCALL f 1 b"), "-ERR Function not found");

@@ -86,6 +86,13 @@ fn write_sections(args: Args<'_>, facts: &Facts<'_>, sections: &[(&str, bool, Se
     sections.join("\r\n")
 }
 
+/// What libraries need of the section `server`.
+fn public_server(facts: &Facts<'_>) -> String {
+    let version = crate::port::redis_version(facts.level);
+    let run_id = &facts.context.port.run_id;
+    section("Server", &[("redis_version", &version), ("redis_mode", &facts.mode), ("run_id", run_id)])
+}
+
 /// INFO on the Sentinel port; `sentinel` holds the fields of the section of that name.
 pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, level: u16, sentinel: &str) -> String {
     /// In Redis's order; the section `sentinel` follows them.
@@ -102,7 +109,9 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, level: u16, sentinel: &st
         names_raft: false,
         addressing: Addressing::Announced,
     };
-    let mut text = write_sections(args, &facts, &SECTIONS);
+    const PUBLIC_SECTIONS: [(&str, bool, Section); 1] = [("server", true, public_server)];
+    let mut text =
+        write_sections(args, &facts, if port.role.is_public() { &PUBLIC_SECTIONS } else { &SECTIONS });
     let asked = &args[1..];
     let is_wanted = |arg: &&[u8]| {
         ["sentinel", "all", "everything", "default"]

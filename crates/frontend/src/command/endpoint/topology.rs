@@ -3,8 +3,8 @@
 //! The replies need no server, so a proxy gives them itself. They never change during a failover.
 
 use super::{display_name, pinned_slot};
+use crate::adaptations::OWN_FULL_TOPOLOGY;
 use crate::command::{Answer, Call, DONE, cluster};
-use crate::route::addressing::Addressing;
 use kvorum_cluster::{Address, Mode, describe};
 use kvorum_config::EndpointTopology;
 use kvorum_keyspace::{Error, Outcome, SLOTS, Sink};
@@ -13,10 +13,24 @@ use kvorum_keyspace::{Error, Outcome, SLOTS, Sink};
 const NODE_ID: &str = "6b766f72756d2d656e64706f696e740000000001";
 const LAST_SLOT: u16 = SLOTS - 1;
 
+/// A proxy without a value of its own has that of its servers.
+fn setting(call: &Call<'_>) -> EndpointTopology {
+    let port = call.context.port;
+    let own = port.settings.endpoint_topology.get();
+    let followed = *port.server.followed_topology.lock();
+    let needs_own =
+        || call.session.client.with_profile(|profile| OWN_FULL_TOPOLOGY.applies_to(&profile.lib_name));
+    if own != EndpointTopology::Auto || followed == EndpointTopology::Full && needs_own() {
+        own
+    } else {
+        followed
+    }
+}
+
 /// Fails unless the setting is `needed` or `full`.
 fn require(call: &Call<'_>, needed: EndpointTopology) -> Outcome {
     let mode = call.context.original_mode();
-    match call.context.port.settings.endpoint_topology.get().in_mode(mode) {
+    match setting(call).in_mode(mode) {
         shown if shown == needed || shown == EndpointTopology::Full => Ok(()),
         // Clients compare this text to detect a standalone Redis.
         EndpointTopology::None if mode == Mode::Standalone => Err(cluster::DISABLED),
@@ -37,23 +51,9 @@ fn require_sharded_database(call: &Call<'_>) -> Outcome {
     if pinned_slot(call).is_some() { Err(cluster::DISABLED) } else { Ok(()) }
 }
 
-/// `endpoint-announce`, or the address that the client connected to. Internal clients get `peer-host`.
 fn address(call: &Call<'_>) -> Address {
     let port = call.context.port;
-    let peer_host = &port.settings.start.peer_host;
-    let configured = match call.session.addressing {
-        Addressing::Announced => port.settings.endpoint_announce.get().0,
-        Addressing::Internal => {
-            (!peer_host.is_empty() && port.number > 0).then(|| Address::new(peer_host, port.number))
-        }
-    };
-    configured.unwrap_or_else(|| {
-        let local = call.session.client.local;
-        let ip = local.ip().to_canonical();
-        // Scripts and clients of the Unix socket have no such address.
-        let host = if ip.is_unspecified() { "127.0.0.1".to_owned() } else { ip.to_string() };
-        Address::new(host, if local.port() == 0 { port.number } else { local.port() })
-    })
+    call.session.addressing.endpoint(&port.settings, port.number, call.session.client.local)
 }
 
 /// READONLY, READWRITE and ASKING have no effect, because an endpoint reads from leaders.

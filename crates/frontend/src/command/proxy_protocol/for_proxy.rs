@@ -123,6 +123,11 @@ pub(crate) struct Status {
     /// The server knows that the cluster's standby was promoted.
     #[serde(default)]
     pub(crate) is_replaced: bool,
+    /// The server's `endpoint-topology` and `sentinel-master-name`. Servers of version 0.4 omit them.
+    #[serde(default)]
+    pub(crate) endpoint_topology: Option<String>,
+    #[serde(default)]
+    pub(crate) master_name: Option<String>,
     pub(crate) needs_login: bool,
     /// The server reaches no majority, or has left the cluster.
     pub(crate) is_partitioned: bool,
@@ -173,6 +178,8 @@ impl Status {
             is_converted: topology.is_converted(),
             is_demoted: topology.demotion().is_active(),
             is_replaced: node.is_replaced(),
+            endpoint_topology: Some(server.settings.endpoint_topology.get().to_string()),
+            master_name: Some(node.config().master_name.clone()),
             needs_login,
             is_partitioned: !is_member || !view.hears_majority(),
             lacks_leader: serving

@@ -59,7 +59,7 @@ pub(crate) struct EndpointRole {
 impl Role {
     pub(super) fn new(port: &Port, client: &Client) -> Role {
         match &port.role {
-            PortRole::Data | PortRole::Sentinel => Role::DataPort(DataPortRole {
+            PortRole::Data | PortRole::Sentinel | PortRole::ProxySentinel => Role::DataPort(DataPortRole {
                 affinity: LeaderAffinity::new(client.needs_leader.is_on()),
                 promotion: Promotion::default(),
             }),

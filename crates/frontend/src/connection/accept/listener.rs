@@ -10,7 +10,6 @@ use crate::connection::transport::socket::ClientSocket;
 use crate::limits::admission::{Refusal, Rules};
 use crate::port::BACKLOG;
 use crate::port::backend::Backend;
-use crate::port::role::PortRole;
 use crate::port::server::tls::{NEEDS_TLS, negotiate};
 use crate::port::state::{Handed, PortState};
 use crate::port::{Port, ServerContext};
@@ -110,7 +109,7 @@ pub(crate) async fn accept_until<C>(
     let mut warned = None;
     let mut intake = Intake::new(&port.server.stalls);
     // Nothing that waits at the Sentinel port can overwrite data.
-    let serves_data = !matches!(port.role, PortRole::Sentinel);
+    let serves_data = port.role.serves_data();
     let mut sample = tokio::time::interval(SAMPLE_INTERVAL);
     sample.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -63,6 +63,8 @@ pub(crate) struct ServerContext {
     pub(crate) is_replaced: Flag,
     /// Whether the server refuses to create a cluster beside another site.
     pub(crate) is_blocked: Flag,
+    /// In a proxy: the `endpoint-topology` of its servers.
+    pub(crate) followed_topology: parking_lot::Mutex<kvorum_config::EndpointTopology>,
     pub(crate) stalls: Arc<StallGuard>,
     /// Whether the server has disconnected its clients because of a partition that still lasts.
     pub(crate) is_cut_off: Arc<Flag>,

@@ -105,6 +105,16 @@ impl ServerStatus {
         self.server.notices.recent(Notice::RefusedAcrossSlots)
     }
 
+    /// The last client whose login the Sentinel port has rejected in the last ten minutes.
+    pub fn sentinel_login_failure(&self) -> Option<String> {
+        self.server.notices.recent(Notice::SentinelLogin)
+    }
+
+    /// The last client that has asked the Sentinel port for an unknown master in the last ten minutes.
+    pub fn sentinel_name_failure(&self) -> Option<String> {
+        self.server.notices.recent(Notice::SentinelName)
+    }
+
     /// The current settings.
     pub fn settings(&self) -> &Settings {
         &self.server.settings

@@ -55,7 +55,14 @@ pub static FLUSHALL: RoutedCommand =
 /// Is logged like its inner command and meets the same obstacles, but changes nothing.
 pub static CHECK_WRITE: RoutedCommand = RoutedCommand {
     name: "check-write",
-    serves: &["flushdb", "flushall", "function|load", "function|restore", "function|delete", "function|flush"],
+    serves: &[
+        "flushdb",
+        "flushall",
+        "function|load",
+        "function|restore",
+        "function|delete",
+        "function|flush",
+    ],
     row: Command::new("check-write", -3, Run::Write(check_write))
         .flags("routed write")
         .work(Work::Constant)

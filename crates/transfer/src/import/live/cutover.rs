@@ -2,7 +2,7 @@
 //!
 //! Contract: the cutover succeeds only when all of this holds. The importer never stops the source's clients itself.
 //!
-//! - The source is *current*: it has the same identity, and a replica has heard from its master since the attempt began.
+//! - The source is *current*: it has the same identity, no failover has replaced it, and a replica has heard from its master since the attempt began.
 //! - It is *quiet*: neither its own counters nor its stream or notifications show a client's write.
 //! - The compared keys are equal. Notifications can miss writes, so copied keys need one whole pass that finds nothing to repair.
 //! - The target has room to keep them.
@@ -24,6 +24,7 @@ use crate::error::{Error, Result, ServerError, SourceError, TargetError};
 use crate::import::capacity::Capacity;
 use crate::import::progress::Phase;
 use crate::import::{Args, Compare};
+use crate::net::access::Address;
 use crate::net::keyspace::Deadlines;
 use crate::net::retry::retrying;
 use crate::net::runtime;
@@ -106,6 +107,7 @@ pub(super) struct Cutover<'a> {
 /// The source at the start of an attempt.
 struct Baseline {
     masters: Vec<ServerInfo>,
+    addresses: Vec<Address>,
     observed_writes: u64,
     accepted_failovers: u64,
 }
@@ -141,10 +143,13 @@ impl Cutover<'_> {
         for master in 0..source.masters() {
             self.await_replica(master)?;
         }
+        source.observe()?;
         let accepted_failovers = source.accepted_failovers();
+        let addresses = source.addresses();
         self.catch_up(Duration::ZERO)?;
         let baseline = Baseline {
             accepted_failovers,
+            addresses,
             masters: source.check()?,
             observed_writes: progress.sum(|gauge| &gauge.writes),
         };
@@ -166,7 +171,7 @@ impl Cutover<'_> {
             // The comparison may have copied more keys.
             self.require_room()?;
         } else if extent == Compare::None {
-            return Ok(());
+            return self.confirm_master(&baseline);
         } else {
             let differences = comparison.run(extent == Compare::Sample)?;
             let differences = self.lasting(&mut comparison, differences)?;
@@ -179,11 +184,19 @@ impl Cutover<'_> {
             }
             require_equal(&differences)?;
         }
+        self.confirm_master(&baseline)?;
         if let Some(key) = &comparison.rounded_document {
             warn(format_args!("the target has rounded floats in JSON documents; first key: {}", quoted(key)));
         }
         say(format_args!("Compared {}: source and target match.", counted(comparison.compared, "key")));
         Ok(())
+    }
+
+    /// Fails unless the servers that were compared are still the masters.
+    fn confirm_master(&self, baseline: &Baseline) -> Result<()> {
+        let source = &self.migration.source;
+        source.confirm_master()?;
+        if source.addresses() == baseline.addresses { Ok(()) } else { Err(ServerError::FailedOver.into()) }
     }
 
     /// The source may have grown since it was measured.
@@ -347,7 +360,7 @@ impl Cutover<'_> {
             }
             std::thread::sleep(POLL);
             if checked.elapsed() > SOURCE_CHECK_INTERVAL {
-                match self.migration.source.check() {
+                match self.migration.source.observe() {
                     // The threads report a master that is out of reach.
                     Err(error) if !error.is_transient() => return Err(error),
                     _ => checked = Instant::now(),

@@ -62,6 +62,11 @@ impl SourceIdentity {
         has_same_run_id && !self.run_id.is_empty() && !info.is_replica() && !was_promoted
     }
 
+    /// Whether another server has shared this one's history up to some point.
+    pub(super) fn is_parent_of(&self, info: &ServerInfo) -> bool {
+        !self.replication_id.is_empty() && self.replication_id == info.text("master_replid2")
+    }
+
     /// The form in the target's marker. Persisted and frozen.
     pub(super) fn encode(&self) -> String {
         format!("{},{},{},{}", self.kvorum_history, self.run_id, self.replication_id, self.copied_offset)

@@ -17,9 +17,11 @@ mod info;
 mod module_values;
 mod psync;
 mod scan;
+mod sentinels;
 mod series;
 mod source;
 mod spool;
+mod successors;
 mod threads;
 mod touched;
 
@@ -50,6 +52,8 @@ use compare::{Comparison, Differences};
 use cutover::{Cutover, CutoverRequests};
 use deletions::DeletionAudit;
 use eviction::{EvictionGuard, EvictionWatch};
+pub(super) use sentinels::SentinelArgs;
+use sentinels::Sentinels;
 use series::RuleReader;
 use source::Source;
 use spool::Spool;
@@ -91,7 +95,10 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
     if args.replace {
         return Err(SourceError::ReplaceNeedsRdb.into());
     }
-    run(std::slice::from_ref(&url.address), args.source_credentials.load(url)?, Plan::new(args)?)?;
+    let access = args.source_credentials.load(url)?;
+    let plan = Plan::new(args)?;
+    let sentinels = Sentinels::discover(url, &access, &args.sentinel)?;
+    run(std::slice::from_ref(&url.address), access, sentinels, plan)?;
     if !args.dry_run {
         say("The cutover is done. Start the writers on Kvorum.");
     }
@@ -99,10 +106,15 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
 }
 
 /// Checks the source, copies it, and follows it until the cutover.
-pub(super) fn run(seeds: &[Address], access: Access, plan: Plan<'_>) -> Result<()> {
+pub(super) fn run(
+    seeds: &[Address],
+    access: Access,
+    sentinels: Option<Sentinels>,
+    plan: Plan<'_>,
+) -> Result<()> {
     let args = plan.args;
     let requests = CutoverRequests::listen(!args.live.once && !args.dry_run)?;
-    let source = Arc::new(Source::discover(seeds, access, args.live.accept_failover)?);
+    let source = Arc::new(Source::discover(seeds, access, sentinels, args.live.accept_failover)?);
     retrying(|| source.check_apart_from(&plan.target))?;
     retrying(|| source.check_complete())?;
     let evictions = EvictionWatch::start(&source, &plan)?;
@@ -135,7 +147,7 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
         receivers: Arc::default(),
         source,
     });
-    let (feed, name) = migration.open(&plan)?;
+    let (mut feed, name) = migration.open(&plan)?;
     let is_scan = matches!(feed, Feed::Scan(_));
     let check_reads = |findings: &Findings| {
         if args.live.compare == Some(Compare::None) && !is_scan {
@@ -179,7 +191,7 @@ fn transfer(source: Arc<Source>, plan: Plan<'_>, requests: &CutoverRequests) -> 
     let claim = plan.inspection.claim(&name, migration.source.masters(), &migration.pinned_databases)?;
 
     migration.progress.enter(Phase::Copying);
-    migration.follow(&feed, claim, args, requests).map_err(|error| Error::Unfinished(error.into()))?;
+    migration.follow(&mut feed, claim, args, requests).map_err(|error| Error::Unfinished(error.into()))?;
     if let Feed::Psync(spool, _) = feed {
         spool.discard();
     }
@@ -255,7 +267,7 @@ impl Migration {
     /// Writes to the target until the cutover has succeeded, and then releases it.
     fn follow(
         self: &Arc<Self>,
-        feed: &Feed,
+        feed: &mut Feed,
         mut claim: Arc<Claim>,
         args: &Args,
         requests: &CutoverRequests,
@@ -268,7 +280,15 @@ impl Migration {
             let writers = Arc::new(Threads::default());
             let changes = self.start_writers(feed, &claim, &writers)?;
             let cutover = Cutover { migration: self, writers: &writers, changes: &changes, args };
-            match (cutover.guide(requests), feed) {
+            match (cutover.guide(requests), &mut *feed) {
+                (Err(error @ Error::Source(SourceError::Diverged(_))), Feed::Psync(spool, streams)) => {
+                    warn(format_args!("{error}; copying all keys again"));
+                    spool.end_replay()?;
+                    claim = claim.renew()?;
+                    _ = writers.stop();
+                    spool.clear_parts()?;
+                    *streams = retrying(|| psync::open(self, spool))?;
+                }
                 (Err(error), Feed::Psync(spool, _)) if changes.is_empty() && error.is_replay_failure() => {
                     warn(format_args!(
                         "{error}; copying changed keys from now on instead of replaying commands"

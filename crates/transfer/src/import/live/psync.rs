@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::changes::Changes;
 use super::spool::{Origin, Part, Spool};
+use super::threads::in_parallel;
 use super::touched::{self, Touched};
 use super::{Migration, Threads};
 use crate::destination::marker::Place;
@@ -22,6 +23,7 @@ use crate::import::files::Files;
 use crate::import::findings::Findings;
 use crate::import::progress::Gauge;
 use crate::import::replay::{Replay, subject};
+use crate::net::access::Address;
 use crate::net::connection::{Connection, TIMEOUT};
 use crate::net::retry::{Retry, retrying};
 use crate::net::snapshot;
@@ -42,6 +44,8 @@ pub(super) struct Stream {
     master: usize,
     part: Arc<Part>,
     origin: Origin,
+    /// The server that has last sent the stream.
+    sender: Address,
     /// Whether this importer knows that the target has everything before the spool's cursor.
     is_applied_to_cursor: Arc<AtomicBool>,
 }
@@ -63,7 +67,9 @@ pub(super) fn open(migration: &Arc<Migration>, spool: &Spool) -> Result<Vec<Stre
             }
         };
         let migration = Arc::clone(migration);
-        let mut stream = Stream { migration, master, part, origin, is_applied_to_cursor: Arc::default() };
+        let sender = source.address(master);
+        let mut stream =
+            Stream { migration, master, part, origin, sender, is_applied_to_cursor: Arc::default() };
         // Nothing may be copied from a server that does not continue the stream.
         let connection = match connection {
             Some(connection) => connection,
@@ -73,10 +79,7 @@ pub(super) fn open(migration: &Arc<Migration>, spool: &Spool) -> Result<Vec<Stre
         stream.migration.receivers.spawn(move |threads| receiver.receive(Some(connection), threads));
         Ok(stream)
     };
-    let outcomes: Vec<Result<Stream>> = std::thread::scope(|scope| {
-        let handles: Vec<_> = (0..source.masters()).map(|master| scope.spawn(move || open(master))).collect();
-        handles.into_iter().map(|handle| handle.join().map_err(|_| Error::Panicked)?).collect()
-    });
+    let outcomes = in_parallel(&Vec::from_iter(0..source.masters()), |master| open(*master));
     // Another method is an option only while no master sends a stream.
     let has_begun = outcomes.iter().any(Result::is_ok);
     outcomes
@@ -170,8 +173,12 @@ impl Stream {
         let next = self.origin.offset + self.part.received() + 1;
         let answer = psync(&mut connection, &self.origin.replication_id, &next.to_string())?;
         if answer[0] != "CONTINUE" {
+            if self.migration.source.has_sentinels() && connection.address != self.sender {
+                return Err(SourceError::Diverged(connection.address).into());
+            }
             return Err(SourceError::BacklogLost(connection.address).into());
         }
+        self.sender.clone_from(&connection.address);
         // The history has another id after a failover.
         if let Some(id) = answer.get(1).filter(|id| **id != self.origin.replication_id) {
             self.origin.replication_id.clone_from(id);

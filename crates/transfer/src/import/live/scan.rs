@@ -94,10 +94,7 @@ pub(super) fn follow(
     threads: &Arc<Threads>,
 ) -> Result<()> {
     let recorded_identity = claim.source_identity(master)?;
-    if let Some(recorded) = SourceIdentity::decode(&recorded_identity) {
-        migration.source.with_identity(master, |identity| *identity = recorded);
-        migration.source.require_identity(master)?;
-    }
+    migration.source.resume(master, SourceIdentity::decode(&recorded_identity))?;
     let mut copier = Copier {
         migration: Arc::clone(migration),
         master,
@@ -223,7 +220,7 @@ impl Copier {
 
     /// `--accept-failover` must not mirror a server that has restarted without its data.
     fn check_unverified_failover(&mut self, connection: &mut Connection) -> Result<()> {
-        let failovers = self.migration.source.accepted_failovers();
+        let failovers = self.migration.source.unverified_failovers();
         if failovers == self.checked_failovers {
             return Ok(());
         }

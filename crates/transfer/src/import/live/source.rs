@@ -1,10 +1,10 @@
 //! A running source and its masters.
 //!
-//! Contract: every connection is checked against the master's [identity](super::identity) before it is used. In a Redis Cluster and in
-//! Kvorum, connections follow failovers. A standalone Redis is always reached at the given address, and may be a replica.
+//! Contract: every connection is checked against the master's [identity](super::identity) before it is used. In a Redis Cluster, in
+//! Kvorum and with Sentinels, connections follow failovers. Any other Redis is always reached at the given address, and may be a replica.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_resp::client::ErrorCode;
@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 
 use super::identity::SourceIdentity;
 use super::info::ServerInfo;
+use super::sentinels::Sentinels;
+use super::successors::Successors;
 use crate::destination::Target;
 use crate::destination::marker::{has_marker, marker_name, unique_id};
 use crate::error::{Error, Result, ServerError, SourceError, TargetError};
@@ -21,7 +23,7 @@ use crate::net::endpoint;
 use crate::net::keyspace::{self, Deadlines};
 use crate::net::retry::retrying;
 use crate::net::slots::Slots;
-use crate::report::warn;
+use crate::report::{note, warn};
 
 /// Most addresses that are remembered for a master.
 const MAX_NODES: usize = 32;
@@ -38,8 +40,13 @@ pub(super) struct Source {
     pub(super) deadlines: Deadlines,
     pub(super) has_field_ttls: bool,
     follows_failovers: bool,
+    sentinels: Option<Sentinels>,
+    /// Only if it does not follow failovers.
+    successors: Option<Mutex<Successors>>,
     /// `None` without `--accept-failover`.
-    accepted_failovers: Option<AtomicU64>,
+    unverified_failovers: Option<AtomicU64>,
+    /// Those by Sentinels after which the master lacks some copied writes.
+    lossy_failovers: AtomicU64,
     /// How far the source's clock is ahead of this machine's.
     clock_skew_ms: i64,
     masters: Vec<Master>,
@@ -51,13 +58,26 @@ struct Master {
     nodes: Mutex<Vec<Address>>,
     /// Locked during a whole check, so that an older report is never compared with a newer one.
     identity: Mutex<Option<SourceIdentity>>,
+    /// Whether the target's record of the identity was read.
+    has_resumed: AtomicBool,
+    /// Where the identity was last verified.
+    verified_at: Mutex<Option<Address>>,
     /// An idle connection for [`Source::inspect`].
     monitor: Mutex<Option<Connection>>,
 }
 
 impl Source {
-    /// Learns the masters from the first of these servers that answers.
-    pub(super) fn discover(seeds: &[Address], access: Access, accepts_failovers: bool) -> Result<Source> {
+    /// Learns the masters from the first of these servers that answers, or from the Sentinels among them.
+    pub(super) fn discover(
+        given: &[Address],
+        access: Access,
+        sentinels: Option<Sentinels>,
+        accepts_failovers: bool,
+    ) -> Result<Source> {
+        let seeds = match &sentinels {
+            Some(sentinels) => &[sentinels.ask()?.master][..],
+            None => given,
+        };
         let mut connection = Err(Error::from(TargetError::NoAddress));
         for seed in seeds {
             connection = connection.or_else(|_| Connection::open(seed, &access));
@@ -74,20 +94,33 @@ impl Source {
         let slots = Slots::read(&mut connection)?;
         let master = |nodes: &Vec<Address>| Master { nodes: Mutex::new(nodes.clone()), ..Master::default() };
         let field_ttl_probe = connection.call(&["HPEXPIRETIME", "key", "FIELDS", "1", "field"]);
-        let source = Source {
-            seed: seeds[0].clone(),
+        let mut source = Source {
+            seed: given[0].clone(),
             access,
             deadlines: Deadlines::of(&mut connection)?,
             has_field_ttls: !field_ttl_probe
                 .is_err_and(|error| error.code() == Some(ErrorCode::UnknownCommand)),
-            follows_failovers: slots.is_cluster || info.is_kvorum(),
-            accepted_failovers: accepts_failovers.then(AtomicU64::default),
+            follows_failovers: slots.is_cluster || info.is_kvorum() || sentinels.is_some(),
+            sentinels,
+            successors: None,
+            unverified_failovers: accepts_failovers.then(AtomicU64::default),
+            lossy_failovers: AtomicU64::default(),
             clock_skew_ms,
             masters: slots.nodes.iter().map(master).collect(),
             slots,
         };
         if !source.follows_failovers && info.is_disconnected_replica() {
             return Err(SourceError::StaleReplica(connection.address).into());
+        }
+        if !source.follows_failovers {
+            let mut successors = Successors::watch(connection)?;
+            if successors.has_sentinels() {
+                note(
+                    "Sentinels watch the source. With a Sentinel's address in --from, the import follows failovers.",
+                );
+            }
+            successors.learn(&info);
+            source.successors = Some(Mutex::new(successors));
         }
         if !source.slots.is_cluster {
             source.remember(0, seeds.iter().cloned());
@@ -102,6 +135,44 @@ impl Source {
 
     pub(super) fn address(&self, master: usize) -> Address {
         self.masters[master].nodes.lock()[0].clone()
+    }
+
+    pub(super) fn addresses(&self) -> Vec<Address> {
+        (0..self.masters()).map(|master| self.address(master)).collect()
+    }
+
+    pub(super) fn has_sentinels(&self) -> bool {
+        self.sentinels.is_some()
+    }
+
+    /// Looks out for a failover that leaves the old master running, and checks the masters.
+    pub(super) fn observe(&self) -> Result<()> {
+        if self.has_sentinels() {
+            self.relocate(0);
+        }
+        let reports = self.check()?;
+        if let Some(successors) = &self.successors {
+            successors.lock().learn(&reports[0]);
+        }
+        Ok(())
+    }
+
+    /// Fails if a failover has replaced the master, or is about to.
+    pub(super) fn confirm_master(&self) -> Result<()> {
+        let address = self.address(0);
+        if let Some(sentinels) = &self.sentinels {
+            let verdict = sentinels.ask()?;
+            if verdict.master != address {
+                self.prefer(0, verdict.master);
+                return Err(ServerError::FailedOver.into());
+            }
+            if !verdict.is_settled {
+                return Err(ServerError::SentinelsUnsettled.into());
+            }
+        }
+        let Some(successors) = &self.successors else { return Ok(()) };
+        let successor = successors.lock().find(&self.info(0)?, &self.access);
+        successor.map_or(Ok(()), |successor| Err(SourceError::Replaced { address, successor }.into()))
     }
 
     /// Whether it may have keys outside database 0.
@@ -140,16 +211,23 @@ impl Source {
         if self.follows_failovers && (info.is_replica() || is_starting) {
             return Err(ServerError::NotMaster(address).into());
         }
+        let mut verified_at = self.masters[master].verified_at.lock();
+        let mut copied_offset = identity.as_ref().map_or(0, |known| known.copied_offset);
         if let Some(known) = identity.as_ref().filter(|known| !known.is_continued_by(&info)) {
             if info.is_disconnected_replica() || info.text("loading") == "1" {
                 return Err(ServerError::Synchronizing(address).into());
             }
-            if !known.hides_history() {
+            // A server that has restarted from an old file also branches off, but at the same address.
+            if self.has_sentinels() && verified_at.as_ref() != Some(&address) && known.is_parent_of(&info) {
+                self.lossy_failovers.fetch_add(1, Relaxed);
+                copied_offset = 0;
+            } else if known.hides_history() {
+                self.accept_failover(address.clone())?;
+            } else {
                 return Err(SourceError::HistoryChanged(address).into());
             }
-            self.accept_failover(address)?;
         }
-        let copied_offset = identity.as_ref().map_or(0, |known| known.copied_offset);
+        *verified_at = Some(address);
         *identity = Some(SourceIdentity::of(&info, copied_offset));
         if info.is_kvorum() {
             self.remember(master, info.replicas());
@@ -170,6 +248,14 @@ impl Source {
         work(self.masters[master].identity.lock().as_mut().expect("discovery has verified every master"))
     }
 
+    /// Takes the identity that an earlier importer has recorded. Later calls do nothing, because this one then knows more.
+    pub(super) fn resume(&self, master: usize, recorded: Option<SourceIdentity>) -> Result<()> {
+        let has_resumed = self.masters[master].has_resumed.swap(true, Relaxed);
+        let Some(recorded) = recorded.filter(|_| !has_resumed) else { return Ok(()) };
+        self.with_identity(master, |identity| *identity = recorded);
+        self.require_identity(master)
+    }
+
     /// Fails if a restart during an interruption would go unnoticed.
     pub(super) fn require_identity(&self, master: usize) -> Result<()> {
         if self.with_identity(master, |identity| identity.is_hidden()) {
@@ -179,7 +265,7 @@ impl Source {
     }
 
     fn accept_failover(&self, address: Address) -> Result<()> {
-        let Some(accepted) = &self.accepted_failovers else {
+        let Some(accepted) = &self.unverified_failovers else {
             return Err(SourceError::UnverifiedFailover(address).into());
         };
         if accepted.fetch_add(1, Relaxed) == 0 {
@@ -189,8 +275,13 @@ impl Source {
     }
 
     /// A number that rises whenever a failover is accepted without proof.
+    pub(super) fn unverified_failovers(&self) -> u64 {
+        self.unverified_failovers.as_ref().map_or(0, |accepted| accepted.load(Relaxed))
+    }
+
+    /// A number that rises with each failover after which all keys have to be copied again.
     pub(super) fn accepted_failovers(&self) -> u64 {
-        self.accepted_failovers.as_ref().map_or(0, |accepted| accepted.load(Relaxed))
+        self.unverified_failovers() + self.lossy_failovers.load(Relaxed)
     }
 
     /// A fresh report of a master, whose identity is checked.
@@ -281,8 +372,14 @@ impl Source {
         Ok(outcome)
     }
 
-    /// Asks the other nodes of the shard who its master is now.
+    /// Asks the Sentinels or the other nodes of the shard who its master is now.
     fn relocate(&self, master: usize) {
+        if let Some(sentinels) = &self.sentinels {
+            if let Ok(verdict) = sentinels.ask() {
+                self.prefer(master, verdict.master);
+            }
+            return;
+        }
         let mut candidates = self.masters[master].nodes.lock().clone();
         let failed = candidates[0].clone();
         candidates.rotate_left(1);
@@ -292,11 +389,18 @@ impl Source {
         candidates.push(self.seed.clone());
         let mut named = candidates.iter().filter_map(|node| self.master_named_by(node, master));
         if let Some(successor) = named.find(|named| *named != failed) {
-            let mut nodes = self.masters[master].nodes.lock();
-            nodes.retain(|node| *node != successor);
-            nodes.insert(0, successor);
-            nodes.truncate(MAX_NODES);
+            self.prefer(master, successor);
         }
+    }
+
+    fn prefer(&self, master: usize, successor: Address) {
+        let mut nodes = self.masters[master].nodes.lock();
+        if self.has_sentinels() && nodes[0] != successor {
+            note(format_args!("The source has failed over to {successor}."));
+        }
+        nodes.retain(|node| *node != successor);
+        nodes.insert(0, successor);
+        nodes.truncate(MAX_NODES);
     }
 
     fn master_named_by(&self, node: &Address, master: usize) -> Option<Address> {

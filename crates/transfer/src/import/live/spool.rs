@@ -63,6 +63,14 @@ impl Spool {
             .in_file(&self.dir)
     }
 
+    /// Removes the snapshots and streams, so that they are received anew. A stream without its origin would be continued by
+    /// another one, so the origins go last.
+    pub(super) fn clear_parts(&self) -> Result<()> {
+        let is_of_part = |name: &str| name.starts_with(|first: char| first.is_ascii_digit());
+        self.remove(|name| is_of_part(name) && !name.ends_with("-origin")).in_file(&self.dir)?;
+        self.remove(is_of_part).in_file(&self.dir)
+    }
+
     pub(super) fn id(&self) -> &str {
         &self.id
     }

@@ -45,3 +45,14 @@ impl Threads {
         self.check()
     }
 }
+
+/// Runs `work` for all items at once, so that a server that hangs delays no other one.
+pub(super) fn in_parallel<I: Sync, T: Send>(
+    items: &[I],
+    work: impl Fn(&I) -> Result<T> + Sync,
+) -> Vec<Result<T>> {
+    std::thread::scope(|scope| {
+        let handles = Vec::from_iter(items.iter().map(|item| scope.spawn(|| work(item))));
+        handles.into_iter().map(|handle| handle.join().map_err(|_| Error::Panicked)?).collect()
+    })
+}
