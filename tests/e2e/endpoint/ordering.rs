@@ -109,7 +109,8 @@ async fn all_shards_change_a_library_at_one_moment() -> Result<()> {
         Ok(())
     };
     let mut first = cluster.connect_endpoint(1).await?;
-    let mut second = cluster.connect_endpoint(2).await?;
+    let proxy = Proxy::start(&cluster, &[]).await?;
+    let mut second = proxy.connect().await?;
     for round in 0..25 {
         tokio::try_join!(load(&mut first, 2 * round), load(&mut second, 2 * round + 1))?;
         let versions =

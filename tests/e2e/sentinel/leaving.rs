@@ -14,7 +14,8 @@ use crate::suite::reshard::is_shown;
 
 /// A proxy, and the address of its Sentinel port.
 async fn start_proxy(cluster: &Cluster, flags: &[&str]) -> Result<(Proxy, String)> {
-    let sentinel = cluster.sentinel_addr(cluster.shape().servers + 1);
+    let after_the_servers = port_of(&cluster.sentinel_addr(1)).parse::<u16>()? + cluster.shape().servers;
+    let sentinel = format!("127.0.0.1:{after_the_servers}");
     let proxy = Proxy::start(cluster, &[&["--sentinel-port", port_of(&sentinel)], flags].concat()).await?;
     wait::until("its Sentinel port listens", async || ask(&sentinel, "PING").await).await?;
     Ok((proxy, sentinel))

@@ -140,6 +140,9 @@ impl Session {
                     let mark = out.bytes().len();
                     self.inner.begin();
                     let step = self.on_request(&args, around, out);
+                    if let Some(error) = out.bytes().get(mark..).and_then(|reply| reply.strip_prefix(b"-")) {
+                        self.report_failed_login(&args, error, around.port());
+                    }
                     if self.inner.is_muted() {
                         out.mute_since(mark);
                     }
@@ -170,7 +173,6 @@ impl Session {
         match command.and_then(|command| self.run(command, args, around, out)) {
             Ok(step) => step,
             Err(error) => {
-                self.report_failed_login(args, &error, around.port());
                 out.error(error.text());
                 Step::Again
             }
@@ -178,11 +180,11 @@ impl Session {
     }
 
     /// Libraries only say that no Sentinel is reachable. Health checks and probes get such errors too, but not for these commands.
-    fn report_failed_login(&self, args: Args<'_>, error: &Error, port: &Port) {
+    fn report_failed_login(&self, args: Args<'_>, error: &[u8], port: &Port) {
         const COMMANDS: [&[u8]; 5] = [b"auth", b"hello", b"sentinel", b"subscribe", b"psubscribe"];
         const CODES: [&[u8]; 4] = [b"NOAUTH", b"WRONGPASS", b"NOPERM", b"ERR AUTH"];
         if COMMANDS.iter().any(|name| name.eq_ignore_ascii_case(args[0]))
-            && let Some(code) = CODES.into_iter().find(|code| error.text().starts_with(code))
+            && let Some(code) = CODES.into_iter().find(|code| error.starts_with(code))
         {
             self.inner.report_with(Notice::SentinelLogin, &[b" error=", code].concat(), port);
         }
