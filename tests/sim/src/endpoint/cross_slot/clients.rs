@@ -13,6 +13,7 @@ use crate::trace::{Trace, say};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Connection, Value};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -40,7 +41,8 @@ const CLIENTS: [(u64, Role); 14] = [
 ];
 /// The error of a script that was rolled back, because slow rounds have used up its time.
 const SCRIPT_LIMIT: &str = "cross-slot-script-limit-ms";
-/// No hold time has expired for a pipeline of this age.
+/// No hold time expires for a pipeline of this age. One that has expired before it also ends within this time after
+/// the last error, if the shard is back.
 const BEFORE_ANY_ERROR: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy)]
@@ -68,6 +70,8 @@ pub(super) struct Clients {
     trace: Trace,
     history: Arc<Mutex<Vec<Operation>>>,
     allows_errors: Arc<AtomicBool>,
+    /// When each machine last returned CLUSTERDOWN.
+    last_outages: Arc<Mutex<BTreeMap<u64, Instant>>>,
     is_closing: Arc<AtomicBool>,
 }
 
@@ -80,6 +84,7 @@ impl Clients {
             trace: nemesis.trace.clone(),
             history: Arc::default(),
             allows_errors: Arc::default(),
+            last_outages: Arc::default(),
             is_closing: Arc::default(),
         };
         for (machine, role) in CLIENTS {
@@ -249,7 +254,7 @@ impl Client {
     /// Sends a pipeline, and returns whether all of it has run.
     async fn run(&mut self, requests: Vec<Request>, watched: &[(usize, usize)]) -> bool {
         let Some((number, mut connection)) = self.connect() else { return false };
-        let Clients { judge, trace, history, allows_errors, .. } = &self.clients;
+        let Clients { judge, trace, history, allows_errors, last_outages, .. } = &self.clients;
         let machine = self.machine;
         let mut commands = Vec::new();
         let mut last_commands = Vec::new();
@@ -277,9 +282,16 @@ impl Client {
         let replies = connection.pipeline_within(TIMEOUT, &commands).await.map_err(|error| error.kind());
         let mut may_fail = machine != HOME || allows_errors.load(Relaxed);
         let may_be_unknown = may_fail || judge.snapshots_loaded() > snapshots;
-        // Otherwise an error may have been among the lost replies, and later commands run after an error.
-        let is_cut_off =
-            replies.is_err() && !allows_errors.load(Relaxed) && began.elapsed() < BEFORE_ANY_ERROR;
+        if replies.iter().flatten().any(|reply| reply.error().is_some_and(|it| it.starts_with("CLUSTERDOWN")))
+        {
+            last_outages.lock().insert(machine, Instant::now());
+        }
+        let follows_outage =
+            last_outages.lock().get(&machine).is_some_and(|at| *at + BEFORE_ANY_ERROR > began);
+        let may_have_failed =
+            allows_errors.load(Relaxed) || follows_outage || began.elapsed() >= BEFORE_ANY_ERROR;
+        // An error may have been among the lost replies, and later commands run after an error.
+        let is_cut_off = replies.is_err() && !may_have_failed;
         let mut history = history.lock();
         let mut has_run = true;
         for (id, command) in last_commands {
