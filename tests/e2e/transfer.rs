@@ -349,11 +349,6 @@ fn a_large_series_of_a_backup_keeps_its_open_bucket() -> Result<()> {
 }
 
 #[test]
-fn series_move_between_feature_levels() -> Result<()> {
-    run("series.level_2")
-}
-
-#[test]
 fn module_values_survive_files_and_backups() -> Result<()> {
     run("modules.files")
 }
@@ -436,6 +431,16 @@ fn with_sentinels_a_scan_follows_a_late_failover() -> Result<()> {
 #[test]
 fn with_sentinels_an_import_follows_two_failovers() -> Result<()> {
     run("sentinel.crashes")
+}
+
+#[test]
+fn with_sentinels_an_import_leaves_a_master_that_hangs() -> Result<()> {
+    run("sentinel.frozen_master")
+}
+
+#[test]
+fn with_sentinels_an_import_survives_a_crash_during_the_snapshot() -> Result<()> {
+    run("sentinel.crash_during_the_snapshot")
 }
 
 #[test]

@@ -170,17 +170,22 @@ pub(crate) enum SourceError {
     #[error("the new master {0} cannot continue the replication stream of the old one")]
     Diverged(Address),
     #[error(
-        "{successor} has replaced {address} as the master, and the target lacks its writes. Start over with the \
-         address of a Sentinel or of the new master. If {successor} is only a detached copy, just rerun the command"
+        "{successor} has replaced {address} as the master, and the target lacks its writes; put the address of a \
+         Sentinel or of the new master in --from"
     )]
     Replaced { address: Address, successor: Address },
+    #[error(
+        "Sentinels may have replaced {0} as the master: it has lost replicas, and this user cannot find out why; \
+         put the address of a Sentinel in --from"
+    )]
+    MaybeReplaced(Address),
     #[error("{0} is not a Sentinel; give a Sentinel's address, or leave the master's name out")]
     NoSentinel(Address),
     #[error(
         "cannot log in to the Sentinel {0}; set KVORUM_SOURCE_SENTINEL_PASSWORD, and --sentinel-user if it has users"
     )]
     SentinelLogin(Address),
-    #[error("{sentinel} is a Sentinel of the masters {names:?}; choose one with --sentinel-master")]
+    #[error("{sentinel} is a Sentinel of the masters {names:?}; choose one of these with --sentinel-master")]
     SentinelMaster { sentinel: Address, names: Vec<String> },
     /// A key may have moved between two streams or snapshots, which are not ordered relative to each other.
     #[error("slot migration detected on the source; wait for it to finish, then start over")]
@@ -217,6 +222,8 @@ pub(crate) enum SourceError {
 /// A permanent problem with the Kvorum cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TargetError {
+    #[error("the target is at feature level {0}; upgrade it to this version of Kvorum first")]
+    UnservedLevel(u16),
     #[error("no server address given")]
     NoAddress,
     #[error("shard {0} has no slots")]
@@ -429,8 +436,9 @@ impl Error {
 
     fn password_hint(&self) -> &'static str {
         match self.code() {
-            Some(ErrorCode::NoAuth) => {
-                " (set KVORUM_SOURCE_PASSWORD for the source, or KVORUM_REQUIREPASS for Kvorum)"
+            Some(ErrorCode::NoAuth | ErrorCode::Other(b"WRONGPASS")) => {
+                " (set KVORUM_SOURCE_PASSWORD for the source, KVORUM_SOURCE_SENTINEL_PASSWORD for its Sentinels, or \
+                 KVORUM_REQUIREPASS for Kvorum)"
             }
             _ => "",
         }

@@ -1,5 +1,6 @@
 """Imports from a real Redis with two replicas and three Sentinels, which fails over."""
 
+import signal
 from typing import Any
 
 from checks import EQUAL, IN_STEP, assert_cut_over
@@ -99,6 +100,34 @@ def crashes(world: World) -> None:
     assert_cut_over(world, [third], target)
 
 
+def frozen_master(world: World) -> None:
+    """A master that hangs closes no connection."""
+    group, target = Group(world, replicas=1), Kvorum(world, 1)
+    group.await_all()
+    old = group.master()
+    importer = world.importer(group.url, target)
+    importer.expect(IN_STEP)
+    old.process.child.send_signal(signal.SIGSTOP)
+    new = group.await_successor(old)
+    new.client.set("new", 1)
+    importer.press_enter()
+    importer.finish(EQUAL)
+    assert_cut_over(world, [new], target)
+
+
+def crash_during_the_snapshot(world: World) -> None:
+    group, target = Group(world, replicas=1), Kvorum(world, 1)
+    group.await_all()
+    old = group.master()
+    old.client.mset({f"key:{number}": number for number in range(100)})
+    old.client.config_set("rdb-key-save-delay", 50_000)
+    importer = world.importer(group.url, target, "--once")
+    wait("the snapshot", lambda: importer.check_alive() and old.client.info()["rdb_bgsave_in_progress"])
+    old.process.kill()
+    importer.finish("failed over", EQUAL)
+    assert_cut_over(world, [group.await_successor(old)], target)
+
+
 def replaced_master(world: World) -> None:
     """With the master's own address, no match is reported, whether the failover came before the start or after it."""
     group, target = Group(world, replicas=1), Kvorum(world, 1)
@@ -106,12 +135,23 @@ def replaced_master(world: World) -> None:
     old = group.master()
     # The Sentinels would soon make it a replica, which the importer rejects for another reason.
     old.client.execute_command("ACL", "SETUSER", "default", "-replicaof", "-slaveof")
+    # This user has the documented permissions, so it cannot listen to the Sentinels. The replica does not know it.
+    rules = "on >m ~* +psync +replconf +info +time +@read +@connection"
+    old.client.execute_command("ACL", "SETUSER", "mover", *rules.split())
+    limited_url, limited_target = old.url.replace("//", "//mover:m@"), Kvorum(world, 1)
+    limited_flags = ("--flush", "--spool", world.path("spool"))
+    world.importer(limited_url, limited_target, *limited_flags, "--once").finish(EQUAL)
+    limited = world.importer(limited_url, limited_target, *limited_flags)
     importer = world.importer(old.url, target)
+    limited.expect(IN_STEP)
     importer.expect(IN_STEP)
     replaced = f"127.0.0.1:{group.fail_over().port} has replaced 127.0.0.1:{old.port}"
     importer.press_enter()
     assert EQUAL not in importer.finish(replaced, "Sentinels watch the source", code=1)
     assert EQUAL not in world.importer(old.url, target, "--flush", "--once").finish(replaced, code=1)
+    limited.press_enter()
+    assert EQUAL not in limited.finish("may have replaced", code=1)
+    assert EQUAL not in world.importer(limited_url, limited_target, *limited_flags, "--once").finish("may have replaced", code=1)
 
 
 def names_and_passwords(world: World) -> None:
@@ -125,6 +165,7 @@ def names_and_passwords(world: World) -> None:
         return world.kvorum(*words, env={"KVORUM_SOURCE_SENTINEL_PASSWORD": password})
 
     run(group.url, "--sentinel-master", NAME).finish("set KVORUM_SOURCE_SENTINEL_PASSWORD", code=1)
-    run(group.url, password="watch").finish(NAME, "other", "choose one with --sentinel-master", code=1)
+    run(group.url, password="wrong").finish("KVORUM_SOURCE_SENTINEL_PASSWORD", code=1)
+    run(group.url, password="watch").finish(NAME, "other", "choose one of these with --sentinel-master", code=1)
     run(group.servers[0].url, "--sentinel-master", NAME).finish("is not a Sentinel", code=1)
     run(group.url, "--sentinel-master", NAME, password="watch").finish(EQUAL)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use kvorum_tls::Dialer;
 
 use super::password_file::PasswordFile;
+use super::sockets::Sockets;
 pub(crate) use super::url::{Url, UrlError};
 use crate::error::Result;
 
@@ -78,6 +79,8 @@ pub(crate) struct Access {
     pub(crate) certified_name: Option<String>,
     /// The name in the certificates of all nodes, whatever their address.
     pub(crate) tls_name: Option<String>,
+    /// Learns of each connection that is opened.
+    pub(crate) sockets: Option<Arc<Sockets>>,
 }
 
 impl Access {
@@ -219,6 +222,7 @@ impl Access {
             tls: url.has_tls.then(|| Dialer::load(cacert, identity)).transpose()?,
             tls_name: url.tls_name.clone(),
             certified_name: Some(url.address.host.clone()).filter(|host| host.parse::<IpAddr>().is_err()),
+            sockets: None,
         })
     }
 }

@@ -1,5 +1,6 @@
 //! A blocking connection to Redis or Kvorum, with the credentials, limits and timeouts of a transfer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_resp::client::{BlockingClient, Client, ClientError, ClientLimits, ErrorReply, Reply};
@@ -26,6 +27,8 @@ pub(crate) struct Connection {
     access: Access,
     /// The password with which it has last authenticated.
     password: Option<Secret>,
+    /// Keeps it in [`Access::sockets`].
+    _socket: Option<Arc<std::net::TcpStream>>,
 }
 
 impl Connection {
@@ -36,9 +39,11 @@ impl Connection {
 
     /// The same with a shorter time for connecting, and for each reply.
     pub(crate) fn open_within(address: &Address, access: &Access, timeout: Duration) -> Result<Connection> {
+        let mut socket = None;
         let dial = async {
             let tcp = TcpStream::connect((address.host.as_str(), address.port)).await?;
             tcp.set_nodelay(true)?;
+            socket = access.sockets.as_ref().map(|sockets| sockets.add(address, &tcp)).transpose()?;
             match &access.tls {
                 Some(tls) => tls.connect(tcp, access.name_of(address)).await,
                 None => Ok(Stream::plain(tcp)),
@@ -63,6 +68,7 @@ impl Connection {
             pins_databases: None,
             access: access.clone(),
             password,
+            _socket: socket,
         })
     }
 

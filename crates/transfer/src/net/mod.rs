@@ -9,6 +9,7 @@ mod password_file;
 pub(crate) mod retry;
 pub(crate) mod slots;
 pub(crate) mod snapshot;
+pub(crate) mod sockets;
 mod url;
 
 use std::io;

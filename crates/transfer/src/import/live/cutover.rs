@@ -143,6 +143,7 @@ impl Cutover<'_> {
         for master in 0..source.masters() {
             self.await_replica(master)?;
         }
+        source.follow_sentinels();
         source.observe()?;
         let accepted_failovers = source.accepted_failovers();
         let addresses = source.addresses();

@@ -114,7 +114,7 @@ pub(super) fn run(
 ) -> Result<()> {
     let args = plan.args;
     let requests = CutoverRequests::listen(!args.live.once && !args.dry_run)?;
-    let source = Arc::new(Source::discover(seeds, access, sentinels, args.live.accept_failover)?);
+    let source = Source::discover(seeds, access, sentinels, args.live.accept_failover)?;
     retrying(|| source.check_apart_from(&plan.target))?;
     retrying(|| source.check_complete())?;
     let evictions = EvictionWatch::start(&source, &plan)?;

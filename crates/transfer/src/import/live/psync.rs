@@ -59,15 +59,16 @@ pub(super) fn open(migration: &Arc<Migration>, spool: &Spool) -> Result<Vec<Stre
         let (origin, connection) = match part.origin()? {
             Some(origin) => (origin, None),
             None => {
+                let attempt = || download(source.connect(master)?, &part, &migration.progress.gauges[master]);
                 let (origin, connection) =
-                    download(source.connect(master)?, &part, &migration.progress.gauges[master])?;
+                    if source.follows_failovers() { retrying(attempt) } else { attempt() }?;
                 // A master changes its replication ID for its first replica.
                 source.with_identity(master, |identity| identity.rename(&origin.replication_id));
                 (origin, Some(connection))
             }
         };
         let migration = Arc::clone(migration);
-        let sender = source.address(master);
+        let sender = connection.as_ref().map_or_else(|| source.address(master), |open| open.address.clone());
         let mut stream =
             Stream { migration, master, part, origin, sender, is_applied_to_cursor: Arc::default() };
         // Nothing may be copied from a server that does not continue the stream.
@@ -113,6 +114,7 @@ fn download(mut connection: Connection, part: &Part, gauge: &Gauge) -> Result<(O
     }
     let offset = offset.parse().map_err(|_| ServerError::ExpectedInteger).on_server("PSYNC", &address)?;
     let file = File::create(part.snapshot()).in_file(&part.snapshot())?;
+    gauge.done.set(0);
     let received = snapshot::begin(&mut connection).and_then(|incoming| {
         snapshot::receive(&mut connection, incoming, &file, |bytes| gauge.done.add(bytes))
     });

@@ -4,6 +4,7 @@
 //! Kvorum and with Sentinels, connections follow failovers. Any other Redis is always reached at the given address, and may be a replica.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -31,6 +32,8 @@ const MAX_NODES: usize = 32;
 const MAX_PROBED_DATABASES: u32 = 4096;
 /// How long a published message may take to reach another server of the target.
 const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often the Sentinels are asked for the master.
+const SENTINEL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Source {
     seed: Address,
@@ -70,10 +73,11 @@ impl Source {
     /// Learns the masters from the first of these servers that answers, or from the Sentinels among them.
     pub(super) fn discover(
         given: &[Address],
-        access: Access,
+        mut access: Access,
         sentinels: Option<Sentinels>,
         accepts_failovers: bool,
-    ) -> Result<Source> {
+    ) -> Result<Arc<Source>> {
+        access.sockets = sentinels.is_some().then(Arc::default);
         let seeds = match &sentinels {
             Some(sentinels) => &[sentinels.ask()?.master][..],
             None => given,
@@ -125,6 +129,16 @@ impl Source {
         if !source.slots.is_cluster {
             source.remember(0, seeds.iter().cloned());
         }
+        let source = Arc::new(source);
+        if source.has_sentinels() {
+            // All other threads may be waiting for a master that hangs.
+            let watched = Arc::downgrade(&source);
+            std::thread::spawn(move || {
+                while watched.upgrade().inspect(|source| source.follow_sentinels()).is_some() {
+                    std::thread::sleep(SENTINEL_INTERVAL);
+                }
+            });
+        }
         retrying(|| source.check())?;
         Ok(source)
     }
@@ -145,11 +159,22 @@ impl Source {
         self.sentinels.is_some()
     }
 
-    /// Looks out for a failover that leaves the old master running, and checks the masters.
-    pub(super) fn observe(&self) -> Result<()> {
-        if self.has_sentinels() {
-            self.relocate(0);
+    pub(super) fn follows_failovers(&self) -> bool {
+        self.follows_failovers
+    }
+
+    /// Takes the master that the Sentinels name, and ends the connections to its predecessors.
+    pub(super) fn follow_sentinels(&self) {
+        if let Some(verdict) = self.sentinels.as_ref().and_then(|sentinels| sentinels.ask().ok()) {
+            self.prefer(0, verdict.master);
         }
+        if let Some(sockets) = &self.access.sockets {
+            sockets.keep_only(&self.address(0));
+        }
+    }
+
+    /// Checks the masters, and notes who may succeed them.
+    pub(super) fn observe(&self) -> Result<()> {
         let reports = self.check()?;
         if let Some(successors) = &self.successors {
             successors.lock().learn(&reports[0]);
@@ -161,7 +186,7 @@ impl Source {
     pub(super) fn confirm_master(&self) -> Result<()> {
         let address = self.address(0);
         if let Some(sentinels) = &self.sentinels {
-            let verdict = sentinels.ask()?;
+            let verdict = sentinels.ask().map_err(|_| ServerError::SentinelsUnsettled)?;
             if verdict.master != address {
                 self.prefer(0, verdict.master);
                 return Err(ServerError::FailedOver.into());
@@ -171,8 +196,8 @@ impl Source {
             }
         }
         let Some(successors) = &self.successors else { return Ok(()) };
-        let successor = successors.lock().find(&self.info(0)?, &self.access);
-        successor.map_or(Ok(()), |successor| Err(SourceError::Replaced { address, successor }.into()))
+        let info = self.info(0)?;
+        Ok(successors.lock().rule_out(address, &info, &self.access)?)
     }
 
     /// Whether it may have keys outside database 0.
@@ -374,11 +399,8 @@ impl Source {
 
     /// Asks the Sentinels or the other nodes of the shard who its master is now.
     fn relocate(&self, master: usize) {
-        if let Some(sentinels) = &self.sentinels {
-            if let Ok(verdict) = sentinels.ask() {
-                self.prefer(master, verdict.master);
-            }
-            return;
+        if self.has_sentinels() {
+            return self.follow_sentinels();
         }
         let mut candidates = self.masters[master].nodes.lock().clone();
         let failed = candidates[0].clone();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::info::ServerInfo;
 use super::threads::in_parallel;
-use crate::error::Result;
+use crate::error::{Result, SourceError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::Connection;
 
@@ -20,32 +20,46 @@ const MAX_CANDIDATES: usize = 32;
 
 /// The servers that may succeed the source.
 pub(super) struct Successors {
-    candidates: Vec<Address>,
-    /// Subscribed to [`HELLO_CHANNEL`], if Sentinels watch the source.
+    candidates: Vec<Candidate>,
+    has_sentinels: bool,
+    /// Subscribed to [`HELLO_CHANNEL`], if Sentinels watch the source and its user may listen to them.
     hellos: Option<Connection>,
     began: Instant,
 }
 
+#[derive(PartialEq)]
+struct Candidate {
+    address: Address,
+    /// Otherwise a Sentinel has announced it, and it may be the source itself under another address.
+    was_replica: bool,
+}
+
 impl Successors {
     pub(super) fn watch(mut source: Connection) -> Result<Successors> {
-        let subscribers = source.call_if_allowed(&["PUBSUB", "NUMSUB", HELLO_CHANNEL])?;
-        let has_sentinels = subscribers.is_some_and(|reply| reply.element(1).integer::<u64>() > Some(0));
+        let has_sentinels = match source.call_if_allowed(&["PUBSUB", "NUMSUB", HELLO_CHANNEL])? {
+            Some(subscribers) => subscribers.element(1).integer::<u64>() > Some(0),
+            None => {
+                let subscribers = source.call(&["CLIENT", "LIST", "TYPE", "pubsub"]);
+                subscribers.is_ok_and(|list| list.text().contains(" name=sentinel-"))
+            }
+        };
         let is_subscribed = has_sentinels && source.call_if_allowed(&["SUBSCRIBE", HELLO_CHANNEL])?.is_some();
         Ok(Successors {
             candidates: Vec::new(),
+            has_sentinels,
             hellos: is_subscribed.then_some(source),
             began: Instant::now(),
         })
     }
 
     pub(super) fn has_sentinels(&self) -> bool {
-        self.hellos.is_some()
+        self.has_sentinels
     }
 
     /// Notes the replicas in a report of the source, and the masters that Sentinels have announced meanwhile.
     pub(super) fn learn(&mut self, source: &ServerInfo) {
-        for replica in source.replicas().filter(|replica| replica.port != 0) {
-            self.add(replica);
+        for address in replicas(source) {
+            self.add(Candidate { address, was_replica: true });
         }
         while let Some(mut hellos) = self.hellos.take() {
             let Ok(has_message) = hellos.client.wait_for_input(Duration::from_millis(1)) else { return };
@@ -54,35 +68,58 @@ impl Successors {
                 return;
             }
             let Ok(message) = hellos.client.read_reply() else { return };
-            if let Some(master) = announced_master(&message.element(2).text()) {
-                self.add(master);
+            if let Some(address) = announced_master(&message.element(2).text()) {
+                self.add(Candidate { address, was_replica: false });
             }
             self.hellos = Some(hellos);
         }
     }
 
-    /// A server whose history has branched off the source's.
-    pub(super) fn find(&mut self, source: &ServerInfo, access: &Access) -> Option<Address> {
-        if self.has_sentinels() {
+    /// Fails if the history of another server has branched off the source's, or if Sentinels may have caused that unseen.
+    pub(super) fn rule_out(
+        &mut self,
+        address: Address,
+        source: &ServerInfo,
+        access: &Access,
+    ) -> Result<(), SourceError> {
+        if self.hellos.is_some() {
             std::thread::sleep(HELLO_INTERVAL.saturating_sub(self.began.elapsed()));
         }
         self.learn(source);
         let history = source.text("master_replid");
-        let as_successor = |candidate: &Address| {
-            let info = ServerInfo::read(&mut Connection::open_within(candidate, access, ANSWER_TIMEOUT)?)?;
-            let has_branched = !history.is_empty() && info.text("master_replid2") == history;
-            Ok(has_branched.then(|| info.master().unwrap_or_else(|| candidate.clone())))
-        };
-        in_parallel(&self.candidates, as_successor).into_iter().find_map(|outcome| outcome.ok()?)
+        let attached = replicas(source);
+        let reports = in_parallel(&self.candidates, |candidate| {
+            ServerInfo::read(&mut Connection::open_within(&candidate.address, access, ANSWER_TIMEOUT)?)
+        });
+        // A master that was replaced before the import began has lost its replicas.
+        let mut is_in_doubt = self.hellos.is_none() && attached.is_empty();
+        for (candidate, report) in self.candidates.iter().zip(reports) {
+            match report {
+                Ok(info) if !history.is_empty() && info.text("master_replid2") == history => {
+                    let successor = info.master().unwrap_or_else(|| candidate.address.clone());
+                    return Err(SourceError::Replaced { address, successor });
+                }
+                Err(error) if !attached.contains(&candidate.address) => {
+                    is_in_doubt |= candidate.was_replica || error.reply().is_some();
+                }
+                _ => {}
+            }
+        }
+        if self.has_sentinels && is_in_doubt { Err(SourceError::MaybeReplaced(address)) } else { Ok(()) }
     }
 
     /// The oldest candidate makes room for a new one.
-    fn add(&mut self, candidate: Address) {
+    fn add(&mut self, candidate: Candidate) {
         if !self.candidates.contains(&candidate) {
             self.candidates.insert(0, candidate);
             self.candidates.truncate(MAX_CANDIDATES);
         }
     }
+}
+
+/// Without the importer, which announces no port.
+fn replicas(source: &ServerInfo) -> Vec<Address> {
+    source.replicas().filter(|replica| replica.port != 0).collect()
 }
 
 /// A message has the Sentinel's host, port, ID and epoch, and then the master's name, host, port and epoch.
